@@ -70,6 +70,14 @@ fn tell(plan: &Plan) -> String {
     for (name, id) in &plan.gone {
         let _ = writeln!(text, "{name:width$}  {:24}  LOST: no replica is left ({id})", "-");
     }
+    for Group { name, .. } in plan.groups.iter().filter(|group| group.lacks_base) {
+        let _ = writeln!(
+            text,
+            "\nThe clone {name} lacks its base on this node, in part or whole. Unless another node \
+             that is left has it, what the clone inherited can't be read: save the rest first, \
+             with `ballast-inspect export`."
+        );
+    }
     if !plan.elsewhere.is_empty() {
         text += "\nA volume for which each node that is left says \"run this there\" was made while they were away. \
                  It has no data: delete it once the cluster runs.\n";

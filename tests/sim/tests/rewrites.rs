@@ -121,6 +121,27 @@ fn a_flatten_outlives_its_leader_and_frees_the_source() {
 }
 
 #[test]
+fn a_recovery_names_a_clone_that_missed_its_flatten_and_has_lost_its_base() {
+    holds(async |scene: Scene| {
+        let source = scene.member(N3).group().replica().clone();
+        let (_, base) = written_clone(&scene).await;
+        scene.audit().await;
+        let member = scene.member(N3);
+        scene.ask(N3, async move |_| member.stop().await).await;
+        scene.flatten().await;
+        until_flattened(&scene).await;
+        scene.delete_snapshot(&base).await;
+        scene.until("the base is freed", move || source.snapshots().is_empty()).await;
+        scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+        for (left, lost, expected) in [(N3, [N1, N2], true), (N2, [N1, N3], false)] {
+            let plan = scene.recover(left, &lost).await.expect("it is left");
+            let lacks = Vec::from_iter(plan.groups.iter().map(|it| it.lacks_base));
+            assert_eq!(lacks, [false, false, expected], "on {left}");
+        }
+    });
+}
+
+#[test]
 fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
     holds(async |scene: Scene| {
         let source = CloneSource::Volume(scene.source().id.to_string());

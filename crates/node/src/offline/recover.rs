@@ -137,6 +137,8 @@ pub struct Group {
     pub voters: usize,
     /// What becomes of it.
     pub fate: Fate,
+    /// It is a clone that is recovered, and this pool has its base only in part, or not at all.
+    pub lacks_base: bool,
     shard: usize,
 }
 
@@ -286,6 +288,7 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
         for replica in pool.replicas() {
             groups.extend(volume_group(&facts, shard, &replica).await);
         }
+        note_missing_bases(pool, &mut groups).await;
     }
     let takes_cluster = matches!(groups[0].fate, Fate::Recovered(_));
     let generation = facts.state.generation() + 1;
@@ -405,6 +408,25 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
     Some(group(shard, replica, label(volume), voters, fate).await)
 }
 
+/// Marks the recovered clones of `pool` that lack their base. That changes no fate, because another
+/// survivor may have the base, and all plans must agree.
+async fn note_missing_bases(pool: &SalvagedPool, groups: &mut [Group]) {
+    let volumes = pool.replicas().into_iter().filter(|it| it.group_id() != GroupId::CLUSTER);
+    let volumes: BTreeMap<ReplicaId, Replica> = volumes.map(|it| (it.id(), it)).collect();
+    if volumes.values().all(|it| it.descriptor().base.is_none()) {
+        return;
+    }
+    // The end of a flatten, or the deletion of a base, may be only in a log so far.
+    for replica in volumes.values() {
+        if let Err(error) = offline::replay_log(replica).await {
+            tracing::warn!(replica = %replica.id(), %error, "can't read the replica's state");
+        }
+    }
+    for group in groups.iter_mut().filter(|it| matches!(it.fate, Fate::Recovered(_))) {
+        group.lacks_base |= volumes.get(&group.replica).is_some_and(|it| !it.has_base());
+    }
+}
+
 /// A deleted volume's name may be another's by now.
 fn label(volume: &Volume) -> String {
     format!("{}{}", volume.name, if volume.headless { " (deleted)" } else { "" })
@@ -412,7 +434,7 @@ fn label(volume: &Volume) -> String {
 
 async fn group(shard: usize, replica: &Replica, name: String, voters: usize, fate: Fate) -> Group {
     let (group_id, last) = (replica.group_id(), last_entry(replica).await);
-    Group { group_id, name, replica: replica.id(), last, voters, fate, shard }
+    Group { group_id, name, replica: replica.id(), last, voters, fate, lacks_base: false, shard }
 }
 
 /// As term and index.
