@@ -127,6 +127,10 @@ impl VolumeGroup {
         // Only the leader may report a duplicate as done. A follower may have applied a write that
         // the leader, which serves the next read, has not applied yet.
         if group.leading_term().is_none() {
+            // Otherwise the host would wait for this group's turn to elect a leader.
+            if group.is_dormant() {
+                group.wake();
+            }
             return Err(ExecuteError::NotLeader { hint: group.leader_node() });
         }
         // The write may have waited long. Keep it out of the log if every replica would reject it.

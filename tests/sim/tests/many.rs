@@ -151,3 +151,28 @@ fn overloaded_nodes_wake_only_the_groups_that_hosts_ask_for() {
         });
     }
 }
+
+#[test]
+fn a_write_of_a_host_that_is_attached_already_wakes_its_group() {
+    play(0, Sizes::default(), None, async |scene| {
+        many_volumes(&scene).await;
+        let writer = scene.host();
+        writer.attach(N2).await;
+        scene.until("the leader follows its writer", || scene.leader() == Some(N2)).await;
+        scene.move_leader(N1).await;
+        let sleeps = |id| scene.member(id).group().is_asleep();
+        scene.until("it sleeps", || scene.nodes().into_iter().all(sleeps)).await;
+        scene.machine(N1).crash(Crash::PowerLoss);
+        let written = async {
+            let is_dormant = |id| scene.member(id).group().is_dormant();
+            scene.until("it lies dormant", || [N2, N3].into_iter().all(is_dormant)).await;
+            writer.write(BLOCKS).within(10_000).await
+        };
+        tokio::select! {
+            biased;
+            outcome = written => assert_eq!(outcome, Some(Outcome::Done)),
+            _ = starve(&scene) => {}
+        }
+        scene.end().await;
+    });
+}
