@@ -6,7 +6,7 @@ use ballast_e2e::verify::Verify;
 use ballast_e2e::wait::until_true;
 
 use crate::snapshots::image::Image;
-use crate::snapshots::{ctl, json};
+use crate::snapshots::{assert_refused, ctl, json};
 
 /// Five nodes, with a volume `db` on the first three.
 fn start(test: &str) -> Cluster {
@@ -82,7 +82,9 @@ fn replicas_are_changed_as_the_guide_says() {
     shell.follow(&mut Section::of("replicas", "Change the number of replicas"), 1);
     shell.follow(&mut Section::of("replicas", "Watch or cancel a change"), 2);
     cloned.assert_at(&cluster.uri_of(1, "db-test"));
-    (1..=2).for_each(|node| cluster.kill(node));
+    cluster.kill(2);
+    assert_refused(&cluster, "volume set wide --replicas 3", "one could not be read");
+    cluster.kill(1);
     db.assert_at(&cluster.uri_of(4, "db"));
     db.assert_at(&cluster.uri_of(5, "wide"));
 }

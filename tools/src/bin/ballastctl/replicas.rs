@@ -88,8 +88,9 @@ pub struct Move {
 #[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum ChangeFailure {
     #[error(
-        "volume {0:?} keeps its replicas, because they differ or have damage that can't be repaired \
-         now: see `ballastctl volume verify`, or give --no-verify to drop some all the same"
+        "volume {0:?} keeps its replicas, because one could not be read, they differ, or they have \
+         damage that can't be repaired now: see `ballastctl volume verify`, or give --no-verify to \
+         drop some all the same"
     )]
     NotSound(String),
     #[error("volume {volume:?} keeps its replicas: the change was cancelled, because {why}")]
@@ -123,8 +124,8 @@ pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure
     let falls = matches!(it.replicas, 1 | 3) && it.replicas < before.replicas;
     if falls && before.change.is_none() && !it.no_verify {
         // A replica that leaves may have the only good copy of a block. Verifying repairs that.
-        let found = verify::whole(cli, client, Named::Volume(&before.id)).await?;
-        if !found.unmended.is_empty() || !found.differing.is_empty() {
+        // One that was left out may be back in time to be the one that stays.
+        if !verify::whole(cli, client, Named::Volume(&before.id)).await?.ok {
             return Err(ChangeFailure::NotSound(before.name).into());
         }
     }
