@@ -220,6 +220,9 @@ fn a_clone_with_more_replicas_than_its_source_is_not_used_before_it_has_them() {
     let mut full = state.clone();
     checked(&mut full, report(5, PoolState::Ok, 1000 * MIB, 860 * MIB));
     assert!(refusal_of(&mut full, wide.clone()).contains("n5 has room for 0"));
+    let down = CloneVolume { replicas: Some(5), absent: vec![NodeId(4)], ..clone_of(base, 2) };
+    let said = refusal_of(&mut state, Command::CloneVolume(down));
+    assert!(said.contains("n4 does not answer") && said.contains("make it with 3"), "{said}");
     checked(&mut state, wide);
     assert!(form(&mut state, 2).rewrites.flatten.is_some());
     let lease = Command::AcquireLease(acquire(2, "host", LeaseMode::SingleNodeWriter));

@@ -9,7 +9,7 @@ use super::clones::{
     clones_in_the_way, clones_of, has_majority, moving_with, offered, offers_base, source_of,
 };
 use super::{ChangeRefusal, Obstacle, Stage, Step};
-use crate::command::Command;
+use crate::command::{Command, CreateVolume};
 use crate::error::Refusal;
 use crate::limits::{CLONES_MOVING_MAX, MOVE_POOL_PERCENT_MAX};
 use crate::placement;
@@ -212,7 +212,7 @@ fn choose(
 /// `bytes` each. They must be of the source's shard.
 pub(crate) fn check_places(
     state: &ClusterState,
-    (clone, source): (&str, &Volume),
+    (clone, source): (&CreateVolume, &Volume),
     wanted: usize,
     bytes: u64,
 ) -> Result<(), ChangeRefusal> {
@@ -220,12 +220,16 @@ pub(crate) fn check_places(
     let (mut found, mut obstacles) = (0, Vec::new());
     for node in state.nodes().filter(|node| beside.iter().all(|it| it.node != node.id)) {
         match working_pool(state, node.id, source).and_then(|pool| check_room(state, pool, bytes)) {
+            _ if clone.absent.contains(&node.id) => {
+                obstacles.push((node.name.clone(), Obstacle::Absent));
+            }
             Ok(()) => found += 1,
             Err(obstacle) => obstacles.push((node.name.clone(), obstacle)),
         }
     }
     if found < wanted {
-        return Err(ChangeRefusal::NoPlace { volume: clone.to_owned(), wanted, found, obstacles });
+        let (volume, has) = (clone.name.clone(), source.replica_count);
+        return Err(ChangeRefusal::NoPlaceForClone { volume, has, obstacles });
     }
     Ok(())
 }

@@ -29,6 +29,12 @@ pub enum ChangeRefusal {
     #[error("volume {volume:?} {}: {}", shortage(*wanted, *found), reasons(obstacles))]
     NoPlace { volume: String, wanted: usize, found: usize, obstacles: Vec<(String, Obstacle)> },
     #[error(
+        "clone {volume:?} can't have more replicas than its source now: {}; or make it with {has}, \
+         and add the others later (`ballastctl volume set --replicas`)",
+        reasons(obstacles)
+    )]
+    NoPlaceForClone { volume: String, has: u32, obstacles: Vec<(String, Obstacle)> },
+    #[error(
         "volume {volume:?} can't be reduced to {count} while {in_sync} of its replicas are in \
          sync: see `ballastctl status`, and ask again when it is repaired"
     )]
@@ -109,7 +115,9 @@ impl ChangeRefusal {
         match self {
             Self::MovedOn { .. } => RefusalCode::Aborted,
             Self::NoRoomForClones { .. } => RefusalCode::ResourceExhausted,
-            Self::NoPlace { obstacles, .. } if obstacles.iter().any(|(_, it)| is_full(it)) => {
+            Self::NoPlace { obstacles, .. } | Self::NoPlaceForClone { obstacles, .. }
+                if obstacles.iter().any(|(_, it)| is_full(it)) =>
+            {
                 RefusalCode::ResourceExhausted
             }
             _ => RefusalCode::FailedPrecondition,

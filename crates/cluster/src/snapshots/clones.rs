@@ -95,7 +95,7 @@ impl ClusterState {
     ) -> Result<(), Refusal> {
         placement::choose(self, create)?;
         let more = (create.replicas - width(source)) as usize;
-        check_places(self, (&create.name, source), more, snapshot.data_bytes)?;
+        check_places(self, (create, source), more, snapshot.data_bytes)?;
         let remedy = "a clone with more replicas than its source is copied there first; free space, or \
                       give the source as many (`ballastctl volume set --replicas`)";
         let copy = (snapshot.data_bytes, REWRITE_POOL_PERCENT_MAX);
