@@ -125,12 +125,7 @@ impl ClusterState {
         if replaces {
             self.replace_replicas(node, shard, id);
         }
-        // Other shards accept any new pool, so they keep their lost pools on record to recognise
-        // one that comes back.
-        if shard == ShardId(0) {
-            let lost = others.iter().filter(|pool| pool.state == PoolState::Lost);
-            lost.for_each(|pool| self.delete_empty(pool.id));
-        }
+        self.delete_empty_pools(node, shard);
         Ok(Outcome::done(true))
     }
 }

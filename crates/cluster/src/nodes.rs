@@ -147,12 +147,17 @@ impl ClusterState {
         true
     }
 
-    /// Deletes a lost pool that no replica refers to any more. If the pool starts again, it is
-    /// refused as unknown.
-    pub(crate) fn delete_empty(&mut self, id: PoolId) {
-        if !self.replicas.values().any(|replica| replica.pool == id) {
-            self.pools.remove(&id);
+    /// Deletes the shard's lost pools that no replica refers to any more. If one starts again, it
+    /// is refused as unknown. Shards other than 0 accept any new pool, so they keep their lost ones
+    /// on record to recognise one that comes back.
+    pub(crate) fn delete_empty_pools(&mut self, node: NodeId, shard: ShardId) {
+        if shard != ShardId(0) {
+            return;
         }
+        self.pools.retain(|&id, pool| {
+            (pool.node, pool.shard, pool.state) != (node, shard, PoolState::Lost)
+                || self.replicas.values().any(|replica| replica.pool == id)
+        });
     }
 
     pub(crate) fn report_pool(

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use ballast_block::{NodeId, ReplicaId, ShardId};
 use ballast_cluster::changes::{Cause, Observed, Stage, Step, Wish, plan, plan_for_clone};
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role};
-use ballast_cluster::{CloneVolume, ClusterState, Command, LeaseMode, Pool, PoolState, Source};
+use ballast_cluster::{
+    CloneVolume, ClusterState, Command, LeaseMode, NodeBooted, Pool, PoolState, Reply, Source,
+};
 
 use crate::common::snapshots::{
     checked, clone_of, delete_volume, end_rewrite, form, ready_clone, ready_snapshot, refusal_of,
     remove, snapshot_of, volume, with_rewrites,
 };
-use crate::common::{MIB, acquire, created, pool_id, report, volume_id};
+use crate::common::{MIB, acquire, booted_with, created, pool_id, report, volume_id};
 
 pub fn to(from: u32, to: u32) -> Wish {
     Wish::Move { from: NodeId(from), to: Some(NodeId(to)) }
@@ -131,6 +133,23 @@ fn a_new_disk_that_dies_after_the_approval_cancels_once_the_leader_has_reported(
     assert!(volume(&state, 1).is_switching());
     assert_eq!(take(&mut state, |it| members(it, 1, 2, false)), Some(Stage::Cancelled));
     assert_eq!(volume(&state, 1).changes.cancelled, Some(Cause::PoolLost));
+}
+
+#[test]
+fn a_replacement_pool_that_starts_during_the_switch_gets_its_replica_afterwards() {
+    for has_switched in [false, true] {
+        let mut state = with_rewrites(5);
+        let abandon = Command::ReplacePool { node: NodeId(3), pool: pool_id(3), guarded: true };
+        let Reply::Replacing { member } = checked(&mut state, abandon) else { panic!() };
+        begin(&mut state, 1, to(1, 4));
+        take(&mut state, |it| approval(it, 1, 1));
+        let Command::NodeBooted(new) = booted_with(3, 33, 1, 1, 1 << 30) else { panic!() };
+        let new = NodeBooted { member: Some(member), level: state.level(), ..new };
+        assert_eq!(checked(&mut state, Command::NodeBooted(new)), Reply::Done);
+        take(&mut state, |it| members(it, 1, 1, has_switched));
+        let pools = Vec::from_iter(state.replicas_on(NodeId(3)).map(|it| it.pool));
+        assert_eq!((pools, state.pool(pool_id(3))), (vec![pool_id(33)], None));
+    }
 }
 
 #[test]

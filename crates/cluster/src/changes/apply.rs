@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 
 use super::clones::{carries_clones, clones_in_the_way, source_of};
-use super::plan::check_begin;
+use super::plan::{check_begin, working_pool};
 use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Stage, Step};
 use crate::error::Refusal;
-use crate::records::{Replica, ReplicaState, Volume};
+use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume};
 use crate::state::{ClusterState, Outcome, Reply};
 
 pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result<Outcome, Refusal> {
@@ -165,7 +165,21 @@ fn report(
         }
         Stage::Filling | Stage::MovingClones | Stage::Cancelled => {}
     }
+    if volume.is_switching() {
+        replace_lost(state, volume);
+    }
     Ok(())
+}
+
+/// Makes up for a replacement pool that started during the switch, and so got no replica of the
+/// volume, nor of its clones.
+fn replace_lost(state: &mut ClusterState, volume: &Volume) {
+    let pools = state.replicas_of(volume.group_id).filter_map(|it| state.pool(it.pool));
+    for old in pools.filter(|it| it.state == PoolState::Lost).copied().collect::<Vec<_>>() {
+        let Ok(&Pool { id: new, .. }) = working_pool(state, old.node, volume) else { continue };
+        state.replace_replicas(old.node, old.shard, new);
+        state.delete_empty_pools(old.node, old.shard);
+    }
 }
 
 fn finish(

@@ -234,7 +234,7 @@ pub(crate) fn check_places(
     Ok(())
 }
 
-fn working_pool<'a>(
+pub(super) fn working_pool<'a>(
     state: &'a ClusterState,
     node: NodeId,
     volume: &Volume,
