@@ -229,8 +229,9 @@ fn a_lost_pool_cancels_a_move_to_it() {
     });
 }
 
-#[test]
-fn a_pool_that_fills_up_cancels_a_move_to_it_and_gets_its_space_back() {
+/// Two volumes of six tenths of a pool each, of which one is on node 4 and the other on its way
+/// there.
+fn a_new_pool_fills_up(by_log: bool) {
     let sizes = Sizes { nodes: 5, replicas: 1, volumes: 2, ..small_pools() }.with_snapshots(true);
     play(0, sizes, None, async |scene: Scene| {
         scene.select(1);
@@ -242,10 +243,19 @@ fn a_pool_that_fills_up_cancels_a_move_to_it_and_gets_its_space_back() {
         scene.select(0);
         let (host, tenth) = (scene.host(), scene.node(N4).pool().space().capacity / 4096 / 10);
         host.attach(N1).await;
-        write_blocks(&host, 0..tenth * 6).await;
-        purge_logs(&scene).await;
-        begin_slow_move(&scene, N1).await;
-        write_blocks(&neighbour, 0..tenth * 6).await;
+        if by_log {
+            begin(&scene, Wish::Count(5)).await;
+            // Keeps the change open.
+            scene.machine(N3).crash(Crash::PowerLoss);
+            write_blocks(&neighbour, 0..tenth * 6).await;
+            scene.until("it joins", || scene.member(N1).group().caught_up().len() == 4).await;
+            write_blocks(&host, 0..tenth * 6).await;
+        } else {
+            write_blocks(&host, 0..tenth * 6).await;
+            purge_logs(&scene).await;
+            begin_slow_move(&scene, N1).await;
+            write_blocks(&neighbour, 0..tenth * 6).await;
+        }
         scene.heal();
         settle(&scene).await;
         assert_eq!(
@@ -255,6 +265,16 @@ fn a_pool_that_fills_up_cancels_a_move_to_it_and_gets_its_space_back() {
         write_blocks(&neighbour, tenth * 6..tenth * 9).await;
         scene.end().await;
     });
+}
+
+#[test]
+fn a_pool_that_fills_up_cancels_a_move_to_it_and_gets_its_space_back() {
+    a_new_pool_fills_up(false);
+}
+
+#[test]
+fn so_does_one_that_a_learner_fills_from_the_log() {
+    a_new_pool_fills_up(true);
 }
 
 #[test]

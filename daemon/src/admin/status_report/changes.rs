@@ -61,7 +61,7 @@ impl StatusReport {
         match (self.report(replica), self.rebuild(replica)) {
             _ if !serves => Err(format!("the pool of {node} does not answer: start that node")),
             (Some(live), _) if live.cramped => {
-                Err(format!("the pool of {node} is full: delete or trim volumes there"))
+                Err(format!("the pool of {node} is full: delete or trim other volumes there"))
             }
             _ if self.is_stalled(replica) => Err(format!(
                 "the replica on {node} gets no further: see the logs of that node and of the leader"
