@@ -116,7 +116,8 @@ impl Kubernetes {
         let (body, status) = reply.rsplit_once('\n').unwrap_or_default();
         match status.parse::<u16>() {
             Ok(200) => serde_json::from_str(body).map_err(|error| unusable(&error.to_string())),
-            Ok(429 | 500..) => Err(silent(&format!("status {status}"))),
+            // 401: the token has expired, and the kubelet is about to renew it.
+            Ok(401 | 429 | 500..) => Err(silent(&format!("status {status}"))),
             _ => Err(unusable(&format!("status {status}"))),
         }
     }

@@ -24,6 +24,7 @@ fn reply(path: &str) -> (u16, Value) {
         "zone%20in%20%28workers%29" => rows(&["worker"]),
         "plain" => (200, json!({})),
         "forbidden" => (403, json!({})),
+        "expired" => (401, json!({})),
         "busy" => (429, json!({})),
         class => {
             let term = json!({"matchLabelExpressions": [{"key": "zone", "values": [class]}]});
@@ -100,7 +101,9 @@ async fn replicas_prefer_allowed_storage_nodes_and_not_always_the_same() {
 #[tokio::test]
 async fn a_busy_api_delays_a_volume_and_an_unknowable_class_restricts_nothing() {
     let (fake, controller) = on_kubernetes().await;
-    assert_eq!(create_code(&controller, claim("a", "busy", &ALL)).await, Code::Unavailable);
+    for class in ["busy", "expired"] {
+        assert_eq!(create_code(&controller, claim("a", class, &ALL)).await, Code::Unavailable);
+    }
     assert_eq!(fake.asked(), 0);
     assert_eq!(affinity(&controller, claim("b", "forbidden", &ALL)).await, []);
     let nameless = CreateVolumeRequest { parameters: BTreeMap::new(), ..claim("c", "all", &ALL) };
