@@ -58,8 +58,8 @@ fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
     let bytes = disk::size(&config.pool);
     if arguments.replacement.or(arguments.shard.map(u64::from)).is_some() {
         all.push(format!(
-            "holds {} of volumes on its {}: if it takes the place of another, and is smaller than \
-             `ballastctl pool replace` asked for, its replicas can't be rebuilt",
+            "has room for {0} of volumes on its {1}: if it takes the place of another, and \
+             `ballastctl pool replace` asked for more than {1}, its replicas can't be rebuilt",
             show_size(format::capacity_of(bytes)),
             show_size(bytes)
         ));

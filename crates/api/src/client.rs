@@ -425,12 +425,16 @@ fn is_no_answer(status: &Status) -> bool {
 }
 
 fn no_answer(failures: &[Failure<'_>], late: bool) -> Status {
-    let reasons: Vec<String> = failures.iter().map(Failure::text).collect();
-    let answered = failures.iter().any(|it| is_own_word(&it.status));
+    // A node that answers knows the cause better than a connection that fails.
+    let (said, silent): (Vec<_>, Vec<_>) = failures.iter().partition(|it| is_own_word(&it.status));
+    let answered = !said.is_empty();
+    let reasons: Vec<String> = said.into_iter().chain(silent).map(Failure::text).collect();
     let what = if answered { "no node could do what was asked" } else { "no node answered" };
     let remedy = if late {
         "time is up, and it may have been done all the same: look, or ask again with more time. \
          A node that runs also gives no answer while most nodes are down"
+    } else if answered {
+        "see `ballastctl status`, then try again"
     } else {
         "check that ballastd runs there and that a majority of the nodes is up, then try again"
     };

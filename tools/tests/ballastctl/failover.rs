@@ -33,6 +33,8 @@ fn when_none_answers_each_is_named() {
     for part in [&nobody, "refused", &lonely.url(), "no leader", "try again"] {
         assert!(run.err.contains(part), "{part} is not in {}", run.err);
     }
+    let has_cause_first = run.err.find("no leader") < run.err.find("refused");
+    assert!(has_cause_first && !run.err.contains("ballastd runs"), "{}", run.err);
 }
 
 fn on_runtime<F: Future>(work: F) -> F::Output {

@@ -77,11 +77,12 @@ fn rewrites(status_report: &StatusReport) -> impl Iterator<Item = api::HealthRea
     let open = status_report.state.volumes().filter(|it| it.rewrites.open().is_some());
     open.map(|volume| {
         let leader = status_report.leader(volume.group_id);
-        rewrite(volume, leader.and_then(|(_, it)| api_progress(volume, it)).unwrap_or_default())
+        rewrite(volume, leader.map(|(_, it)| api_progress(volume, it).unwrap_or_default()))
     })
 }
 
-fn rewrite(volume: &Volume, progress: api::RewriteProgress) -> api::HealthReason {
+/// `progress` is `None` if the volume has no leader.
+fn rewrite(volume: &Volume, progress: Option<api::RewriteProgress>) -> api::HealthReason {
     let name = &volume.name;
     let (code, what, command) = match volume.rewrites.rolling_back().map(|it| &it.to_name) {
         Some(to) => (
@@ -92,7 +93,10 @@ fn rewrite(volume: &Volume, progress: api::RewriteProgress) -> api::HealthReason
         None => ("flattening", "is being flattened".to_owned(), format!("flatten {name}")),
     };
     let (severity, code, state) = match progress {
-        api::RewriteProgress { damaged_offset: Some(offset), .. } => (
+        None => {
+            (api::ClusterHealth::Ok, code, "it waits for the volume to have a leader".to_owned())
+        }
+        Some(api::RewriteProgress { damaged_offset: Some(offset), .. }) => (
             api::ClusterHealth::Degraded,
             "rewrite-damaged",
             format!(
@@ -100,12 +104,12 @@ fn rewrite(volume: &Volume, progress: api::RewriteProgress) -> api::HealthReason
                  nodes, or leave zeroes there with `ballastctl volume {command} --skip-damaged`"
             ),
         ),
-        api::RewriteProgress { waits_for_space: true, .. } => (
+        Some(api::RewriteProgress { waits_for_space: true, .. }) => (
             api::ClusterHealth::Degraded,
             "rewrite-waits",
             "a pool is full; it goes on when snapshots or volumes there are deleted".to_owned(),
         ),
-        api::RewriteProgress { percent, written_bytes, .. } => (
+        Some(api::RewriteProgress { percent, written_bytes, .. }) => (
             api::ClusterHealth::Ok,
             code,
             format!("{percent}%, {} written", show_size(written_bytes)),
@@ -245,7 +249,8 @@ mod tests {
             panic!("not a volume")
         };
         let notes = status(&status_report(state.clone())).notes;
-        assert!(notes.iter().any(|note| note.code == "rolling-back" && note.object == "v-000"));
+        let note = notes.iter().find(|note| note.code == "rolling-back" && note.object == "v-000");
+        assert!(note.unwrap().message.ends_with("to have a leader"), "{note:?}");
         let stuck = |rewrite: RewriteReportV1, code| {
             let rewrite = Some(RewriteReportV1 { number: volume.snapshot_revision, ..rewrite });
             let (group_id, role_name) = (volume.group_id.0, "leader".to_owned());
