@@ -2,6 +2,8 @@
 
 use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::guide::{Section, Shell};
+use ballast_e2e::process::output;
+use ballast_e2e::scratch::program;
 use ballast_e2e::verify::Verify;
 use ballast_e2e::wait::until_true;
 
@@ -55,6 +57,10 @@ fn a_volume_goes_round_five_nodes_and_from_one_replica_to_five_under_load() {
     let id = listed["snapshots"][0]["volume_id"].as_str().expect("it has one");
     ctl(&cluster, &format!("volume move {id} --from 4 --to 2 --wait"));
     is_on(&cluster, id, &[2]);
+    let again = format!("--endpoint {} volume move {id} --from 4 --to 2", cluster.node(1).grpc);
+    let again =
+        output(&program("ballastctl").display().to_string(), &Vec::from_iter(again.split(' ')));
+    assert!(again.status.success() && again.stderr.starts_with(b"nothing to move"), "{again:?}");
 }
 
 #[test]
@@ -83,7 +89,7 @@ fn replicas_are_changed_as_the_guide_says() {
     shell.follow(&mut Section::of("replicas", "Watch or cancel a change"), 2);
     cloned.assert_at(&cluster.uri_of(1, "db-test"));
     cluster.kill(2);
-    assert_refused(&cluster, "volume set wide --replicas 3", "one could not be read");
+    assert_refused(&cluster, "volume set wide --replicas 3", "that on node-2 could not be read");
     cluster.kill(1);
     db.assert_at(&cluster.uri_of(4, "db"));
     db.assert_at(&cluster.uri_of(5, "wide"));

@@ -16,7 +16,7 @@ use tonic::Code;
 use crate::cli::Cli;
 use crate::kinds::Named;
 use crate::line::Line;
-use crate::names::node_name;
+use crate::names::{learn, node_name};
 use crate::record::{Volume, VolumeDetail};
 use crate::render::Answer;
 use crate::run::{Failure, show_named};
@@ -88,11 +88,10 @@ pub struct Move {
 #[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum ChangeFailure {
     #[error(
-        "volume {0:?} keeps its replicas, because one could not be read, they differ, or they have \
-         damage that can't be repaired now: see `ballastctl volume verify`, or give --no-verify to \
-         drop some all the same"
+        "volume {volume:?} keeps its replicas, because {why}: start its nodes and see `ballastctl \
+         volume verify`, or give --no-verify to drop some all the same"
     )]
-    NotSound(String),
+    NotSound { volume: String, why: String },
     #[error("volume {volume:?} keeps its replicas: the change was cancelled, because {why}")]
     Cancelled { volume: String, why: String },
     #[error(
@@ -123,11 +122,7 @@ pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure
     let before = get(cli, client, &it.volume).await?.volume;
     let falls = matches!(it.replicas, 1 | 3) && it.replicas < before.replicas;
     if falls && before.change.is_none() && !it.no_verify {
-        // A replica that leaves may have the only good copy of a block. Verifying repairs that.
-        // One that was left out may be back in time to be the one that stays.
-        if !verify::whole(cli, client, Named::Volume(&before.id)).await?.ok {
-            return Err(ChangeFailure::NotSound(before.name).into());
-        }
+        check_is_sound(cli, client, &before).await?;
     }
     loop {
         let begun = ask(cli, client, &before.id, Wish::Count(it.replicas), it.with_source).await?;
@@ -139,14 +134,34 @@ pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure
     }
 }
 
+/// A replica that leaves may have the only good copy of a block. Verifying repairs that, except on
+/// a replica that it leaves out, which may be back in time to be the one that stays.
+async fn check_is_sound(cli: &Cli, client: &Client, volume: &Volume) -> Result<(), Failure> {
+    let found = verify::whole(cli, client, Named::Volume(&volume.id)).await?;
+    if found.ok {
+        return Ok(());
+    }
+    learn(client).await;
+    let why = match found.left_out.first_key_value() {
+        Some((&node, why)) => format!("that on {} could not be read ({why})", node_name(node)),
+        None => "they differ, or have damage that can't be repaired now".to_owned(),
+    };
+    Err(ChangeFailure::NotSound { volume: volume.name.clone(), why }.into())
+}
+
 /// Moves a replica, or cancels a change; returns what to print.
 pub async fn relocate(cli: &Cli, client: &Client, it: &Move) -> Result<String, Failure> {
-    let after = match it.from.clone() {
-        Some(from_node) => {
+    let after = match &it.from {
+        Some(from) => {
             let to_node = it.to.clone().unwrap_or_default();
-            let wish = Wish::Move(v1::ReplicaMove { from_node, to_node });
+            let wish = Wish::Move(v1::ReplicaMove { from_node: from.clone(), to_node });
             let begun = ask(cli, client, &it.volume, wish, it.with_source).await?;
-            follow(cli, client, &begun, it.wait).await?
+            // No error, because it may be a repetition. It may also have its nodes swapped.
+            if !begun.changing {
+                eprintln!("nothing to move: {from} has no replica of volume {}", it.volume);
+            }
+            let after = follow(cli, client, &begun, it.wait).await?;
+            if it.with_source && it.wait { get(cli, client, &it.volume).await? } else { after }
         }
         None => {
             let begun = ask(cli, client, &it.volume, Wish::Cancel(true), false).await?;
@@ -280,6 +295,9 @@ impl Answer for Changed {
         let mut nodes: Vec<u32> = replicas.iter().map(|replica| replica.node).collect();
         nodes.sort_unstable();
         match &volume.change {
+            Some(it) if it.blocked => {
+                format!("volume {name} is {}, but {}\n", it.text(), it.progress)
+            }
             Some(it) => {
                 format!("volume {name} is {}: see `ballastctl volume show {name}`\n", it.text())
             }
