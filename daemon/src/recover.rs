@@ -103,7 +103,8 @@ fn fate(plan: &Plan, group: &Group) -> String {
             let names = left.values().filter_map(|member| plan.nodes.get(&member.node));
             let names: Vec<&str> = names.map(String::as_str).collect();
             let (left, voters) = (left.len(), group.voters);
-            format!("recovered from {left} of {voters} replicas ({})", names.join(", "))
+            let base = if group.lacks_base { ", WITHOUT its base: see below" } else { "" };
+            format!("recovered from {left} of {voters} replicas ({}){base}", names.join(", "))
         }
         Fate::Unfit(why) => {
             format!("stays as it is: {why}; read it out with `ballast-inspect export`")
