@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Kubernetes for the tests (tests/e2e/src/kubernetes.rs): its programs, built from the Go module proxy, and the images that our
-# manifests name, made of Debian's packages. No registry of images is asked. All of it is made once, until something that
-# it is made from changes; the layer with our own programs is made each time.
+# Kubernetes for the tests (tests/e2e/src/kubernetes.rs): its programs, from conda-forge or built from the Go module proxy, and
+# the images that our manifests name, made of Debian's packages. No registry of images is asked. All of it is made once, until
+# something that it is made from changes; the layer with our own programs is made each time.
 #
 #   kubernetes.sh FOLDER PROGRAMS [conformance]
 #
@@ -22,6 +22,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 kubernetes=v1.34.4
 packages=(containerd runc containernetworking-plugins debootstrap tini openssl jq binutils iproute2 busybox-static)
+parts=(etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl)
 own=(ballastd ballastctl ballast-inspect ballast-csi)
 
 log() { printf 'kubernetes: %s\n' "$*" >&2; }
@@ -47,14 +48,20 @@ build() {
     (cd "tests/e2e/kubernetes/$1" && go build "${@:2}")
 }
 
-build_programs() {
+fetch_kubernetes() {
+    local minor=${kubernetes%.*} part
+    log "installing Kubernetes $minor from conda-forge"
+    rm -rf "$folder/conda"
+    micromamba create --quiet --yes --prefix "$folder/conda" --channel conda-forge \
+        kubernetes-{server,node,client}="${minor#v}" 'etcd>=3.4.16' >/dev/null
+    for part in "${parts[@]}"; do ln -sf "../conda/bin/$part" "$folder/bin/$part"; done
+}
+
+build_kubernetes() {
     local version="-X k8s.io/component-base/version" part
     build kube -o "$folder/bin/kube" -ldflags "-s -w $version.gitVersion=$kubernetes \
         $version.gitMajor=1 $version.gitMinor=$(cut -d . -f 2 <<<"$kubernetes")" .
-    for part in etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl; do
-        ln -sf kube "$folder/bin/$part"
-    done
-    build sidecars -o "$folder/bin/" -ldflags "-s -w" ./... tool
+    for part in "${parts[@]}"; do ln -sf kube "$folder/bin/$part"; done
 }
 
 # debian NAME SCRIPT: a layer with a whole Debian, after SCRIPT ran in it.
@@ -178,7 +185,8 @@ make_suite() {
 }
 
 make_cluster() {
-    build_programs
+    if command -v micromamba >/dev/null; then fetch_kubernetes; else build_kubernetes; fi
+    build sidecars -o "$folder/bin/" -ldflags "-s -w" ./... tool
     make_layers
     make_images
 }
