@@ -171,28 +171,20 @@ impl NvmeAttacher {
         counts
     }
 
-    /// Adds the missing paths to the attachment's addresses. If those `are_all`, removes the dead
-    /// paths to others, provided that one lives: without any path, the kernel fails all I/O.
+    /// Adds the missing paths to the attachment's addresses. If those `are_all`, removes the paths
+    /// to others as far as that is safe: without any path, the kernel fails all I/O.
     fn repair(&self, attachment: &Attachment, are_all: bool, probes: &mut Probes) {
         let wanted = resolve(&attachment.addresses);
         let there = self.of_lease(attachment);
+        // A scan finds nothing while the volume has no leader.
+        there.iter().filter(|it| !it.reaches_disk()).for_each(Controller::rescan);
         let is_missing = |server: &SocketAddr| there.iter().all(|it| it.address != Some(*server));
         let missing = probes.answering(wanted.iter().copied().filter(is_missing).collect());
         self.change(&attachment.volume_id, || {
             let Some(known) = self.of_lease(attachment).pop() else { return };
             self.connect(known.subsystem, &missing);
-            let mut stale = self.of_lease(attachment);
-            let is_sure = are_all && wanted.len() == attachment.addresses.len();
-            if is_sure && stale.iter().any(Controller::is_live) {
-                // A node whose replica has moved away still serves, by forwarding. Its path goes
-                // only when all that take its place are connected.
-                let is_live = |at| stale.iter().any(|it| it.address == Some(at) && it.is_live());
-                let are_replaced = !wanted.is_empty() && wanted.iter().copied().all(is_live);
-                stale.retain(|it| {
-                    (are_replaced || !it.is_live())
-                        && it.address.is_some_and(|at| !wanted.contains(&at))
-                });
-                delete(stale);
+            if are_all && wanted.len() == attachment.addresses.len() {
+                delete(sysfs::surplus(self.of_lease(attachment), &wanted));
             }
         });
     }

@@ -61,10 +61,30 @@ pub fn disk(subsystem: Subsystem) -> Option<PathBuf> {
     Some(Path::new("/dev").join(disk.file_name()?))
 }
 
+/// Those of a subsystem's paths that are not `wanted`, and that its disk can do without. A node
+/// whose replica has moved away still forwards, so its path stays until all wanted ones work.
+pub fn surplus(mut paths: Vec<Controller>, wanted: &[SocketAddr]) -> Vec<Controller> {
+    let works = |&at| paths.iter().any(|it| it.address == Some(at) && it.reaches_disk());
+    if !wanted.iter().any(works) {
+        return Vec::new();
+    }
+    let are_replaced = wanted.iter().all(works);
+    paths.retain(|it| {
+        (are_replaced || !it.is_live()) && it.address.is_some_and(|at| !wanted.contains(&at))
+    });
+    paths
+}
+
 impl Controller {
     /// Whether it is connected.
     pub fn is_live(&self) -> bool {
         read(&self.folder, "state") == "live"
+    }
+
+    /// Whether it is connected, and the kernel has found the namespace on it. That comes a moment
+    /// later, and only then does the path keep the disk from vanishing.
+    pub fn reaches_disk(&self) -> bool {
+        self.is_live() && children(&self.folder).any(|it| it.join("ana_state").exists())
     }
 
     /// Whether the kernel has begun to remove it.
@@ -120,6 +140,31 @@ mod tests {
         });
         fs::remove_dir_all(&folder).unwrap();
         assert_eq!(written, ["", "1"]);
+    }
+
+    #[test]
+    fn an_old_path_stays_until_the_kernel_has_found_the_namespace_on_the_new_one() {
+        let top = std::env::temp_dir().join(format!("ballast-paths-{}", std::process::id()));
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let path = |port: u16, state: &str, is_scanned: bool| {
+            let folder = top.join(port.to_string());
+            fs::create_dir_all(folder.join("nvme0c0n1")).unwrap();
+            fs::write(folder.join("state"), state).unwrap();
+            if is_scanned {
+                fs::write(folder.join("nvme0c0n1/ana_state"), "inaccessible").unwrap();
+            }
+            let nqn = "nqn.2026-01.storage.ballast:83f9f709-4f0b-47c6-b3aa-df12ca07a0b3:lease:1";
+            let (subsystem, address) = (Subsystem::parse(nqn).unwrap(), Some(at(port)));
+            Controller { folder, host_nqn: String::new(), subsystem, address }
+        };
+        let removed = [false, true].map(|is_scanned| {
+            ["live", "connecting"].map(|old| {
+                let paths = vec![path(1, old, true), path(2, "live", is_scanned)];
+                surplus(paths, &[at(2)]).pop().and_then(|it| it.address)
+            })
+        });
+        fs::remove_dir_all(&top).unwrap();
+        assert_eq!(removed, [[None; 2], [Some(at(1)); 2]]);
     }
 
     #[test]
