@@ -215,6 +215,8 @@ fn a_host_without_an_nbd_client_serves_volumes_by_nvme() {
     host.stage(&used).expect("it is staged");
     assert_eq!(protocol(&host, &used), "nvme");
     host.finish(&used);
+    // The next test gets the same guest.
+    host.run("echo /sbin/modprobe >/proc/sys/kernel/modprobe; modprobe nbd max_part=0 nbds_max=4");
     host.end();
 }
 
