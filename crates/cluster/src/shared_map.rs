@@ -75,8 +75,11 @@ impl<K: Ord, V> Index<&K> for SharedMap<K, V> {
 impl<K: Ord, V: PartialEq> SharedMap<K, V> {
     /// The values that `older` lacks, or has otherwise.
     pub(crate) fn changed_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = &'a V> {
-        let is_shared = |chunk: &Chunk<K, V>| {
-            older.search(&chunk[0].0).is_some_and(|(at, _)| Arc::ptr_eq(chunk, &older.chunks[at]))
+        // Both lists are sorted, so one pass finds the shared chunks, and reads none of them.
+        let mut theirs = older.chunks.iter().peekable();
+        let mut is_shared = move |chunk: &Chunk<K, V>| {
+            while theirs.next_if(|it| !Arc::ptr_eq(it, chunk) && it[0].0 <= chunk[0].0).is_some() {}
+            theirs.next_if(|it| Arc::ptr_eq(it, chunk)).is_some()
         };
         let entries = self.chunks.iter().filter(move |it| !is_shared(it)).flat_map(|it| it.iter());
         entries.filter(|(key, value)| older.get(key) != Some(value)).map(|(_, value)| value)
@@ -147,6 +150,8 @@ impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for SharedMap<K, V> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::cmp::Ordering;
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
@@ -178,6 +183,40 @@ mod tests {
             }
             prop_assert!(entries(&map).into_iter().eq(model));
         }
+    }
+
+    thread_local!(static COMPARED: Cell<usize> = const { Cell::new(0) });
+
+    #[derive(Clone, PartialEq, Eq)]
+    struct Counted(u32);
+
+    impl Ord for Counted {
+        fn cmp(&self, other: &Self) -> Ordering {
+            COMPARED.set(COMPARED.get() + 1);
+            self.0.cmp(&other.0)
+        }
+    }
+
+    impl PartialOrd for Counted {
+        fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+            Some(self.cmp(other))
+        }
+    }
+
+    #[test]
+    fn finding_one_change_compares_hardly_more_keys_in_a_large_map() {
+        let [small, large] = [1_000, 30_000].map(|count| {
+            let mut map = SharedMap::default();
+            for key in 0..count {
+                map.insert(Counted(key), 0_u8);
+            }
+            let copy = map.clone();
+            map.insert(Counted(500), 1);
+            COMPARED.set(0);
+            assert!(map.changed_since(&copy).eq([&1]));
+            COMPARED.get()
+        });
+        assert!(large < 2 * small, "{small} and {large}");
     }
 
     #[test]
