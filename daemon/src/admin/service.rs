@@ -1,7 +1,8 @@
 //! Implements the generated `Admin` service trait.
 
 use std::future::Future;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_api::v1::admin_server::Admin;
 use ballast_api::v1::volume_source::Source;
@@ -15,7 +16,7 @@ use tonic::{Code, Request, Response, Status};
 use super::access::Access;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
-use super::status::{Onsets, Standstills, status};
+use super::status::Watcher;
 use super::status_report::StatusReport;
 use super::{leases, pools, replicas, snapshots, verify, volumes};
 use crate::shard::{Shard, ShardEnded};
@@ -28,15 +29,13 @@ const ELECTION_POLL: Duration = Duration::from_millis(250);
 pub struct Service {
     /// How to reach the node.
     pub access: Access,
-    /// When each status reason first appeared.
-    onsets: Onsets,
-    standstills: Standstills,
+    watcher: Arc<Watcher>,
 }
 
 impl Service {
     /// The service of the node behind `access`.
     pub fn new(access: Access) -> Self {
-        Self { access, onsets: Onsets::default(), standstills: Standstills::default() }
+        Self { access, watcher: Arc::default() }
     }
 
     async fn ask<T, F, Fut>(&self, question: F) -> Result<T, Status>
@@ -89,11 +88,8 @@ impl Service {
 
     /// The cluster's status, with the time at which each reason first appeared.
     pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
-        let mut status_report = self.status_report().await?;
-        status_report.standing_still = self.standstills.watch(&status_report, Instant::now());
-        let mut status = status(&status_report);
-        self.onsets.date(&mut status, status_report.wall_ms());
-        Ok(status)
+        let watcher = self.watcher.clone();
+        Ok(self.status_report().await?.study(move |it| watcher.status(it)).await)
     }
 
     async fn status_report(&self) -> Result<StatusReport, Status> {
@@ -214,7 +210,8 @@ impl Admin for Service {
         request: Request<api::ListVolumesRequest>,
     ) -> Result<Response<api::ListVolumesResponse>, Status> {
         self.check_has_joined().await?;
-        volumes::list(&self.status_report().await?, request.get_ref()).map(Response::new)
+        let list = move |all| volumes::list(&all, request.get_ref());
+        self.status_report().await?.study(list).await.map(Response::new)
     }
 
     async fn delete_volume(
@@ -481,7 +478,8 @@ impl Admin for Service {
         request: Request<api::ListReplicasRequest>,
     ) -> Result<Response<api::ListReplicasResponse>, Status> {
         self.check_has_joined().await?;
-        replicas::list(&self.status_report().await?, request.get_ref()).map(Response::new)
+        let list = move |all| replicas::list(&all, request.get_ref());
+        self.status_report().await?.study(list).await.map(Response::new)
     }
 
     async fn list_nodes(

@@ -16,6 +16,7 @@ use ballast_node::cluster::{
 use ballast_node::cluster_group::Members;
 use ballast_node::groups::{Cover, NodeReportV1, ReplicaReportV1};
 use ballast_node::node;
+use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::access::Access;
@@ -93,6 +94,22 @@ impl StatusReport {
             }
         }
         Ok(status_report)
+    }
+
+    /// Does work that grows with the volumes on another thread. The listeners' thread must go on
+    /// answering probes and pings, or their senders take the node for dead.
+    pub async fn study<T: Send + 'static>(
+        self,
+        work: impl FnOnce(Self) -> T + Send + 'static,
+    ) -> T {
+        // One at a time, so that many callers take no more cores from the hosts than one.
+        static TURN: Semaphore = Semaphore::const_new(1);
+        let turn = TURN.acquire().await;
+        let studied = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            work(self)
+        });
+        studied.await.expect("a panic ends the process")
     }
 
     /// A node's name in the configuration.
@@ -337,5 +354,19 @@ pub fn api_lease(volume: &Volume, lease: &Lease) -> api::Lease {
         epoch: lease.epoch.get(),
         acquired_at_ms: lease.acquired_at_ms,
         reason: lease.reason.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use crate::admin::volumes::tests::{leased, status_report};
+
+    #[test]
+    fn a_report_is_not_studied_on_the_listeners_thread() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let studied = status_report(leased(1, 0)).study(|_| thread::current().id());
+        assert_ne!(runtime.block_on(studied), thread::current().id());
     }
 }

@@ -10,6 +10,7 @@ mod provisioning;
 mod reports;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId, ShardId};
@@ -27,6 +28,9 @@ use crate::{ClusterState, Replica};
 /// One shard's reports, from each node that answered.
 pub type Reports = BTreeMap<NodeId, NodeReportV1>;
 
+/// Where a replica's report is: its shard, its node, and its position in the node's report.
+type Place = (ShardId, NodeId, usize);
+
 /// What one node knows of the cluster at one moment.
 #[derive(Clone)]
 pub struct Observation {
@@ -38,9 +42,9 @@ pub struct Observation {
     pub state: ClusterState,
     /// Why shards of the observing node have ended.
     pub ended: BTreeMap<ShardId, String>,
-    /// The reports of the nodes that answered, by shard. A shard talks only to peers with the same
-    /// shard number, so shards that this node does not serve are missing.
-    pub reports: BTreeMap<ShardId, Reports>,
+    reports: BTreeMap<ShardId, Reports>,
+    /// Where each group's leader is among `reports`. Nearly every question begins with it.
+    leaders: OnceLock<BTreeMap<GroupId, Place>>,
     /// The replicas that are behind and get no further, and for how long. Only for a status.
     pub standing_still: BTreeMap<ReplicaId, Duration>,
 }
@@ -48,8 +52,8 @@ pub struct Observation {
 impl Observation {
     /// An observation without reports yet.
     pub fn new(own: NodeId, nodes: usize, state: ClusterState) -> Self {
-        let (ended, reports, standing_still) = Default::default();
-        Self { own, nodes, state, ended, reports, standing_still }
+        let (ended, reports, leaders, standing_still) = Default::default();
+        Self { own, nodes, state, ended, reports, leaders, standing_still }
     }
 
     /// Adds the reports that one shard of the observing node has collected.
@@ -57,7 +61,19 @@ impl Observation {
         for report in reports.values_mut() {
             report.replicas.sort_by_key(|replica| replica.group_id);
         }
-        self.reports.insert(shard, reports);
+        self.reports_mut().insert(shard, reports);
+    }
+
+    /// The reports of the nodes that answered, by shard. A shard talks only to peers with the same
+    /// shard number, so shards that this node does not serve are missing.
+    pub fn reports(&self) -> &BTreeMap<ShardId, Reports> {
+        &self.reports
+    }
+
+    /// The same, to change them. Each report's replicas must stay sorted by group.
+    pub fn reports_mut(&mut self) -> &mut BTreeMap<ShardId, Reports> {
+        self.leaders.take();
+        &mut self.reports
     }
 
     /// The report of a node's shard 0, which answers whenever the node is up.
@@ -80,9 +96,29 @@ impl Observation {
     /// A group's leader and its replica report. If two nodes claim to lead, the newer term wins. A
     /// leader that no majority follows does not count.
     pub fn leader(&self, group_id: GroupId) -> Option<(NodeId, &ReplicaReportV1)> {
-        let reports = self.reports.values().flatten();
-        let all = reports.filter_map(|(node, report)| Some((*node, of_group(report, group_id)?)));
-        all.filter(|(_, replica)| replica.is_followed()).max_by_key(|(_, replica)| replica.term)
+        let place = *self.leaders.get_or_init(|| self.find_leaders()).get(&group_id)?;
+        Some((place.1, self.at(place)))
+    }
+
+    fn at(&self, (shard, node, position): Place) -> &ReplicaReportV1 {
+        &self.reports[&shard][&node].replicas[position]
+    }
+
+    fn find_leaders(&self) -> BTreeMap<GroupId, Place> {
+        let mut leaders = BTreeMap::new();
+        for (&shard, reports) in &self.reports {
+            for (&node, report) in reports {
+                let all = report.replicas.iter().enumerate();
+                for (position, leader) in all.filter(|(_, it)| it.is_followed()) {
+                    let place = (shard, node, position);
+                    let known = leaders.entry(GroupId(leader.group_id)).or_insert(place);
+                    if self.at(*known).term <= leader.term {
+                        *known = place;
+                    }
+                }
+            }
+        }
+        leaders
     }
 }
 

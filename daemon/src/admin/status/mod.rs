@@ -8,6 +8,8 @@ mod snapshots;
 mod standstills;
 mod volumes;
 
+use std::time::Instant;
+
 use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
 use ballast_node::cluster::health::{Provisioning, VolumeHealth};
@@ -16,12 +18,29 @@ use ballast_node::config::Founder;
 
 use super::ancestry::listed;
 use super::status_report::{StatusReport, count};
-pub use onsets::Onsets;
+use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
-pub use standstills::Standstills;
+use standstills::Standstills;
 pub use volumes::all_maps_are_damaged;
 
-/// The answer to `GetStatus`.
+/// What this process remembers from one status to the next.
+#[derive(Default)]
+pub struct Watcher {
+    onsets: Onsets,
+    standstills: Standstills,
+}
+
+impl Watcher {
+    /// The answer to `GetStatus`, with the time at which each reason first appeared.
+    pub fn status(&self, mut status_report: StatusReport) -> api::GetStatusResponse {
+        status_report.standing_still = self.standstills.watch(&status_report, Instant::now());
+        let mut status = status(&status_report);
+        self.onsets.date(&mut status, status_report.wall_ms());
+        status
+    }
+}
+
+/// The cluster's health at one moment.
 pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
     let mut reasons = Vec::new();
     nodes::own_shards(status_report, &mut reasons);
@@ -164,7 +183,7 @@ mod tests {
                 ..ReplicaReportV1::default()
             };
             let report = NodeReportV1 { replicas: vec![report], ..NodeReportV1::default() };
-            status_report.reports.insert(ShardId(0), [(replica.node, report)].into());
+            status_report.reports_mut().insert(ShardId(0), [(replica.node, report)].into());
             let codes = status(&status_report).reasons.into_iter().map(|reason| reason.code);
             let known = ["replicas-differ", "blocks-damaged", "writes-wait"];
             codes.filter(|code| known.contains(&&**code)).collect::<Vec<_>>()
@@ -202,7 +221,7 @@ mod tests {
             peer_address: "10.0.0.2:7430".to_owned(),
             labels: [].into(),
         }));
-        status_report.reports.insert(ShardId(0), (1..).map(NodeId).zip(reports).collect());
+        status_report.reports_mut().insert(ShardId(0), (1..).map(NodeId).zip(reports).collect());
         let status = status(&status_report);
         let mut all = status.reasons.into_iter().chain(status.notes);
         all.find(|reason| reason.code == code).map(|reason| reason.message)

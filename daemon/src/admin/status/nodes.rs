@@ -37,7 +37,7 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
     }
-    let unseen = |volume: &&Volume| !status_report.reports.contains_key(&volume.shard);
+    let unseen = |volume: &&Volume| !status_report.reports().contains_key(&volume.shard);
     let unseen: BTreeSet<_> =
         status_report.state.volumes().filter(unseen).map(|volume| volume.shard).collect();
     for shard in unseen {
@@ -86,7 +86,7 @@ pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
 
 /// Reports live nodes that can't reach each other: one more failure may then cost the majority.
 pub fn links(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let Some(reports) = status_report.reports.get(&ShardId(0)) else { return };
+    let Some(reports) = status_report.reports().get(&ShardId(0)) else { return };
     for (&from, report) in reports {
         let lacks = |to: &&NodeId| **to != from && !report.links.contains(&to.0);
         let joined = reports.keys().filter(|to| status_report.state.node(**to).is_some());

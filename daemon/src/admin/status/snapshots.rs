@@ -161,7 +161,7 @@ mod tests {
 
     fn said(state: &ClusterState, report: NodeReportV1, code: &str) -> Option<api::HealthReason> {
         let mut status_report = status_report(state.clone());
-        status_report.reports.insert(ShardId(0), [(NodeId(1), report)].into());
+        status_report.reports_mut().insert(ShardId(0), [(NodeId(1), report)].into());
         status(&status_report).reasons.into_iter().find(|reason| reason.code == code)
     }
 

@@ -90,13 +90,14 @@ fn well(replicas: u32) -> StatusReport {
     };
     let reports = [(ShardId(0), (1..=3).map(NodeId).map(report).collect())].into();
     let mut well = status_report(state);
-    (well.members, well.nodes, well.reports) = (Members::new(well.own, &founders()), 3, reports);
+    (well.members, well.nodes) = (Members::new(well.own, &founders()), 3);
+    *well.reports_mut() = reports;
     assert_eq!(status(&well).reasons, []);
     well
 }
 
 fn node(report: &mut StatusReport, id: u32) -> &mut NodeReportV1 {
-    report.reports.get_mut(&ShardId(0)).unwrap().get_mut(&NodeId(id)).unwrap()
+    report.reports_mut().get_mut(&ShardId(0)).unwrap().get_mut(&NodeId(id)).unwrap()
 }
 
 fn replica(report: &mut StatusReport, id: u32) -> &mut ReplicaReportV1 {
@@ -225,7 +226,7 @@ fn a_new_cluster_waits_for_its_first_node_and_needs_no_recovery() {
     (report.own, report.members, report.nodes) =
         (NodeId(2), Members::new(NodeId(2), &founders()), 3);
     report
-        .reports
+        .reports_mut()
         .insert(ShardId(0), [2, 3].map(|id| (NodeId(id), NodeReportV1::default())).into());
     assert_says(&report, &["a new cluster waits for n1"], &["recover", "level-behind"]);
 }
@@ -234,7 +235,7 @@ fn a_new_cluster_waits_for_its_first_node_and_needs_no_recovery() {
 fn replacing_a_pool_waits_for_an_election_and_offers_force_only_for_a_real_lack() {
     let request = api::ReplacePoolRequest { node: "n1".to_owned(), ..Default::default() };
     let mut report = well(3);
-    report.reports.get_mut(&ShardId(0)).unwrap().remove(&NodeId(1));
+    report.reports_mut().get_mut(&ShardId(0)).unwrap().remove(&NodeId(1));
     let refusal = |report: &_| to_replace(report, &request).err().unwrap().message().to_owned();
     assert!(waits_for_election(&report, &request));
     assert!(refusal(&report).contains("not known") && !refusal(&report).contains("force"));
@@ -260,7 +261,7 @@ fn a_low_level_a_pool_in_memory_and_a_grown_disk_are_notes() {
 fn a_volume_whose_majority_needs_a_stalled_replica_is_unavailable() {
     let mut report = well(3);
     fall_behind(&mut report);
-    report.reports.get_mut(&ShardId(0)).unwrap().remove(&NodeId(2));
+    report.reports_mut().get_mut(&ShardId(0)).unwrap().remove(&NodeId(2));
     assert_says(&report, &["volume-degraded"], &["volume-unavailable"]);
     replica(&mut report, 3).cramped = true;
     assert_says(&report, &["volume-unavailable", "hosts wait: start n2"], &["volume-degraded"]);
@@ -279,7 +280,7 @@ fn writes_that_wait_for_a_pool_that_is_too_small_name_its_node() {
 #[test]
 fn the_least_size_of_a_replacement_holds_the_data_of_its_volumes() {
     let mut report = well(3);
-    report.reports.get_mut(&ShardId(0)).unwrap().remove(&NodeId(3));
+    report.reports_mut().get_mut(&ShardId(0)).unwrap().remove(&NodeId(3));
     replica(&mut report, 1).used_bytes = Some(1000 * MIB);
     let request = api::ReplacePoolRequest { node: "n3".to_owned(), ..Default::default() };
     let least = to_replace(&report, &request).unwrap().least_bytes / MIB;
