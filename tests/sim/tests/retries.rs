@@ -5,9 +5,11 @@ use ballast_block::{BlockRange, NodeId};
 use ballast_raft_store::entry::Origin;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::disk::DiskFaults;
+use ballast_sim::host::nbd::{Command, NbdClient};
 use ballast_sim::scene::{Asked, Scene, play};
 use ballast_volume::split::Operation;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use futures_util::FutureExt;
 
 use crate::tier::seeds;
 
@@ -67,5 +69,19 @@ fn a_forwarded_write_is_answered_although_it_waits_longer_than_one_attempt() {
         let are_done = || writes.iter().all(Asked::is_answered);
         scene.until_within(16_000, "12 MiB are written at 1 MB/s", are_done).await;
         assert_eq!(scene.last_index(NodeId(2)) - before, 12, "a write was proposed twice");
+    });
+}
+
+#[test]
+fn a_host_that_gave_up_half_a_request_sends_no_other_into_its_data() {
+    play(0, Sizes::default(), None, async |scene| {
+        let address = scene.ballast.nbd_address(NodeId(1));
+        let sent = scene.host().does(async move |env| {
+            let client = NbdClient::connect(&env, &address, "vol-0", false).await.unwrap();
+            let large = Command::Write { offset: 0, data: vec![1; 1 << 20] };
+            assert!(client.run(large).now_or_never().is_none());
+            client.run(Command::Flush).await
+        });
+        assert!(sent.within(1_000).await.is_some_and(|it| it.is_err()), "it was sent");
     });
 }

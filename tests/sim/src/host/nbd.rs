@@ -114,6 +114,8 @@ pub struct NbdClient {
 struct Shared {
     next: Cell<u64>,
     lost: Cell<bool>,
+    /// A request is being sent, or its sender has given up half-way.
+    is_within_request: Cell<bool>,
     waiting: RefCell<BTreeMap<u64, Waiting>>,
 }
 
@@ -224,12 +226,22 @@ impl NbdClient {
         request.put_u64(offset);
         request.put_u32(length);
         request.extend_from_slice(&payload);
-        let sent = self.writer.lock().await.write_all(&request).await;
-        if sent.is_err() {
+        if self.send(&request).await.is_err() {
             self.shared.lost.set(true);
             return Err(NbdError::Lost);
         }
         answered.await.unwrap_or(Err(NbdError::Lost))
+    }
+
+    /// Sends nothing after half a request: the server would take it for that one's data.
+    async fn send(&self, request: &[u8]) -> io::Result<()> {
+        let mut writer = self.writer.lock().await;
+        if self.shared.is_within_request.replace(true) {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        writer.write_all(request).await?;
+        self.shared.is_within_request.set(false);
+        Ok(())
     }
 }
 
