@@ -312,6 +312,12 @@ impl Ballast {
         self.shard(id, ShardId(nth as u32)).is_some_and(|node| node.admin().is_ready())
     }
 
+    /// Whether a pool of `node` has no space for a host's largest write.
+    pub fn has_full_pool(&self, id: NodeId) -> bool {
+        let least = self.request_blocks_max() * BLOCK_SIZE_U64;
+        self.running_shards(id).iter().any(|node| node.pool().space().free < least)
+    }
+
     /// Performs `act` on `node`, regardless of other faults.
     pub async fn act(&self, world: &World, id: NodeId, act: Act) {
         // Shard 0 last: the others need it.

@@ -35,7 +35,7 @@ use crate::machine::{Crash, MachineOptions};
 use crate::nemesis::{Nemesis, start_if_down};
 use crate::oracle::Oracle;
 use crate::panics;
-use crate::plan::Plan;
+use crate::plan::{FULL_POOL_PATIENCE_MS, Plan};
 use crate::world::{World, run};
 
 /// First machine number of hosts.
@@ -357,7 +357,15 @@ impl Cluster {
         let before: Vec<u64> = hosts.iter().map(|host| host.answered()).collect();
         hosts.iter().for_each(|host| host.idle_until(u64::MAX));
         let yield_at = self.world.now_ms() + YIELD_MS;
+        // Snapshots and clones can fill a pool that the volumes fit.
+        let is_full = |id: &NodeId| self.ballast.has_full_pool(*id);
+        let allow_for_full_pools = || {
+            if self.world.now_ms() >= yield_at && self.nodes.iter().any(is_full) {
+                hosts.iter().for_each(|host| host.wait_at_least(FULL_POOL_PATIENCE_MS));
+            }
+        };
         self.until("every host gets answers again", || {
+            allow_for_full_pools();
             let served = hosts.iter().zip(&before).filter(|(host, at)| host.answered() >= *at + 3);
             let served: Vec<_> = served.map(|(host, _)| host).collect();
             if self.world.now_ms() >= yield_at {
@@ -376,6 +384,7 @@ impl Cluster {
         let mut machines: Vec<NodeId> = self.hosts.borrow().iter().map(|(id, _)| *id).collect();
         machines.extend(self.claimants.borrow().iter().copied());
         self.until("every host finishes", || {
+            allow_for_full_pools();
             machines.iter().all(|id| self.world.machine(*id).is_some_and(|host| !host.is_running()))
         })
         .await

@@ -18,6 +18,9 @@ use crate::knobs::{self, Knobs};
 use crate::nemesis::Faults;
 use crate::rng::Rng;
 
+/// A full pool refuses a write only after a delay; a host that retries sooner gets no reply.
+pub(crate) const FULL_POOL_PATIENCE_MS: u64 = 15_000;
+
 /// Size in blocks of the largest volume that leaves free space on every pool.
 const FITTING_BLOCKS: u64 = 8 << 10;
 
@@ -112,9 +115,7 @@ impl Plan {
         let alone = writers == 1 || mix.leased;
         mix.conns = if alone { *conns.pick(&[0, 0, 2, 4]) } else { 0 };
         if !has_space {
-            // A full pool refuses a write only after a delay; a host that retries sooner gets no
-            // reply.
-            mix.patience_ms = mix.patience_ms.max(15_000);
+            mix.patience_ms = mix.patience_ms.max(FULL_POOL_PATIENCE_MS);
         }
         if has_space && !mix.scattered {
             draw_sectors(&mut mix, &Rng::named(seed, "sectors", 0), ballast);

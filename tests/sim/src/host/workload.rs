@@ -150,6 +150,7 @@ pub struct Host {
     /// See [`Host::idle_until`].
     idle_until_ms: Cell<u64>,
     stopping: Cell<bool>,
+    least_patience_ms: Cell<u64>,
     violation: RefCell<Option<Violation>>,
 }
 
@@ -183,6 +184,7 @@ impl Host {
             in_flight: Cell::new(0),
             idle_until_ms: Cell::new(0),
             stopping: Cell::new(false),
+            least_patience_ms: Cell::new(0),
             violation: RefCell::new(None),
         })
     }
@@ -416,8 +418,13 @@ impl Host {
         Tag { queue, tag, count: self.rng.draw() as u32 }
     }
 
+    /// Makes it wait for an answer at least that long from now on.
+    pub fn wait_at_least(&self, ms: u64) {
+        self.least_patience_ms.set(ms);
+    }
+
     fn patience(&self) -> Duration {
-        Duration::from_millis(self.mix.patience_ms)
+        Duration::from_millis(self.mix.patience_ms.max(self.least_patience_ms.get()))
     }
 
     /// Connect timeout. A server may take a second to reject a lease that it does not know yet.
