@@ -232,7 +232,6 @@ fn alert_rules_are_valid_and_name_documented_metrics() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
     let rules = format!("{root}/deploy/prometheus/ballast-alerts.yaml");
     run("promtool", &["check", "rules", &rules]);
-    run("promtool", &["test", "rules", &rules.replace(".yaml", "-test.yaml")]);
     let documented = include_str!("../../docs/reference/metrics.md");
     let text = fs::read_to_string(&rules).unwrap();
     let cases = include_str!("../../deploy/prometheus/ballast-alerts-test.yaml");
@@ -259,4 +258,13 @@ fn a_printed_command_can_be_pasted_whatever_the_folder_is_called() {
     let line = printed.lines().find(|line| line.contains(" dev-node ")).unwrap();
     let words = run("sh", &["-c", &format!("printf '%s\\n' {line}")]);
     assert_eq!(words.lines().nth(3), Some(data.as_str()), "{line}");
+}
+
+mod long {
+    #[test]
+    fn each_alert_fires_when_it_should() {
+        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+        let cases = format!("{root}/deploy/prometheus/ballast-alerts-test.yaml");
+        super::run("promtool", &["test", "rules", &cases]);
+    }
 }

@@ -252,14 +252,18 @@ fn many_short_runs() {
     }
 }
 
-#[test]
-fn some_long_runs() {
-    let (mut written, mut cleaned) = (0, 0);
-    for seed in 100..106 {
-        let (more_written, more_cleaned) = crash_repeatedly(seed, 3, 1500);
-        written += more_written;
-        cleaned += more_cleaned;
+mod long {
+    use super::*;
+
+    #[test]
+    fn some_long_runs() {
+        let (mut written, mut cleaned) = (0, 0);
+        for seed in 100..106 {
+            let (more_written, more_cleaned) = crash_repeatedly(seed, 3, 1500);
+            written += more_written;
+            cleaned += more_cleaned;
+        }
+        // Several times the pool's size was written, so segments were cleaned and used again.
+        assert!(written > 3 * PoolGeometry::BYTES_MIN && cleaned > 20, "{written} {cleaned}");
     }
-    // Several times the pool's size was written, so segments were cleaned and used again.
-    assert!(written > 3 * PoolGeometry::BYTES_MIN && cleaned > 20, "{written} {cleaned}");
 }

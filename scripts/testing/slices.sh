@@ -15,6 +15,7 @@ slices_for() {
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
         crates/attach/* | csi-shim/*) echo csi guest kubernetes kubernetes-faults conformance conformance-multi ;;
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
+        deploy/prometheus/*) echo simulator sources ;;
         deploy/*) echo sources kubernetes kubernetes-faults conformance conformance-multi ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
         crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;

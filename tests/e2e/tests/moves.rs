@@ -31,39 +31,6 @@ fn is_on(cluster: &Cluster, volume: &str, wanted: &[u32]) {
 }
 
 #[test]
-fn a_volume_goes_round_five_nodes_and_from_one_replica_to_five_under_load() {
-    let cluster = start("moves-round");
-    let mut load = Verify::start(&cluster.scratch, &[&cluster.uri_of(1, "db")], &[]);
-    for from in 1..=5 {
-        load.progress(100, 60);
-        let to = (from + 2) % 5 + 1;
-        ctl(&cluster, &format!("volume move db --from {from} --to {to} --wait"));
-        assert!(cluster.replicas("db").iter().any(|it| it.node == to && it.in_sync));
-    }
-    for (count, nodes) in [(1, &[1][..]), (5, &[1, 2, 3, 4, 5]), (1, &[1])] {
-        ctl(&cluster, &format!("volume set db --replicas {count} --wait"));
-        is_on(&cluster, "db", nodes);
-        load.progress(100, 60);
-    }
-    ctl(&cluster, "volume move db --from 1 --to 4 --wait");
-    load.progress(100, 60);
-    assert_eq!(load.lost, [0; 0], "a connection broke");
-    load.finish().assert_ok();
-    is_on(&cluster, "db", &[4]);
-
-    ctl(&cluster, "snapshot create kept --volume db");
-    ctl(&cluster, "volume delete db --yes");
-    let listed = json(&cluster, "snapshot list");
-    let id = listed["snapshots"][0]["volume_id"].as_str().expect("it has one");
-    ctl(&cluster, &format!("volume move {id} --from 4 --to 2 --wait"));
-    is_on(&cluster, id, &[2]);
-    let again = format!("--endpoint {} volume move {id} --from 4 --to 2", cluster.node(1).grpc);
-    let again =
-        output(&program("ballastctl").display().to_string(), &Vec::from_iter(again.split(' ')));
-    assert!(again.status.success() && again.stderr.starts_with(b"nothing to move"), "{again:?}");
-}
-
-#[test]
 fn replicas_are_changed_as_the_guide_says() {
     let mut cluster = start("moves-guide");
     let mut shell = Shell::beside(&cluster);
@@ -93,4 +60,44 @@ fn replicas_are_changed_as_the_guide_says() {
     cluster.kill(1);
     db.assert_at(&cluster.uri_of(4, "db"));
     db.assert_at(&cluster.uri_of(5, "wide"));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_volume_goes_round_five_nodes_and_from_one_replica_to_five_under_load() {
+        let cluster = start("moves-round");
+        let mut load = Verify::start(&cluster.scratch, &[&cluster.uri_of(1, "db")], &[]);
+        for from in 1..=5 {
+            load.progress(100, 60);
+            let to = (from + 2) % 5 + 1;
+            ctl(&cluster, &format!("volume move db --from {from} --to {to} --wait"));
+            assert!(cluster.replicas("db").iter().any(|it| it.node == to && it.in_sync));
+        }
+        for (count, nodes) in [(1, &[1][..]), (5, &[1, 2, 3, 4, 5]), (1, &[1])] {
+            ctl(&cluster, &format!("volume set db --replicas {count} --wait"));
+            is_on(&cluster, "db", nodes);
+            load.progress(100, 60);
+        }
+        ctl(&cluster, "volume move db --from 1 --to 4 --wait");
+        load.progress(100, 60);
+        assert_eq!(load.lost, [0; 0], "a connection broke");
+        load.finish().assert_ok();
+        is_on(&cluster, "db", &[4]);
+
+        ctl(&cluster, "snapshot create kept --volume db");
+        ctl(&cluster, "volume delete db --yes");
+        let listed = json(&cluster, "snapshot list");
+        let id = listed["snapshots"][0]["volume_id"].as_str().expect("it has one");
+        ctl(&cluster, &format!("volume move {id} --from 4 --to 2 --wait"));
+        is_on(&cluster, id, &[2]);
+        let again = format!("--endpoint {} volume move {id} --from 4 --to 2", cluster.node(1).grpc);
+        let again =
+            output(&program("ballastctl").display().to_string(), &Vec::from_iter(again.split(' ')));
+        assert!(
+            again.status.success() && again.stderr.starts_with(b"nothing to move"),
+            "{again:?}"
+        );
+    }
 }

@@ -194,13 +194,13 @@ fn full_nodes(test: &str, nodes: &[u32], leads: bool) {
     cluster.assert_replicas_are_equal();
 }
 
-#[test]
-fn a_full_follower_holds_writes_and_recovers() {
-    full_nodes("full-follower", &[3], false);
-}
-
 mod long {
     use super::*;
+
+    #[test]
+    fn a_full_follower_holds_writes_and_recovers() {
+        full_nodes("full-follower", &[3], false);
+    }
 
     #[test]
     fn a_full_leader_holds_writes_and_recovers() {
