@@ -7,35 +7,27 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
 
-use ballast_block::buffer::BufferPool;
 use ballast_block::show::show_size;
-use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId};
+use ballast_block::{ClusterId, NodeId, ShardId};
 use ballast_env::Env;
-use ballast_env::clock::timeout;
 use ballast_env::linux::{LinuxShard, check_socket_path, lock_memory, mark_io_flusher};
 use ballast_env::network::Address;
-use ballast_node::cluster::Marks;
-use ballast_node::config::{Founder, NodeConfig};
+use ballast_node::config::{Contact, NodeConfig};
 use ballast_node::offline::trial::{Trial, try_start};
-use ballast_node::peers::identity::Identity;
-use ballast_node::peers::wire::{Frame, FrameReader, Kind};
+use ballast_node::peers::inquiry::InquiryV1;
 use ballast_node::wipe::Holds;
-use tokio::io::AsyncWriteExt;
 
 use crate::cli::CheckArguments;
 use crate::config::ConfigFile;
 use crate::descriptors::Shares;
 use crate::disk::Medium;
 use crate::error::DaemonError;
+use crate::joining::{self, disks};
 use crate::logging::say;
 use crate::settings::Settings;
 use crate::shell::quoted;
 use crate::{process, wipe};
-
-/// How long another node may take to identify itself.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// The result of one check.
 enum Found {
@@ -71,19 +63,32 @@ impl Report {
 /// [`DaemonError::Config`] when the file is not valid, [`DaemonError::Unready`] when something else
 /// is wrong.
 pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
-    let settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    let mut settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    joining::identify(&mut settings);
     settings.check_machine(process::machine_memory())?;
     settings.name_nodes();
     let first = settings.first();
-    let name = |it: &&Founder| it.node == first.node;
-    let name = first.founders.iter().find(name).map_or("", |it| &it.name);
+    let Contact { node, name, peer_address } = first.own().expect("the settings are checked");
     let mut report = Report::default();
-    let all = first.founders.len();
-    let own = format!("valid; this is {name}, number {} of {all} nodes", first.node.0);
+    let own = match first.lists_nodes() {
+        true => format!("valid; this is {name}, number {} of {} nodes", node.0, first.listed.len()),
+        false => format!("valid; this is {name}, at {peer_address}"),
+    };
+    let joins = !first.lists_nodes() && disks::owner(first).is_none();
     report.add(arguments.config.display(), Found::Good(own));
     let mut runs = false;
     for (shard, config) in (0..).map(ShardId).zip(&settings.shards) {
-        report.add(config.pool.display(), pool(config, shard, &arguments.config, &mut runs));
+        let found = match joins && disks::owner(config).is_none() {
+            true => match disks::check_is_empty(&settings, shard.0 as usize) {
+                Ok(()) => Found::Note(
+                    "no pool yet; one is made only if the cluster knows none under this name"
+                        .to_owned(),
+                ),
+                Err(error) => Found::Bad(error.to_string()),
+            },
+            false => pool(config, shard, &arguments.config, &mut runs),
+        };
+        report.add(config.pool.display(), found);
         if let Some(warning) = Medium::of(&config.pool).warning() {
             report.add(config.pool.display(), Found::Note(warning.to_owned()));
         }
@@ -92,9 +97,14 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     if let (_, Some(warning)) = Shares::of(&settings, process::allow_many_files()) {
         report.add("open files", Found::Note(warning));
     }
-    for founder in first.founders.iter().filter(|it| it.node != first.node) {
-        let address = &founder.peer_address;
-        report.add(format!("node {} at {address}", founder.name), peer(first.cluster, founder));
+    for Contact { node, name, peer_address } in first.listed.iter().filter(|it| it.node != *node) {
+        report.add(
+            format!("node {name} at {peer_address}"),
+            peer(first.cluster, Some(*node), peer_address),
+        );
+    }
+    for address in &first.join {
+        report.add(format!("join {address}"), peer(first.cluster, None, address));
     }
     if let Some(problem) = listens_unseen(first) {
         report.add("listen.peer", Found::Bad(problem));
@@ -173,7 +183,8 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
 pub fn listens_unseen(config: &NodeConfig) -> Option<String> {
     let is_loopback = |address| Some(resolve(address).ok()?.first()?.ip().is_loopback());
     let own = &config.own()?.peer_address;
-    let mut all = config.founders.iter().map(|founder| is_loopback(&founder.peer_address));
+    let mut all =
+        config.listed.iter().map(|it| &it.peer_address).chain(&config.join).map(is_loopback);
     let is_unseen =
         config.peer_listen.is_none() && is_loopback(own)? && all.any(|it| it == Some(false));
     is_unseen.then(|| {
@@ -238,45 +249,20 @@ async fn listener(env: &Env, address: &Address, runs: bool) -> Found {
     }
 }
 
-/// Identifies the node at an address. The hello names no cluster, so the node refuses it and
-/// changes nothing.
-async fn identify(env: &Env, address: &Address) -> io::Result<Option<Identity>> {
-    let mut stream = env.connect(address).await?;
-    let nobody = Identity {
-        cluster: ClusterId::default(),
-        node: NodeId(0),
-        shard: ShardId(0),
-        pool: PoolId::default(),
-        boot: 0,
-        incarnation: 0,
-        marks: Marks { settled: 0, settled_boot: 0, offered: 0 },
-        member: None,
-        known: Level::NEWEST,
-        level: Level::FIRST,
-    };
-    stream.write_all(&Frame::plain(Kind::Hello, 0, nobody.encode(None)).encode_head()).await?;
-    let reply = FrameReader::new(stream, BufferPool::default()).next().await;
-    Ok(reply.ok().and_then(|reply| Identity::decode(reply.body).ok()).map(|(peer, _)| peer))
-}
-
-fn peer(cluster: ClusterId, founder: &Founder) -> Found {
-    let address = &founder.peer_address;
+fn peer(cluster: ClusterId, expected: Option<NodeId>, address: &Address) -> Found {
     if let Err(error) = resolve(address) {
         return Found::Bad(format!("{error}: correct the name, or make it known here"));
     }
-    let answered = LinuxShard::run(async |env| {
-        let answered = timeout(&env, ANSWER_MAX, identify(&env, address)).await;
-        answered.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
-    });
-    match answered.and_then(|answered| answered) {
-        Ok(None) => Found::Bad("what answers there is no node's `peer` port".to_owned()),
-        Ok(Some(peer)) if peer.cluster != cluster => {
+    let answered = LinuxShard::run(async |env| InquiryV1::about(cluster).ask(&env, address).await);
+    match answered.flatten() {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Found::Bad(error.to_string()),
+        Ok((peer, _)) if peer.cluster != cluster => {
             Found::Bad(format!("a node of cluster {} answers there", peer.cluster))
         }
-        Ok(Some(peer)) if peer.node != founder.node => {
+        Ok((peer, _)) if expected.is_some_and(|it| it != peer.node) => {
             Found::Bad(format!("{} answers there: correct the addresses", peer.node))
         }
-        Ok(Some(_)) => Found::Good("answers".to_owned()),
+        Ok(_) => Found::Good("answers".to_owned()),
         Err(error) => Found::Note(format!(
             "does not answer ({error}): start ballastd there; if it runs, see to the network between, and whether its own file has the \
              same address (--others)"
@@ -306,16 +292,21 @@ fn others(arguments: &CheckArguments, report: &mut Report) -> Result<(), DaemonE
         let other = ConfigFile::read(path)?;
         let found = if other.cluster != own.cluster {
             Found::Bad(format!("is of cluster {}, and not of {}", other.cluster, own.cluster))
+        } else if own.join.is_some() || other.join.is_some() {
+            Found::Good("the same cluster".to_owned())
         } else if let Some(difference) = difference(&own, &other) {
             Found::Bad(difference)
         } else if let Some(first) = whose.insert(other.node, path.display().to_string()) {
-            Found::Bad(format!("is of node {}, as {first}: give each its own `node`", other.node))
+            Found::Bad(format!(
+                "is of node {}, as {first}: give each its own `node`",
+                other.node.unwrap_or(0)
+            ))
         } else if other.volumes != own.volumes {
             let effect =
                 "has other [volumes]: a volume behaves by the node that leads or serves it";
             Found::Note(effect.to_owned())
         } else {
-            Found::Good(format!("the same cluster and nodes, for node {}", other.node))
+            Found::Good(format!("the same cluster and nodes, for node {}", other.node.unwrap_or(0)))
         };
         report.add(path.display(), found);
     }

@@ -22,8 +22,7 @@ pub struct Cli {
 pub enum Command {
     /// Runs the storage node that a configuration file describes, until SIGTERM or SIGINT.
     Run(RunArguments),
-    /// Makes the pools of a new node, all or none, or one of them. Never done by `run`; what ever
-    /// was a pool is refused.
+    /// Makes the pools of a new node, all or none, or one of them. What ever was a pool is refused.
     Format(FormatArguments),
     /// Looks at all that a node needs for a start: the file, its disks, addresses and rights, and
     /// the other nodes. Changes nothing.
@@ -101,6 +100,15 @@ pub struct Overrides {
     /// Instead of `node`: which of the nodes this one is.
     #[arg(long, value_name = "ID")]
     pub node: Option<u32>,
+    /// Instead of `name`.
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Instead of `address`.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub address: Option<TcpAddress>,
+    /// In addition to `[labels]`; may be given more than once.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub label: Vec<(String, String)>,
     /// Instead of `pool` or `pools`; may be given more than once, in their order.
     #[arg(long, value_name = "PATH")]
     pub pool: Vec<PathBuf>,
@@ -128,6 +136,11 @@ pub struct Overrides {
     /// Instead of `log.format`.
     #[arg(long, value_name = "FORMAT", ignore_case = true)]
     pub log_format: Option<LogFormat>,
+}
+
+fn parse_label(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, as in zone=north")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 /// Of `ballastd format`.
@@ -165,6 +178,10 @@ pub struct RecoverArguments {
     /// once. Not needed for what was abandoned already with `ballastctl pool replace --force`.
     #[arg(long, value_name = "NODE|POOL")]
     pub lost: Vec<String>,
+    /// A node that is left, by name; give it once for each. Needed if the file has `join`, to show
+    /// that this node knows them all.
+    #[arg(long, value_name = "NODE")]
+    pub left: Vec<String>,
     /// Why, for the log.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
@@ -182,7 +199,7 @@ pub struct DevArguments {
     /// The folder that keeps the cluster: a new or empty one, or one that this command made.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
-    /// Number of nodes: 1, 3 or 5; 3 for a new cluster when not given.
+    /// Number of nodes; 3 for a new cluster when not given.
     #[arg(long, value_name = "N")]
     pub nodes: Option<u32>,
     /// A volume to create unless it exists; may be given more than once. A new cluster gets

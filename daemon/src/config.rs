@@ -1,6 +1,7 @@
 //! The configuration file's schema and parsing. `docs/reference/configuration.md` is the page for
 //! users; a test here parses its example.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -21,13 +22,26 @@ pub struct ConfigFile {
     #[serde(with = "cluster_id")]
     pub cluster: ClusterId,
     /// This node, as in `nodes`.
-    pub node: u32,
+    pub node: Option<u32>,
     /// The pool, where the node has one: a disk, partition or file.
     pub pool: Option<PathBuf>,
     /// The pools, if the node has several. Their order must not change: the index is the shard.
     pub pools: Option<Vec<PathBuf>>,
-    /// All nodes of the cluster.
+    /// All nodes of the cluster, unless the file has `join`.
+    #[serde(default)]
     pub nodes: Vec<NodeEntry>,
+    /// Where any nodes of the cluster listen for peers.
+    pub join: Option<Vec<TcpAddress>>,
+    /// With `join`: this node's name, if not the host's.
+    pub name: Option<String>,
+    /// With `join`: where the others reach this node.
+    pub address: Option<TcpAddress>,
+    /// With `join`: the pools, and how to make them. Their order must not change.
+    #[serde(default)]
+    pub disks: Vec<DiskEntry>,
+    /// This node's labels.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
     /// The highest feature level that the cluster may rise to.
     pub level_max: Option<u32>,
     /// Where to listen.
@@ -83,6 +97,21 @@ pub struct NodeEntry {
     pub name: String,
     /// Where the others reach it.
     pub peer: TcpAddress,
+}
+
+/// The place of a pool.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DiskEntry {
+    /// A disk, partition or file that exists.
+    pub path: Option<PathBuf>,
+    /// A directory that gets a pool file.
+    pub directory: Option<PathBuf>,
+    /// The size of that file.
+    pub size: Option<Size>,
+    /// Whether a node that joins formats it, if it is empty.
+    #[serde(default)]
+    pub format: bool,
 }
 
 /// Where to listen.
@@ -322,7 +351,7 @@ mod tests {
     #[test]
     fn the_documented_example_is_read_as_it_says() {
         let file: ConfigFile = toml::from_str(&example()).unwrap();
-        assert_eq!(file.node, 1);
+        assert_eq!(file.node, Some(1));
         assert_eq!(file.listen.nbd.len(), 2);
         assert_eq!(file.listen.nbd[1].0.to_string(), "unix:/run/ballast/nbd.sock");
         assert_eq!(file.log, Log { format: LogFormat::Json, level: "info".into() });
@@ -440,9 +469,8 @@ mod tests {
             error.contains("memory.requests is 256MiB, and this machine has 255MiB"),
             "{error}"
         );
-        let two = example.rsplit_once("[[nodes]]").unwrap().0;
-        let file = toml::from_str::<ConfigFile>(two).unwrap();
-        let error = crate::settings::Settings::check(file).map(drop).unwrap_err().to_string();
-        assert!(error.contains("2 entries"), "{error}");
+        let none = toml::from_str(example.split_once("\n[[nodes]]").unwrap().0).unwrap();
+        let error = crate::settings::Settings::check(none).map(drop).unwrap_err().to_string();
+        assert!(error.contains("join is missing"), "{error}");
     }
 }

@@ -4,7 +4,8 @@
 const SHOWN_CHARS: usize = 300;
 
 /// The keys that belong to no table.
-const TOP_KEYS: [&str; 5] = ["cluster", "node", "pool", "pools", "level_max"];
+const TOP_KEYS: [&str; 8] =
+    ["cluster", "join", "name", "address", "node", "pool", "pools", "level_max"];
 
 /// The parser's message, with the hint in the place of its own advice.
 pub fn advised(error: &toml::de::Error, hint: Option<&str>) -> String {
@@ -31,7 +32,9 @@ pub fn hint(text: &str, error: &toml::de::Error) -> Option<&'static str> {
             "write true or false, without quotes"
         }
         "nvme" if !value.starts_with('"') => "write one address in quotes: \"HOST:4420\"",
-        "nbd" | "pools" if !value.starts_with('[') => "write a list, also of one: [\"...\"]",
+        "nbd" | "pools" | "join" if !value.starts_with('[') => {
+            "write a list, also of one: [\"...\"]"
+        }
         "node" => "write this node's id in [[nodes]], a number without quotes",
         "id" | "level_max" => "write a whole number, without quotes",
         key if key.ends_with("_days") => "write a whole number of days, without quotes or unit",

@@ -1,6 +1,7 @@
 //! Divides the process's file descriptors among its listeners, so that connections to one of them
 //! can't take those that the others need.
 
+use ballast_node::cluster::limits::CLUSTER_NODES_MAX;
 use ballast_node::limits::{
     NBD_CONNECTIONS_MAX, NVME_CONNECTIONS_MAX, NVME_PASSING_ONE_IN, PEER_STRANGERS_MAX,
 };
@@ -13,6 +14,9 @@ const OF_PROCESS: usize = 64;
 
 /// Descriptors of a shard: pool, ring, runtime, and four connections with each of four peers.
 const OF_SHARD: usize = 32;
+
+/// A shard's connections with further peers. They get at most an eighth of all descriptors.
+const OF_FURTHER_PEERS: usize = 4 * (CLUSTER_NODES_MAX - 5);
 
 /// Connections that a listener takes however few descriptors there are.
 const CONNECTIONS_MIN: usize = 16;
@@ -54,10 +58,11 @@ impl Shares {
         let nvme = FULL.nvme + FULL.nvme / NVME_PASSING_ONE_IN;
         let shared =
             FULL.admin + shards * (usize::from(has_nbd) * FULL.nbd + usize::from(has_nvme) * nvme);
-        let left = files.saturating_sub(fixed).min(shared);
+        let peers = shards * OF_FURTHER_PEERS;
+        let left = files.saturating_sub(fixed + peers.min(files / 8)).min(shared);
         let share = |full: usize| (full * left / shared).max(CONNECTIONS_MIN);
         let (admin, nbd, nvme) = (share(FULL.admin), share(FULL.nbd), share(FULL.nvme));
-        (Self { admin, nbd, nvme }, fixed + shared)
+        (Self { admin, nbd, nvme }, fixed + peers + shared)
     }
 }
 

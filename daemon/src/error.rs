@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ballast_node::error::StartNodeError;
+use ballast_node::offline::join::JoinError;
 use ballast_node::offline::recover::RecoverError;
 use thiserror::Error;
 
@@ -52,6 +53,17 @@ pub enum DaemonError {
         /// What is there.
         holds: String,
     },
+    /// A node that joins may not format this disk by itself.
+    #[error("{path} is no pool of this cluster, and is not formatted: {problem}")]
+    NotFormatted {
+        /// The disk or file.
+        path: PathBuf,
+        /// Why, and what to do.
+        problem: String,
+    },
+    /// The cluster gave this machine no id.
+    #[error(transparent)]
+    Join(#[from] JoinError),
     /// The disk to wipe is in use, or does not hold the named pool.
     #[error("{}: {problem}", path.display())]
     Wipe {
@@ -113,7 +125,7 @@ impl DaemonError {
             | DaemonError::Config(_)
             | DaemonError::Recover(RecoverError::Unknown { .. } | RecoverError::Own(_))
             | DaemonError::StartNode(
-                StartNodeError::NodeNotListed(_) | StartNodeError::FoundersInvalid(_),
+                StartNodeError::NodeNotListed(_) | StartNodeError::ListInvalid(_),
             ) => 2,
             DaemonError::ShardEnded(error) => error.exit_code(),
             _ => 1,

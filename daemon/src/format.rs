@@ -1,27 +1,33 @@
 //! `ballastd format`: creates one or all of a new node's pools, only on explicit request.
 
+use std::fs;
+use std::path::{Path, PathBuf};
+
 use ballast_block::show::show_size;
 use ballast_block::{PoolId, ReplicaId, ShardId};
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
 use ballast_node::offline::format;
+use ballast_node::offline::join::Grant;
 use ballast_node::wipe::Holds;
 
 use crate::cli::FormatArguments;
 use crate::disk::{self, Medium};
 use crate::error::DaemonError;
 use crate::settings::Settings;
-use crate::{logging, wipe};
+use crate::{joining, logging, wipe};
 
 /// How to make a pool.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Making {
+pub struct Making<'a> {
     /// Create the pool as a new file of this many bytes.
     pub create: Option<u64>,
     /// Overwrite existing data, unless it is a pool.
     pub overwrite_foreign: bool,
     /// The new cluster group member, when replacing a pool that held one.
     pub replacement: Option<ReplicaId>,
+    /// The ids that the cluster gave to a node with `join`.
+    pub grant: Option<&'a Grant>,
 }
 
 /// Formats all configured pools, or the requested one, and prints their ids.
@@ -29,21 +35,37 @@ pub struct Making {
 /// # Errors
 /// [`DaemonError`]; a disk that has ever been a pool is refused, and then no pool is made.
 pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
-    let settings = Settings::load(&arguments.config, &arguments.overrides)?;
-    let wanted = wanted(arguments, settings.shards.len())?;
+    let mut settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    let mut wanted = wanted(arguments, settings.shards.len())?;
     logging::start(&settings.log);
-    let making = Making {
-        create: arguments.create.map(|size| size.0),
+    if !joining::identify(&mut settings) && !wanted.contains(&0) {
+        return Err(DaemonError::Usage("this node has no pool yet: leave --shard out".to_owned()));
+    }
+    let new_pools = settings.new_pools.clone();
+    let making = |shard: u32| Making {
+        create: arguments.create.map(|size| size.0).or(new_pools[shard as usize].create),
         overwrite_foreign: arguments.overwrite_foreign,
         replacement: arguments.replacement.map(ReplicaId),
+        grant: None,
     };
     for &shard in &wanted {
         check_is_no_own_pool(arguments, &settings, shard)?;
-        check(arguments, &settings.shards[shard as usize], making)?;
+        check(arguments, &settings.shards[shard as usize], making(shard))?;
+    }
+    let joins = !settings.first().lists_nodes() && wanted.contains(&0);
+    let grant = joins.then(|| joining::ask(&settings)).transpose()?;
+    if let Some(grant) = &grant {
+        settings.set_id(grant.node);
+    }
+    if joins {
+        // A waiting node starts as soon as it has its first pool.
+        wanted.reverse();
     }
     for &shard in &wanted {
         let config = &settings.shards[shard as usize];
-        logging::say(&format(config, ShardId(shard), making)?.to_string());
+        let making = Making { grant: grant.as_ref(), ..making(shard) };
+        let make = if making.create.is_some() && joins { format_new_file } else { format };
+        logging::say(&make(config, ShardId(shard), making)?.to_string());
         for warning in warnings(arguments, config) {
             eprintln!("ballastd: warning: the pool {} {warning}", config.pool.display());
         }
@@ -97,6 +119,10 @@ fn check_is_no_own_pool(
             "only after `ballastctl pool replace` has abandoned it, `ballastd wipe` frees its disk"
                 .to_owned()
         }
+        None if !config.lists_nodes() => {
+            "start the node; only if the cluster has removed it, `ballastd wipe` frees its disk"
+                .to_owned()
+        }
         None => "nothing is left to be formatted; start the node".to_owned(),
     };
     Err(DaemonError::OwnPool { path: config.pool.clone(), remedy })
@@ -122,7 +148,7 @@ fn wanted(arguments: &FormatArguments, shards: usize) -> Result<Vec<u32>, Daemon
 fn check(
     arguments: &FormatArguments,
     config: &NodeConfig,
-    making: Making,
+    making: Making<'_>,
 ) -> Result<(), DaemonError> {
     let Making { create, overwrite_foreign, .. } = making;
     if create.is_some() && config.pool.exists() {
@@ -154,11 +180,51 @@ fn check(
 ///
 /// # Errors
 /// [`DaemonError`].
-pub fn format(config: &NodeConfig, shard: ShardId, making: Making) -> Result<PoolId, DaemonError> {
-    let Making { create, overwrite_foreign, replacement } = making;
-    let made = LinuxShard::run(async |env| match shard {
-        ShardId(0) => format::format(&env, config, create, overwrite_foreign, replacement).await,
+pub fn format(
+    config: &NodeConfig,
+    shard: ShardId,
+    making: Making<'_>,
+) -> Result<PoolId, DaemonError> {
+    let Making { create, overwrite_foreign, replacement, grant } = making;
+    let made = LinuxShard::run(async |env| match (shard, grant) {
+        (ShardId(0), Some(grant)) => {
+            format::format_granted(&env, config, create, overwrite_foreign, grant).await
+        }
+        (ShardId(0), None) => {
+            format::format(&env, config, create, overwrite_foreign, replacement).await
+        }
         _ => format::format_further(&env, config, create, overwrite_foreign).await,
     });
     Ok(made.map_err(DaemonError::system("start a shard"))??)
+}
+
+/// Like [`format()`] for a new file. It gets its name only when it is whole, and never that of an
+/// existing one.
+///
+/// # Errors
+/// [`DaemonError`].
+pub fn format_new_file(
+    config: &NodeConfig,
+    shard: ShardId,
+    making: Making<'_>,
+) -> Result<PoolId, DaemonError> {
+    let (path, draft) = (&config.pool, draft_of(&config.pool));
+    if draft.exists() {
+        fs::remove_file(&draft).map_err(DaemonError::file("remove", &draft))?;
+    }
+    let pool = format(&NodeConfig { pool: draft.clone(), ..config.clone() }, shard, making)?;
+    let named = fs::hard_link(&draft, path).and_then(|()| fs::remove_file(&draft));
+    let synced = named.and_then(|()| fs::File::open(folder_of(path))?.sync_all());
+    synced.map_err(DaemonError::file("create", path))?;
+    Ok(pool)
+}
+
+/// The folder that a file is in.
+pub fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// The name of a new pool file until it is whole. A crash may leave it behind.
+pub fn draft_of(path: &Path) -> PathBuf {
+    path.with_extension("ballast-draft")
 }

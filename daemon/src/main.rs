@@ -17,6 +17,7 @@ mod error;
 mod format;
 mod gate;
 mod http;
+mod joining;
 mod limits;
 mod log_limit;
 mod logging;

@@ -46,7 +46,6 @@ pub struct Metrics {
     handle: PrometheusHandle,
     recorder: Arc<PrometheusRecorder>,
     cluster: String,
-    node: String,
 }
 
 impl Metrics {
@@ -61,9 +60,7 @@ impl Metrics {
         assert!(metrics::set_global_recorder(recorder.clone()).is_ok(), "installed once");
         ballast_node::admin::describe_metrics();
         describe();
-        let of = settings.first();
-        let (cluster, node) = (of.cluster.to_string(), of.node.0.to_string());
-        Self { handle, recorder, cluster, node }
+        Self { handle, recorder, cluster: settings.first().cluster.to_string() }
     }
 
     /// The recorder for a shard's thread.
@@ -89,7 +86,7 @@ impl Metrics {
         let labels = [
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("cluster", self.cluster.clone()),
-            ("node", self.node.clone()),
+            ("node", access.node().0.to_string()),
         ];
         gauge!("ballast_build_info", &labels).set(1.0);
         let mut page = self.handle.render();

@@ -2,6 +2,7 @@
 //!
 //! Owns the dialogue: prints the plan and the possible data loss first, and acts only if confirmed.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use ballast_block::ReplicaId;
@@ -18,7 +19,8 @@ use crate::settings::Settings;
 /// # Errors
 /// [`DaemonError`]; either nothing was written, or repeating the command resumes the recovery.
 pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
-    let settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    let mut settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    crate::joining::identify(&mut settings);
     logging::start(&settings.log);
     let shards = &settings.shards;
     let plan = LinuxShard::run(async |env| recover::plan(&env, shards, &arguments.lost).await);
@@ -44,6 +46,9 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
         );
         return Ok(());
     };
+    if !settings.first().lists_nodes() || !arguments.left.is_empty() {
+        check_survivors(&plan, &arguments.left)?;
+    }
     tracing::warn!(reason, lost = ?arguments.lost, "recovering the cluster from a minority");
     let done = LinuxShard::run(async |env| recover::execute(&env, shards, &plan).await);
     done.map_err(DaemonError::system("start a shard"))??;
@@ -52,6 +57,27 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
         new_disks(&plan)
     ));
     Ok(())
+}
+
+/// A node that was away while others joined would recover a cluster without them. Only the
+/// administrator can tell that it has missed some.
+fn check_survivors(plan: &Plan, named: &[String]) -> Result<(), DaemonError> {
+    let Fate::Recovered(left) = &plan.groups[0].fate else { return Ok(()) };
+    let known: BTreeSet<&String> =
+        left.values().filter_map(|it| plan.nodes.get(&it.node)).collect();
+    let problem = if named.is_empty() {
+        "add --left NAME for every node that is left, the same on each of them".to_owned()
+    } else if let Some(name) = named.iter().find(|name| !known.contains(name)) {
+        format!(
+            "this node knows no {name} among those that are left. If another one does, this node \
+             was away when it joined: name this node with --lost there, and never start it again"
+        )
+    } else if let Some(name) = known.iter().find(|name| !named.contains(name)) {
+        format!("name {name} with --left or with --lost")
+    } else {
+        return Ok(());
+    };
+    Err(DaemonError::Usage(format!("nothing was written: {problem}")))
 }
 
 /// The plan in human-readable form.

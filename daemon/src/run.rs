@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{NodeId, ShardId};
+use ballast_block::ShardId;
 use ballast_env::network::Address;
 use ballast_node::shards::{ShardWiring, wirings};
 use tokio::net::TcpListener;
@@ -14,6 +14,7 @@ use crate::cli::RunArguments;
 use crate::descriptors::Shares;
 use crate::error::DaemonError;
 use crate::gate::Gate;
+use crate::joining::Joining;
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
 use crate::shard::{self, Condition, Shard, ShardEnded};
@@ -36,7 +37,8 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
     let settings = Settings::load(&arguments.config, &arguments.overrides)?;
     logging::start(&settings.log);
-    if let Some(shard) = settings.shards.first().filter(|shard| !shard.pool.exists()) {
+    if let Some(shard) = settings.shards.first().filter(|it| it.lists_nodes() && !it.pool.exists())
+    {
         return Err(DaemonError::PoolMissing(shard.pool.clone()));
     }
     serve(settings)
@@ -116,24 +118,28 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     // Ports first: a node whose port is taken does not even open its pool.
     let grpc = listen("administration (listen.grpc)", settings.grpc.as_ref()).await?;
     let http = listen("metrics (listen.metrics)", settings.metrics.as_ref()).await?;
-    let node = settings.first().node;
+    let (joining, not_joined) = Joining::start(&settings);
     let overcommit_percent = settings.overcommit_percent;
     let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
-    let shards = start_shards(settings, &metrics)?;
+    let shards = start_shards(settings, &metrics, &joining)?;
     let first = shards.first().expect("a node has a shard").clone();
     let (stopping, is_stopping) = watch::channel(false);
-    let access =
-        Access { shards: shards.clone().into(), node, overcommit_percent, stopping: is_stopping };
+    let access = Access {
+        shards: shards.clone().into(),
+        joining,
+        overcommit_percent,
+        stopping: is_stopping,
+    };
     metrics.keep_up();
     if let Some(listener) = http {
         tokio::spawn(http::serve(listener, access.clone(), metrics));
     }
     if let Some(listener) = grpc {
-        tokio::spawn(admin::serve(Gate::new(listener, shares.admin), access));
+        tokio::spawn(admin::serve(Gate::new(listener, shares.admin), access.clone()));
     }
     for (shard, pool) in shards.iter().zip(pools) {
         tokio::spawn(disk::watch(shard.clone(), pool));
-        tokio::spawn(tell(node, shard.clone(), first.clone()));
+        tokio::spawn(tell(shard.clone(), access.clone()));
     }
     tokio::select! {
         biased;
@@ -141,27 +147,33 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
             let silent = || DaemonError::NodeEnded("shard 0 ended by itself".into());
             return Err(ended.map_or_else(silent, DaemonError::from));
         }
-        name = signals.next() => tracing::info!(%node, signal = name, "stopping"),
+        Ok(error) = not_joined => return Err(error),
+        name = signals.next() => tracing::info!(node = %access.node(), signal = name, "stopping"),
     }
     stopping.send_replace(true);
     stop(&shards).await?;
-    tracing::info!(%node, "stopped");
+    tracing::info!(node = %access.node(), "stopped");
     Ok(())
 }
 
 /// Starts one thread per pool, concurrently. The other shards wait for shard 0 on their own.
-fn start_shards(settings: Settings, metrics: &Metrics) -> Result<Vec<Shard>, DaemonError> {
+fn start_shards(
+    settings: Settings,
+    metrics: &Metrics,
+    joining: &Joining,
+) -> Result<Vec<Shard>, DaemonError> {
     let cluster = settings.first().cluster;
     let wirings = wirings(cluster, settings.shards.len());
     let start = |(config, wiring): (_, ShardWiring)| {
         let recorder = metrics.of_shard(wiring.shard());
-        shard::start(config, wiring, recorder)
+        shard::start(config, wiring, recorder, joining.clone())
     };
     settings.shards.into_iter().zip(wirings).map(start).collect()
 }
 
 /// Logs when a shard starts serving. Logs and reports the failure of any shard other than 0.
-async fn tell(node: NodeId, shard: Shard, first: Shard) {
+async fn tell(shard: Shard, access: Access) {
+    let node = access.joining.until_known().await;
     let is_first = shard.id() == ShardId(0);
     let id = shard.id();
     match shard.wait_for(|now| !matches!(now, Condition::Starting)).await {
@@ -173,8 +185,9 @@ async fn tell(node: NodeId, shard: Shard, first: Shard) {
         && !is_first
     {
         tracing::error!(%node, shard = %id, %reason, "a shard has ended, and the node's other shards continue: fix what the reason says and restart the node; if its disk is gone for \
-            good, abandon its pool with `ballastctl pool replace`");
-        report_ended(&first, id).await;
+            good, abandon its pool with `ballastctl pool replace`; if it is new, run \
+            `ballastd format --shard`");
+        report_ended(access.first(), id).await;
     }
 }
 

@@ -1,18 +1,22 @@
 //! A node's validated settings: the configuration file, overridden by flags.
 
-use std::collections::BTreeSet;
+mod shared;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
-use ballast_node::cluster::is_node_name;
+use ballast_node::cluster::limits::{CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_LABELS_MAX};
+use ballast_node::cluster::{are_labels_in_bounds, is_node_name};
 use ballast_node::config::LeasePolicy;
-use ballast_node::config::{Founder, NodeConfig};
+use ballast_node::config::{Contact, NodeConfig};
 use ballast_node::limits::{NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES};
 use ballast_node::{RaftSettings, Reads};
 
+pub use self::shared::NewPool;
 use crate::address::ListenAddress;
 use crate::cli::Overrides;
 use crate::config::{ConfigError, ConfigFile, Leases, Log, NodeEntry, RaftTimes, ReadPolicy};
@@ -36,6 +40,8 @@ const READ_CACHE: &str = "memory.read_cache";
 pub struct Settings {
     /// What each shard of the node needs, shard 0 first; they differ in their pools.
     pub shards: Vec<NodeConfig>,
+    /// How each shard's pool is made, if it is missing.
+    pub new_pools: Vec<NewPool>,
     /// Where to listen for administration.
     pub grpc: Option<Address>,
     /// Where to listen for metrics and health.
@@ -69,20 +75,14 @@ impl Settings {
         if file.cluster == ClusterId::default() {
             return setting("cluster", "is all zeroes: make a UUID of your own, with uuidgen");
         }
-        check_nodes(&file.nodes)?;
-        if !file.nodes.iter().any(|node| node.id == file.node) {
-            return setting("node", format!("is {}, which is not among `nodes`", file.node));
-        }
-        let pools = pools(file.pool, file.pools)?;
+        let mut node = match &file.join {
+            Some(join) => shared::node(&file, join)?,
+            None => listed_node(&file)?,
+        };
+        let (pools, new_pools) = shared::disks(&file)?;
+        node.labels = labels(file.labels)?;
         crate::logging::check_level(&file.log.level)
             .map_err(|problem| ConfigError::Setting { setting: "log.level", problem })?;
-        let founders = file.nodes.iter().map(|node| Founder {
-            node: NodeId(node.id),
-            name: node.name.clone(),
-            peer_address: node.peer.0.clone(),
-        });
-        let (cluster, id) = (file.cluster, NodeId(file.node));
-        let mut node = NodeConfig::new(cluster, id, PathBuf::new(), founders.collect());
         node.version = ballast_version::VERSION;
         node.peer_listen = file.listen.peer.map(|it| it.0);
         node.nbd_listen = file.listen.nbd.into_iter().map(|it| it.0).collect();
@@ -117,7 +117,7 @@ impl Settings {
         let shards = pools.into_iter().map(shard).collect();
         let overcommit_percent = overcommit_percent(file.volumes.overcommit_percent)?;
         let (log, lock_memory) = (file.log, file.memory.lock);
-        Ok(Self { shards, grpc, metrics, log, lock_memory, overcommit_percent })
+        Ok(Self { shards, new_pools, grpc, metrics, log, lock_memory, overcommit_percent })
     }
 
     /// Checks what depends on the machine that the node runs on.
@@ -142,9 +142,14 @@ impl Settings {
         Ok(())
     }
 
+    /// Gives a node with `join` its id, which is 0 until then.
+    pub fn set_id(&mut self, node: NodeId) {
+        self.shards = self.shards.iter().map(|shard| shard.with_id(node)).collect();
+    }
+
     /// Makes this process display node ids as names.
     pub fn name_nodes(&self) {
-        NodeId::show_as(self.first().founders.iter().map(|it| (it.node, it.name.clone())));
+        NodeId::show_as(self.first().listed.iter().map(|it| (it.node, it.name.clone())));
     }
 
     /// Shard 0's configuration. Everything but the pool applies to the whole node.
@@ -160,7 +165,8 @@ fn setting<T>(setting: &'static str, problem: impl Into<String>) -> Result<T, Co
 /// Paths in the file are relative to its folder.
 fn place(file: &mut ConfigFile, path: &Path) {
     let folder = path.parent().unwrap_or(Path::new(""));
-    for pool in file.pool.iter_mut().chain(file.pools.iter_mut().flatten()) {
+    let disks = file.disks.iter_mut().flat_map(|it| it.path.iter_mut().chain(&mut it.directory));
+    for pool in file.pool.iter_mut().chain(file.pools.iter_mut().flatten()).chain(disks) {
         if pool != Path::new("") {
             *pool = folder.join(&*pool);
         }
@@ -174,11 +180,12 @@ fn place(file: &mut ConfigFile, path: &Path) {
 
 pub(crate) fn apply(file: &mut ConfigFile, flags: &Overrides) {
     let Overrides { node, pool, peer_listen, nbd_listen, .. } = flags;
-    if let Some(node) = node {
-        file.node = *node;
-    }
+    file.node = node.or(file.node);
+    file.name = flags.name.clone().or(file.name.take());
+    file.address = flags.address.clone().or(file.address.take());
+    file.labels.extend(flags.label.clone());
     if !pool.is_empty() {
-        (file.pool, file.pools) = (None, Some(pool.clone()));
+        (file.pool, file.pools, file.disks) = (None, Some(pool.clone()), Vec::new());
     }
     file.listen.peer = peer_listen.clone().or(file.listen.peer.take());
     if !nbd_listen.is_empty() {
@@ -198,9 +205,61 @@ pub(crate) fn apply(file: &mut ConfigFile, flags: &Overrides) {
     }
 }
 
+/// The node of a file that lists all nodes.
+fn listed_node(file: &ConfigFile) -> Result<NodeConfig, ConfigError> {
+    if file.nodes.is_empty() {
+        return setting(
+            "join",
+            "is missing: give the addresses of some nodes, or list all in [[nodes]]",
+        );
+    }
+    let of_join = [
+        ("name", file.name.is_some()),
+        ("address", file.address.is_some()),
+        ("disks", !file.disks.is_empty()),
+    ];
+    if let Some((key, _)) = of_join.into_iter().find(|(_, is_set)| *is_set) {
+        return setting(key, "goes with `join`, and this file lists its nodes: take it out");
+    }
+    check_nodes(&file.nodes)?;
+    let Some(id) = file.node else {
+        return setting("node", "is missing: give this node's id in [[nodes]]");
+    };
+    if !file.nodes.iter().any(|node| node.id == id) {
+        return setting("node", format!("is {id}, which is not among `nodes`"));
+    }
+    let listed = file.nodes.iter().map(|node| Contact {
+        node: NodeId(node.id),
+        name: node.name.clone(),
+        peer_address: node.peer.0.clone(),
+    });
+    Ok(NodeConfig::new(file.cluster, NodeId(id), PathBuf::new(), listed.collect()))
+}
+
+fn labels(labels: BTreeMap<String, String>) -> Result<BTreeMap<String, String>, ConfigError> {
+    if are_labels_in_bounds(&labels) {
+        return Ok(labels);
+    }
+    let limit =
+        format!("at most {NODE_LABELS_MAX}, with keys and values of {LABEL_BYTES_MAX} bytes");
+    setting("labels", format!("has an empty key, or too much: a node has {limit}"))
+}
+
+/// Whether another machine could connect to it.
+fn is_reachable(address: &Address) -> bool {
+    match address {
+        Address::Tcp(socket) => socket.port() != 0 && !socket.ip().is_unspecified(),
+        Address::Host(_, port) => *port != 0,
+        Address::Unix(_) => false,
+    }
+}
+
 fn check_nodes(nodes: &[NodeEntry]) -> Result<(), ConfigError> {
-    if ![1, 3, 5].contains(&nodes.len()) {
-        return setting("nodes", format!("has {} entries: a cluster has 1, 3 or 5", nodes.len()));
+    if nodes.len() > CLUSTER_NODES_MAX {
+        return setting(
+            "nodes",
+            format!("has {} entries: a cluster has at most {CLUSTER_NODES_MAX}", nodes.len()),
+        );
     }
     let distinct = |what: &str, count: usize| match count == nodes.len() {
         true => Ok(()),
@@ -222,12 +281,7 @@ fn check_nodes(nodes: &[NodeEntry]) -> Result<(), ConfigError> {
                 "a name has lowercase letters, digits, '-' and '.' only, as in Kubernetes",
             );
         }
-        let is_reachable = match &node.peer.0 {
-            Address::Tcp(socket) => socket.port() != 0 && !socket.ip().is_unspecified(),
-            Address::Host(_, port) => *port != 0,
-            Address::Unix(_) => false,
-        };
-        if !is_reachable {
+        if !is_reachable(&node.peer.0) {
             return what("peer must be an address and port that the other nodes can connect to");
         }
     }
@@ -246,6 +300,10 @@ fn pools(one: Option<PathBuf>, several: Option<Vec<PathBuf>>) -> Result<Vec<Path
             return setting("pools", "and pool are both there: name all pools in `pools`");
         }
     };
+    check_pools(key, pools)
+}
+
+fn check_pools(key: &'static str, pools: Vec<PathBuf>) -> Result<Vec<PathBuf>, ConfigError> {
     if pools.is_empty() || pools.iter().any(|pool| pool == Path::new("")) {
         return setting(key, "is empty: name a disk, partition or file");
     }

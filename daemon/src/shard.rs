@@ -17,6 +17,7 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::DaemonError;
+use crate::joining::Joining;
 use crate::limits::SHARD_JOBS_MAX;
 use crate::prometheus::ShardRecorder;
 
@@ -25,7 +26,7 @@ type Job = Box<dyn FnOnce(Node) -> LocalBoxFuture<'static, ()> + Send>;
 /// A shard's state.
 #[derive(Clone, Debug)]
 pub enum Condition {
-    /// Opening its pool, or waiting for shard 0.
+    /// Opening its pool, or waiting for the node's id or for shard 0.
     Starting,
     /// It answers.
     Serving,
@@ -152,6 +153,7 @@ pub fn start(
     config: NodeConfig,
     wiring: ShardWiring,
     recorder: ShardRecorder,
+    joining: Joining,
 ) -> Result<Shard, DaemonError> {
     let id = wiring.shard();
     let (jobs, queue) = mpsc::channel(SHARD_JOBS_MAX);
@@ -159,7 +161,7 @@ pub fn start(
     let (stop, stopping) = watch::channel(false);
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
-        let shard_run = ShardRun { queue, tell: tell.clone(), stopping };
+        let shard_run = ShardRun { queue, tell: tell.clone(), stopping, joining };
         let ran = LinuxShard::run(|env| shard_run.run(env, config, wiring));
         let last = match ran {
             Ok(Ok(())) => Condition::Stopped,
@@ -188,6 +190,7 @@ struct ShardRun {
     queue: mpsc::Receiver<Job>,
     tell: watch::Sender<Condition>,
     stopping: watch::Receiver<bool>,
+    joining: Joining,
 }
 
 impl ShardRun {
@@ -197,9 +200,14 @@ impl ShardRun {
         config: NodeConfig,
         wiring: ShardWiring,
     ) -> Result<(), DaemonError> {
+        let started = async {
+            let id = self.joining.until_known().await;
+            let config = if config.lists_nodes() { config } else { config.with_id(id) };
+            Node::start_at(env, config, wiring).await
+        };
         let node = tokio::select! {
             biased;
-            node = Node::start_at(env, config, wiring) => node?,
+            node = started => node?,
             _ = self.stopping.wait_for(|&stop| stop) => return Ok(()),
         };
         self.tell.send_replace(Condition::Serving);

@@ -14,6 +14,8 @@ use crate::logging::say;
 /// The stand-in for a pool id that can't be read.
 const DAMAGED: &str = "damaged";
 
+/// The exit code of `blkid -p` when it finds no signature.
+const BLKID_NOTHING: i32 = 2;
 /// The exit code of `blkid -p` when it finds more than one signature, and prints none.
 const BLKID_AMBIVALENT: i32 = 8;
 
@@ -86,15 +88,27 @@ pub fn describe(holds: &Holds) -> String {
 
 /// `blkid`'s description of a disk that holds no pool; `None` if it is missing or finds nothing.
 pub fn foreign(path: &Path) -> Option<String> {
+    probe(path).ok().flatten()
+}
+
+/// What `blkid` finds on a disk.
+///
+/// # Errors
+/// When `blkid` can't be run, or fails.
+pub fn probe(path: &Path) -> io::Result<Option<String>> {
     let probe = |program| {
         let tags = ["-p", "-s", "TYPE", "-s", "LABEL", "-s", "PTTYPE", "-o", "export", "--"];
-        Command::new(program).args(tags).arg(path).output().ok()
+        Command::new(program).args(tags).arg(path).output()
     };
-    let said = probe("blkid").or_else(|| probe("/sbin/blkid"))?;
-    if said.status.code() == Some(BLKID_AMBIVALENT) {
-        return Some("several signatures, which `wipefs` lists".to_owned());
+    let said = probe("blkid").or_else(|_| probe("/sbin/blkid"))?;
+    match said.status.code() {
+        Some(0 | BLKID_NOTHING) => {}
+        Some(BLKID_AMBIVALENT) => {
+            return Ok(Some("several signatures, which `wipefs` lists".to_owned()));
+        }
+        _ => return Err(io::Error::other(said.status.to_string())),
     }
     let said = String::from_utf8_lossy(&said.stdout);
     let tags: Vec<&str> = said.lines().filter(|line| !line.starts_with("DEVNAME=")).collect();
-    (!tags.is_empty()).then(|| tags.join(", "))
+    Ok((!tags.is_empty()).then(|| tags.join(", ")))
 }

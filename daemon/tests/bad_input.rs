@@ -57,7 +57,7 @@ fn dev_refuses_before_it_writes() {
     let scratch = Scratch::new("bad-dev");
     let data = scratch.file("data");
     for (arguments, says) in [
-        (&["--nodes", "2"][..], "nodes"),
+        (&["--nodes", "101"][..], "nodes"),
         (&["--volume", "x"], "size"),
         (&["--volume", "x=12parsecs"], "12parsecs"),
         (&["--volume", "a/b=1GiB"], "a/b"),

@@ -70,6 +70,7 @@ pub struct Client {
     reason: Option<BinaryMetadataValue>,
 }
 
+#[derive(Clone)]
 struct Node {
     url: String,
     /// `HOST:PORT`.
@@ -218,6 +219,20 @@ impl Client {
         self.call(request, method).await
     }
 
+    /// Makes a new cluster of the first endpoint's node. No other is tried: a request whose answer
+    /// was lost would then make a second cluster.
+    ///
+    /// # Errors
+    /// As the other calls.
+    pub async fn create_cluster(&self) -> Result<v1::CreateClusterResponse, Status> {
+        let first =
+            Self { nodes: self.nodes[..1].into(), asked_first: Arc::default(), ..self.clone() };
+        let method = |mut admin: AdminClient<Channel>, request| async move {
+            admin.create_cluster(request).await
+        };
+        first.call(v1::CreateClusterRequest {}, method).await
+    }
+
     async fn call<Q, A, F>(
         &self,
         request: Q,
@@ -352,6 +367,10 @@ calls! {
     list_nodes(ListNodesRequest) -> ListNodesResponse;
     /// One node with its pools.
     get_node(GetNodeRequest) -> GetNodeResponse;
+    /// Keeps new replicas off a node, or allows them again.
+    cordon_node(CordonNodeRequest) -> CordonNodeResponse;
+    /// Begins to remove a node.
+    remove_node(RemoveNodeRequest) -> RemoveNodeResponse;
     /// Pools of a node, or all.
     list_pools(ListPoolsRequest) -> ListPoolsResponse;
     /// Abandons a pool, so that a new one can replace it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
-use std::sync::OnceLock;
+use std::sync::{OnceLock, RwLock};
 
 use uuid::Uuid;
 
@@ -69,26 +69,38 @@ uuid_id!(
     SnapshotId
 );
 
-/// A storage node, numbered by the administrator from 1. Displayed by name once the process has
+/// A storage node, numbered from 1. Displayed by name once the process has
 /// called [`NodeId::show_as`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
 /// Process-wide, like the logger: errors and log lines in every layer name nodes, but few layers
 /// know the configuration.
-static NODE_NAMES: OnceLock<BTreeMap<NodeId, String>> = OnceLock::new();
+static NODE_NAMES: OnceLock<RwLock<BTreeMap<NodeId, String>>> = OnceLock::new();
 
 impl NodeId {
-    /// Sets the nodes' display names. Only the first call in a process has an effect.
+    /// Makes this process display nodes by name, beginning with these.
     pub fn show_as(names: impl IntoIterator<Item = (NodeId, String)>) {
-        NODE_NAMES.get_or_init(|| names.into_iter().collect());
+        NODE_NAMES.get_or_init(RwLock::default);
+        Self::learn_names(names);
+    }
+
+    /// Adds names, if this process displays any.
+    pub fn learn_names(names: impl IntoIterator<Item = (NodeId, String)>) {
+        if let Some(known) = NODE_NAMES.get() {
+            let names = Vec::from_iter(names);
+            known.write().expect("no holder panics").extend(names);
+        }
     }
 }
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match NODE_NAMES.get().map(|names| names.get(self)) {
-            Some(Some(name)) => f.write_str(name),
+        match NODE_NAMES
+            .get()
+            .map(|names| names.read().expect("no holder panics").get(self).cloned())
+        {
+            Some(Some(name)) => f.write_str(&name),
             // No hyphen: `node-2` might be another node's name.
             Some(None) => write!(f, "node {}", self.0),
             None => write!(f, "node-{}", self.0),

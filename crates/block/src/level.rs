@@ -42,6 +42,8 @@ pub enum Feature {
     ReplayCopies,
     /// Moves of replicas, changes of their number, and clones with more than their source.
     ReplicaChanges,
+    /// Nodes that join and leave, and a cluster group that chooses its own voters.
+    Roster,
 }
 
 impl Feature {
@@ -59,7 +61,8 @@ impl Feature {
             | Feature::DroppedFloor
             | Feature::OfferSizes
             | Feature::ReplayCopies
-            | Feature::ReplicaChanges => Level(6),
+            | Feature::ReplicaChanges
+            | Feature::Roster => Level(6),
         }
     }
 }

@@ -40,18 +40,21 @@ impl ClusterState {
                 return Err(Refusal::PoolHoldsMajority { pool: pool.id, name, left, replicas });
             }
         }
-        let (left, nodes) = (self.members_without(pool), self.nodes.len());
+        let (left, nodes) =
+            (self.members_without(pool), self.nodes().filter(|it| it.votes).count());
         if pool.shard == ShardId(0) && left * 2 <= nodes {
             return Err(Refusal::PoolHoldsClusterMajority { pool: pool.id, left, nodes });
         }
         Ok(())
     }
 
-    /// Counts the nodes that would still have a cluster group member without `pool`.
+    /// Counts the voters that would still have a cluster group member without `pool`.
     fn members_without(&self, pool: &Pool) -> usize {
         let has_one = |node: &&Node| {
             let mut pools = self.pools_of(node.id, ShardId(0));
-            !node.replacing && pools.any(|it| it.id != pool.id && it.state != PoolState::Lost)
+            node.votes
+                && !node.replacing
+                && pools.any(|it| it.id != pool.id && it.state != PoolState::Lost)
         };
         self.nodes.values().filter(has_one).count()
     }

@@ -25,6 +25,8 @@ use crate::error::Refusal;
 use crate::limits::NODE_POOLS_MAX;
 use crate::lineage::{Marks, Past};
 use crate::records::{NodeState, Pool, PoolState};
+use crate::roster::RosterRefusal;
+use crate::roster::apply::check_stays;
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_node_booted;
 
@@ -89,6 +91,7 @@ impl ClusterState {
     /// Adds an unknown pool: the shard's first, or the replacement for a lost one.
     fn add_pool(&mut self, command: &NodeBooted) -> Result<Outcome, Refusal> {
         self.check_start_level(command)?;
+        check_stays(self, command.node)?;
         let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, offered, .. } =
             *command;
         if self.pools_on(node).count() >= NODE_POOLS_MAX {
@@ -99,9 +102,11 @@ impl ClusterState {
         let replaces = if shard == ShardId(0) {
             // A pool that holds a cluster group member must be the shard's only one. A second pool
             // with the same member would not know what the first promised (hazard **amnesia**).
-            let expected = self.nodes.get(&node).is_some_and(|known| {
-                known.replacing && known.member.is_some() && known.member == command.member
-            });
+            let expected = command.member.is_some_and(|it| self.nodes[&node].expects(it));
+            if !expected && others.is_empty() && self.nodes[&node].replacing {
+                // A file lists another machine under the id of one that is joining.
+                return Err(RosterRefusal::IdTaken { node }.into());
+            }
             if let Some(other) = others.last()
                 && command.member.is_some()
                 && !expected
@@ -121,7 +126,11 @@ impl ClusterState {
         let mark = NonZeroU64::new(offered);
         self.pools
             .insert(id, Pool { id, node, shard, boot_counter, incarnation, mark, space, state });
-        self.nodes.get_mut(&node).expect("the caller found it").state = NodeState::Active;
+        let record = self.nodes.get_mut(&node).expect("the caller found it");
+        record.state = NodeState::Active;
+        if replaces && shard == ShardId(0) {
+            (record.member, record.last_granted) = (command.member, None);
+        }
         if replaces {
             self.replace_replicas(node, shard, id);
         }

@@ -15,6 +15,7 @@ use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
 use crate::leases::are_sound;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
+use crate::roster::Duty;
 use crate::snapshots::codec::{rewrites, rewrites_record, snapshots};
 use crate::state::{ClusterState, FIRST_REPLICA};
 use crate::wire::{
@@ -141,6 +142,7 @@ impl ClusterState {
             volumes: Vec::new(),
             replicas: self.replicas.values().map(ReplicaRecord::from).collect(),
             level: self.level.number(),
+            removed: self.removed.iter().map(|node| node.0).collect(),
         }
     }
 
@@ -173,6 +175,7 @@ impl ClusterState {
         state.level = Level::from_number(record.level);
         state.next_group = record.next_group;
         state.next_replica = record.next_replica;
+        state.removed = record.removed.into_iter().map(NodeId).collect();
         for node in record.nodes {
             let node = Node::try_from(node)?;
             once(state.nodes.insert(node.id, node))?;
@@ -203,12 +206,15 @@ impl ClusterState {
     /// The first [`StateProblem`] found.
     pub fn check(&self) -> Result<(), StateProblem> {
         let last_group = self.volume_groups.keys().next_back().map_or(0, |group_id| group_id.0);
-        let members = self.nodes.values().filter_map(|node| node.member);
+        let members = self.nodes.values().filter_map(|node| node.last_granted.or(node.member));
         let replicas = self.replicas.keys().copied().chain(members);
         let last_replica = replicas.max().map_or(0, |replica| replica.0);
         if self.next_group <= last_group || self.next_replica <= last_replica.max(FIRST_REPLICA - 1)
         {
             return Err(StateProblem::CounterBehind);
+        }
+        if self.nodes.keys().any(|node| self.removed.contains(node)) {
+            return Err(StateProblem::Duplicate);
         }
         if self.pools.values().any(|pool| !self.nodes.contains_key(&pool.node)) {
             return Err(StateProblem::UnknownNode);
@@ -284,7 +290,13 @@ impl From<&Node> for NodeRecord {
             state: 0,
             member: node.member.map_or(0, |member| member.0),
             replacing: node.replacing,
+            last_granted: node.last_granted.map(|member| member.0),
+            is_learner: !node.votes,
+            duty: None,
         };
+        if node.duty != Duty::Serving {
+            record.set_duty(node.duty.into());
+        }
         record.set_state(node.state.into());
         record
     }
@@ -295,6 +307,7 @@ impl TryFrom<NodeRecord> for Node {
 
     fn try_from(record: NodeRecord) -> Result<Self, StateProblem> {
         let state = record.state().try_into()?;
+        let duty = record.duty.map_or(Ok(Duty::Serving), |_| record.duty().try_into())?;
         Ok(Node {
             id: NodeId(record.id),
             name: record.name,
@@ -303,6 +316,9 @@ impl TryFrom<NodeRecord> for Node {
             state,
             member: (record.member != 0).then_some(ReplicaId(record.member)),
             replacing: record.replacing,
+            last_granted: record.last_granted.map(ReplicaId),
+            votes: !record.is_learner,
+            duty,
         })
     }
 }

@@ -10,6 +10,7 @@ use thiserror::Error;
 
 use crate::changes::ChangeReplicas;
 use crate::records::{LeaseMode, PoolSpace, PoolState};
+use crate::roster::RosterCommand;
 use crate::snapshots::{
     CloneVolume, CreateSnapshot, FlattenVolume, RollbackVolume, SnapshotsApplied,
 };
@@ -178,6 +179,8 @@ pub enum Command {
     FlattenVolume(FlattenVolume),
     /// Take one step of a change of a volume's replicas. Returns the volume.
     ChangeReplicas(ChangeReplicas),
+    /// Changes which nodes belong to the cluster, or what is recorded of their part in it.
+    Roster(RosterCommand),
 }
 
 /// See [`Command::RegisterNode`].
@@ -338,6 +341,7 @@ impl Command {
             Command::RollbackVolume(_) => "rollback-volume",
             Command::FlattenVolume(_) => "flatten-volume",
             Command::ChangeReplicas(_) => "change-replicas",
+            Command::Roster(_) => "change-roster",
         }
     }
 
@@ -359,6 +363,7 @@ impl Command {
                 Feature::CutTimes.since().reader_version()
             }
             Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
+            Command::Roster(_) => Feature::Roster.since().reader_version(),
             Command::CloneVolume(_) => Feature::Clones.since().reader_version(),
             Command::AcquireSnapshotLease { .. } | Command::ReleaseSnapshotLease { .. } => {
                 Feature::Snapshots.since().reader_version()

@@ -80,6 +80,7 @@ impl From<&Command> for CommandKind {
             Command::RollbackVolume(it) => CommandKind::RollbackVolume(it.into()),
             Command::FlattenVolume(it) => CommandKind::FlattenVolume(it.into()),
             Command::ChangeReplicas(it) => CommandKind::ChangeReplicas(it.into()),
+            Command::Roster(it) => CommandKind::Roster(it.into()),
         }
     }
 }
@@ -179,6 +180,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::RollbackVolume(it) => Command::RollbackVolume(it.try_into()?),
             CommandKind::FlattenVolume(it) => Command::FlattenVolume(it.try_into()?),
             CommandKind::ChangeReplicas(it) => Command::ChangeReplicas(it.try_into()?),
+            CommandKind::Roster(it) => Command::Roster(it.try_into()?),
         })
     }
 }

@@ -17,6 +17,7 @@ use crate::limits::{
     NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
 };
 use crate::records::LeaseMode;
+use crate::roster::RosterRefusal;
 use crate::snapshots::SnapshotRefusal;
 
 /// The kind of a refusal; each is the gRPC status code of the same name.
@@ -206,7 +207,7 @@ pub enum Refusal {
     /// See the message.
     #[error(
         "pool {pool} can't be replaced: a cluster of {nodes} can't bring back what it held; a cluster of 3 \
-         or 5 nodes can"
+         or more nodes can"
     )]
     NotReplaceable { pool: PoolId, nodes: usize },
     /// See the message.
@@ -282,6 +283,9 @@ pub enum Refusal {
     /// See [`ChangeRefusal`].
     #[error(transparent)]
     Change(#[from] ChangeRefusal),
+    /// See [`RosterRefusal`].
+    #[error(transparent)]
+    Roster(#[from] RosterRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -331,6 +335,7 @@ impl Refusal {
             | Refusal::PoolHoldsClusterMajority { .. }
             | Refusal::LevelTooLow { .. }
             | Refusal::StartedAnew { .. }
+            | Refusal::Roster(_)
             | Refusal::StartTooOld { .. }
             | Refusal::ReplicaNotReplaceable { .. } => Code::FailedPrecondition,
             Refusal::NoSpace { .. }

@@ -27,6 +27,7 @@ mod placement;
 mod records;
 mod recovery;
 mod reply_codec;
+pub mod roster;
 mod shared_map;
 mod size;
 mod snapshots;
@@ -55,4 +56,6 @@ pub use snapshots::{
     SnapshotLease, SnapshotPhase, SnapshotRefusal, Snapshots, SnapshotsApplied, Source, Start,
 };
 pub use state::{ClusterState, Reply};
-pub use validate::{check_snapshot_name, check_volume_name, check_volume_size, is_node_name};
+pub use validate::{
+    are_labels_in_bounds, check_snapshot_name, check_volume_name, check_volume_size, is_node_name,
+};

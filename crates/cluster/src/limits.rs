@@ -22,8 +22,15 @@ pub const MOVE_POOL_PERCENT_MAX: u64 = SNAPSHOT_POOL_PERCENT_MAX;
 /// small ones, and few enough to leave the new pool to its hosts.
 pub const CLONES_MOVING_MAX: usize = 4;
 
-/// Nodes of a cluster group that bootstraps statically.
-pub const CLUSTER_NODES_MAX: usize = 5;
+/// Nodes of a cluster. Each has links to all others, and a member that the cluster group's leader
+/// sends to.
+pub const CLUSTER_NODES_MAX: usize = 100;
+
+/// Nodes of a cluster below feature level 6, where all of them vote.
+pub const VOTING_NODES_MAX: usize = 5;
+
+/// Nodes whose ids differ by a multiple of this would give out the same NVMe controller ids.
+pub const NODE_ID_PERIOD: u32 = 1000;
 
 /// Concurrent leases of one volume: hosts that read it, or that write a shared raw block volume.
 /// More than any shared-disk file system supports; each is fenced by an entry in the volume's log.

@@ -5,10 +5,12 @@ use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use crate::changes::apply::{note_lost_pool, note_successor};
 use crate::command::RegisterNode;
 use crate::error::Refusal;
-use crate::limits::CLUSTER_NODES_MAX;
+use crate::limits::{CLUSTER_NODES_MAX, VOTING_NODES_MAX};
 use crate::records::{
     Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
+use crate::roster::apply::check_stays;
+use crate::roster::{Duty, RosterRefusal};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_register_node;
 
@@ -16,6 +18,9 @@ impl ClusterState {
     pub(crate) fn register_node(&mut self, command: RegisterNode) -> Result<Outcome, Refusal> {
         check_register_node(&command)?;
         let RegisterNode { node: id, name, peer_address, labels } = command;
+        if self.removed.contains(&id) {
+            return Err(RosterRefusal::Removed { node: id }.into());
+        }
         if let Some(owner) = self.nodes.values().find(|node| node.name == name && node.id != id) {
             return Err(Refusal::NodeNameTaken { node: id, name, owner: owner.id });
         }
@@ -32,12 +37,23 @@ impl ClusterState {
             known.labels = labels;
             return Ok(Outcome::done(changed));
         }
-        if self.nodes.len() >= CLUSTER_NODES_MAX {
-            return Err(Refusal::TooManyNodes { node: id, limit: CLUSTER_NODES_MAX });
+        let all_vote = !self.level.has(Feature::Roster);
+        let limit = if all_vote { VOTING_NODES_MAX } else { CLUSTER_NODES_MAX };
+        if self.nodes.len() >= limit {
+            return Err(Refusal::TooManyNodes { node: id, limit });
         }
-        let state = NodeState::Registered;
-        let (member, replacing) = (None, false);
-        let node = Node { id, name, peer_address, labels, state, member, replacing };
+        let node = Node {
+            id,
+            name,
+            peer_address,
+            labels,
+            state: NodeState::Registered,
+            member: None,
+            replacing: false,
+            last_granted: None,
+            votes: all_vote,
+            duty: Duty::Serving,
+        };
         self.nodes.insert(id, node);
         Ok(Outcome::done(true))
     }
@@ -57,7 +73,8 @@ impl ClusterState {
         if pool.node != node {
             return Err(Refusal::PoolOnOtherNode { pool: id, owner: pool.node, node });
         }
-        if self.nodes.len() < 3 {
+        check_stays(self, node)?;
+        if self.nodes.len() < 3 && self.nodes[&node].votes {
             return Err(Refusal::NotReplaceable { pool: id, nodes: self.nodes.len() });
         }
         let serves = |other: &Pool| other.state != PoolState::Lost;

@@ -11,6 +11,7 @@ use crate::changes::offers_base;
 use crate::command::CreateVolume;
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, ReplicaState, Volume};
+use crate::roster::{Duty, RosterRefusal};
 use crate::state::ClusterState;
 
 /// A pool's sort key; the lowest is best.
@@ -38,7 +39,16 @@ pub fn choose(
     if registered < *wanted {
         return Err(Refusal::TooFewNodes { name: name.clone(), wanted: *wanted, registered });
     }
-    let shards = candidates(state, |_| true);
+    let serving = count(state.nodes().filter(|it| it.duty == Duty::Serving).count());
+    if serving < *wanted {
+        return Err(RosterRefusal::TooFewServing {
+            volume: name.clone(),
+            wanted: *wanted,
+            serving,
+        }
+        .into());
+    }
+    let shards = candidates(state, |pool| state.nodes[&pool.node].duty == Duty::Serving);
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
     for (&shard, nodes) in &shards {
         let mut ranks: Vec<Rank> = nodes.values().copied().flatten().collect();
@@ -75,10 +85,21 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
         return None;
     }
     let has_one = |node: &NodeId| state.all_replicas_of(volume.group_id).any(|it| it.node == *node);
-    let nodes = candidates(state, |pool| offers_base(state, volume, pool)).remove(&volume.shard)?;
+    let suits =
+        |it: &Pool| is_open_for(state, it.node, volume) && offers_base(state, volume, it.id);
+    let nodes = candidates(state, suits).remove(&volume.shard)?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
     let (.., node, pool) = free.filter_map(|(_, best)| best).min()?;
     Some((node, pool))
+}
+
+/// Whether the node's duty allows a new replica of `volume`. A clone can only go where its base is.
+pub fn is_open_for(state: &ClusterState, node: NodeId, volume: &Volume) -> bool {
+    match state.nodes[&node].duty {
+        Duty::Serving => true,
+        Duty::Cordoned => volume.held().is_some(),
+        Duty::Leaving => false,
+    }
 }
 
 /// The position of `node` in `preferred`. Unlisted nodes come last.
@@ -88,11 +109,11 @@ pub fn place_among(preferred: &[NodeId], node: NodeId) -> usize {
 
 fn candidates(
     state: &ClusterState,
-    suits: impl Fn(PoolId) -> bool,
+    suits: impl Fn(&Pool) -> bool,
 ) -> BTreeMap<ShardId, Candidates> {
     let replicas = replicas_per_pool(state);
     let mut shards: BTreeMap<ShardId, Candidates> = BTreeMap::new();
-    for pool in state.pools().filter(|pool| pool.state == PoolState::Ok && suits(pool.id)) {
+    for pool in state.pools().filter(|pool| pool.state == PoolState::Ok && suits(pool)) {
         let best = shards.entry(pool.shard).or_default().entry(pool.node).or_default();
         let Some(rank) = rank(pool, replicas.get(&pool.id).copied().unwrap_or(0)) else { continue };
         if best.is_none_or(|best| rank < best) {

@@ -8,6 +8,7 @@ use ballast_block::{
 };
 
 use crate::changes::Changes;
+use crate::roster::Duty;
 use crate::snapshots::{Ancestry, Base, Rewrites, Snapshot, SnapshotPhase, Snapshots, Start};
 
 /// A storage node.
@@ -23,14 +24,26 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     /// Its lifecycle state.
     pub state: NodeState,
-    /// Its member id in the cluster group, if that differs from its number because the node has
-    /// lost its first pool.
+    /// Its member id in the cluster group, if the cluster gave it one. A listed node's first member
+    /// has the node's number.
     pub member: Option<ReplicaId>,
-    /// Its pool was abandoned, and no pool with the new `member` has started yet.
+    /// It waits for a first pool with a new member: it has just joined, or its pool was abandoned.
     pub replacing: bool,
+    /// While it waits: the last member id that it was given to format with, from `member` on.
+    pub last_granted: Option<ReplicaId>,
+    /// Whether it votes in the cluster group, as the group's leader last reported.
+    pub votes: bool,
+    /// What the administrator wants of it.
+    pub duty: Duty,
 }
 
 impl Node {
+    /// Whether it waits for a first pool that has this member.
+    pub fn expects(&self, member: ReplicaId) -> bool {
+        let first = self.cluster_member();
+        self.replacing && (first..=self.last_granted.unwrap_or(first)).contains(&member)
+    }
+
     /// The id of its member in the cluster group.
     pub fn cluster_member(&self) -> ReplicaId {
         self.member.unwrap_or(ReplicaId(u64::from(self.id.0)))

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use ballast_block::{Feature, GroupId, PoolId, ReplicaId, VolumeId};
 
-use crate::placement;
 use crate::records::{Lease, PoolState, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
+use crate::{placement, roster};
 
 /// How many ids, epochs and revisions a recovery skips, because the lost tail of the log may have
 /// issued some. Far more than fit in the moments that the surviving copy lacks.
@@ -41,6 +41,9 @@ impl ClusterState {
         }
         if self.level.has(Feature::History) {
             self.doubt_snapshots();
+        }
+        if self.level.has(Feature::Roster) {
+            roster::apply::skip_ids(self);
         }
         for pool in lost {
             if let Some(&pool) = self.pools.get(pool).filter(|pool| pool.state != PoolState::Lost) {

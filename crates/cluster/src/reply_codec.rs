@@ -1,7 +1,7 @@
 //! A reply as bytes: a node that does not lead the cluster group forwards its commands to the node
 //! that does, and gets this back. Never stored.
 
-use ballast_block::{PoolId, ReplicaId};
+use ballast_block::{NodeId, PoolId, ReplicaId};
 use prost::Message;
 use thiserror::Error;
 
@@ -9,6 +9,7 @@ use crate::codec::StateProblem;
 use crate::command::PoolStart;
 use crate::error::Refusal;
 use crate::records::Volume;
+use crate::roster::wire::JoinedReply;
 use crate::state::Reply;
 use crate::wire::{
     AbandonedReply, DoneReply, PoolOlderReply, PoolRolledBackReply, RefusalCodeNumber,
@@ -50,6 +51,9 @@ impl Reply {
             Reply::Replacing { member } => {
                 ReplyKind::Replacing(ReplacingReply { member: member.0 })
             }
+            Reply::Joined { node, member } => {
+                ReplyKind::Joined(JoinedReply { node: node.0, member: member.0 })
+            }
             Reply::Abandoned => ReplyKind::Abandoned(AbandonedReply {}),
             Reply::PoolOlder { known } => ReplyKind::PoolOlder(PoolOlderReply {
                 boot_counter: known.boot_counter,
@@ -81,6 +85,9 @@ impl Reply {
                 lost: it.lost.into_iter().map(ReplicaId).collect(),
             },
             ReplyKind::Replacing(it) => Reply::Replacing { member: ReplicaId(it.member) },
+            ReplyKind::Joined(it) => {
+                Reply::Joined { node: NodeId(it.node), member: ReplicaId(it.member) }
+            }
             ReplyKind::Abandoned(AbandonedReply {}) => Reply::Abandoned,
             ReplyKind::PoolOlder(PoolOlderReply { boot_counter, incarnation }) => {
                 Reply::PoolOlder { known: PoolStart { boot_counter, incarnation } }

@@ -8,7 +8,8 @@ use crate::state::ClusterState;
 /// Upper bounds of the encoded length of each kind of record, in bytes, without its strings and
 /// lists: every number at its longest, with tags and lengths.
 const STATE_BYTES: usize = 128;
-const NODE_BYTES: usize = 64;
+const NODE_BYTES: usize = 80;
+const REMOVED_NODE_BYTES: usize = 8;
 const LABEL_BYTES: usize = 16;
 const POOL_BYTES: usize = 128;
 const VOLUME_BYTES: usize = 144;
@@ -30,6 +31,7 @@ impl ClusterState {
     pub fn length_at_most(&self) -> usize {
         STATE_BYTES
             + self.nodes().map(node_bytes).sum::<usize>()
+            + self.removed.len() * REMOVED_NODE_BYTES
             + self.pools.len() * POOL_BYTES
             + self.volumes().map(volume_bytes).sum::<usize>()
             + self.replicas.len() * REPLICA_BYTES

@@ -6,13 +6,13 @@ use ballast_block::{
     ClusterId, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
 };
 
-use crate::changes;
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::leases::are_sound;
 use crate::records::{Node, Pool, Replica, Volume};
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
+use crate::{changes, roster};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -31,6 +31,8 @@ pub struct ClusterState {
     pub(crate) next_group: u64,
     pub(crate) next_replica: u64,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
+    /// The ids of the nodes that were removed. None is ever used again.
+    pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) pools: BTreeMap<PoolId, Pool>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: SharedMap<ReplicaId, Replica>,
@@ -81,6 +83,13 @@ pub enum Reply {
     },
     /// The pool is abandoned. It is not on shard 0, so its replacement has no cluster group member.
     Abandoned,
+    /// A machine may format its first pool with these ids.
+    Joined {
+        /// Its node.
+        node: NodeId,
+        /// Its member of the cluster group.
+        member: ReplicaId,
+    },
     /// Nothing was changed.
     Refused(Refusal),
 }
@@ -108,6 +117,7 @@ impl ClusterState {
             next_group: FIRST_GROUP,
             next_replica: FIRST_REPLICA,
             nodes: BTreeMap::new(),
+            removed: BTreeSet::new(),
             pools: BTreeMap::new(),
             volumes: SharedMap::default(),
             replicas: SharedMap::default(),
@@ -120,7 +130,8 @@ impl ClusterState {
 
     /// Applies a committed command, and raises the revision if anything changed. Applying a command
     /// twice in a row has the effect of applying it once. The second reply may be a refusal, if the
-    /// command names a lease revision that the first application raised.
+    /// command names a lease revision that the first application raised. A repeated join uses up
+    /// another member id.
     pub fn apply(&mut self, command: Command) -> Reply {
         let before = self.counters();
         let outcome = match command {
@@ -158,6 +169,7 @@ impl ClusterState {
             Command::RollbackVolume(it) => rewrites::roll_back(self, &it),
             Command::FlattenVolume(it) => rewrites::flatten(self, &it),
             Command::ChangeReplicas(it) => changes::apply::apply(self, it),
+            Command::Roster(it) => roster::apply::apply(self, it),
         };
         match outcome {
             Ok(Outcome { reply, changed }) => {

@@ -123,7 +123,8 @@ fn is_host_and_port(address: &str) -> bool {
         && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
-fn are_labels_in_bounds(labels: &BTreeMap<String, String>) -> bool {
+/// Whether a node may have these labels.
+pub fn are_labels_in_bounds(labels: &BTreeMap<String, String>) -> bool {
     labels.len() <= NODE_LABELS_MAX
         && labels.iter().all(|(key, value)| {
             !key.is_empty() && key.len() <= LABEL_BYTES_MAX && value.len() <= LABEL_BYTES_MAX

@@ -8,6 +8,7 @@ use prost::{Enumeration, Message, Oneof};
 
 use crate::changes::wire::{ChangeCommand, ChangesRecord};
 use crate::records;
+use crate::roster::wire::{JoinedReply, RosterRecord};
 use crate::snapshots::wire as snapshots;
 
 #[derive(Clone, PartialEq, Message)]
@@ -16,7 +17,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -75,6 +76,8 @@ pub enum CommandKind {
     FlattenVolume(snapshots::FlattenVolume),
     #[prost(message, tag = "41")]
     ChangeReplicas(ChangeCommand),
+    #[prost(message, tag = "42")]
+    Roster(RosterRecord),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -288,6 +291,8 @@ pub struct StateRecord {
     /// Left out at the first level.
     #[prost(uint32, tag = "11")]
     pub level: u32,
+    #[prost(uint32, repeated, tag = "12")]
+    pub removed: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -306,6 +311,13 @@ pub struct NodeRecord {
     pub member: u64,
     #[prost(bool, tag = "7")]
     pub replacing: bool,
+    #[prost(uint64, optional, tag = "8")]
+    pub last_granted: Option<u64>,
+    #[prost(bool, tag = "9")]
+    pub is_learner: bool,
+    /// Left out while it serves.
+    #[prost(enumeration = "DutyNumber", optional, tag = "10")]
+    pub duty: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -414,7 +426,7 @@ pub struct ReplicaRecord {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ReplyRecord {
-    #[prost(oneof = "ReplyKind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "ReplyKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub kind: Option<ReplyKind>,
 }
 
@@ -436,6 +448,8 @@ pub enum ReplyKind {
     PoolOlder(PoolOlderReply),
     #[prost(message, tag = "8")]
     Snapshot(snapshots::SnapshotReply),
+    #[prost(message, tag = "9")]
+    Joined(JoinedReply),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -513,6 +527,7 @@ macro_rules! numbers {
 }
 
 numbers!(NodeStateNumber for records::NodeState { Registered = 1, Active = 2 });
+numbers!(DutyNumber for crate::roster::Duty { Serving = 1, Cordoned = 2, Leaving = 3 });
 numbers!(PoolStateNumber for records::PoolState { Ok = 1, Failed = 2, Lost = 3 });
 numbers!(VolumePhaseNumber for records::VolumePhase { Creating = 1, Ready = 2, Deleting = 3 });
 numbers!(ReplicaStateNumber for records::ReplicaState {

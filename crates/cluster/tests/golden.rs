@@ -41,6 +41,7 @@ const STATE_3: &str = include_str!("golden/state-v3.txt");
 const STATE_4: &str = include_str!("golden/state-v4.txt");
 const STATE_6: &str = include_str!("golden/state-v6.txt");
 const CHANGES_11: &str = include_str!("golden/changes-v11.txt");
+const ROSTER_11: &str = include_str!("golden/roster-v11.txt");
 const STATE_7: &str = include_str!("golden/state-v7.txt");
 const STATE_10: &str = include_str!("golden/state-v10.txt");
 const STATE_11: &str = include_str!("golden/state-v11.txt");
@@ -343,6 +344,25 @@ fn changes_v11() {
         changes::take(&mut state, step);
     }
     let (of_commands, of_state) = CHANGES_11.trim().split_once("\n\n").unwrap();
+    compare_commands(of_commands, commands);
+    assert_eq!(of_state, hex(&state.encode()));
+    assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));
+}
+
+#[test]
+fn roster_v11() {
+    use crate::roster::{cordon, join, leave, remove, voters};
+    let mut state = with_rewrites(5);
+    let commands = vec![
+        join("new", 8),
+        cordon(3, true),
+        voters(&[1, 2, 3]),
+        leave(4, true),
+        leave(5, false),
+        remove(5),
+    ];
+    commands.iter().for_each(|command| drop(state.apply(command.clone())));
+    let (of_commands, of_state) = ROSTER_11.trim().split_once("\n\n").unwrap();
     compare_commands(of_commands, commands);
     assert_eq!(of_state, hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));

@@ -15,6 +15,7 @@ mod recovery;
 mod replies;
 mod restores;
 mod rewrites;
+mod roster;
 mod shards;
 mod snapshot_properties;
 mod snapshots;

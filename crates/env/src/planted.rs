@@ -92,6 +92,14 @@ pub enum PlantedBug {
     LeaderTrustsItsDisk,
     /// A follower counts as in sync if it lacks few entries, however old they are.
     NearIsInSync,
+    /// The cluster group's only voter starts without asking whether the cluster has gone on.
+    SoleVoterAsksNobody,
+    /// A leaving node is removed while it still votes in the cluster group.
+    VoterRemoved,
+    /// A learner of the cluster group gets a vote although it has not caught up.
+    PromotedBehind,
+    /// A disk counts as empty if both its ends are, so a pool without superblocks is formatted.
+    SegmentsUnchecked,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

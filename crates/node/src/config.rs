@@ -1,9 +1,11 @@
 //! A node's configuration.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_block::{ClusterId, Level, NodeId};
+use ballast_cluster::roster::voters_among;
 use ballast_env::network::Address;
 use ballast_volume::group::RaftSettings;
 
@@ -16,9 +18,13 @@ use crate::limits::{
 /// that a hundred idle volumes cost little.
 pub const SLEEP_AFTER: Duration = Duration::from_secs(10);
 
-/// A node of the cluster's founding set.
+/// How long a voter of the cluster group may be behind before a learner takes its place. Longer
+/// than the restart of a machine.
+pub const VOTER_PATIENCE: Duration = Duration::from_secs(300);
+
+/// A node, and where it is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founder {
+pub struct Contact {
     /// Its id.
     pub node: NodeId,
     /// Its human-readable name.
@@ -36,9 +42,15 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// The pool: a file, partition or disk, formatted before.
     pub pool: PathBuf,
-    /// All nodes of the cluster, this one among them: 1, 3 or 5.
-    pub founders: Vec<Founder>,
-    /// Where to listen for peers, if not at this node's address among the founders.
+    /// The nodes that the file lists, this one among them. With `join`, only this one.
+    pub listed: Vec<Contact>,
+    /// Addresses of any nodes of the cluster, if the file does not list them.
+    pub join: Vec<Address>,
+    /// This node's labels.
+    pub labels: BTreeMap<String, String>,
+    /// See [`VOTER_PATIENCE`].
+    pub voter_patience: Duration,
+    /// Where to listen for peers, if not at this node's own address.
     pub peer_listen: Option<Address>,
     /// Where to listen for NBD clients.
     pub nbd_listen: Vec<Address>,
@@ -80,12 +92,15 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// With defaults for everything that has one.
-    pub fn new(cluster: ClusterId, node: NodeId, pool: PathBuf, founders: Vec<Founder>) -> Self {
+    pub fn new(cluster: ClusterId, node: NodeId, pool: PathBuf, listed: Vec<Contact>) -> Self {
         Self {
             cluster,
             node,
             pool,
-            founders,
+            listed,
+            join: Vec::new(),
+            labels: BTreeMap::new(),
+            voter_patience: VOTER_PATIENCE,
             peer_listen: None,
             nbd_listen: Vec::new(),
             nvme_listen: None,
@@ -107,9 +122,28 @@ impl NodeConfig {
         }
     }
 
-    /// This node among the founders.
-    pub fn own(&self) -> Option<&Founder> {
-        self.founders.iter().find(|founder| founder.node == self.node)
+    /// This node among the listed ones.
+    pub fn own(&self) -> Option<&Contact> {
+        self.listed.iter().find(|it| it.node == self.node)
+    }
+
+    /// Whether the file lists the nodes. Otherwise the cluster gives this one its id.
+    pub fn lists_nodes(&self) -> bool {
+        self.join.is_empty()
+    }
+
+    /// The listed nodes that form a new cluster: the lowest 1, 3 or 5. The others wait for level 6.
+    pub fn founders(&self) -> Vec<NodeId> {
+        let mut all: Vec<NodeId> = self.listed.iter().map(|it| it.node).collect();
+        all.sort_unstable();
+        all.truncate(voters_among(all.len()));
+        all
+    }
+
+    /// The same configuration with `join`, once this node's id is known.
+    pub fn with_id(&self, node: NodeId) -> Self {
+        let listed = self.own().map(|own| Contact { node, ..own.clone() }).into_iter().collect();
+        Self { node, listed, ..self.clone() }
     }
 }
 

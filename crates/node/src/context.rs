@@ -8,6 +8,7 @@ use std::time::Duration;
 use ballast_block::buffer::BufferPool;
 use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use ballast_cluster::Marks;
+use ballast_cluster::limits::CLUSTER_NODES_MAX;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
@@ -16,7 +17,7 @@ use ballast_raft_store::replica::Replica;
 use ballast_volume::raft_snapshot::Checkpoint;
 use tokio::sync::watch;
 
-use crate::config::{Founder, NodeConfig};
+use crate::config::{Contact, NodeConfig};
 use crate::error::StartNodeError;
 
 /// Each module copies the handles that it needs from here.
@@ -59,11 +60,11 @@ impl ShardContext {
     }
 }
 
-pub(crate) fn check(config: &NodeConfig) -> Result<&Founder, StartNodeError> {
-    let ids: BTreeSet<NodeId> = config.founders.iter().map(|founder| founder.node).collect();
-    let count = config.founders.len();
-    if ids.len() != count || ![1, 3, 5].contains(&count) {
-        return Err(StartNodeError::FoundersInvalid(count));
+pub(crate) fn check(config: &NodeConfig) -> Result<&Contact, StartNodeError> {
+    let ids: BTreeSet<NodeId> = config.listed.iter().map(|it| it.node).collect();
+    let count = config.listed.len();
+    if ids.len() != count || count > CLUSTER_NODES_MAX {
+        return Err(StartNodeError::ListInvalid(count));
     }
     config.own().ok_or(StartNodeError::NodeNotListed(config.node))
 }

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use ballast_block::{NodeId, ShardId};
+use ballast_block::{Level, NodeId, ShardId};
+use ballast_cluster::limits::CLUSTER_NODES_MAX;
 use ballast_env::network::Address;
 use ballast_raft_store::pool::{CreateReplicaError, FormatPoolError, OpenPoolError};
 use ballast_volume::group::StartGroupError;
@@ -11,12 +12,24 @@ use thiserror::Error;
 /// A node could not be formatted or started.
 #[derive(Debug, Error)]
 pub enum StartNodeError {
-    /// This node is not among the founders.
+    /// This node is not among the listed ones.
     #[error("{0} is not among the nodes of the configuration: add it to `nodes`")]
     NodeNotListed(NodeId),
-    /// Not 1, 3 or 5 nodes, or one twice.
-    #[error("{0} nodes are configured; a cluster starts with 1, 3 or 5 different ones")]
-    FoundersInvalid(usize),
+    /// Too many nodes, or one twice.
+    #[error("{0} nodes are configured; a cluster has up to {CLUSTER_NODES_MAX} different ones")]
+    ListInvalid(usize),
+    /// The file has `join`, and the cluster still goes by the lists in its files.
+    #[error(
+        "`join` needs feature level 6, and this node's pool is at {0}: put `node` and `[[nodes]]` \
+         back until `ballastctl cluster level` shows 6"
+    )]
+    JoinTooEarly(Level),
+    /// This node takes itself for the only voter, and another node knows better.
+    #[error(
+        "this node's pool would run a cluster by itself, but {0} knows a later state of that \
+         cluster. So the pool is an old copy, or has lost data: see docs/guide/recover.md"
+    )]
+    Outdated(Address),
     /// The pool can't be formatted.
     #[error(transparent)]
     FormatPool(#[from] FormatPoolError),

@@ -2,13 +2,16 @@
 //! all.
 
 use std::rc::Rc;
+use std::sync::OnceLock;
 
 use ballast_block::{Level, ShardId};
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
 
 use crate::admin::Admin;
-use crate::cluster_group::{ClusterCopy, ClusterGroup, ClusterMember, Members};
+use crate::cluster_group::{
+    ClusterCopy, ClusterFoundingV1, ClusterGroup, ClusterMember, inquiries,
+};
 use crate::config::NodeConfig;
 use crate::context::{ShardContext, cluster_member, marks_of, member_on};
 use crate::error::StartNodeError;
@@ -43,26 +46,37 @@ impl Modules {
         channels: &Rc<ShardChannels>,
         role: &ShardRole,
         levels: &PoolLevels,
+        creation: &OnceLock<u64>,
     ) -> Result<Self, StartNodeError> {
         let ShardContext { env, config, pool, shard, buffers, .. } = &context;
         let identity = identity_of(env, config, pool, *shard)?;
-        let links = Links::new(env.clone(), identity, buffers.clone(), channels.clone());
-        let admission = Admission::new(links.clone());
+        let links_of = |creation| {
+            Links::new(
+                env.clone(),
+                Identity { creation, ..identity },
+                buffers.clone(),
+                channels.clone(),
+            )
+        };
         let transfers = Rc::<Transfers>::default();
-        let cluster = Rc::new(match role {
+        let (links, cluster) = match role {
             ShardRole::First { .. } => {
                 let replica = cluster_member(pool).expect("found when the identity was made");
-                ClusterGroup::Member(
-                    ClusterMember::start(&context, &links, &transfers, replica).await?,
-                )
+                let founding = ClusterFoundingV1::of(&replica);
+                founding.check(config, pool.level())?;
+                let links = links_of(*creation.get_or_init(|| founding.creation));
+                inquiries::check_sole_voter(&context, &links.identity(), &replica).await?;
+                let member = ClusterMember::start(&context, &links, &transfers, replica).await?;
+                (links, ClusterGroup::Member(member))
             }
             ShardRole::Further { copy, proposals } => {
-                let members = Members::of(config);
                 let copy =
-                    ClusterCopy::open(env.clone(), members, copy.clone(), proposals.clone()).await;
-                ClusterGroup::Copy(copy.ok_or(StartNodeError::FirstShardEnded(*shard))?)
+                    ClusterCopy::open(env.clone(), config.clone(), copy.clone(), proposals.clone());
+                let copy = copy.await.ok_or(StartNodeError::FirstShardEnded(*shard))?;
+                (links_of(*creation.get().expect("shard 0 has started")), ClusterGroup::Copy(copy))
             }
-        });
+        };
+        let (admission, cluster) = (Admission::new(links.clone()), Rc::new(cluster));
         let space = Space::new(&context, &links);
         let groups = Groups::new(&context, &links, &transfers, &cluster, &space);
         let repair = Repair::new(&context, &links, &transfers, &cluster, &groups);
@@ -81,6 +95,7 @@ fn identity_of(
 ) -> Result<Identity, StartNodeError> {
     Ok(Identity {
         cluster: config.cluster,
+        creation: 0,
         node: config.node,
         shard,
         pool: pool.id(),

@@ -16,9 +16,10 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, watch};
 
 use crate::admin::Admin;
-use crate::config::{Founder, NodeConfig};
+use crate::config::{Contact, NodeConfig};
 use crate::context::{ShardContext, check};
 use crate::error::StartNodeError;
+use crate::groups::linking;
 use crate::modules::Modules;
 use crate::peers::identity::Identity;
 use crate::peers::inbound;
@@ -70,10 +71,10 @@ impl Node {
         wiring: ShardWiring,
     ) -> Result<Self, StartNodeError> {
         let own = check(&config)?.clone();
-        let ShardWiring { shard, channels, hand_overs, role, levels } = wiring;
+        let ShardWiring { shard, channels, hand_overs, role, levels, creation } = wiring;
         let context = ShardContext::open(env, config, shard).await?;
         let channels = Rc::new(channels);
-        let modules = Rc::new(Modules::build(context, &channels, &role, &levels).await?);
+        let modules = Rc::new(Modules::build(context, &channels, &role, &levels, &creation).await?);
         let node = Self { modules, tasks: Rc::default() };
         node.connect(&own, hand_overs).await?;
         channels.open(shard);
@@ -89,22 +90,23 @@ impl Node {
     /// Dials the peers' shards of the same number; on shard 0, listens for all shards.
     async fn connect(
         &self,
-        own: &Founder,
+        own: &Contact,
         hand_overs: mpsc::Receiver<HandOver>,
     ) -> Result<(), StartNodeError> {
-        let Modules { cluster, links, .. } = &*self.modules;
+        let Modules { cluster, groups, context, .. } = &*self.modules;
         let handler = Server::of(&self.modules);
         if cluster.member().is_some() {
             self.listen(own, &handler).await?;
         }
         self.spawn(adopt_connections(self.modules.clone(), hand_overs, handler.clone()));
-        for peer in cluster.members().peers() {
-            links.dial(own, peer, &handler);
+        self.spawn(linking::run_links(groups.clone(), own.peer_address.clone(), handler));
+        if cluster.member().is_some() && !context.config.lists_nodes() {
+            self.spawn(linking::run_search(groups.clone()));
         }
         Ok(())
     }
 
-    async fn listen(&self, own: &Founder, handler: &Rc<dyn Handler>) -> Result<(), StartNodeError> {
+    async fn listen(&self, own: &Contact, handler: &Rc<dyn Handler>) -> Result<(), StartNodeError> {
         let Modules { hosts, links, context, .. } = &*self.modules;
         let bind = async |address: &Address| {
             let failed = |problem| StartNodeError::Listen { address: address.clone(), problem };

@@ -14,6 +14,7 @@ use openraft::raft::VoteResponse;
 use prost::Message;
 use tokio::sync::mpsc;
 
+use crate::cluster_group::inquiries;
 use crate::groups::{
     AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SnapshotBytesAskV1,
     TakeLeadV1, answer_forgotten, answer_log_end, answer_sleep, lost_everywhere, rewrite_cost,
@@ -24,6 +25,7 @@ use crate::modules::Modules;
 use crate::peers::calls::{Call, CallReply, Tag, decode, refused};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::identity::{Identity, Refusal};
+use crate::peers::inquiry::{AnswerV1, InquiryV1};
 use crate::peers::links::Handler;
 use crate::peers::raft_codec as codec;
 use crate::peers::wire::Frame;
@@ -114,6 +116,14 @@ impl Handler for Server {
         if let Some(modules) = self.modules.upgrade() {
             modules.groups.refuse(reason);
         }
+    }
+
+    fn inquire(&self, inquiry: InquiryV1) -> LocalBoxFuture<'static, Option<AnswerV1>> {
+        let modules = self.modules.upgrade().filter(|it| it.groups.refusal().is_none());
+        Box::pin(async move {
+            let Modules { cluster, links, .. } = &*modules?;
+            Some(inquiries::answer(cluster, links, inquiry).await)
+        })
     }
 
     fn call(self: Rc<Self>, peer: Identity, frame: Frame) -> LocalBoxFuture<'static, CallReply> {

@@ -6,9 +6,9 @@
 //! another shard.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, OnceLock};
 
 use ballast_block::{ClusterId, Level, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
@@ -125,6 +125,8 @@ pub struct ShardWiring {
     pub(crate) hand_overs: mpsc::Receiver<HandOver>,
     pub(crate) role: ShardRole,
     pub(crate) levels: PoolLevels,
+    /// Which creation of the cluster the node belongs to. Only shard 0's pool records that.
+    pub(crate) creation: Arc<OnceLock<u64>>,
 }
 
 impl ShardWiring {
@@ -143,7 +145,7 @@ pub fn wirings(cluster: ClusterId, count: usize) -> Vec<ShardWiring> {
         (0..count).map(|_| mpsc::channel(SHARD_HAND_OVERS_MAX)).unzip();
     let shut = |sender| ShardChannel { sender, is_open: Arc::default() };
     let channels: Vec<ShardChannel> = channels.into_iter().map(shut).collect();
-    let levels = PoolLevels::new();
+    let (levels, creation) = (PoolLevels::new(), Arc::new(OnceLock::new()));
     let mut first = Some(ShardRole::First { publish, proposals: proposed });
     let further = || ShardRole::Further { copy: copy.clone(), proposals: proposer.clone() };
     let wiring = |(shard, hand_overs)| ShardWiring {
@@ -152,6 +154,7 @@ pub fn wirings(cluster: ClusterId, count: usize) -> Vec<ShardWiring> {
         hand_overs,
         role: first.take().unwrap_or_else(further),
         levels: levels.clone(),
+        creation: creation.clone(),
     };
     (0..).zip(hand_overs).map(wiring).collect()
 }

@@ -518,7 +518,10 @@ impl Group {
     /// openraft steps down only for a higher vote, so this passes it a vote request in the
     /// suspect's name. The suspect is not a candidate, and never campaigns in that term.
     pub async fn step_down_for(&self, suspect: ReplicaId) {
-        if self.wake_and_pass_gate().await.is_ok() {
+        // No other event would ever give a learner of the cluster's only voter its newer term.
+        let has_no_heir =
+            self.inner.replica.group_id() == GroupId::CLUSTER && !self.has_other_voters();
+        if !has_no_heir && self.wake_and_pass_gate().await.is_ok() {
             return;
         }
         let Some(term) = self.leading_term() else { return };

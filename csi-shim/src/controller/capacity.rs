@@ -105,13 +105,17 @@ fn free_by_shard(
     nodes: &[api::Node],
     with_absent: bool,
 ) -> BTreeMap<u32, Vec<u64>> {
-    let down = |id: u32| {
+    let is_closed = |id: u32| {
         let node = nodes.iter().find(|node| node.id == id);
-        node.is_none_or(|node| !with_absent && node.liveness() == api::NodeLiveness::Down)
+        node.is_none_or(|node| {
+            node.cordoned
+                || node.leaving
+                || !with_absent && node.liveness() == api::NodeLiveness::Down
+        })
     };
     let mut best: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     for pool in pools {
-        if pool.state() == api::PoolState::Ok && !down(pool.node) {
+        if pool.state() == api::PoolState::Ok && !is_closed(pool.node) {
             let free = pool.capacity_bytes.saturating_sub(pool.used_bytes);
             let of_node = best.entry((pool.shard, pool.node)).or_default();
             *of_node = (*of_node).max(free);
@@ -207,5 +211,7 @@ mod tests {
         let free = |with_absent| free_by_shard(&pools, &nodes, with_absent);
         assert_eq!(free(false), BTreeMap::from([(0, vec![90, 0])]));
         assert_eq!(free(true), BTreeMap::from([(0, vec![90, 0, 90])]));
+        let cordoned = nodes.map(|it| api::Node { cordoned: it.id == 1, ..it });
+        assert_eq!(free_by_shard(&pools, &cordoned, true), BTreeMap::from([(0, vec![0, 90])]));
     }
 }

@@ -6,6 +6,7 @@ use ballast_block::NodeId;
 use ballast_node::node::Node;
 use tokio::sync::watch;
 
+use crate::joining::Joining;
 use crate::shard::Shard;
 
 /// How the listeners reach the node.
@@ -13,8 +14,8 @@ use crate::shard::Shard;
 pub struct Access {
     /// The shards of the node, by their numbers.
     pub shards: Arc<[Shard]>,
-    /// The node's id.
-    pub node: NodeId,
+    /// The node's id, or its wait for one.
+    pub joining: Joining,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
     /// Whether the node was asked to stop.
@@ -22,9 +23,21 @@ pub struct Access {
 }
 
 impl Access {
-    /// Whether the node has started and is not stopping.
-    pub fn is_serving(&self) -> bool {
-        self.first().is_serving() && !*self.stopping.borrow()
+    /// The node's id; 0 while it waits to join.
+    pub fn node(&self) -> NodeId {
+        self.joining.id().unwrap_or_default()
+    }
+
+    /// Checks that the node has started and is not stopping.
+    ///
+    /// # Errors
+    /// The reason why it does not serve.
+    pub fn check_serves(&self) -> Result<(), String> {
+        self.joining.id()?;
+        match self.first().is_serving() && !*self.stopping.borrow() {
+            true => Ok(()),
+            false => Err("the node is starting or stopping: try again".to_owned()),
+        }
     }
 
     /// Shard 0, which is a member of the cluster group.
@@ -38,9 +51,7 @@ impl Access {
     /// # Errors
     /// The reason why the node is not ready.
     pub async fn ready(&self, needs_majority: bool) -> Result<(), String> {
-        if !self.is_serving() {
-            return Err("the node is starting or stopping".into());
-        }
+        self.check_serves()?;
         let check = async move |node: Node| {
             let problem = match node.admin().refused() {
                 Some(reason) => return Err(format!("this node is refused: {reason}")),

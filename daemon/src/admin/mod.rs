@@ -8,6 +8,7 @@ mod ancestry;
 mod change;
 mod errors;
 mod leases;
+mod nodes;
 mod pools;
 mod replicas;
 mod service;

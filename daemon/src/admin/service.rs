@@ -1,8 +1,6 @@
 //! Implements the generated `Admin` service trait.
 
-use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
+mod asking;
 
 use ballast_api::v1::admin_server::Admin;
 use ballast_api::v1::volume_source::Source;
@@ -11,130 +9,13 @@ use ballast_block::show::show_size;
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
-use super::access::Access;
+pub use self::asking::Service;
+use self::asking::unavailable;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
-use super::status::Watcher;
-use super::status_report::StatusReport;
-use super::{leases, pools, replicas, snapshots, verify, volumes};
-use crate::shard::{Shard, ShardEnded};
-
-/// How often, and how long, a request to replace a pool waits for elections to end.
-const ELECTION_POLLS: u32 = 20;
-const ELECTION_POLL: Duration = Duration::from_millis(250);
-
-/// The administration service of one node.
-pub struct Service {
-    /// How to reach the node.
-    pub access: Access,
-    watcher: Arc<Watcher>,
-}
-
-impl Service {
-    /// The service of the node behind `access`.
-    pub fn new(access: Access) -> Self {
-        Self { access, watcher: Arc::default() }
-    }
-
-    async fn ask<T, F, Fut>(&self, question: F) -> Result<T, Status>
-    where
-        T: Send + 'static,
-        F: FnOnce(Node) -> Fut + Send + 'static,
-        Fut: Future<Output = T> + 'static,
-    {
-        if !self.access.is_serving() {
-            return Err(Status::unavailable("the node is starting or stopping: try again"));
-        }
-        self.access.first().ask(question).await.map_err(unavailable)
-    }
-
-    /// A volume, and the shard of this node that serves its replicas.
-    async fn volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
-        let (found, shard) = self.any_volume_at(volume).await?;
-        if found.headless { Err(volume_unknown(volume)) } else { Ok((found, shard)) }
-    }
-
-    /// The same, also for a deleted volume that stays for its snapshots.
-    async fn any_volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
-        let name = volume.to_owned();
-        let found = self.ask(async move |node| node.admin().find_any_volume(&name).await).await?;
-        let volume = found.map_err(errors::status)?;
-        let shard = self.access.shards.get(volume.shard.0 as usize).ok_or_else(|| {
-            let (node, shard) = (self.access.node, volume.shard);
-            Status::unavailable(format!("{node} has no pool for {shard}: ask a node that has"))
-        })?;
-        Ok((volume, shard))
-    }
-
-    /// Asks the shard of the volume that `find` finds, which can call that volume's leader at once.
-    /// Any other gives the same answer later, so shard 0 stands in for one that does not serve.
-    async fn ask_near<T, F, Fut>(
-        &self,
-        find: impl for<'a> FnOnce(&'a ClusterState) -> Option<&'a Volume> + Send + 'static,
-        question: F,
-    ) -> Result<T, Status>
-    where
-        T: Send + 'static,
-        F: FnOnce(Node) -> Fut + Send + 'static,
-        Fut: Future<Output = Result<T, Status>> + 'static,
-    {
-        let shard = async move |node: Node| Some(find(&node.admin().cluster_state())?.shard);
-        let shard = self.ask(shard).await?.and_then(|it| self.access.shards.get(it.0 as usize));
-        let shard = shard.filter(|shard| shard.is_serving()).unwrap_or(self.access.first());
-        shard.ask(question).await.map_err(unavailable)?
-    }
-
-    /// The cluster's status, with the time at which each reason first appeared.
-    pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
-        let watcher = self.watcher.clone();
-        Ok(self.status_report().await?.study(move |it| watcher.status(it)).await)
-    }
-
-    async fn status_report(&self) -> Result<StatusReport, Status> {
-        self.status_report_of(Cover::All).await
-    }
-
-    /// Refuses a list on a node that knows nothing yet: it would look like an empty cluster's.
-    async fn check_has_joined(&self) -> Result<(), Status> {
-        let knows = async |node: Node| node.admin().cluster_state().nodes().next().is_some();
-        match self.ask(knows).await? {
-            true => Ok(()),
-            false => Err(Status::unavailable("the node has not joined the cluster yet")),
-        }
-    }
-
-    /// A volume with its health, without a report on all the others.
-    async fn shown(&self, volume: &Volume) -> Result<api::Volume, Status> {
-        Ok(self.status_report_of(Cover::Group(volume.group_id)).await?.volume(volume))
-    }
-
-    /// Replaces "unavailable" by the cause, if no node could verify that piece either.
-    async fn explained<T>(
-        &self,
-        volume: &Volume,
-        verified: Result<T, Status>,
-    ) -> Result<T, Status> {
-        match verified {
-            Err(error) if error.code() == Code::Unavailable => {
-                Err(verify::lost_everywhere(&self.status_report().await?, volume).unwrap_or(error))
-            }
-            verified => verified,
-        }
-    }
-
-    async fn status_report_of(&self, cover: Cover) -> Result<StatusReport, Status> {
-        if !self.access.is_serving() {
-            return Err(Status::unavailable("the node is starting or stopping: try again"));
-        }
-        StatusReport::take(&self.access, cover).await.map_err(unavailable)
-    }
-}
-
-fn unavailable(ended: ShardEnded) -> Status {
-    Status::unavailable(format!("{ended}: try another node"))
-}
+use super::{leases, nodes, pools, replicas, snapshots, verify, volumes};
 
 fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Volume> {
     match source {
@@ -504,6 +385,46 @@ impl Admin for Service {
         Ok(Response::new(api::GetNodeResponse { node: Some(status_report.node(node)), pools }))
     }
 
+    async fn create_cluster(
+        &self,
+        request: Request<api::CreateClusterRequest>,
+    ) -> Result<Response<api::CreateClusterResponse>, Status> {
+        let change = Change::asked(&request, "create cluster", "");
+        let created = nodes::create_cluster(&self.access).await;
+        change.came_to_if(created, |it| !it.existed).map(Response::new)
+    }
+
+    async fn cordon_node(
+        &self,
+        request: Request<api::CordonNodeRequest>,
+    ) -> Result<Response<api::CordonNodeResponse>, Status> {
+        let api::CordonNodeRequest { node, cordoned } = request.get_ref();
+        let what = if *cordoned { "cordon node" } else { "uncordon node" };
+        let change = Change::asked(&request, what, node);
+        let done = self.ask(|node| nodes::cordon(node, request.into_inner())).await;
+        change.came_to(done.flatten()).map(Response::new)
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<api::RemoveNodeRequest>,
+    ) -> Result<Response<api::RemoveNodeResponse>, Status> {
+        let api::RemoveNodeRequest { node: name, dead } = request.get_ref().clone();
+        let what = if dead { "remove dead node" } else { "remove node" };
+        let (change, timeout) = (Change::asked(&request, what, &name), timeout_of(&request));
+        let removed = async {
+            let id = self.ask(async move |node| nodes::find(&node, &name).await).await??;
+            let seen = match dead {
+                true => Some(
+                    self.status_report_after(|it| nodes::waits_for_election(it, id)).await?.seen,
+                ),
+                false => None,
+            };
+            self.ask(move |node| nodes::remove(node, id, seen, timeout)).await?
+        };
+        change.came_to(removed.await).map(Response::new)
+    }
+
     async fn list_pools(
         &self,
         request: Request<api::ListPoolsRequest>,
@@ -517,14 +438,8 @@ impl Admin for Service {
     ) -> Result<Response<api::ReplacePoolResponse>, Status> {
         let api::ReplacePoolRequest { node, force, reason, .. } = request.get_ref();
         let what = if *force { "abandon pool by force" } else { "abandon pool" };
-        let mut status_report = self.status_report().await?;
-        for _ in 0..ELECTION_POLLS {
-            if !pools::waits_for_election(&status_report, request.get_ref()) {
-                break;
-            }
-            tokio::time::sleep(ELECTION_POLL).await;
-            status_report = self.status_report().await?;
-        }
+        let status_report =
+            self.status_report_after(|it| pools::waits_for_election(it, request.get_ref())).await?;
         let asked = pools::to_replace(&status_report, request.get_ref());
         let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
         let change = Change::asked(&request, what, format!("{pool} of {node}").trim());
@@ -577,7 +492,7 @@ impl Admin for Service {
         Ok(Response::new(api::HealthResponse {
             ready: ready.is_ok(),
             reason: ready.err().unwrap_or_default(),
-            node: self.access.node.0,
+            node: self.access.node().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
 use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
+use ballast_node::cluster::roster::Duty;
 use ballast_node::cluster::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
@@ -65,7 +66,7 @@ impl StatusReport {
         };
         let of_first = first.ask(async move |node: node::Node| {
             let (refused, reports) = heard(node.clone()).await;
-            (node.admin().observation(), node.admin().members().clone(), refused, reports)
+            (node.admin().observation(), node.admin().members(), refused, reports)
         });
         let others = further.iter().map(async |shard| {
             let asked = tokio::time::timeout(FURTHER_MAX, shard.ask(heard)).await;
@@ -285,6 +286,9 @@ impl StatusReport {
             leaders: count(leaders),
             capacity_bytes: capacity,
             used_bytes: used,
+            learner: !node.votes,
+            cordoned: node.duty == Duty::Cordoned,
+            leaving: node.duty == Duty::Leaving,
             version: version.to_owned(),
             nbd_addresses: nbd.filter(|it| !it.starts_with("unix:")).cloned().collect(),
             nvme_address: self.node_report(node.id).map_or("", |it| &it.nvme_address).to_owned(),

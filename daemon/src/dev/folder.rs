@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use ballast_block::{ClusterId, ShardId};
-use ballast_node::config::NodeConfig;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
@@ -228,24 +227,12 @@ impl Folder {
             let file = self.config_path(id);
             DaemonError::Dev(format!("{} names no pool for {shard}", file.display()))
         })?;
-        let path = config.pool.clone();
-        if path.exists() {
+        if config.pool.exists() {
             // The pool was created but not recorded, so it was never used.
             return Ok("made before".to_owned());
         }
-        // Made under another name, so that half a pool is never mistaken for one.
-        let draft = path.with_extension("new");
-        match fs::remove_file(&draft) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(DaemonError::file("remove", &draft)(error));
-            }
-            _ => {}
-        }
         let making = Making { create: Some(size.0), ..Making::default() };
-        let at_draft = NodeConfig { pool: draft.clone(), ..config.clone() };
-        let pool = crate::format::format(&at_draft, shard, making)?;
-        fs::rename(&draft, &path).map_err(DaemonError::file("rename", &draft))?;
-        Ok(pool.to_string())
+        Ok(crate::format::format_new_file(config, shard, making)?.to_string())
     }
 
     /// A node's settings.

@@ -52,7 +52,7 @@ pub fn text(folder: &Folder, description: &Description) -> String {
              {ballastctl} --endpoint {grpc} status\n  \
              {ballastctl} --endpoint {grpc} volume list\n  \
              {ballastctl} --endpoint {grpc} volume create more --size 1GiB --replicas {}\n",
-            description.nodes.len().min(3)
+            super::replicas_among(description.nodes.len())
         ));
         if let Some(volume) = description.volumes.first() {
             text.push_str(&format!(

@@ -14,6 +14,7 @@ use std::str::FromStr;
 
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{NODE_SHARDS_MAX, POOL_SEGMENTS_MIN, SEGMENT_BYTES_MIN};
+use ballast_node::cluster::limits::CLUSTER_NODES_MAX;
 use ballast_node::cluster::{check_volume_name, check_volume_size};
 
 use crate::cli::DevArguments;
@@ -26,8 +27,10 @@ use supervise::Plan;
 /// Nodes of a new cluster when no number is given.
 const NODES_DEFAULT: u32 = 3;
 
-/// Replicas of a new volume, if there are as many nodes.
-const REPLICAS: u32 = 3;
+/// Replicas of a new volume in a cluster of that many nodes.
+fn replicas_among(nodes: usize) -> u32 {
+    if nodes < 3 { 1 } else { 3 }
+}
 
 /// A volume that is wanted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +90,7 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
     let plan = Plan {
         folder,
         volumes,
-        replicas: REPLICAS.min(has),
+        replicas: replicas_among(description.nodes.len()),
         respawn: arguments.respawn,
         log_level: arguments.log_level.clone(),
         is_new,
@@ -102,9 +105,9 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
 fn check(arguments: &DevArguments) -> Result<Vec<WantedVolume>, DaemonError> {
     let wrong = |message: String| Err(DaemonError::Usage(message));
     if let Some(nodes) = arguments.nodes
-        && ![1, 3, 5].contains(&nodes)
+        && !(1..=CLUSTER_NODES_MAX).contains(&(nodes as usize))
     {
-        return wrong(format!("--nodes {nodes}: a cluster has 1, 3 or 5 nodes"));
+        return wrong(format!("--nodes {nodes}: a cluster has 1 to {CLUSTER_NODES_MAX} nodes"));
     }
     let most = NODE_SHARDS_MAX as u32;
     if let Some(pools) = arguments.pools.filter(|pools| !(1..=most).contains(pools)) {

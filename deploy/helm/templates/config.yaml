@@ -1,6 +1,6 @@
 {{- /* What deploy/kubernetes/config.yaml is without Helm, from the list of nodes. */ -}}
-{{- if not (has (len .Values.nodes) (list 1 3 5)) }}
-{{- fail (printf "nodes: a cluster has 1, 3 or 5 storage nodes, not %d" (len .Values.nodes)) }}
+{{- if or (not .Values.nodes) (gt (len .Values.nodes) 100) }}
+{{- fail (printf "nodes: a cluster has 1 to 100 storage nodes, not %d" (len .Values.nodes)) }}
 {{- end }}
 {{- $endpoints := list }}
 {{- range .Values.nodes }}

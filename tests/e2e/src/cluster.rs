@@ -27,7 +27,7 @@ const POOL_SIZE: &str = "512MiB";
 /// Options for starting a cluster.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Nodes: 1, 3 or 5.
+    /// The number of nodes.
     pub nodes: u32,
     /// Size of the volume `demo`, in MiB.
     pub volume_mib: u64,

@@ -15,7 +15,7 @@ use crate::process::{Running, output, run};
 use crate::scratch::{self, Scratch};
 use crate::wait::{until_true, within};
 
-const NODES_MAX: usize = 5;
+const NODES_MAX: usize = 12;
 
 /// Where a node listens.
 #[derive(Clone, Copy)]
@@ -27,11 +27,11 @@ pub struct Ports {
     pub metrics: u16,
 }
 
-/// Up to five nodes, numbered from 1.
+/// Up to twelve nodes, numbered from 1.
 pub struct Plain {
     running: [Option<Running>; NODES_MAX],
     ports: [Ports; NODES_MAX],
-    _reserved: TcpListener,
+    _reserved: [TcpListener; 2],
     /// The folder of their files, pools and logs.
     pub scratch: Scratch,
 }
@@ -39,7 +39,8 @@ pub struct Plain {
 impl Plain {
     /// Only writes the configuration files for `nodes` nodes.
     pub fn described(test: &str, nodes: usize) -> Self {
-        let (_reserved, mut free) = reserve();
+        let ((first, low), (second, high)) = (reserve(), reserve());
+        let (_reserved, mut free) = ([first, second], low.chain(high));
         let mut free_port = || free.next().expect("a block has enough");
         let ports = std::array::from_fn(|_| {
             let [peer, nbd, grpc, metrics] = std::array::from_fn(|_| free_port());

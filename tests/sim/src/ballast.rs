@@ -7,6 +7,7 @@ mod copies;
 mod digest;
 mod members;
 mod never_forgets;
+mod nodes;
 mod observe;
 mod pages;
 mod parts;
@@ -31,7 +32,7 @@ use ballast_env::network::Address;
 use ballast_node::Reads;
 use ballast_node::admin::LeaseAsk;
 use ballast_node::config::LeasePolicy;
-use ballast_node::config::{Founder, NodeConfig};
+use ballast_node::config::NodeConfig;
 use ballast_node::node::Node;
 use ballast_node::offline::recover::{self, Plan, RecoverError};
 use ballast_nvme_tcp::names;
@@ -71,6 +72,7 @@ pub struct Ballast(Rc<Inner>);
 struct Inner {
     sizes: Sizes,
     cluster: ClusterId,
+    machines: RefCell<nodes::Machines>,
     running: RefCell<BTreeMap<(NodeId, ShardId), Node>>,
     /// Shards other than 0 that have exited while their process keeps running.
     ended: RefCell<BTreeSet<(NodeId, ShardId)>>,
@@ -97,6 +99,7 @@ impl Ballast {
         Self(Rc::new(Inner {
             sizes,
             cluster: ClusterId::from_random(id),
+            machines: RefCell::new(nodes::Machines::new(sizes)),
             running: RefCell::default(),
             ended: RefCell::default(),
             torn: RefCell::default(),
@@ -115,7 +118,7 @@ impl Ballast {
 
     /// All storage nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
-        (1..=self.0.sizes.nodes).map(NodeId)
+        self.0.machines.borrow().present().into_iter()
     }
 
     /// All shards of a node, 0 first.
@@ -124,14 +127,8 @@ impl Ballast {
     }
 
     fn config(&self, id: NodeId, shard: ShardId) -> NodeConfig {
-        let port = |node| PEER_PORT + u16::from(node == id && self.0.sizes.moved == Some(id));
-        let founder = |node: NodeId| Founder {
-            node,
-            name: format!("n{}", node.0),
-            peer_address: Address::Tcp(SocketAddr::new(ip_of(node), port(node))),
-        };
-        let founders = self.nodes().map(founder).collect();
-        let mut config = NodeConfig::new(self.0.cluster, id, pool_of(shard), founders);
+        let mut config = self.0.machines.borrow().config(self.0.cluster, id, shard);
+        config.voter_patience = self.0.sizes.voter_patience;
         config.nbd_listen = vec![self.nbd_address(id)];
         config.nvme_listen = Some(Address::Tcp(SocketAddr::new(ip_of(id), names::PORT)));
         config.retention_bytes = self.0.sizes.retention_bytes;

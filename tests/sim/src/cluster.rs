@@ -15,6 +15,7 @@ mod endings;
 mod mover;
 mod report;
 mod small_pool;
+mod turnover;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;

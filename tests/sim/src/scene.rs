@@ -412,7 +412,7 @@ impl Scene {
         self.heal();
         self.level().await;
         self.audit().await;
-        self.read_back(NodeId(1)).await;
+        self.read_back(self.nodes()[0]).await;
         for id in self.nodes() {
             assert_eq!(self.ballast.over_limit(id, true), None, "{id}");
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ballast_block::NodeId;
 use ballast_node::Reads;
 use ballast_node::config::RISE_AFTER;
-use ballast_node::config::SLEEP_AFTER;
+use ballast_node::config::{SLEEP_AFTER, VOTER_PATIENCE};
 use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
 
 use crate::host::islands;
@@ -17,7 +17,7 @@ pub const LEVEL_AT_ONCE_MS: u64 = 120;
 /// Sizes of a simulated cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Storage nodes.
+    /// Storage nodes at the start.
     pub nodes: u32,
     /// Shards of each node, each with a pool.
     pub shards: u32,
@@ -47,6 +47,10 @@ pub struct Sizes {
     pub sleep_after: Duration,
     /// A node whose address differs from the one in the other nodes' configurations.
     pub moved: Option<NodeId>,
+    /// Whether the first node creates the cluster and the others join, or all are listed.
+    pub joins: bool,
+    /// How long a voter of the cluster group may be behind before it is replaced.
+    pub voter_patience: Duration,
 }
 
 /// Size in blocks of a volume that does not fit the smallest pools.
@@ -73,6 +77,8 @@ impl Default for Sizes {
             scrub_period: None,
             sleep_after: SLEEP_AFTER,
             moved: None,
+            joins: false,
+            voter_patience: VOTER_PATIENCE,
         }
     }
 }
@@ -131,6 +137,8 @@ impl Sizes {
                 _ => SLEEP_AFTER,
             },
             moved: None,
+            joins: false,
+            voter_patience: VOTER_PATIENCE,
         };
         let rises = sizes.level_after_ms != LEVEL_AFTER_MS;
         sizes.with_snapshots(rises && Rng::named(seed, "snapshots", 0).chance(500_000))
@@ -155,6 +163,8 @@ impl Sizes {
             volume_blocks,
             pool_bytes,
             level_after_ms: LEVEL_AT_ONCE_MS,
+            // Shorter than many faults.
+            voter_patience: Duration::from_secs(2),
             ..self
         }
     }

@@ -41,7 +41,7 @@ const STORE: Floors = &[
 
 const ADMIN: Floors = &[
     &["service"],
-    &["pools", "snapshots"],
+    &["nodes", "pools", "snapshots"],
     &["leases", "replicas", "verify", "volumes"],
     &["status"],
     &["status_report"],

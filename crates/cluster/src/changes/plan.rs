@@ -14,6 +14,7 @@ use crate::error::Refusal;
 use crate::limits::{CLONES_MOVING_MAX, MOVE_POOL_PERCENT_MAX};
 use crate::placement;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use crate::roster::Duty;
 use crate::state::ClusterState;
 
 /// What an administrator wants of a volume's replicas.
@@ -223,6 +224,9 @@ pub(crate) fn check_places(
             _ if clone.absent.contains(&node.id) => {
                 obstacles.push((node.name.clone(), Obstacle::Absent));
             }
+            _ if node.duty != Duty::Serving => {
+                obstacles.push((node.name.clone(), Obstacle::Cordoned))
+            }
             Ok(()) => found += 1,
             Err(obstacle) => obstacles.push((node.name.clone(), obstacle)),
         }
@@ -273,6 +277,9 @@ fn check_pool(
     }
     if pool.state != PoolState::Ok || pool.shard != volume.shard {
         return Err(Obstacle::NoPool(volume.shard));
+    }
+    if !placement::is_open_for(state, pool.node, volume) {
+        return Err(Obstacle::Cordoned);
     }
     if counts.get(&pool.id).is_some_and(|&count| count >= POOL_REPLICAS_MAX) {
         return Err(Obstacle::Crowded);

@@ -96,6 +96,8 @@ pub enum Obstacle {
     NoPool(ShardId),
     #[error("has {POOL_REPLICAS_MAX} replicas in that pool, which is the limit")]
     Crowded,
+    #[error("is cordoned or leaving (`ballastctl node list`)")]
+    Cordoned,
     #[error("has no replica of its source {0:?}")]
     NoBase(String),
     #[error("does not answer, so start it first")]
@@ -147,7 +149,7 @@ fn reasons(obstacles: &[(String, Obstacle)]) -> String {
     if parts.is_empty() {
         parts.push(
             "every other node has one already; keep fewer replicas, or add nodes \
-             (docs/guide/grow.md)"
+             (docs/guide/nodes.md)"
                 .to_owned(),
         );
     }

@@ -1,9 +1,9 @@
 //! Which replicas count and are in sync, and what follows for their volume or the cluster group.
 
-use ballast_block::{GroupId, NodeId, PoolId, ShardId};
+use ballast_block::{Feature, GroupId, NodeId, PoolId, ShardId};
 
 use super::{NodeReportV1, Observation, ReplicaReportV1, Role, StallV1, of_group};
-use crate::{Replica, ReplicaState, Volume, VolumePhase};
+use crate::{Node, Replica, ReplicaState, Volume, VolumePhase};
 
 /// How a volume is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,13 +120,25 @@ impl Observation {
         }
     }
 
-    /// How many nodes answer, and how many the cluster group needs.
+    /// How many nodes vote in the cluster group. Below feature level 6 all do, or are about to.
+    pub fn voters(&self) -> usize {
+        if !self.state.level().has(Feature::Roster) {
+            return self.nodes;
+        }
+        // During a change the leader names only those that vote both before and after it.
+        let named = self.leader(GroupId::CLUSTER).map_or(0, |(_, report)| report.voters.len());
+        self.state.nodes().filter(|node| node.votes).count().max(named)
+    }
+
+    /// How many voters of the cluster group answer, and how many it needs.
     pub fn answering_and_needed(&self) -> (usize, usize) {
-        let answering = self.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
         let leader = self.leader(GroupId::CLUSTER);
         // After a recovery, some nodes have no member in the cluster group.
-        let voters = leader.map_or(0, |(_, report)| report.voters.len());
-        let members = if voters == 0 { self.nodes } else { voters };
+        let named = leader.map_or(&[][..], |(_, report)| &report.voters);
+        let votes = |it: &Node| it.votes || named.contains(&it.cluster_member().0);
+        let all = self.reports.get(&ShardId(0)).into_iter().flatten();
+        let answering = all.filter(|(node, _)| self.state.node(**node).is_none_or(votes)).count();
+        let members = if named.is_empty() { self.voters() } else { named.len() };
         (answering, members / 2 + 1)
     }
 

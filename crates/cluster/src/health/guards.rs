@@ -43,6 +43,16 @@ pub enum Objection {
         /// Its node.
         node: NodeId,
     },
+    /// Its node was called dead, and answers.
+    #[error("{0} is not dead, it answers: move its replicas away, and remove it without --dead")]
+    Alive(NodeId),
+    /// A volume, by its [`handle`], has no majority in sync without a dead node.
+    #[error(
+        "{0} can't be removed: volume {1:?} has no majority in sync without it (`ballastctl volume \
+         show {1}`). Bring its other nodes back, or recover it (docs/guide/recover.md), or delete \
+         it and its snapshots"
+    )]
+    VolumeNeedsNode(NodeId, String),
     /// It serves a volume's only good replica. Even with force that must be a mistake.
     #[error(
         "pool {pool} of {node} serves, and no other replica of volume {volume:?} is known to have \
@@ -94,7 +104,7 @@ pub enum Objection {
         pool: PoolId,
         /// How many are in sync without the pool.
         left: usize,
-        /// How many nodes there are.
+        /// How many nodes vote.
         all: usize,
     },
 }
@@ -135,6 +145,24 @@ impl Observation {
         Ok(pool)
     }
 
+    /// Checks that all pools of a node may be abandoned, and that it does not answer.
+    ///
+    /// # Errors
+    /// [`Objection`].
+    pub fn check_is_dead(&self, node: NodeId) -> Result<(), Objection> {
+        // The observing node may be the one with the bad cable.
+        let mut reports = self.reports.values().flatten();
+        if reports.any(|(&from, report)| from == node || report.links.contains(&node.0)) {
+            return Err(Objection::Alive(node));
+        }
+        self.state.pools_on(node).try_for_each(|pool| match self.check_abandon(pool.id, false) {
+            Err(Objection::VolumeNeedsIt { volume, .. }) => {
+                Err(Objection::VolumeNeedsNode(node, volume))
+            }
+            checked => checked.map(drop),
+        })
+    }
+
     /// Checks that every group on a pool has a majority in sync without it, whether or not the pool
     /// serves.
     ///
@@ -154,7 +182,7 @@ impl Observation {
             }
             not_known = Some(format!("volume {:?}", handle(volume)));
         }
-        let (left, all) = (self.members_in_sync_without(node), self.nodes);
+        let (left, all) = (self.members_in_sync_without(node), self.voters());
         if shard == ShardId(0) && left * 2 <= all {
             if self.undecided_without(GroupId::CLUSTER, node) * 2 <= all {
                 return Err(Objection::ClusterNeedsIt { pool, left, all });

@@ -95,7 +95,8 @@ fn understand(report: LevelReportV1) -> Result<NodeLevel, PeerError> {
 /// predates feature levels are not asked.
 async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let ask = LevelAskV1 { pools: pools.number() };
-    let asks = admin.cluster.members().all().map(|member| async {
+    let members = admin.cluster.members();
+    let asks = members.all().map(|member| async {
         let node = member.node;
         if node == admin.config.node {
             return (node, understand(admin.answer_level(ask).await).ok());
@@ -227,8 +228,7 @@ impl Admin {
     /// Whether this program has formatted the node, for a cluster that has not risen yet. Unlike
     /// `is_new`, that outlasts restarts.
     fn is_founder(&self) -> bool {
-        let founding = self.cluster.group().map(|group| group.replica().descriptor().bytes);
-        let founding = founding.and_then(|bytes| ClusterFoundingV1::decode(bytes).ok());
+        let founding = self.cluster.group().map(|group| ClusterFoundingV1::of(group.replica()));
         founding.is_some_and(|it| it.known == Level::NEWEST.0)
             && self.cluster_state().level() == Level::FIRST
     }
@@ -316,7 +316,9 @@ async fn raise(admin: &Admin, running: Duration) -> Result<(), AdminError> {
     let (to, said) = all_ready(admin, Level::FIRST).await?;
     let is_young = |it: &NodeLevel| u128::from(it.running_ms) < running.as_millis();
     let is_new = admin.cluster.state().founding(&said) == Founding::Complete;
-    if !is_new && said.values().flatten().any(is_young) {
+    // A founder that registered after the rise would be recorded without its vote at first.
+    let is_late = |&node: &NodeId| !running.is_zero() && admin.cluster.state().node(node).is_none();
+    if said.keys().any(is_late) || !is_new && said.values().flatten().any(is_young) {
         return Ok(());
     }
     let (still, said) = all_ready(admin, to).await?;

@@ -227,8 +227,7 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
 }
 
 fn peer_name(admin: &Admin, node: NodeId) -> String {
-    let peer = admin.members().get(node);
-    peer.map_or_else(|| node.to_string(), |peer| peer.name.clone())
+    admin.members().get(node).map_or_else(|| node.to_string(), |peer| peer.name.clone())
 }
 
 /// Sets a volume's size and usage, and the progress of resyncs to its other replicas.

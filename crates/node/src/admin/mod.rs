@@ -5,6 +5,7 @@ mod error;
 mod leasing;
 mod level;
 mod metrics;
+mod nodes;
 mod replicas;
 mod rewrites;
 mod snapshots;
@@ -123,7 +124,7 @@ impl Admin {
     }
 
     /// The cluster's nodes.
-    pub fn members(&self) -> &Members {
+    pub fn members(&self) -> Members {
         self.cluster.members()
     }
 

@@ -5,20 +5,21 @@
 //! Once shard 0 stops, the copy no longer changes and all commands fail.
 
 use std::cell::{Ref, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::Members;
 use super::member::{PROPOSE_MAX, ProposeClusterError};
+use crate::config::NodeConfig;
 use crate::shards::Proposal;
 
 /// The handle on the cluster group of a shard other than 0.
 pub(crate) struct ClusterCopy {
     env: Env,
-    pub(super) members: Members,
+    pub(super) config: Rc<NodeConfig>,
     held: RefCell<Held>,
     proposals: mpsc::Sender<Proposal>,
 }
@@ -32,13 +33,13 @@ impl ClusterCopy {
     /// Waits until shard 0 has published the state from its pool; `None` if shard 0 stops first.
     pub(crate) async fn open(
         env: Env,
-        members: Members,
+        config: Rc<NodeConfig>,
         mut published: watch::Receiver<Arc<ClusterState>>,
         proposals: mpsc::Sender<Proposal>,
     ) -> Option<Self> {
         published.changed().await.ok()?;
         let state = published.borrow_and_update().clone();
-        Some(Self { env, members, held: RefCell::new(Held { published, state }), proposals })
+        Some(Self { env, config, held: RefCell::new(Held { published, state }), proposals })
     }
 
     /// The newest state that was published.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{Feature, Level, NodeId, ReplicaId};
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
@@ -18,7 +18,9 @@ use thiserror::Error;
 
 use super::Members;
 use super::machine::ClusterMachine;
+use crate::config::NodeConfig;
 use crate::context::{ShardContext, checkpoint_of};
+use crate::error::StartNodeError;
 use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
 use crate::peers::links::{Lane, Links};
@@ -34,13 +36,32 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 /// The founding bytes of the cluster group's replicas.
 #[derive(Clone, PartialEq, Message)]
 pub struct ClusterFoundingV1 {
-    /// The founding nodes.
+    /// The founding nodes. Empty on a node that joined.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
     /// The newest level of the program that formatted the pool. 0 if that program predates this
     /// field, or was to keep the cluster at the first level.
     #[prost(uint32, tag = "40")]
     pub known: u32,
+    /// Drawn by `cluster create`, and given to each node that joins. It tells apart two clusters
+    /// that were created from one file. 0 in a cluster that listed nodes have founded.
+    #[prost(fixed64, tag = "41")]
+    pub creation: u64,
+}
+
+impl ClusterFoundingV1 {
+    pub(crate) fn of(member: &Replica) -> Self {
+        Self::decode(member.descriptor().bytes).unwrap_or_default()
+    }
+
+    /// Fails if the file has `join` while the lists in the files still decide who votes.
+    pub(crate) fn check(&self, config: &NodeConfig, pool: Level) -> Result<(), StartNodeError> {
+        let was_listed = self.creation == 0 && !self.nodes.is_empty();
+        match was_listed && !config.lists_nodes() && !pool.has(Feature::Roster) {
+            true => Err(StartNodeError::JoinTooEarly(pool)),
+            false => Ok(()),
+        }
+    }
 }
 
 /// A command for the cluster group, or its answer.
@@ -88,7 +109,7 @@ pub struct ClusterMember {
     links: Rc<Links>,
     group: Group,
     machine: Rc<RefCell<ClusterMachine>>,
-    pub(super) members: Members,
+    pub(super) config: Rc<NodeConfig>,
 }
 
 impl ClusterMember {
@@ -106,8 +127,7 @@ impl ClusterMember {
         let group =
             Group::start(env.clone(), replica, machine.clone(), net, config.raft, checkpoint)
                 .await?;
-        let members = Members::of(config);
-        Ok(Self { env: env.clone(), links: links.clone(), group, machine, members })
+        Ok(Self { env: env.clone(), links: links.clone(), group, machine, config: config.clone() })
     }
 
     /// The Raft group.
@@ -126,7 +146,8 @@ impl ClusterMember {
     /// [`ProposeError`].
     pub async fn form(&self) -> Result<(), ProposeError> {
         let member = |node| (cluster_replica(node).0, Member { node });
-        let members: BTreeMap<u64, Member> = self.members.ids().map(member).collect();
+        let members: BTreeMap<u64, Member> =
+            self.config.founders().into_iter().map(member).collect();
         self.group.initialize(members).await
     }
 
@@ -143,7 +164,7 @@ impl ClusterMember {
             let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
             let candidates = || Candidates {
                 believed: self.group.leader_node(),
-                members: self.members.ids().collect(),
+                members: self.possible_leaders(),
             };
             loop {
                 let target = search.next(candidates).expect("this node is a member");
@@ -162,11 +183,22 @@ impl ClusterMember {
             reply = attempts => reply,
             () = self.env.sleep(PROPOSE_MAX) => return Err(ProposeClusterError::NoQuorum),
         };
-        self.wait_applied(reply.index).await;
+        // A new member gets the log only after these two commands.
+        let is_introduction = matches!(command, Command::RegisterNode(_) | Command::NodeBooted(_));
+        if !is_introduction || self.group.replica().last().is_some() {
+            self.wait_applied(reply.index).await;
+        }
         Reply::decode(&reply.bytes).map_err(|error| {
             tracing::error!(%error, "can't decode the reply of the cluster group's leader");
             ProposeClusterError::NoQuorum
         })
+    }
+
+    /// A node that is new, or was away for long, has links to nodes that its state lacks.
+    fn possible_leaders(&self) -> Vec<NodeId> {
+        let members = Members::of(&self.config, &self.state());
+        let others = self.links.dialled().into_iter().filter(|&node| members.get(node).is_none());
+        members.ids().chain(others).collect()
     }
 
     /// Waits until this node has applied the entry at `index`, for at most `ATTEMPT_MAX`.

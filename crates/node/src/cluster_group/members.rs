@@ -1,39 +1,61 @@
-//! Which nodes the cluster consists of. A running node asks here, and never reads the list in its
-//! configuration.
+//! Which nodes the cluster consists of: those that the file lists, and from feature level 6 on
+//! those in the cluster's state. A running node asks here, and never reads either by itself.
 //!
-//! It includes nodes that have not joined yet, and does not say who votes in the cluster group.
+//! It includes nodes that have not started yet, and does not say who votes in the cluster group.
 
-use std::sync::Arc;
+use ballast_block::{Feature, NodeId};
+use ballast_cluster::{ClusterState, Node, roster};
+use ballast_env::network::Address;
 
-use ballast_block::NodeId;
-
-use crate::config::{Founder, NodeConfig};
+use crate::config::{Contact, NodeConfig};
 
 /// The cluster's nodes, as one of them knows them.
 #[derive(Clone, Debug)]
 pub struct Members {
     own: NodeId,
-    all: Arc<[Founder]>,
+    all: Vec<Contact>,
 }
 
 impl Members {
     /// These nodes, as seen by `own`.
-    pub fn new(own: NodeId, all: &[Founder]) -> Self {
+    pub fn new(own: NodeId, all: &[Contact]) -> Self {
         Self { own, all: all.into() }
     }
 
-    pub(crate) fn of(config: &NodeConfig) -> Self {
-        Self::new(config.node, &config.founders)
+    /// A listed address counts before the one in the state. Otherwise copies of a cluster's pools
+    /// that are started elsewhere, for a test or a rescue, would call the original nodes.
+    pub(crate) fn of(config: &NodeConfig, state: &ClusterState) -> Self {
+        let has_roster = state.level().has(Feature::Roster) || !config.lists_nodes();
+        let (own, founders) = (config.node, config.founders());
+        let counts = |node: NodeId| match has_roster {
+            true => !roster::is_removed(state, node),
+            false => founders.contains(&node) || state.node(node).is_some(),
+        };
+        let mut all = config.listed.clone();
+        all.retain(|it| it.node == own || counts(it.node));
+        for Node { id, name, peer_address, .. } in state.nodes().filter(|_| has_roster) {
+            match all.iter_mut().find(|it| it.node == *id) {
+                Some(_) if config.lists_nodes() => {}
+                // A node keeps the name that it joined with, whatever its machine is called now.
+                Some(own) => own.name.clone_from(name),
+                None => all.extend(Address::parse_tcp(peer_address).map(|peer_address| Contact {
+                    node: *id,
+                    name: name.clone(),
+                    peer_address,
+                })),
+            }
+        }
+        Self { own, all }
     }
 
     /// All nodes, this one among them.
-    pub fn all(&self) -> impl Iterator<Item = &Founder> {
+    pub fn all(&self) -> impl Iterator<Item = &Contact> {
         self.all.iter()
     }
 
     /// The ids of all nodes.
-    pub fn ids(&self) -> impl Iterator<Item = NodeId> {
-        self.all().map(|it| it.node)
+    pub fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
+        Vec::from_iter(self.all().map(|it| it.node)).into_iter()
     }
 
     /// How many nodes there are.
@@ -42,17 +64,17 @@ impl Members {
     }
 
     /// All nodes but this one.
-    pub fn peers(&self) -> impl Iterator<Item = &Founder> {
+    pub fn peers(&self) -> impl Iterator<Item = &Contact> {
         self.all().filter(|it| it.node != self.own)
     }
 
     /// The node with that id.
-    pub fn get(&self, node: NodeId) -> Option<&Founder> {
+    pub fn get(&self, node: NodeId) -> Option<&Contact> {
         self.all().find(|it| it.node == node)
     }
 
     /// The node that forms a new cluster: the one with the lowest id.
-    pub fn first(&self) -> Option<&Founder> {
+    pub fn first(&self) -> Option<&Contact> {
         self.all().min_by_key(|it| it.node)
     }
 }

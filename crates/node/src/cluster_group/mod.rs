@@ -2,6 +2,7 @@
 //! state. Also has the group's state machine, and routes commands to its leader.
 
 mod copy;
+pub(crate) mod inquiries;
 mod machine;
 mod member;
 mod members;
@@ -79,11 +80,12 @@ impl ClusterGroup {
     }
 
     /// The cluster's nodes.
-    pub(crate) fn members(&self) -> &Members {
-        match self {
-            Self::Member(member) => &member.members,
-            Self::Copy(copy) => &copy.members,
-        }
+    pub(crate) fn members(&self) -> Members {
+        let config = match self {
+            Self::Member(member) => &member.config,
+            Self::Copy(copy) => &copy.config,
+        };
+        Members::of(config, &self.state())
     }
 
     /// Subscribes to changes of the state.

@@ -82,10 +82,20 @@ impl<'a> Leading<'a> {
     /// that. A leader outside that half hands over instead. openraft would let it lead on without a
     /// vote, and then hand over without shutting its read gate.
     pub(super) async fn leave_joint(&self) {
+        self.finish_joint(false).await;
+    }
+
+    /// Like [`Self::leave_joint`], but the former voters stay as learners.
+    pub(super) async fn leave_joint_keeping_members(&self) {
+        self.finish_joint(true).await;
+    }
+
+    async fn finish_joint(&self, retain: bool) {
         let next = self.membership().get_joint_config().last().expect("it is joint");
         if next.contains(&self.group.replica().id().0) {
             let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
-            self.change(finish, "finish changing the voters").await;
+            let finished = self.group.raft().change_membership_if(finish, retain, self.seen());
+            self.log("finish changing the voters", finished.await);
         } else if let Some(heir) =
             self.group.caught_up().into_iter().find(|id| next.contains(&id.0))
         {

@@ -11,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase};
+use ballast_block::{Feature, GroupId, NodeId, ReplicaId};
+use ballast_cluster::{
+    ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase, roster,
+};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::types::{Member, Membership};
@@ -23,6 +25,7 @@ use openraft::async_runtime::WatchReceiver;
 use super::Groups;
 use super::changes::{Changer, cancel_if_full, limit_space};
 use super::leading::Leading;
+use super::voters::Voters;
 
 /// Paces the steps of a repair. A round visits only the groups on the agenda.
 const ROUND: Duration = Duration::from_secs(1);
@@ -40,22 +43,33 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 
 impl Groups {
     pub(crate) async fn run_membership(self: Rc<Self>) {
-        let mut probes = BTreeMap::new();
+        let (mut probes, mut voters) = (BTreeMap::new(), Voters::default());
         loop {
-            let is_changing = self.refusal().is_none() && round(&self, &mut probes).await;
+            let is_changing =
+                self.refusal().is_none() && round(&self, &mut probes, &mut voters).await;
             self.env.sleep(if is_changing { CHANGE_ROUND } else { ROUND }).await;
         }
     }
 }
 
 /// `probes` has the time of the next probe, for each group that is led elsewhere and has the wrong
-/// members. Returns whether a volume with a member here is changing its replicas.
-async fn round(groups: &Groups, probes: &mut BTreeMap<GroupId, Instant>) -> bool {
+/// members. Returns whether a group with a member here is changing its members.
+async fn round(
+    groups: &Groups,
+    probes: &mut BTreeMap<GroupId, Instant>,
+    voters: &mut Voters,
+) -> bool {
     let env = &groups.env;
-    if let Some(group) = groups.cluster.group() {
-        timeout(env, STEP_MAX, lead_cluster(groups, group)).await;
-    }
     let (mut before, mut is_changing) = (std::mem::take(probes), false);
+    match groups.cluster.group() {
+        Some(group) if has_roster(groups) => {
+            is_changing = timeout(env, STEP_MAX, voters.step(groups, group)).await == Some(true);
+        }
+        Some(group) => {
+            timeout(env, STEP_MAX, lead_listed_cluster(groups, group)).await;
+        }
+        None => {}
+    }
     for member in groups.take_due(&groups.member_agenda) {
         let (group, id) = (member.group(), member.group().replica().group_id());
         let Some(work) = Work::of(&groups.cluster.state(), group) else { continue };
@@ -99,18 +113,28 @@ impl Work {
         let is_changing = volume.change().is_some();
         let is_unsettled = is_changing
             || volume.changes.widening
+            || roster::stranded_on(state, volume).is_some()
             || wanted_of_volume(state, volume, &members).is_some_and(|it| !members.are(&it))
             || !dropped_learners(state, volume, &members).is_empty();
         Some(Self { is_changing, is_unsettled, lacks_replica })
     }
 }
 
-async fn lead_cluster(groups: &Groups, group: &Group) {
+fn has_roster(groups: &Groups) -> bool {
+    groups.cluster.state().level().has(Feature::Roster)
+}
+
+/// Below feature level 6, the cluster group's voters are the nodes that its leader's file lists.
+async fn lead_listed_cluster(groups: &Groups, group: &Group) {
     if members_of(group).are(&wanted_of_cluster(groups, group)) {
         return;
     }
     match Leading::confirm(group).await {
+        // The confirmation has brought the state up to date.
+        Some(_) if has_roster(groups) => {}
         Some(leading) if leading.is_joint() => leading.leave_joint().await,
+        // Somebody has taken one node out of the list.
+        Some(_) if groups.cluster.members().count().is_multiple_of(2) => {}
         Some(leading) => repair(&leading, wanted_of_cluster(groups, group)).await,
         None => {}
     }
@@ -195,7 +219,8 @@ fn wanted_of_cluster(groups: &Groups, group: &Group) -> BTreeMap<u64, Member> {
         let replacing = state.node(node).is_some_and(|it| it.replacing);
         replacing && !known.values().any(|member| member.node == node)
     };
-    let founders = groups.cluster.members().all().filter(|it| !is_taken_out(it.node));
+    let members = groups.cluster.members();
+    let founders = members.all().filter(|it| !is_taken_out(it.node));
     let founders = founders.map(|founder| {
         let own = ReplicaId(u64::from(founder.node.0));
         // A node that waits for a new pool keeps its current member, which may be newer than its

@@ -19,6 +19,7 @@ mod forming;
 mod leadership;
 mod leading;
 mod leases;
+pub(crate) mod linking;
 pub(crate) mod lost_everywhere;
 mod members;
 mod quiesce;
@@ -34,6 +35,7 @@ mod standing;
 mod successor;
 mod unserved;
 mod volume_groups;
+mod voters;
 mod waking;
 
 use std::cell::{Cell, RefCell};

@@ -121,10 +121,13 @@ async fn start_existing(groups: &Rc<Groups>) {
 
 async fn form_cluster(groups: &Rc<Groups>) {
     let Some(cluster) = groups.cluster.member() else { return };
-    let lowest = groups.cluster.members().first().map(|it| it.node);
-    let own = cluster.group().replica().id();
+    let (node, own) = (groups.config.node, cluster.group().replica());
+    let is_first = match groups.config.lists_nodes() {
+        true => groups.config.founders().first() == Some(&node),
+        false => standing::is_creating(groups),
+    };
     // A replacement joins the existing group instead.
-    if lowest == Some(groups.config.node) && own == cluster_replica(groups.config.node) {
+    if is_first && own.id() == cluster_replica(node) {
         let _ = cluster.form().await;
     }
 }
@@ -189,6 +192,7 @@ async fn round(groups: &Rc<Groups>, agenda: &Agenda) {
         }
     }
     report_pool(groups).await;
+    standing::keep_registered(groups).await;
 }
 
 /// Whether a volume has lost most of its replicas since it dropped the one here. That one is out of

@@ -114,8 +114,8 @@ impl Groups {
         cover: Cover,
         own: NodeReportV1,
     ) -> BTreeMap<NodeId, NodeReportV1> {
-        let peers = self.cluster.members().peers();
-        let asks = peers.map(|peer| async {
+        let members = self.cluster.members();
+        let asks = members.peers().map(|peer| async {
             let node = peer.node;
             let ask = ReportAskV1::from(cover);
             Some((node, self.links.ask(Callee::node(node), &ask, REPORT_MAX).await.ok()?))

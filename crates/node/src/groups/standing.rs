@@ -4,16 +4,16 @@
 //! A refused node stops all its groups. It votes for nothing and serves nothing, but stays up and
 //! reports the reason.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::PoolId;
+use ballast_block::{Feature, PoolId};
 use ballast_cluster::{
     ClusterState, Command, NodeBooted, Pool, PoolSpace, PoolState, Refusal, RegisterNode, Reply,
 };
 
 use super::{Groups, report};
+use crate::cluster_group::ClusterFoundingV1;
 use crate::peers::admission::superseded;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -32,17 +32,13 @@ pub(super) enum Standing {
 
 /// Registers this node, and this start of its pool, with the cluster.
 pub(super) async fn announce(groups: &Rc<Groups>) {
-    let Some(own) = groups.cluster.members().get(groups.config.node) else { return };
+    if !may_announce(groups).await {
+        return;
+    }
     if groups.pool.level() < groups.cluster.state().level() {
         // The pool is still being raised, and the cluster accepts no new pool below its own level.
         return groups.env.sleep(RETRY_PAUSE).await;
     }
-    let register = Command::RegisterNode(RegisterNode {
-        node: own.node,
-        name: own.name.clone(),
-        peer_address: own.peer_address.to_string(),
-        labels: BTreeMap::new(),
-    });
     let identity = groups.links.identity();
     let known = groups.cluster.state().pool(identity.pool).map(|pool| pool.shard);
     if let Some(known) = known.filter(|&known| known != identity.shard) {
@@ -52,8 +48,12 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         let refusal = Refusal::PoolShardDiffers { pool, known, reported };
         return groups.refuse(&refusal.to_string());
     }
+    // A joined node is registered already. Its address counts only once its pool is accepted.
+    let registers = groups.config.lists_nodes() || is_creating(groups);
     // The first handshake with a peer may raise the pool, so read its level only after registering.
-    if !is_taken(groups, &register).await || !is_taken(groups, &booted(groups)).await {
+    if registers && !is_taken(groups, &registration(groups)).await
+        || !is_taken(groups, &booted(groups)).await
+    {
         return;
     }
     // An older state may list replicas of the pool that this one replaced. Created here, they would
@@ -72,7 +72,72 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
     }
     groups.standing.replace(Standing::Accepted);
     groups.not_accepted.take();
-    tracing::info!(node = %own.node, "node is part of the cluster");
+    tracing::info!(node = %identity.node, "node is part of the cluster");
+}
+
+/// Whether `cluster create` has made this pool, and the new cluster has yet to accept it.
+pub(super) fn is_creating(groups: &Groups) -> bool {
+    let founding = groups.cluster.group().map(|group| ClusterFoundingV1::of(group.replica()));
+    founding.is_some_and(|it| it.creation != 0 && !it.nodes.is_empty())
+        && groups.pool.lineage().settled_boot == 0
+}
+
+/// Whether the cluster could accept this pool now. Pauses first if it could not.
+async fn may_announce(groups: &Groups) -> bool {
+    let Groups { config, links, .. } = groups;
+    let has_roster = groups.pool.level().has(Feature::Roster);
+    if groups.cluster.state().node(config.node).is_some() || is_creating(groups) {
+        return true;
+    }
+    if !config.lists_nodes() {
+        // Only the machine whose first pool was accepted gets the state, so the others' pools wait.
+        // A first pool is raised by its first link, which is worth waiting for.
+        while groups.cluster.member().is_some() && groups.refusal().is_none() {
+            if groups.pool.level().has(Feature::Roster) {
+                return true;
+            }
+            groups.env.sleep(RETRY_PAUSE).await;
+        }
+        return false;
+    }
+    if has_roster || config.founders().contains(&config.node) {
+        return true;
+    }
+    let reason =
+        "below feature level 6 a cluster has 1, 3 or 5 nodes: see `ballastctl cluster level`";
+    if groups.not_accepted.replace(Some(reason.to_owned())).is_none() {
+        tracing::info!(reason, "this node waits");
+    }
+    groups.env.sleep(REFUSED_PAUSE).await;
+    if !groups.pool.level().has(Feature::Roster) {
+        // Only a handshake tells it that the level has risen.
+        links.dialled().into_iter().for_each(|node| links.disconnect(node));
+    }
+    false
+}
+
+fn registration(groups: &Groups) -> Command {
+    let members = groups.cluster.members();
+    let own = members.get(groups.config.node).expect("a node is its own member");
+    Command::RegisterNode(RegisterNode {
+        node: own.node,
+        name: own.name.clone(),
+        peer_address: own.peer_address.to_string(),
+        labels: groups.config.labels.clone(),
+    })
+}
+
+/// Corrects this node's address and labels in the state. An earlier start's may be applied last.
+pub(super) async fn keep_registered(groups: &Groups) {
+    let Some(own) = groups.config.own().filter(|_| groups.cluster.member().is_some()) else {
+        return;
+    };
+    let differs = groups.cluster.state().node(own.node).is_some_and(|it| {
+        it.peer_address != own.peer_address.to_string() || it.labels != groups.config.labels
+    });
+    if differs && groups.cluster.propose(&registration(groups)).await != Ok(Reply::Done) {
+        groups.env.sleep(REFUSED_PAUSE).await;
+    }
 }
 
 /// Proposes one step of the announcement, and returns whether the cluster accepted it. Pauses first

@@ -1,20 +1,26 @@
-//! Formats pools. Only an administrator does this, never a starting node.
+//! Formats pools. A running node never does.
+
+use std::io;
+use std::path::Path;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{GroupId, Level, PoolId, ReplicaId, VolumeId};
+use ballast_block::{AlignedBuf, GroupId, Level, PoolId, ReplicaId, VolumeId};
 use ballast_env::Env;
-use ballast_raft_store::format::PoolGeometry;
+use ballast_env::disk::{File, OpenMode};
+use ballast_env::planted::PlantedBug;
+use ballast_raft_store::format::{PoolGeometry, SegmentNumber};
 use ballast_raft_store::pool::budget::Budget;
 use ballast_raft_store::pool::{FormatOptions, Pool, ReplicaDescriptor};
 use prost::Message;
 
+use super::join::Grant;
 use crate::cluster_group::{ClusterFoundingV1, cluster_replica};
 use crate::config::NodeConfig;
 use crate::context::{check, open};
 use crate::error::StartNodeError;
 
-/// Formats a founding node's first pool. An administrator does this once; a starting node never
+/// Formats a listed node's first pool. An administrator does this once; a starting node never
 /// does. `replacement` is the cluster group member that the cluster assigned when the node's
 /// previous pool was abandoned. The old member's promises are lost, so its id must not be reused
 /// (hazard **amnesia**).
@@ -28,18 +34,34 @@ pub async fn format(
     overwrite_foreign: bool,
     replacement: Option<ReplicaId>,
 ) -> Result<PoolId, StartNodeError> {
-    check(config)?;
+    let member = replacement.unwrap_or(cluster_replica(config.node));
+    let grant = Grant { node: config.node, member, creation: 0, founders: config.founders() };
+    format_granted(env, config, create_bytes, overwrite_foreign, &grant).await
+}
+
+/// Formats a node's first pool with the ids of `grant`.
+///
+/// # Errors
+/// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
+pub async fn format_granted(
+    env: &Env,
+    config: &NodeConfig,
+    create_bytes: Option<u64>,
+    overwrite_foreign: bool,
+    grant: &Grant,
+) -> Result<PoolId, StartNodeError> {
+    assert_eq!(check(config)?.node, grant.node, "the configuration has the granted id");
     let options = format_options(config, create_bytes, overwrite_foreign);
     let id = Pool::format(env, &config.pool, options).await?;
     let (pool, _) = open(env, config, Some(id)).await?;
-    let nodes = config.founders.iter().map(|founder| founder.node.0).collect();
+    let (nodes, creation) = (grant.founders.iter().map(|node| node.0).collect(), grant.creation);
     let may_rise = config.level_at_founding && config.level_max > Level::FIRST;
     let known = if may_rise { Level::NEWEST.0 } else { 0 };
     let descriptor = ReplicaDescriptor {
-        replica: replacement.unwrap_or(cluster_replica(config.node)),
+        replica: grant.member,
         group_id: GroupId::CLUSTER,
         volume: VolumeId::default(),
-        bytes: ClusterFoundingV1 { nodes, known }.encode_to_vec().into(),
+        bytes: ClusterFoundingV1 { nodes, known, creation }.encode_to_vec().into(),
         base: None,
     };
     pool.create_replica(descriptor).await?;
@@ -79,6 +101,31 @@ pub async fn check_format(
     check(config)?;
     let options = format_options(config, create_bytes, overwrite_foreign);
     Ok(Pool::check_format(env, &config.pool, &options).await?)
+}
+
+/// Whether a disk has only zeroes in its first and last MiB, and wherever a segment would begin: a
+/// pool that has lost its superblocks is not empty (guarantee **never-format-data**).
+///
+/// # Errors
+/// Any I/O error; `WouldBlock` while the disk is in use.
+pub async fn is_empty(env: &Env, path: &Path) -> io::Result<bool> {
+    let file = env.open(path, OpenMode::Exclusive).await?;
+    let size = file.size() / BLOCK_SIZE_U64 * BLOCK_SIZE_U64;
+    let end = size.min(1 << 20);
+    let geometry = PoolGeometry::for_size(size);
+    let geometry = geometry.filter(|_| !env.is_planted(PlantedBug::SegmentsUnchecked));
+    let segments = geometry.into_iter().flat_map(|it| {
+        (0..it.segments).map(move |nth| it.place(SegmentNumber(nth), 0).0 * BLOCK_SIZE_U64)
+    });
+    let ends = [(0, end), (size - end, end)].into_iter();
+    for (offset, bytes) in ends.chain(segments.map(|offset| (offset, BLOCK_SIZE_U64))) {
+        let (read, found) = file.read_at(offset, AlignedBuf::zeroed(bytes as usize)).await;
+        read?;
+        if found.iter().any(|&byte| byte != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The bytes that volumes can use of a pool that is made on a disk of `disk_bytes`.

@@ -5,6 +5,8 @@
 //! does the rest. Planning writes nothing. A replica that can't serve a whole volume is left
 //! untouched, so that its data can be exported.
 
+mod error;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -15,101 +17,21 @@ use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
-use ballast_raft_store::pool::{CheckpointError, OpenPoolError, PoolFailure};
+use ballast_raft_store::pool::PoolFailure;
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::types::{EntryPayload, LogId, Member, Membership};
 use ballast_volume::machine::DecodeStateError;
 use ballast_volume::offline;
 use openraft::storage::RaftLogStorage;
-use thiserror::Error;
 
-use crate::cluster_group::ClusterMachine;
+pub use self::error::RecoverError;
+use crate::cluster_group::{ClusterMachine, Members};
 use crate::config::NodeConfig;
 use crate::context::open;
-use crate::error::StartNodeError;
 
 /// Connect time-out for checking that another node is stopped.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-
-/// Why a recovery was refused or failed.
-#[derive(Debug, Error)]
-pub enum RecoverError {
-    /// A pool can't be opened for reading.
-    #[error("{path}: {problem}")]
-    OpenPool {
-        /// Its path.
-        path: String,
-        /// Why.
-        problem: OpenPoolError,
-    },
-    /// A pool can't be opened for writing.
-    #[error(transparent)]
-    Start(#[from] StartNodeError),
-    /// The node's first pool has no copy of the cluster's state.
-    #[error(
-        "{0} has no copy of the cluster's state: name the node's pools in their order. If its first pool is \
-         lost, only another node can recover the cluster; read volumes out of this pool with \
-         `ballast-inspect export`"
-    )]
-    NoClusterState(String),
-    /// The copy of the cluster's state is damaged.
-    #[error(
-        "the copy of the cluster's state in {path} is damaged ({problem}): recover the cluster on another \
-         node that is left, or read volumes out with `ballast-inspect export`"
-    )]
-    ClusterStateDamaged {
-        /// The pool.
-        path: String,
-        /// What is wrong.
-        problem: String,
-    },
-    /// Not a node or pool of this cluster.
-    #[error("{name:?} is no node and no pool of this cluster; its nodes are {nodes}")]
-    Unknown {
-        /// The name given.
-        name: String,
-        /// The names of the cluster's nodes.
-        nodes: String,
-    },
-    /// The administrator named this node, or one of its pools, as lost.
-    #[error("{0:?} is this node, or a pool of it: name those that are lost for good")]
-    Own(String),
-    /// The cluster group still has a majority, so replacing the pools online is the safe way.
-    #[error(
-        "most nodes are left ({left} of {voters} have the cluster's state): start them, then abandon the lost pools with `ballastctl pool replace`, with --force if it has to be. Volumes that have no majority after that \
-         are recovered by this command without --lost. If they run and the cluster has no leader, one of them has lost a part \
-         of its log: name it with --lost, too (docs/guide/recover.md)"
-    )]
-    ClusterHasMajority {
-        /// Members that are left.
-        left: usize,
-        /// All voters.
-        voters: usize,
-    },
-    /// The cluster group has lost its majority, but the administrator named nothing as lost.
-    #[error(
-        "{0} members of the cluster group are on pools that are lost: say with --lost which nodes or pools never come back"
-    )]
-    NothingNamed(usize),
-    /// Another node is running. It may hold data that this recovery would discard.
-    #[error(
-        "{name} answers at {address}: stop it first. A node that runs is not lost; one that has a new disk \
-         is started after this"
-    )]
-    Answers {
-        /// The node.
-        name: String,
-        /// Where.
-        address: String,
-    },
-    /// The pool failed while it was written.
-    #[error("{0}: the recovery is safe to repeat; run the same command again")]
-    Write(#[from] PoolFailure),
-    /// The pool failed during the final checkpoint.
-    #[error("{0}: the recovery is safe to repeat; run the same command again")]
-    Checkpoint(#[from] CheckpointError),
-}
 
 /// What becomes of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,7 +55,7 @@ pub struct Group {
     pub replica: ReplicaId,
     /// The last entry here, as term and index.
     pub last: (u64, u64),
-    /// The number of voters.
+    /// The number of voters; of the cluster group, with its learners.
     pub voters: usize,
     /// What becomes of it.
     pub fate: Fate,
@@ -160,6 +82,9 @@ pub struct Plan {
     /// Checksum of the nodes and pools that the administrator named as lost.
     decision: u32,
     generation: u64,
+    members: Members,
+    /// The cluster group has learners among its survivors, or may have on another node.
+    has_roster: bool,
 }
 
 impl Plan {
@@ -176,6 +101,30 @@ struct Facts {
 }
 
 impl Facts {
+    fn has_roster(&self) -> bool {
+        self.state.level().has(Feature::Roster)
+    }
+
+    /// The fate of the cluster group. Its learners count as survivors: each has a whole copy, and
+    /// may have applied more than any voter that is left.
+    fn fate_of_cluster(&self, member: &Replica) -> Result<Fate, RecoverError> {
+        let (members, mut fate) = (member.last_membership(), self.fate_of(ShardId(0), member));
+        if let Fate::Recovered(left) = &mut fate
+            && self.has_roster()
+        {
+            let all = members.nodes().map(|(&id, &it)| (ReplicaId(id), it));
+            left.extend(all.filter(|(id, it)| self.is_left(ShardId(0), *id, it)));
+            // The learner's own plan can't know that the voter is stuck, and would leave it out.
+            if members.voter_ids().eq([member.id().0])
+                && let Some((_, other)) = left.iter().find(|(id, _)| **id != member.id())
+            {
+                let name = self.state.node(other.node).map(|it| it.name.clone());
+                return Err(RecoverError::LearnerMayBeAhead(name.unwrap_or_default()));
+            }
+        }
+        Ok(fate)
+    }
+
     fn is_lost(&self, pool: &Pool) -> bool {
         pool.state == PoolState::Lost || self.named.contains(&pool.id)
     }
@@ -300,8 +249,20 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
     let replacements = replaced.map(|node| (node.name.clone(), node.cluster_member())).collect();
     let (gone, elsewhere) = others(&facts, &groups);
     let nodes = facts.state.nodes().map(|node| (node.id, node.name.clone())).collect();
+    let (members, has_roster) = (Members::of(first, &facts.state), facts.has_roster());
     let (lost, decision) = (facts.named, decision_of(&facts.state, lost));
-    Ok(Plan { groups, gone, elsewhere, nodes, replacements, lost, decision, generation })
+    Ok(Plan {
+        groups,
+        gone,
+        elsewhere,
+        nodes,
+        replacements,
+        lost,
+        decision,
+        generation,
+        members,
+        has_roster,
+    })
 }
 
 /// The cluster's state at the end of this copy of the log.
@@ -355,8 +316,9 @@ async fn cluster_group(
     (path, lost): (&str, &[String]),
 ) -> Result<Group, RecoverError> {
     let members = member.last_membership();
-    let fate = facts.fate_of(ShardId(0), member);
+    let fate = facts.fate_of_cluster(member)?;
     let voters = members.voter_ids().count();
+    let all = if facts.has_roster() { members.nodes().count() } else { voters };
     let is_abandoned =
         |pool: &PoolId| facts.state.pool(*pool).is_some_and(|pool| pool.state == PoolState::Lost);
     match &fate {
@@ -368,8 +330,8 @@ async fn cluster_group(
             let left = members.voter_ids().filter(is_left).count();
             return Err(RecoverError::ClusterHasMajority { left, voters });
         }
-        Fate::Recovered(left) if lost.is_empty() && left.len() < voters => {
-            return Err(RecoverError::NothingNamed(voters - left.len()));
+        Fate::Recovered(left) if lost.is_empty() && left.len() < all => {
+            return Err(RecoverError::NothingNamed(all - left.len()));
         }
         _ => {}
     }
@@ -383,7 +345,7 @@ async fn cluster_group(
     if let Some(problem) = problem {
         return Err(RecoverError::ClusterStateDamaged { path: path.to_owned(), problem });
     }
-    Ok(group(0, member, "cluster".to_owned(), voters, fate).await)
+    Ok(group(0, member, "cluster".to_owned(), all, fate).await)
 }
 
 /// The plan for a volume's group, if both the volume and this replica are ready.
@@ -493,7 +455,7 @@ fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(Strin
 pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<(), RecoverError> {
     let takes_cluster = matches!(plan.groups[0].fate, Fate::Recovered(_));
     if takes_cluster {
-        check_silent(env, &shards[0]).await?;
+        check_silent(env, &plan.members).await?;
     }
     // Recover the cluster group last: until then, a rerun of the same command finds the remaining
     // work.
@@ -510,7 +472,8 @@ pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<()
         let (pool, _) = open(env, config, None).await?;
         for (group, left) in here {
             let replica = pool.replica(group.replica).expect("it was there when it was planned");
-            let mut payloads = vec![EntryPayload::Membership(only(left))];
+            let needs_all = group.group_id == GroupId::CLUSTER && plan.has_roster;
+            let mut payloads = vec![EntryPayload::Membership(only(left, needs_all))];
             if group.group_id == GroupId::CLUSTER {
                 pool.raise_level(Feature::RaisedLevel.since()).await.map_err(PoolFailure::from)?;
                 let (generation, lost) = (plan.generation, plan.lost.clone());
@@ -527,22 +490,27 @@ pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<()
     Ok(())
 }
 
-fn only(left: &BTreeMap<ReplicaId, Member>) -> Membership {
+/// Makes the survivors the voters. Among three or more, a majority could pass over the longest log,
+/// whose node has applied it. With `needs_all`, each is a part of a joint membership by itself, so
+/// the first election is unanimous.
+fn only(left: &BTreeMap<ReplicaId, Member>, needs_all: bool) -> Membership {
     let voters: BTreeSet<u64> = left.keys().map(|id| id.0).collect();
     let nodes: BTreeMap<u64, Member> = left.iter().map(|(id, member)| (id.0, *member)).collect();
-    Membership::new(vec![voters], nodes).expect("all voters are there")
+    let each =
+        voters.iter().filter(|_| needs_all && left.len() > 2).map(|&id| BTreeSet::from([id]));
+    Membership::new(each.chain([voters.clone()]).collect(), nodes).expect("all voters are there")
 }
 
 /// Fails if any other node is running.
-async fn check_silent(env: &Env, config: &NodeConfig) -> Result<(), RecoverError> {
-    for founder in config.founders.iter().filter(|founder| founder.node != config.node) {
+async fn check_silent(env: &Env, members: &Members) -> Result<(), RecoverError> {
+    for peer in members.peers() {
         let answers = tokio::select! {
             biased;
-            connected = env.connect(&founder.peer_address) => connected.is_ok(),
+            connected = env.connect(&peer.peer_address) => connected.is_ok(),
             () = env.sleep(ANSWER_MAX) => false,
         };
         if answers {
-            let (name, address) = (founder.name.clone(), founder.peer_address.to_string());
+            let (name, address) = (peer.name.clone(), peer.peer_address.to_string());
             return Err(RecoverError::Answers { name, address });
         }
     }

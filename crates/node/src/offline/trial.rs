@@ -7,6 +7,7 @@ use ballast_env::overlay::Overlay;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::stream::OpenStoreError;
 
+use crate::cluster_group::ClusterFoundingV1;
 use crate::config::NodeConfig;
 use crate::context::{check, member_on, open};
 use crate::error::StartNodeError;
@@ -46,6 +47,8 @@ pub async fn try_start(
         }
     };
     let (pool, _) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;
-    member_on(config, &pool, shard)?;
+    if let Some(member) = member_on(config, &pool, shard)? {
+        ClusterFoundingV1::of(&member).check(config, pool.level())?;
+    }
     Ok(Trial::Opens { unused: pool.segments().geometry().unused_of(bytes) })
 }

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_cluster::roster::{self, RosterRefusal};
 use ballast_cluster::{ClusterState, Past, Pool, PoolState};
 use ballast_env::Env;
 
@@ -27,7 +28,6 @@ const REMEDY: &str = "its replicas are lost; replace it: `ballastctl pool replac
 /// What this process has seen of its peers' starts.
 pub(crate) struct Admission {
     env: Env,
-    shard: ShardId,
     links: Rc<Links>,
     /// The newest start of each peer's pool that this process has seen (hazard **amnesia**).
     boots: RefCell<BTreeMap<NodeId, (PoolId, u64, u64)>>,
@@ -41,9 +41,9 @@ pub(crate) struct Admission {
 
 impl Admission {
     pub(crate) fn new(links: Rc<Links>) -> Rc<Self> {
-        let (env, shard) = (links.env.clone(), links.identity().shard);
+        let env = links.env.clone();
         let (boots, superseded, copies, rolled_back) = Default::default();
-        Rc::new(Self { env, shard, links, boots, superseded, copies, rolled_back })
+        Rc::new(Self { env, links, boots, superseded, copies, rolled_back })
     }
 
     /// Refuses a peer whose pool is not the one that the cluster knows, or was rolled back.
@@ -70,6 +70,9 @@ impl Admission {
             );
             return Err(Refusal::ForGood(text));
         }
+        if roster::is_removed(state, peer.node) {
+            return Err(Refusal::ForGood(RosterRefusal::Removed { node: peer.node }.to_string()));
+        }
         let level = state.level();
         if peer.known < level {
             return Err(format!(
@@ -79,7 +82,7 @@ impl Admission {
             )
             .into());
         }
-        let known = known_pool(self, state, peer)?;
+        let known = known_pool(state, peer)?;
         if let Some(pool) = known {
             if pool.state == PoolState::Lost {
                 let text = format!("pool {} is lost and never serves again; {REMEDY}", peer.pool);
@@ -181,12 +184,8 @@ pub(crate) fn superseded(pool: PoolId) -> String {
 
 /// The cluster's record of the peer's pool. Refuses an unexpected pool, because it would bring a
 /// member of the cluster group that has forgotten everything.
-fn known_pool(
-    admission: &Admission,
-    state: &ClusterState,
-    peer: &Identity,
-) -> Result<Option<Pool>, Refusal> {
-    let of_shard = || state.pools_of(peer.node, admission.shard);
+pub(crate) fn known_pool(state: &ClusterState, peer: &Identity) -> Result<Option<Pool>, Refusal> {
+    let of_shard = || state.pools_of(peer.node, peer.shard);
     if let Some(pool) = of_shard().find(|pool| pool.id == peer.pool) {
         return Ok(Some(*pool));
     }
@@ -194,15 +193,18 @@ fn known_pool(
     let expected = match peer.member {
         // A pool without a member of the cluster group has promised nothing to anybody yet.
         None => of_shard().all(|pool| pool.state == PoolState::Lost),
-        Some(member) => state
-            .node(peer.node)
-            .is_some_and(|node| node.replacing && node.cluster_member() == member),
+        Some(member) => state.node(peer.node).is_some_and(|node| {
+            // An accepted pool with a later member replaced the known one while this node was away.
+            // It may be the leader's, and then only this link brings the news.
+            let is_later = peer.marks.settled_boot > 0 && member > node.cluster_member();
+            node.expects(member) || is_later
+        }),
     };
     if expected {
         return Ok(None);
     }
     if let Some(node) =
-        state.node(peer.node).filter(|node| node.replacing && admission.shard == ShardId(0))
+        state.node(peer.node).filter(|node| node.replacing && peer.shard == ShardId(0))
     {
         let (pool, name, number) = (peer.pool, &node.name, node.cluster_member().0);
         return Err(format!(
@@ -212,7 +214,8 @@ fn known_pool(
     }
     let text = format!(
         "pool {} is not the one that {} is known by ({}): if that one is lost, replace it: \
-         `ballastctl pool replace`, and format this one as it tells you",
+         `ballastctl pool replace`, and format this one as it tells you. But first make sure that no \
+         two machines have one name, and that no node runs on an old copy of its disk",
         peer.pool, peer.node, other.id
     );
     Err(text.into())

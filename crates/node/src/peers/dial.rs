@@ -1,9 +1,5 @@
 //! Outgoing connections: finding a peer's address, the dialling side of the handshake, and the
 //! pump.
-//!
-//! A peer that has moved is dialled at the address in its hello, once it has been admitted. The
-//! address in the cluster state is never dialled: copies of a cluster's pools started elsewhere,
-//! for a test or a rescue, would call the original nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -52,8 +48,6 @@ pub(super) struct Dialler {
     pub(super) links: Rc<Links>,
     pub(super) node: NodeId,
     pub(super) lane: Lane,
-    /// The peer's address in this node's configuration.
-    pub(super) configured: Address,
     /// This node's own address in its configuration.
     pub(super) own: Address,
     pub(super) handler: Rc<dyn Handler>,
@@ -82,7 +76,11 @@ impl Dialler {
                     self.note_refusal(None);
                     let is_long = |since: &mut Instant| now.since(*since) > UNREACHABLE_TOLD_AFTER;
                     if self.lane == Lane::Control && last_linked.take_if(is_long).is_some() {
-                        let (node, address) = (self.node, &self.configured);
+                        let all = self.links.addresses.of(self.node);
+                        let (node, address) = (
+                            self.node,
+                            Vec::from_iter(all.iter().map(Address::to_string)).join(", "),
+                        );
                         tracing::warn!(%node, %address, %error, "can't reach this node");
                     }
                 }
@@ -101,12 +99,10 @@ impl Dialler {
         last: Option<Address>,
         lookups: &mut Lookups<'a>,
     ) -> Result<Address, NoLink> {
-        let announced =
-            self.links.peers.borrow().get(&self.node).and_then(|it| it.announced.clone());
-        let announced = announced.filter(|address| *address != self.configured);
-        lookups.retain(|place, _| *place == self.configured || Some(place) == announced.as_ref());
+        let places = self.links.addresses.of(self.node);
+        lookups.retain(|place, _| places.contains(place));
         let (mut tried, mut failures) = (Vec::new(), VecDeque::new());
-        for place in [last, Some(self.configured.clone()), announced].into_iter().flatten() {
+        for place in last.into_iter().chain(places) {
             let addresses = self.resolve(place, lookups).await.unwrap_or_else(|error| {
                 failures.push_back(PeerError::Refused(error.to_string()).into());
                 Vec::new()

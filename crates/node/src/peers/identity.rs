@@ -12,6 +12,8 @@ use super::connection::PeerError;
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
+    /// Which creation of that cluster: see `crates/node/src/cluster_group/member.rs`.
+    pub creation: u64,
     /// The node.
     pub node: NodeId,
     /// The shard. It links only to shards with the same number on other nodes.
@@ -81,9 +83,29 @@ struct HelloV1 {
     level: u32,
     #[prost(string, tag = "15")]
     address: String,
+    // Tags 41 and 42 are in `super::inquiry`.
+    #[prost(fixed64, tag = "40")]
+    creation: u64,
 }
 
 impl Identity {
+    /// The sender of a hello that asks for no link. It belongs to no cluster.
+    pub(super) fn nobody() -> Self {
+        Self {
+            cluster: ClusterId::default(),
+            creation: 0,
+            node: NodeId(0),
+            shard: ShardId(0),
+            pool: PoolId::default(),
+            boot: 0,
+            incarnation: 0,
+            marks: Marks::default(),
+            member: None,
+            known: Level::NEWEST,
+            level: Level::FIRST,
+        }
+    }
+
     /// The body of a hello from a node that is reached at `address`.
     pub fn hello(&self, address: &Address) -> Bytes {
         let hello = HelloV1 { address: address.to_string(), ..self.message(None) };
@@ -112,6 +134,7 @@ impl Identity {
             known: self.known.number(),
             level: self.level.number(),
             address: String::new(),
+            creation: self.creation,
         }
     }
 
@@ -124,6 +147,7 @@ impl Identity {
         let hello: HelloV1 = prost::Message::decode(body).map_err(|_| damaged())?;
         let identity = Identity {
             cluster: ClusterId::from_bytes(hello.cluster.try_into().map_err(|_| damaged())?),
+            creation: hello.creation,
             node: NodeId(hello.node),
             shard: ShardId(hello.shard),
             pool: PoolId::from_bytes(hello.pool.try_into().map_err(|_| damaged())?),

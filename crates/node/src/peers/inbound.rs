@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ballast_env::clock::timeout;
 use ballast_env::{AnyStream, Env};
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, PeerError, encode_failure};
 use super::identity::{Identity, Refusal, address_in};
+use super::inquiry::{self, InquiryV1};
 use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
 use crate::limits::STREAM_FRAMES_MAX;
@@ -49,6 +51,14 @@ pub(super) async fn accept_one(
             return connection.close();
         }
     };
+    if let Some(inquiry) = InquiryV1::within(&hello) {
+        tokio::select! {
+            biased;
+            () = answer(&links, stream, inquiry, &*handler) => {}
+            () = connection.closed() => {}
+        }
+        return connection.close();
+    }
     if peer.shard == links.identity().shard {
         return serve(links, connection, stream, (peer, hello), from, handler).await;
     }
@@ -64,6 +74,18 @@ pub(super) async fn accept_one(
         }
     }
     connection.close();
+}
+
+async fn answer(links: &Links, mut stream: AnyStream, inquiry: InquiryV1, handler: &dyn Handler) {
+    let own = Identity { level: handler.level(), ..links.identity() };
+    let is_ours = inquiry.cluster == own.cluster.as_bytes();
+    let answer = if is_ours { handler.inquire(inquiry).await } else { None };
+    // The asker hangs up once it has the answer. If it gets none, it asks again.
+    let sent = async {
+        stream.write_all(&inquiry::reply(&own, answer)).await?;
+        stream.read_u8().await
+    };
+    timeout(&links.env, HANDSHAKE_MAX, sent).await;
 }
 
 /// Serves a connection that shard 0 accepted for this one.

@@ -21,13 +21,14 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::mpsc;
 
+use super::addresses::{Addresses, Source};
 use super::calls::{Call, Callee, decode};
 use super::connection::{Connection, PeerError};
 use super::dial::Dialler;
 use super::identity::{Identity, Refusal};
 use super::inbound;
+use super::inquiry::{AnswerV1, InquiryV1};
 use super::wire::Frame;
-use crate::config::Founder;
 use crate::limits::PEER_STRANGERS_MAX;
 use crate::shards::ShardChannels;
 
@@ -39,6 +40,10 @@ const HEARD_WITHIN: Duration = Duration::from_millis(1200);
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 /// Pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Why two nodes with the same `cluster` have no link.
+pub const OTHER_CREATION: &str = "two clusters were made with the same `cluster`, and the nodes are of \
+    different ones: stop those of the unwanted cluster, and empty their disks (docs/guide/nodes.md)";
 
 /// The two connections of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,6 +74,9 @@ pub trait Handler: 'static {
     /// A peer of the same cluster says that this node's pool is lost.
     fn lost(&self, reason: &str);
 
+    /// Answers an inquiry of a machine of this cluster, unless this node takes no part any more.
+    fn inquire(&self, inquiry: InquiryV1) -> LocalBoxFuture<'static, Option<AnswerV1>>;
+
     /// Answers a call: body and payload of the reply.
     fn call(
         self: Rc<Self>,
@@ -96,8 +104,6 @@ pub trait Handler: 'static {
 pub(super) struct Dialled {
     pub(super) connections: BTreeMap<Lane, Connection>,
     pub(super) identity: Option<Identity>,
-    /// The address that the peer announced when it was last admitted.
-    pub(super) announced: Option<Address>,
     /// Why the last handshake with it failed, although it answered.
     pub(super) refusal: Option<String>,
     _tasks: Vec<OwnedTask>,
@@ -111,6 +117,7 @@ pub struct Links {
     /// The channels to the other shards of this node.
     pub(super) channels: Rc<ShardChannels>,
     pub(super) peers: RefCell<BTreeMap<NodeId, Dialled>>,
+    pub(crate) addresses: Addresses,
     /// Each caller's last refusal and its time. Callers that are not configured peers share the key
     /// `None`.
     turned_away: RefCell<BTreeMap<Option<NodeId>, (String, Instant)>>,
@@ -134,6 +141,7 @@ impl Links {
             buffers,
             channels,
             peers,
+            addresses: Addresses::default(),
             turned_away: RefCell::default(),
             accepted,
         })
@@ -223,8 +231,8 @@ impl Links {
     /// Records that a peer connected and was admitted.
     pub(super) fn let_in(&self, node: NodeId, announced: Option<Address>) {
         self.turned_away.borrow_mut().remove(&Some(node));
-        if let Some(peer) = self.peers.borrow_mut().get_mut(&node) {
-            peer.announced = announced;
+        if let Some(address) = announced {
+            self.addresses.note(node, Source::Hello, &address);
         }
     }
 
@@ -237,23 +245,43 @@ impl Links {
         before.is_none_or(|(before, _)| before != refusal)
     }
 
-    /// Keeps links to a peer from now on; `own` is this node.
-    pub fn dial(self: &Rc<Self>, own: &Founder, peer: &Founder, handler: &Rc<dyn Handler>) {
-        let node = peer.node;
+    /// The nodes that this one keeps links to, or tries to.
+    pub(crate) fn dialled(&self) -> Vec<NodeId> {
+        self.peers.borrow().keys().copied().collect()
+    }
+
+    /// Keeps links to a peer from now on, unless it does already. `own` is this node's address.
+    pub fn dial(self: &Rc<Self>, own: &Address, node: NodeId, handler: &Rc<dyn Handler>) {
+        if self.peers.borrow().contains_key(&node) {
+            return;
+        }
         let mut tasks = Vec::new();
         for lane in [Lane::Data, Lane::Control] {
             let dialler = Dialler {
                 links: self.clone(),
                 node,
                 lane,
-                configured: peer.peer_address.clone(),
-                own: own.peer_address.clone(),
+                own: own.clone(),
                 handler: handler.clone(),
             };
             tasks.push(OwnedTask(self.env.spawn(dialler.run())));
         }
         let dialled = Dialled { _tasks: tasks, ..Dialled::default() };
         self.peers.borrow_mut().insert(node, dialled);
+    }
+
+    /// Closes the connections with a node, so that each side must admit the other anew.
+    pub(crate) fn disconnect(&self, node: NodeId) {
+        self.close_where(|peer, _| peer == node);
+    }
+
+    /// Ends the links to a node, and dials it no more.
+    pub(crate) fn forget(&self, node: NodeId) {
+        self.disconnect(node);
+        let dialled = self.peers.borrow_mut().remove(&node);
+        drop(dialled);
+        self.addresses.forget(node);
+        self.turned_away.borrow_mut().remove(&Some(node));
     }
 
     /// Ends all links and dials no more.
@@ -281,16 +309,17 @@ impl Links {
     /// Closes all connections with other processes of this peer's node. A superseded process may
     /// still be running on a copy of the pool.
     pub(crate) fn close_others(&self, peer: &Identity) {
+        self.close_where(|node, process| node == peer.node && process != peer.incarnation);
+    }
+
+    fn close_where(&self, is_meant: impl Fn(NodeId, u64) -> bool) {
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
         let dialled = peers.values().flat_map(|peer| peer.connections.values());
-        let is_other = |one: &&Connection| {
-            let other = one.peer().filter(|&(node, _)| node == peer.node);
-            other.is_some_and(|(_, process)| process != peer.incarnation)
-        };
-        let others = dialled.chain(accepted.iter()).filter(is_other);
-        let others: Vec<Connection> = others.cloned().collect();
+        let all = dialled.chain(accepted.iter());
+        let meant = all.filter(|one| one.peer().is_some_and(|(node, it)| is_meant(node, it)));
+        let meant: Vec<Connection> = meant.cloned().collect();
         drop((peers, accepted));
-        others.iter().for_each(Connection::close);
+        meant.iter().for_each(Connection::close);
     }
 
     pub(super) fn keep_accepted(&self, connection: &Connection) {
@@ -326,6 +355,9 @@ impl Links {
                 "node belongs to cluster {}, and {} to {}: `cluster` is the same in all files of a cluster",
                 peer.cluster, own.node, own.cluster
             ));
+        }
+        if peer.creation != own.creation {
+            return Err(OTHER_CREATION.to_owned());
         }
         if expected.is_some_and(|expected| expected != peer.node) {
             return Err(format!("{} answers at the address of another node", peer.node));

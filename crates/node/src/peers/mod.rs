@@ -3,6 +3,7 @@
 //! Two connections to each peer in each direction, one for data and one for control, so that no
 //! heartbeat or vote waits behind a megabyte of payload (hazard **head-of-line-blocking**).
 
+pub(crate) mod addresses;
 pub(crate) mod admission;
 mod append_sender;
 mod append_stream;
@@ -12,6 +13,7 @@ mod dial;
 pub(crate) mod forgotten;
 pub mod identity;
 pub(crate) mod inbound;
+pub mod inquiry;
 pub(crate) mod leader_search;
 pub mod links;
 pub mod raft_codec;

@@ -14,10 +14,11 @@ use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
 use ballast_node::cluster::health::{Provisioning, VolumeHealth};
 use ballast_node::cluster::{PoolState, ReplicaState};
-use ballast_node::config::Founder;
+use ballast_node::config::Contact;
 
 use super::ancestry::listed;
 use super::status_report::{StatusReport, count};
+pub use nodes::removal_waits_for;
 use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
 use standstills::Standstills;
@@ -89,18 +90,19 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
         return;
     }
-    let all = status_report.members.count();
+    let all = status_report.voters();
+    let nodes = if all < status_report.nodes { "voting nodes" } else { "nodes" };
     let message = if status_report.state.nodes().next().is_none() {
         not_joined(status_report, wanted)
     } else if answering >= wanted {
         format!(
-            "the cluster group has no leader although {answering} of {all} nodes answer: volumes can't be \
+            "the cluster group has no leader although {answering} of {all} {nodes} answer: volumes can't be \
              created, changed or deleted. An election takes some seconds; if this lasts, check the network between \
              the nodes, and start the others"
         )
     } else {
         format!(
-            "the cluster group has no leader among the {answering} of {all} nodes that answer; {wanted} \
+            "the cluster group has no leader among the {answering} of {all} {nodes} that answer; {wanted} \
              must run and see each other: volumes can't be created, changed or deleted. If most disks are gone for good, \
              format nothing and see docs/guide/recover.md"
         )
@@ -112,7 +114,7 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
     let founder = status_report.members.first();
     match founder.filter(|it| status_report.node_report(it.node).is_none()) {
-        Some(Founder { name, .. }) => format!(
+        Some(Contact { name, .. }) => format!(
             "this node has not joined a cluster yet, and a new cluster waits for {name}, the node with the \
              lowest id: start it"
         ),
@@ -129,7 +131,7 @@ fn counts(status_report: &StatusReport) -> api::Counts {
     let health = |wanted: VolumeHealth| {
         count(living().filter(|volume| status_report.health(volume) == wanted).count())
     };
-    let is_missing = |founder: &&Founder| state.node(founder.node).is_none();
+    let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
     let missing = status_report.members.all().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
     let working = || state.pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
@@ -255,12 +257,12 @@ mod tests {
     fn a_node_that_never_joined_is_reported_missing() {
         let mut status_report = status_report(leased(1, 0));
         let known = status_report.state.nodes().next().expect("a node").clone();
-        let founder = |node, name: &str| Founder {
+        let founder = |node, name: &str| Contact {
             node,
             name: name.to_owned(),
             peer_address: "127.0.0.1:7430".parse().map(Address::Tcp).expect("an address"),
         };
-        let mut said = |all: Vec<Founder>| {
+        let mut said = |all: Vec<Contact>| {
             status_report.members = Members::new(known.id, &all);
             let status = status(&status_report);
             let codes = status.reasons.into_iter().map(|reason| reason.code);

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
-use ballast_node::cluster::Volume;
+use ballast_node::cluster::health::handle;
+use ballast_node::cluster::roster::{self, Duty};
+use ballast_node::cluster::{ClusterState, NodeState, Volume};
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -55,8 +57,8 @@ pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
     // Until it has joined, this node knows nothing about the others.
     let has_joined = status_report.state.node(status_report.own).is_some();
     let known = status_report.members.all().filter(|it| has_joined || it.node == status_report.own);
-    for founder in known {
-        let (name, id) = (&founder.name, founder.node);
+    for listed in known {
+        let (name, id) = (&listed.name, listed.node);
         let (code, message) = match status_report.state.node(id) {
             None if id == status_report.own => {
                 let why =
@@ -65,7 +67,7 @@ pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
                 ("node-missing", format!("this node, {name}, has not joined yet: {why}"))
             }
             None => {
-                let address = &founder.peer_address;
+                let address = &listed.peer_address;
                 let why =
                     refusal(status_report, id).unwrap_or("start it, or check the network between");
                 ("node-missing", format!("node {name}, at {address}, has never joined: {why}"))
@@ -118,11 +120,24 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
             status_report.node_report(node.id),
             refusal(status_report, node.id),
         ) {
+            _ if node.duty == Duty::Leaving => (
+                "node-leaving",
+                format!(
+                    "is being removed, which waits for {}",
+                    removal_waits_for(&status_report.state, node.id)
+                ),
+            ),
             (Some(report), _) if report.not_accepted.is_empty() => continue,
             (Some(report), _) => {
                 ("node-refused", format!("runs, and is not accepted: {}", report.not_accepted))
             }
             (None, Some(why)) => ("node-down", format!("runs, and has no link to this one: {why}")),
+            (None, None) if node.state == NodeState::Registered => (
+                "node-down",
+                format!(
+                    "has begun to join, and does not answer at {address}: see its log, or give it up with `ballastctl node remove {name}`"
+                ),
+            ),
             (None, None) if node.replacing => ("node-down", "waits for its new pool".to_owned()),
             (None, None) if !is_configured => (
                 "node-down",
@@ -138,11 +153,28 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
                 "node-down",
                 format!(
                     "does not answer at {address}: start it, or check the network between; if its disk is \
-                     gone for good, `ballastctl pool replace --node {name}`"
+                     gone for good, `ballastctl pool replace --node {name}`; if the machine is, \
+                     `ballastctl node remove {name} --dead`"
                 ),
             ),
         };
         let message = format!("node {name} {problem}");
         reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+    }
+}
+
+/// What keeps a leaving node in the cluster, with the remedy.
+pub fn removal_waits_for(state: &ClusterState, node: NodeId) -> String {
+    let mut held = roster::replicas_in_the_way(state, node);
+    match held.find_map(|it| state.volume_of_group(it.group_id)).map(handle) {
+        Some(volume) => format!(
+            "its replicas to be rebuilt elsewhere, first that of volume {volume}. If that does not \
+             begin, `ballastctl volume move {volume} --from {node}` says why"
+        ),
+        None => {
+            "the other nodes to take over its vote: keep it running, and start or remove those \
+                 that are down"
+                .to_owned()
+        }
     }
 }

@@ -5,6 +5,7 @@ use ballast_block::show::{show_seconds, show_size};
 use ballast_block::{Feature, Level};
 use ballast_node::cluster::Volume;
 use ballast_node::cluster::health::{Provisioning, handle};
+use ballast_node::cluster::roster::Duty;
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -16,6 +17,13 @@ const CLOCKS_APART_MS: u64 = 10_000;
 pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
     let mut notes = Vec::new();
     for node in status_report.state.nodes() {
+        if node.duty == Duty::Cordoned {
+            let message = format!(
+                "node {0} gets no new replicas until `ballastctl node uncordon {0}`",
+                node.name
+            );
+            notes.push(reason(api::ClusterHealth::Ok, "node-cordoned", &node.name, message));
+        }
         let theirs = status_report.node_report(node.id).map_or(0, |report| report.wall_ms);
         let apart = theirs.abs_diff(status_report.wall_ms());
         if theirs != 0 && apart > CLOCKS_APART_MS {

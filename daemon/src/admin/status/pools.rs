@@ -74,6 +74,8 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
         reasons.push(api::HealthReason { node: pool.node.0, ..reason });
     };
     match status_report.pool_state(pool) {
+        PoolState::Lost
+            if ballast_node::cluster::roster::is_leaving(&status_report.state, pool.node) => {}
         PoolState::Lost => {
             let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
             let serves = |other: &Pool| other.state != PoolState::Lost;

@@ -155,9 +155,9 @@ fn a_node_is_reached_by_its_host_name_and_listens_on_an_address() {
 #[test]
 fn wrong_values_are_refused_with_their_reason() {
     let scratch = Scratch::new("chart-refused");
-    let two: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("node-c")).collect();
+    let none: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("name: node-")).collect();
     for (values, reason) in [
-        (two.join("\n"), "1, 3 or 5 storage nodes, not 2"),
+        (none.join("\n").replace("nodes:", "nodes: []"), "1 to 100 storage nodes, not 0"),
         (EXAMPLE.replace("id: 2", "id: 1"), "two have the id 1"),
         (EXAMPLE.replace("node-b", "node-a"), "two have the name node-a"),
         (EXAMPLE.replace("10.0.0.2", "10.0.0.1"), "two have the address 10.0.0.1"),

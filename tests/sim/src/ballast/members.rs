@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase};
+use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase, roster};
 use ballast_node::node::Node;
 use ballast_raft_store::types::StoredMembership;
 
@@ -68,6 +68,11 @@ pub(super) fn wrong_voter<'a>(
     committed: impl Fn(GroupId) -> Option<&'a StoredMembership>,
 ) -> Option<String> {
     let state = node.admin().cluster_state();
+    let of_cluster = committed(GroupId::CLUSTER).into_iter();
+    let mut voting = of_cluster.flat_map(|all| all.voter_ids().filter_map(|id| all.get_node(&id)));
+    if let Some(member) = voting.find(|it| roster::is_removed(&state, it.node)) {
+        return Some(format!("{} is removed while it is a voter", member.node));
+    }
     let among = |members: &StoredMembership, ids: &[ReplicaId]| {
         members.voter_ids().map(ReplicaId).find(|id| ids.contains(id))
     };

@@ -61,6 +61,11 @@ impl Ballast {
         self.0.replacements.borrow_mut().extend(replacement.map(|member| (id, member)));
     }
 
+    /// Whether the machine has formatted the pool of shard 0.
+    pub fn has_first_pool(&self, id: NodeId) -> bool {
+        self.0.formatted.borrow().contains(&(id, ShardId(0)))
+    }
+
     /// Gives the pools that the machine formats from now on this size.
     pub fn format_with(&self, id: NodeId, bytes: u64) {
         self.0.pool_bytes.borrow_mut().insert(id, bytes);
@@ -81,6 +86,10 @@ impl Ballast {
                 // Remove the remains of an attempt that a crash or disk error interrupted.
                 env.world().disk(id).restore_file(&pool_of(shard), None);
                 let made = match shard {
+                    ShardId(0) if !config.lists_nodes() => {
+                        let grant = self.grant(env).await;
+                        format::format_granted(&env.as_env(), &config, bytes, false, &grant).await
+                    }
                     ShardId(0) => {
                         format::format(&env.as_env(), &config, bytes, false, replacement).await
                     }

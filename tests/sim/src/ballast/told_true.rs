@@ -143,7 +143,7 @@ fn statements(seen: &Observation) -> Vec<(GroupId, Statement, usize)> {
             all.push((volume.group_id, statement, seen.counted(volume).count() / 2 + 1));
         }
         if pool.shard == ShardId(0) {
-            all.push((GroupId::CLUSTER, statement, seen.nodes / 2 + 1));
+            all.push((GroupId::CLUSTER, statement, seen.voters() / 2 + 1));
         }
     }
     all

@@ -9,6 +9,7 @@ use ballast_cluster::changes::Wish;
 use ballast_cluster::{ClusterState, Volume, VolumePhase};
 use ballast_node::node::Node;
 
+use super::turnover::Turnover;
 use crate::ballast::Ballast;
 use crate::rng::Rng;
 use crate::world::World;
@@ -23,6 +24,8 @@ pub(super) struct Mover {
     rng: Rng,
     /// A disk may rot, so every volume keeps three replicas and no other disk is lost.
     expects_rot: bool,
+    /// In two runs of three, nodes come and go too.
+    turnover: Option<Turnover>,
     stopping: Cell<bool>,
     has_finished: Cell<bool>,
 }
@@ -31,7 +34,9 @@ impl Mover {
     pub(super) fn start(ballast: &Ballast, world: &World, expects_rot: bool) -> Rc<Self> {
         let (ballast, world, rng) = (ballast.clone(), world.clone(), world.rng("mover", 0));
         let (stopping, has_finished) = Default::default();
-        let mover = Rc::new(Self { ballast, world, rng, expects_rot, stopping, has_finished });
+        let turnover = (!world.seed().is_multiple_of(3)).then(|| Turnover::new(&ballast, &world));
+        let mover =
+            Rc::new(Self { ballast, world, rng, expects_rot, turnover, stopping, has_finished });
         tokio::task::spawn_local(mover.clone().work());
         mover
     }
@@ -61,6 +66,11 @@ impl Mover {
                 _ => {}
             }
         }
+        if let Some(turnover) = &self.turnover
+            && let Some(left) = turnover.restore(rotten).await
+        {
+            return Some(left);
+        }
         let other = ready().find(|it| it.replica_count != count || it.change().is_some())?;
         Some(format!("{} has {} replicas", other.name, other.replica_count))
     }
@@ -76,6 +86,9 @@ impl Mover {
     }
 
     async fn act(&self, state: &ClusterState) {
+        if let Some(turnover) = self.turnover.as_ref().filter(|_| self.rng.chance(400_000)) {
+            return turnover.act(!self.expects_rot).await;
+        }
         let volumes: Vec<&Volume> = state.volumes().collect();
         if volumes.is_empty() {
             return;

@@ -87,9 +87,9 @@ pub enum Command {
     /// Say which host may use a volume, and in which way
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// List and show nodes
+    /// List, show, cordon and remove nodes
     #[command(subcommand)]
-    Node(NodeCommand),
+    Node(crate::nodes::NodeCommand),
     /// List pools, and replace lost ones
     #[command(subcommand)]
     Pool(PoolCommand),
@@ -125,6 +125,12 @@ Example, in a script that goes on when all is well:
 /// `ballastctl cluster ...`
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Make a new cluster of one node that waits without a pool; the others then join it
+    #[command(
+        after_help = "Give it once, for a cluster that has never had a node. It goes to the \
+        first endpoint only, and formats that node's empty disks."
+    )]
+    Create,
     /// Show the feature level, which rises by itself: at once in a new cluster, else a day after
     /// the last node was updated
     #[command(
@@ -345,20 +351,6 @@ pub struct CreateVolume {
     /// Wait until it can be used
     #[arg(long)]
     pub wait: bool,
-}
-
-/// `ballastctl node ...`
-#[derive(Debug, Subcommand)]
-pub enum NodeCommand {
-    /// List all nodes
-    #[command(visible_alias = "ls")]
-    List,
-    /// Show a node and its pools
-    #[command(visible_alias = "get")]
-    Show {
-        /// Name or number
-        node: String,
-    },
 }
 
 /// `ballastctl pool ...`

@@ -64,6 +64,19 @@ pub fn confirm_replace(node: &str) -> io::Result<Answer> {
     typed(node, &mut io::stdin().lock(), &mut output)
 }
 
+/// Confirms removing a node: the user must type its name as given.
+///
+/// # Errors
+/// When the terminal can't be read or written.
+pub fn confirm_remove(node: &str) -> io::Result<Answer> {
+    if !io::stdin().is_terminal() {
+        return Ok(Answer::Nobody);
+    }
+    let mut output = io::stderr();
+    write!(output, "Node {node} and its pools will never serve again. Type {node} to remove it: ")?;
+    typed(node, &mut io::stdin().lock(), &mut output)
+}
+
 /// Confirms taking a volume from its current hosts: the user must type its name.
 ///
 /// # Errors

@@ -15,6 +15,7 @@ mod leases;
 mod line;
 mod map;
 mod names;
+mod nodes;
 mod record;
 mod render;
 mod replicas;

@@ -112,6 +112,7 @@ pub struct Node {
     pub capacity_bytes: u64,
     pub used_bytes: u64,
     pub version: Option<String>,
+    pub role: &'static str,
 }
 
 /// A pool.
@@ -394,6 +395,8 @@ impl From<v1::Rebuild> for Rebuild {
 impl From<v1::Node> for Node {
     fn from(it: v1::Node) -> Self {
         let state = match it.state() {
+            _ if it.leaving => "leaving",
+            _ if it.cordoned => "cordoned",
             v1::NodeState::Unspecified => "unknown",
             v1::NodeState::Registered => "registered",
             v1::NodeState::Active => "active",
@@ -406,6 +409,7 @@ impl From<v1::Node> for Node {
         Self {
             state,
             liveness,
+            role: if it.learner { "learner" } else { "voter" },
             id: it.id,
             name: it.name,
             peer_address: it.peer_address,

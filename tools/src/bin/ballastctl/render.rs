@@ -180,11 +180,12 @@ impl Answer for Nodes {
                 show_size(it.used_bytes),
                 show_size(it.capacity_bytes),
                 or_dash(it.version.as_ref()),
+                it.role.to_owned(),
             ]
         };
         let header = [
             "NODE", "NAME", "LIVENESS", "STATE", "ADDRESS", "POOLS", "REPLICAS", "LEADERS", "USED",
-            "CAPACITY", "VERSION",
+            "CAPACITY", "VERSION", "ROLE",
         ];
         table(header, &self.nodes.iter().map(row).collect::<Vec<_>>())
     }
@@ -200,6 +201,7 @@ impl Answer for NodeDetail {
             ("Name", node.name.clone()),
             ("Liveness", node.liveness.to_owned()),
             ("State", node.state.to_owned()),
+            ("Role", node.role.to_owned()),
             ("Address", node.peer_address.clone()),
             ("Labels", labels.join(", ")),
             ("Version", node.version.clone().unwrap_or_else(|| "-".to_owned())),

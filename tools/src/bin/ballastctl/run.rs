@@ -7,11 +7,10 @@ use clap::CommandFactory;
 use thiserror::Error;
 use tonic::{Code, Status};
 
-use crate::cli::{
-    Cli, ClusterCommand, Command, Format, LeaseCommand, NodeCommand, PoolCommand, VolumeCommand,
-};
+use crate::cli::{Cli, ClusterCommand, Command, Format, LeaseCommand, PoolCommand, VolumeCommand};
 use crate::confirm::{self, confirm_delete};
 use crate::kinds::{self, Named};
+use crate::nodes::{self, NodeCommand};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
 use crate::{create, find, leases, names, record, replicas, rewrites, verify};
@@ -69,6 +68,15 @@ pub enum Failure {
     /// The user did not confirm replacing the pool.
     #[error("the pool of {0} was not abandoned: the node's name was not typed")]
     PoolNotConfirmed(String),
+    /// Removing a node needs confirmation, but there is no terminal.
+    #[error("node {0} was not removed: there is no terminal to ask on; give --yes")]
+    NobodyToAskForNode(String),
+    /// The user did not confirm removing the node.
+    #[error("node {0} was not removed: its name was not typed")]
+    NodeNotConfirmed(String),
+    /// A removal has begun, and not ended.
+    #[error("node {0} is not removed yet, and the cluster goes on with that. It waits for {1}")]
+    StillLeaving(String, String),
     /// Forcing a lease needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not taken by force: there is no terminal to ask on; give --yes")]
     NobodyToAskForForce(String),
@@ -125,6 +133,7 @@ impl Failure {
             | Failure::NobodyToAsk(_)
             | Failure::NobodyToAskForSnapshot(_)
             | Failure::NoRollback
+            | Failure::NobodyToAskForNode(_)
             | Failure::NobodyToAskForPool(_)
             | Failure::NobodyToAskForForce(_) => 2,
             Failure::Degraded(_) => 3,
@@ -165,16 +174,8 @@ async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Fa
         Command::Volume(command) => volume(cli, client, deadline, command).await,
         Command::Snapshot(command) => snapshots::run(cli, client, command).await,
         Command::Lease(command) => leases::lease(cli, client, command).await,
-        Command::Node(NodeCommand::List) => {
-            let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.nodes;
-            Ok(show(cli, &record::Nodes { nodes: all(nodes) }))
-        }
-        Command::Node(NodeCommand::Show { node }) => {
-            let answer = client.get_node(v1::GetNodeRequest { node: node.clone() }).await?;
-            let node = answer.node.ok_or(Failure::AnswerIncomplete("node"))?.into();
-            Ok(show_named(cli, client, &record::NodeDetail { node, pools: all(answer.pools) })
-                .await)
-        }
+        Command::Node(command) => nodes::run(cli, client, command).await,
+        Command::Cluster(ClusterCommand::Create) => nodes::create_cluster(cli, client).await,
         Command::Pool(PoolCommand::List { node }) => {
             let node = node.clone().unwrap_or_default();
             let pools = client.list_pools(v1::ListPoolsRequest { node }).await?.pools;
@@ -282,6 +283,7 @@ fn confirm_first(command: &Command) -> Result<(), Failure> {
             snapshots::confirm_delete(snapshot)
         }
         Command::Volume(VolumeCommand::Rollback(it)) => rewrites::confirm(it),
+        Command::Node(NodeCommand::Remove { node, yes: false, .. }) => nodes::confirm(node),
         Command::Pool(PoolCommand::Replace { node, yes: false, .. }) => confirm_pool(node),
         Command::Volume(VolumeCommand::Attach(it)) | Command::Lease(LeaseCommand::Acquire(it))
             if it.force && !it.yes =>

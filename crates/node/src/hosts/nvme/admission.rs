@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use ballast_block::{GroupId, NodeId};
+use ballast_cluster::limits::NODE_ID_PERIOD;
 use ballast_cluster::{ClusterState, Lease, ReplicaState, Volume, VolumePhase};
 use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
@@ -121,7 +122,8 @@ pub(super) fn associate(
 /// A controller id that no other node has, or Linux would refuse the path. Slots are taken in turn
 /// from a random one, because a host keeps the id of a path for as long as it tries to reconnect.
 fn free_id(hosts: &Hosts, group_id: GroupId) -> Result<u16, ConnectError> {
-    let first = (hosts.config.node.0.wrapping_sub(1) % 1000) as u16 * NVME_CONTROLLERS_MAX + 1;
+    let first =
+        (hosts.config.node.0.wrapping_sub(1) % NODE_ID_PERIOD) as u16 * NVME_CONTROLLERS_MAX + 1;
     let last = hosts
         .nvme
         .last_slot

@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::admission::serving_nodes;
 use super::connection::Connection;
-use crate::config::Founder;
+use crate::config::Contact;
 use crate::hosts::Hosts;
 use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::links::Lane;
@@ -81,7 +81,7 @@ pub(super) async fn serve(mut connection: Connection, connect: Connect) {
 
 /// The paths of a host's leases, through the nodes that answer now.
 async fn paths_of(hosts: &Hosts, host: &str) -> Vec<Entry> {
-    let ask = async |node: &Founder| {
+    let ask = async |node: &Contact| {
         Some((node.node, timeout(&hosts.env, ASK_MAX, portal_of(hosts, node)).await??))
     };
     let portals = join_all(hosts.cluster.members().all().map(ask)).await;
@@ -100,7 +100,7 @@ async fn paths_of(hosts: &Hosts, host: &str) -> Vec<Entry> {
     entries
 }
 
-async fn portal_of(hosts: &Hosts, node: &Founder) -> Option<SocketAddr> {
+async fn portal_of(hosts: &Hosts, node: &Contact) -> Option<SocketAddr> {
     let portal = if node.node == hosts.config.node {
         hosts.nvme_portal()
     } else {

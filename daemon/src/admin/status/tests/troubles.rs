@@ -10,7 +10,7 @@ use ballast_node::cluster::{
     ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply,
 };
 use ballast_node::cluster_group::Members;
-use ballast_node::config::Founder;
+use ballast_node::config::Contact;
 use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1, StallV1};
 
 use crate::admin::pools::{to_replace, waits_for_election};
@@ -20,8 +20,8 @@ use crate::admin::volumes::tests::{status_report, with_snapshots};
 
 const MIB: u64 = 1 << 20;
 
-fn founders() -> Vec<Founder> {
-    let founder = |id: u16| Founder {
+fn founders() -> Vec<Contact> {
+    let founder = |id: u16| Contact {
         node: NodeId(id.into()),
         name: format!("n{id}"),
         peer_address: Address::Tcp(([127, 0, 0, 1], id).into()),
@@ -31,7 +31,7 @@ fn founders() -> Vec<Founder> {
 
 fn three_nodes() -> ClusterState {
     let mut state = ClusterState::new(ClusterId::from_bytes([1; 16]));
-    for Founder { node, name, peer_address } in founders() {
+    for Contact { node, name, peer_address } in founders() {
         let (peer_address, labels) = (peer_address.to_string(), [].into());
         state.apply(Command::RegisterNode(RegisterNode { node, name, peer_address, labels }));
         state.apply(Command::NodeBooted(NodeBooted {

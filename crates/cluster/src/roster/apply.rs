@@ -1,0 +1,154 @@
+//! What the commands about the roster do to the state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_block::{NodeId, ReplicaId};
+
+use super::{
+    Duty, RosterCommand, RosterRefusal, is_leaving, is_removed, member_of, replicas_in_the_way,
+};
+use crate::command::RegisterNode;
+use crate::error::Refusal;
+use crate::health::handle;
+use crate::limits::{CLUSTER_NODES_MAX, NODE_ID_PERIOD};
+use crate::records::{Node, Pool, PoolState, Replica, Volume};
+use crate::state::{ClusterState, Outcome, Reply};
+
+pub(crate) fn apply(state: &mut ClusterState, command: RosterCommand) -> Result<Outcome, Refusal> {
+    match command {
+        RosterCommand::Join { name, peer_address, has_pools_of, above } => {
+            join(state, name, peer_address, has_pools_of, above)
+        }
+        RosterCommand::Cordon { node, on } => {
+            check_stays(state, node)?;
+            let duty = if on { Duty::Cordoned } else { Duty::Serving };
+            Ok(Outcome::done(std::mem::replace(&mut node_mut(state, node)?.duty, duty) != duty))
+        }
+        RosterCommand::Leave { node, dead } => leave(state, node, dead),
+        RosterCommand::Voters(voters) => Ok(note_voters(state, &voters)),
+        RosterCommand::Remove(node) => Ok(remove(state, node)),
+    }
+}
+
+fn node_mut(state: &mut ClusterState, node: NodeId) -> Result<&mut Node, Refusal> {
+    state.nodes.get_mut(&node).ok_or(Refusal::UnknownNode { node })
+}
+
+pub(crate) fn check_stays(state: &ClusterState, node: NodeId) -> Result<(), RosterRefusal> {
+    match is_leaving(state, node) {
+        true => Err(RosterRefusal::Leaving { name: state.nodes[&node].name.clone() }),
+        false => Ok(()),
+    }
+}
+
+fn join(
+    state: &mut ClusterState,
+    name: String,
+    peer_address: String,
+    has_pools_of: Option<NodeId>,
+    above: NodeId,
+) -> Result<Outcome, Refusal> {
+    let known = state.nodes().find(|it| it.name == name);
+    if let Some(owner) = has_pools_of.filter(|&it| known.is_none_or(|known| known.id != it)) {
+        return Err(match state.node(owner) {
+            Some(owner) => RosterRefusal::PoolsOfOther { name, owner: owner.name.clone() }.into(),
+            None => RosterRefusal::Removed { node: owner }.into(),
+        });
+    }
+    let (node, labels) = match known {
+        Some(known) => {
+            check_stays(state, known.id)?;
+            let has_any = state.pools_on(known.id).any(|it| it.state != PoolState::Lost);
+            if member_of(state, known.id).is_some() || has_any && has_pools_of.is_none() {
+                return Err(RosterRefusal::HasPool { name }.into());
+            }
+            (known.id, known.labels.clone())
+        }
+        None => (unused_id(state, above).ok_or(RosterRefusal::NoIdLeft)?, BTreeMap::new()),
+    };
+    state.register_node(RegisterNode { node, name, peer_address, labels })?;
+    let member = ReplicaId(state.next_replica);
+    state.next_replica += 1;
+    let record = node_mut(state, node)?;
+    if !record.replacing {
+        (record.member, record.replacing) = (Some(member), true);
+    }
+    record.last_granted = Some(member);
+    Ok(Outcome { reply: Reply::Joined { node, member }, changed: true })
+}
+
+/// After a recovery: passes over the node ids that the lost tail of the log may have given out.
+pub(crate) fn skip_ids(state: &mut ClusterState) {
+    let beyond =
+        unused_id(state, NodeId(0)).and_then(|it| it.0.checked_add(CLUSTER_NODES_MAX as u32));
+    state.removed.extend(beyond.map(NodeId));
+}
+
+fn unused_id(state: &ClusterState, above: NodeId) -> Option<NodeId> {
+    let highest = state.nodes.keys().chain(state.removed.last()).fold(above, |a, &b| a.max(b));
+    let is_apart =
+        |id: &u32| state.nodes().all(|it| !(id - it.id.0).is_multiple_of(NODE_ID_PERIOD));
+    (highest.0.checked_add(1)?..=u32::MAX).find(is_apart).map(NodeId)
+}
+
+fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Outcome, Refusal> {
+    if is_removed(state, node) || is_leaving(state, node) {
+        return Ok(Outcome::done(false));
+    }
+    let name = node_mut(state, node)?.name.clone();
+    let stays = |it: &Node| it.id != node && it.duty != Duty::Leaving;
+    if !state.nodes().any(|it| stays(it) && member_of(state, it.id).is_some()) {
+        return Err(RosterRefusal::LastNode { name }.into());
+    }
+    let held = replicas_in_the_way(state, node);
+    let held: Vec<_> = held.filter_map(|it| state.volume_of_group(it.group_id)).collect();
+    if dead {
+        let pools = state.pools_on(node).filter(|it| it.state != PoolState::Lost);
+        let pools: Vec<Pool> = pools.copied().collect();
+        pools.iter().try_for_each(|pool| state.check_can_be_abandoned(pool))?;
+        let has_place = |volume: &Volume| {
+            let is_free = |id| state.replicas_of(volume.group_id).all(|it| it.node != id);
+            state.nodes().any(|it| it.duty == Duty::Serving && is_free(it.id))
+        };
+        if let Some(wide) = held.iter().find(|it| !has_place(it)) {
+            return Err(RosterRefusal::NoSuccessor { name, volume: handle(wide) }.into());
+        }
+        for pool in pools {
+            state.lose_pool(pool.id);
+        }
+    } else if let Some(first) = held.first() {
+        let (count, volume) = (held.len(), handle(first));
+        return Err(RosterRefusal::HasReplicas { name, count, volume }.into());
+    }
+    node_mut(state, node)?.duty = Duty::Leaving;
+    Ok(Outcome::done(true))
+}
+
+fn note_voters(state: &mut ClusterState, voters: &BTreeSet<NodeId>) -> Outcome {
+    let mut changed = false;
+    for node in state.nodes.values_mut() {
+        let votes = voters.contains(&node.id);
+        changed |= std::mem::replace(&mut node.votes, votes) != votes;
+    }
+    Outcome::done(changed)
+}
+
+fn remove(state: &mut ClusterState, node: NodeId) -> Outcome {
+    if !is_leaving(state, node) || replicas_in_the_way(state, node).next().is_some() {
+        return Outcome::done(false);
+    }
+    // Its pending deletions count as done.
+    for pool in state.pools_on(node).map(|it| it.id).collect::<Vec<_>>() {
+        state.lose_pool(pool);
+    }
+    // What is left belongs to deleted volumes that wait for other nodes.
+    for Replica { id, group_id, .. } in state.replicas_on(node).copied().collect::<Vec<_>>() {
+        state.replicas.remove(&id);
+        let volume = state.volume_groups[&group_id];
+        state.volumes.get_mut(&volume).expect("it has a group").replicas.retain(|it| *it != id);
+    }
+    state.pools.retain(|_, pool| pool.node != node);
+    state.nodes.remove(&node);
+    state.removed.insert(node);
+    Outcome::done(true)
+}

@@ -1,0 +1,93 @@
+//! Which nodes belong to the cluster, and which of them vote in the cluster group
+//! (docs/internals/roster.md).
+//!
+//! Every node has a member of the cluster group. At most five vote, and the others are learners.
+//! The group's own log says who votes; the state only has the leader's latest report of it.
+
+pub(crate) mod apply;
+mod refusal;
+mod voters;
+pub(crate) mod wire;
+
+use std::collections::BTreeSet;
+
+use ballast_block::{NodeId, ReplicaId, ShardId};
+
+pub use self::refusal::RosterRefusal;
+pub use self::voters::{Candidate, ZONE_LABEL, choose_voters, voters_among};
+use crate::{ClusterState, PoolState, Replica, ReplicaState, Volume};
+
+/// What the administrator wants of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Duty {
+    /// It takes replicas.
+    #[default]
+    Serving,
+    /// It keeps its replicas, and gets new ones only for clones of them.
+    Cordoned,
+    /// It is removed as soon as nothing needs it. That can't be taken back.
+    Leaving,
+}
+
+/// A change of the roster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RosterCommand {
+    /// Gives a machine without a first pool the ids to format one with. Each request gets a member
+    /// id of its own, so two machines of one name never share one.
+    Join {
+        /// The machine's name.
+        name: String,
+        /// Where it will listen for peers.
+        peer_address: String,
+        /// The node that its further pools belong to, if it has any.
+        has_pools_of: Option<NodeId>,
+        /// A new node's id is above this one, which a configuration file may list.
+        above: NodeId,
+    },
+    /// Cordons a node, or ends that.
+    Cordon {
+        /// The node.
+        node: NodeId,
+        /// Whether it is to be cordoned.
+        on: bool,
+    },
+    /// Begins the removal of a node.
+    Leave {
+        /// The node.
+        node: NodeId,
+        /// Abandon its pools, instead of refusing while they have replicas.
+        dead: bool,
+    },
+    /// From the group's leader: the nodes that vote now.
+    Voters(BTreeSet<NodeId>),
+    /// From the group's leader: ends the removal of a node that has no vote.
+    Remove(NodeId),
+}
+
+/// Whether the node was removed. That is final, so any copy of the state may be trusted with it.
+pub fn is_removed(state: &ClusterState, node: NodeId) -> bool {
+    state.removed.contains(&node)
+}
+
+/// Whether the node is being removed.
+pub fn is_leaving(state: &ClusterState, node: NodeId) -> bool {
+    state.node(node).is_some_and(|it| it.duty == Duty::Leaving)
+}
+
+/// The node's member of the cluster group, if the cluster has accepted its pool and not lost it.
+pub fn member_of(state: &ClusterState, node: NodeId) -> Option<ReplicaId> {
+    let has_pool = state.pools_of(node, ShardId(0)).any(|pool| pool.state != PoolState::Lost);
+    state.node(node).filter(|_| has_pool).map(crate::Node::cluster_member)
+}
+
+/// The replicas that keep a node from being removed: all but those that only await deletion.
+pub fn replicas_in_the_way(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Replica> {
+    let is_going =
+        |it: &Replica| matches!(it.state, ReplicaState::Removing | ReplicaState::Removed);
+    state.replicas_on(node).filter(move |it| !is_going(it))
+}
+
+/// A leaving node on which the volume has a replica. Its leader must move that one.
+pub fn stranded_on(state: &ClusterState, volume: &Volume) -> Option<NodeId> {
+    state.replicas_of(volume.group_id).map(|it| it.node).find(|&node| is_leaving(state, node))
+}

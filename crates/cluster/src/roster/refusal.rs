@@ -1,0 +1,47 @@
+//! Why a node may not join or leave.
+
+use ballast_block::NodeId;
+use thiserror::Error;
+
+/// Why a change of the roster was refused: the thing, the problem, the remedy.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
+pub enum RosterRefusal {
+    #[error(
+        "the cluster has a node {name} with a pool, which this machine lacks. If it is that node, \
+         attach or mount its disk, or if that is gone for good run `ballastctl pool replace --node \
+         {name}`. If it is another machine, give it its own --name"
+    )]
+    HasPool { name: String },
+    #[error("{name} has pools of node {owner}: start it with --name {owner}, or take them out")]
+    PoolsOfOther { name: String, owner: String },
+    #[error(
+        "node {} was removed from the cluster, and its pools never serve again: stop it. With \
+         empty disks and a file with `join`, the machine can be a new node (docs/guide/nodes.md)",
+        node.0
+    )]
+    Removed { node: NodeId },
+    #[error("node {name} is being removed: `ballastctl status` says what that waits for")]
+    Leaving { name: String },
+    #[error("node {name} can't be removed: no other node with a pool would stay; add one first")]
+    LastNode { name: String },
+    #[error(
+        "node {name} can't be removed while it has replicas ({count}): move each, as in \
+         `ballastctl volume move {volume} --from {name}`. If it is gone for good, add --dead"
+    )]
+    HasReplicas { name: String, count: usize, volume: String },
+    #[error(
+        "node {name} can't be removed: no other node could take its replica of volume {volume}. Add \
+         a node first, or uncordon one; for a new machine of the same name, use `ballastctl pool replace` instead"
+    )]
+    NoSuccessor { name: String, volume: String },
+    #[error("the cluster has given the id {} to a machine that joins: list this one under another", node.0)]
+    IdTaken { node: NodeId },
+    #[error("a node has the highest possible id, so none can be given out: list new nodes instead")]
+    NoIdLeft,
+    #[error(
+        "volume {volume:?} needs {wanted} nodes, and {serving} are neither cordoned nor leaving: \
+         see `ballastctl node list`, and `ballastctl node uncordon`"
+    )]
+    TooFewServing { volume: String, wanted: u32, serving: u32 },
+}

@@ -1,0 +1,111 @@
+//! Keeps this shard's links in line with the cluster's nodes, as they join, move and are removed.
+//!
+//! Only says whom to dial, and where. `crates/node/src/peers/admission.rs` decides who is let in.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{Feature, NodeId};
+use ballast_cluster::roster::{self, RosterRefusal};
+use ballast_env::network::Address;
+
+use super::Groups;
+use crate::peers::addresses::Source;
+use crate::peers::admission::known_pool;
+use crate::peers::inquiry::{self, InquiryV1};
+use crate::peers::links::{Handler, OTHER_CREATION};
+
+/// Least time between two rounds. The state may change hundreds of times a second.
+const ROUND_MIN: Duration = Duration::from_millis(50);
+
+/// Time between two inquiries while a node can't be reached, and while all can.
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+const IDLE_PAUSE: Duration = Duration::from_secs(60);
+
+pub(crate) async fn run_links(groups: Rc<Groups>, own: Address, handler: Rc<dyn Handler>) {
+    let mut changes = groups.cluster.changes();
+    while groups.refusal().is_none() {
+        changes.seen();
+        let node = groups.config.node;
+        if roster::is_removed(&groups.cluster.state(), node) {
+            return groups.refuse(&RosterRefusal::Removed { node }.to_string());
+        }
+        round(&groups, &own, &handler);
+        groups.env.sleep(ROUND_MIN).await;
+        tokio::select! {
+            biased;
+            going_on = changes.next() => if !going_on { return },
+            () = groups.links.addresses.until_added() => {}
+        }
+    }
+}
+
+fn round(groups: &Groups, own: &Address, handler: &Rc<dyn Handler>) {
+    let Groups { links, config, .. } = groups;
+    let (members, state) = (groups.cluster.members(), groups.cluster.state().clone());
+    NodeId::learn_names(members.all().map(|it| (it.node, it.name.clone())));
+    let mut is_news = false;
+    for peer in members.peers() {
+        let is_new = links.addresses.note(peer.node, Source::Record, &peer.peer_address);
+        is_news |= is_new && !config.listed.contains(peer);
+    }
+    if is_news && groups.cluster.member().is_some() {
+        // A start knows only the state of the last checkpoint, and finds the others by that.
+        let pool = groups.pool.clone();
+        groups.env.spawn(async move { drop(pool.checkpoint().await) });
+    }
+    // This copy of the state may be older than a node that calls, and only that node may have more.
+    let follows_calls = groups.pool.level().has(Feature::Roster) || !config.lists_nodes();
+    for node in links.addresses.nodes() {
+        if roster::is_removed(&state, node) {
+            links.forget(node);
+            handler.link_down(node);
+        } else if links
+            .peer(node)
+            .is_some_and(|it| groups.is_accepted() && known_pool(&state, &it).is_err())
+        {
+            // Two machines joined under one name, and the cluster has accepted the other.
+            links.disconnect(node);
+        } else if follows_calls || members.get(node).is_some() {
+            links.dial(own, node, handler);
+        }
+    }
+}
+
+/// Asks the nodes of `join`, in turn, where the others are. That finds the cluster for a new node,
+/// and after all addresses have changed.
+pub(crate) async fn run_search(groups: Rc<Groups>) {
+    let Groups { env, links, config, .. } = &*groups;
+    let is_complete = || {
+        let members = groups.cluster.members();
+        groups.is_accepted() && members.peers().all(|it| links.peer(it.node).is_some())
+    };
+    for place in config.join.iter().cycle() {
+        let addresses = inquiry::resolve(env, place).await.unwrap_or_default();
+        if !addresses.is_empty() {
+            ask(&groups, &addresses[env.random_u64() as usize % addresses.len()]).await;
+        }
+        let due = env.now().after(IDLE_PAUSE);
+        env.sleep(SEARCH_PAUSE).await;
+        while groups.refusal().is_some() || is_complete() && env.now() < due {
+            env.sleep(SEARCH_PAUSE).await;
+        }
+    }
+}
+
+async fn ask(Groups { env, links, config, .. }: &Groups, at: &Address) {
+    let Ok((peer, Some(answer))) = InquiryV1::about(config.cluster).ask(env, at).await else {
+        return;
+    };
+    if peer.creation != links.identity().creation {
+        return tracing::error!(address = %at, "{OTHER_CREATION}");
+    }
+    for (node, address) in answer.addresses.iter().map(|(&id, it)| (NodeId(id), it)) {
+        // This node's own answer would only put old addresses back.
+        if ![node, peer.node].contains(&config.node)
+            && let Some(address) = Address::parse_tcp(address)
+        {
+            links.addresses.note(node, Source::Inquiry, &address);
+        }
+    }
+}

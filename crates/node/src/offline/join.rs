@@ -1,0 +1,119 @@
+//! Gets a machine without a first pool the ids to format one with: from the cluster that it joins,
+//! or as the first node of a new one. Touches no disk.
+
+use ballast_block::{ClusterId, NodeId, ReplicaId};
+use ballast_env::Env;
+use ballast_env::network::Address;
+use thiserror::Error;
+
+use crate::cluster_group::cluster_replica;
+use crate::config::NodeConfig;
+use crate::peers::inquiry::{InquiryV1, JoinV1, resolve};
+use crate::peers::links::OTHER_CREATION;
+
+/// What a first pool is formatted with. It must be used for one pool only.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    /// The node's id.
+    pub node: NodeId,
+    pub(super) member: ReplicaId,
+    pub(super) creation: u64,
+    pub(super) founders: Vec<NodeId>,
+}
+
+/// Why a machine got no ids.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum JoinError {
+    /// With what happened at each address.
+    #[error(
+        "no node of `join` has a pool and answers ({}). If the cluster is new, all nodes wait for \
+         `ballastctl cluster create` on one of those. Otherwise never give that command: put a node \
+         that runs into `join`",
+        .0.join("; ")
+    )]
+    NobodyAnswers(Vec<String>),
+    /// The cluster has answered.
+    #[error("{0}")]
+    Refused(String),
+    /// A cluster was to be created.
+    #[error("the cluster exists: one of its nodes answers at {0}, and this one can only join it")]
+    Exists(Address),
+    /// Most likely a typing error.
+    #[error("{0} is a node of cluster {1}, and this file says {2}: correct `cluster`, or `join`")]
+    OtherCluster(Address, ClusterId, ClusterId),
+    /// No other node would find the new cluster, and each would go on asking for one.
+    #[error("this node's address {0} is not in `join`: create the cluster on a node that is")]
+    NotInJoin(Address),
+}
+
+/// Asks the cluster to take this machine. `has_pools_of` is the node of its further pools.
+///
+/// # Errors
+/// [`JoinError`]. Asking again is safe.
+pub async fn join(
+    env: &Env,
+    config: &NodeConfig,
+    has_pools_of: Option<NodeId>,
+) -> Result<Grant, JoinError> {
+    let mut inquiry = InquiryV1::about(config.cluster);
+    let (mut nodes, mut failures, mut stranger) = (Vec::new(), Vec::new(), None);
+    for (address, answered) in inquiry.ask_all(env, &config.join).await {
+        match answered {
+            Ok((peer, Some(it))) => {
+                nodes.push(((it.applied_term, it.applied_index), peer, address))
+            }
+            Ok((peer, None)) if peer.cluster != config.cluster => {
+                stranger = Some(JoinError::OtherCluster(address, peer.cluster, config.cluster));
+            }
+            Ok(_) => failures.push(format!("{address} is refused itself, or needs an update")),
+            Err(error) => failures.push(format!("{address}: {error}")),
+        }
+    }
+    // A node that is cut off from the others could not help, and has an older state.
+    let Some((_, best, address)) = nodes.iter().max_by_key(|(applied, ..)| applied) else {
+        return Err(stranger.unwrap_or(JoinError::NobodyAnswers(failures)));
+    };
+    if let Some((.., other)) = nodes.iter().find(|(_, peer, _)| peer.creation != best.creation) {
+        return Err(JoinError::Refused(format!("{address} and {other}: {OTHER_CREATION}")));
+    }
+    inquiry.join = config.own().map(|own| JoinV1 {
+        name: own.name.clone(),
+        address: own.peer_address.to_string(),
+        has_pools_of: has_pools_of.map(|node| node.0),
+    });
+    match inquiry.ask(env, address).await {
+        Ok((_, Some(it))) if it.node == 0 => Err(JoinError::Refused(it.refusal)),
+        Ok((peer, Some(it))) => {
+            let (node, member) = (NodeId(it.node), ReplicaId(it.member));
+            Ok(Grant { node, member, creation: peer.creation, founders: Vec::new() })
+        }
+        _ => Err(JoinError::Refused(format!("{address} has stopped answering"))),
+    }
+}
+
+/// Makes this machine the first node of a new cluster.
+///
+/// # Errors
+/// [`JoinError`].
+pub async fn create(env: &Env, config: &NodeConfig) -> Result<Grant, JoinError> {
+    let own = &config.own().expect("a node is in its configuration").peer_address;
+    let (addresses, mut is_in_join) = (resolve(env, own).await.unwrap_or_default(), false);
+    for (address, answered) in InquiryV1::about(config.cluster).ask_all(env, &config.join).await {
+        match answered.map(|(peer, _)| peer.cluster) {
+            Ok(cluster) if cluster == config.cluster => return Err(JoinError::Exists(address)),
+            Ok(other) => return Err(JoinError::OtherCluster(address, other, config.cluster)),
+            Err(_) => is_in_join |= addresses.contains(&address) || is_own_name(&address, own),
+        }
+    }
+    if !is_in_join {
+        return Err(JoinError::NotInJoin(own.clone()));
+    }
+    let (node, creation) = (NodeId(1), env.random_u64() | 1);
+    Ok(Grant { node, member: cluster_replica(node), creation, founders: vec![node] })
+}
+
+/// Whether `join` has this machine's name, which Debian resolves to a loopback address.
+fn is_own_name(resolved: &Address, own: &Address) -> bool {
+    let (Address::Tcp(resolved), Address::Tcp(own)) = (resolved, own) else { return false };
+    resolved.ip().is_loopback() && !own.ip().is_loopback() && resolved.port() == own.port()
+}

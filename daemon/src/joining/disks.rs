@@ -1,0 +1,141 @@
+//! What the disks of a node with `join` hold, and formatting those that are empty (guarantee
+//! **never-format-data**).
+
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use ballast_block::show::show_size;
+use ballast_block::{NodeId, ShardId};
+use ballast_env::linux::LinuxShard;
+use ballast_node::config::NodeConfig;
+use ballast_node::offline::format::{check_format, is_empty};
+use ballast_node::offline::join::Grant;
+use ballast_node::wipe::Holds;
+use nix::sys::stat::{major, minor};
+use nix::sys::statvfs::statvfs;
+
+use crate::error::DaemonError;
+use crate::format::{self, Making};
+use crate::settings::Settings;
+use crate::{disk, wipe};
+
+/// The node whose pool that is, if it is a pool of this cluster.
+pub fn owner(config: &NodeConfig) -> Option<NodeId> {
+    match wipe::look(&config.pool) {
+        Ok(Holds::Pool { cluster, node, .. }) if cluster == config.cluster => Some(node),
+        _ => None,
+    }
+}
+
+/// The shards that have no pool of this cluster.
+pub(super) fn missing(settings: &Settings) -> Vec<usize> {
+    (0..settings.shards.len()).filter(|&it| owner(&settings.shards[it]).is_none()).collect()
+}
+
+/// Fails unless a shard's pool may be made without a command that names the disk.
+pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonError> {
+    let (config, create) = (&settings.shards[shard], settings.new_pools[shard].create);
+    let path = &config.pool;
+    let refuse = |problem: String| Err(DaemonError::NotFormatted { path: path.clone(), problem });
+    match (path.exists(), create) {
+        (false, Some(bytes)) if format::folder_of(path).is_dir() => {
+            let free = statvfs(format::folder_of(path))
+                .map_or(u64::MAX, |it| it.blocks_free() * it.fragment_size());
+            if free.saturating_add(disk::size(&format::draft_of(path))) < bytes {
+                return refuse(format!(
+                    "its directory has only {} free: lower `size`",
+                    show_size(free)
+                ));
+            }
+        }
+        (false, Some(_)) => return refuse("its directory is missing: mount or make it".into()),
+        (false, None) => return refuse("it is not there: attach it, or correct its path".into()),
+        (true, _) => {
+            if let Some(problem) = obstacle(path, create.is_some())? {
+                return refuse(problem);
+            }
+        }
+    }
+    let checked = LinuxShard::run(async |env| check_format(&env, config, create, false).await);
+    Ok(checked.map_err(DaemonError::system("start a shard"))??)
+}
+
+/// Why an existing disk or file is not formatted, with the remedy.
+fn obstacle(path: &Path, was_to_be_new: bool) -> Result<Option<String>, DaemonError> {
+    const REMEDY: &str = "if nobody needs that, run `ballastd format`, or zero the disk";
+    if sysfs_folder(path).is_some_and(|it| is_on_a_volume(&it)) {
+        return Ok(Some("it is an attached volume, or lies on one: name a local disk".into()));
+    }
+    if let holds @ (Holds::Pool { .. } | Holds::Remains) = wipe::look(path)? {
+        return Ok(Some(format!(
+            "it holds {}: check `cluster` and the path",
+            wipe::describe(&holds)
+        )));
+    }
+    if was_to_be_new {
+        return Ok(Some("a file of that name exists, and is no pool: move it away".into()));
+    }
+    match wipe::probe(path) {
+        Ok(None) => {}
+        Ok(Some(found)) => return Ok(Some(format!("it holds {found}; {REMEDY}"))),
+        Err(error) => {
+            return Ok(Some(format!("blkid can't check it ({error}): install util-linux")));
+        }
+    }
+    let looked = LinuxShard::run(async |env| is_empty(&env, path).await);
+    let is_empty = looked.flatten().map_err(DaemonError::file("open and read", path))?;
+    Ok((!is_empty).then(|| format!("it holds data, or what is left of a pool; {REMEDY}")))
+}
+
+fn sysfs_folder(path: &Path) -> Option<PathBuf> {
+    let device = fs::metadata(path).ok().filter(|it| it.file_type().is_block_device())?.rdev();
+    Some(format!("/sys/dev/block/{}:{}", major(device), minor(device)).into())
+}
+
+/// Whether a device is one that hosts attach, a partition of one, or mapped over one.
+fn is_on_a_volume(device: &Path) -> bool {
+    let Ok(device) = device.canonicalize() else { return false };
+    let model = fs::read_to_string(device.join("device/model")).unwrap_or_default();
+    let slaves = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten();
+    let whole = device.join("partition").exists().then(|| device.join(".."));
+    model.starts_with("Ballast")
+        || device.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"nbd"))
+        || slaves.map(|it| it.path()).chain(whole).any(|below| is_on_a_volume(&below))
+}
+
+/// Makes the missing pools. The first one comes last, so that an interrupted node asks again.
+pub(super) fn format_missing(settings: &Settings, grant: &Grant) -> Result<(), DaemonError> {
+    let missing = missing(settings);
+    missing.iter().try_for_each(|&shard| check_is_empty(settings, shard))?;
+    for shard in missing.into_iter().rev() {
+        let (config, create) =
+            (settings.shards[shard].with_id(grant.node), settings.new_pools[shard].create);
+        let making = Making { create, grant: Some(grant), ..Making::default() };
+        let make = if create.is_some() { format::format_new_file } else { format::format };
+        let pool = make(&config, ShardId(shard as u32), making)?;
+        tracing::info!(%pool, path = ?config.pool, "formatted an empty disk");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attached_volumes_are_found_below_partitions_and_mappings() {
+        let root = std::env::temp_dir().join(format!("ballast-sysfs-{}", std::process::id()));
+        let at = |path| root.join(path);
+        for folder in
+            ["nbd0", "sda/device", "nvme1n1/device", "nvme1n1/p1/partition", "dm-0/slaves"]
+        {
+            fs::create_dir_all(at(folder)).unwrap();
+        }
+        fs::write(at("nvme1n1/device/model"), "Ballast   \n").unwrap();
+        std::os::unix::fs::symlink(at("nvme1n1/p1"), at("dm-0/slaves/p1")).unwrap();
+        let found = ["nbd0", "dm-0", "sda"].map(|device| is_on_a_volume(&at(device)));
+        fs::remove_dir_all(&root).unwrap();
+        assert_eq!(found, [true, true, false]);
+    }
+}

@@ -1,0 +1,143 @@
+//! How a node with `join` gets its id: from its first pool, or else from the cluster, for which it
+//! waits. Only an administrator's request makes a new cluster.
+
+pub mod disks;
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use ballast_block::{NodeId, ShardId};
+use ballast_env::linux::LinuxShard;
+use ballast_node::offline::join::{self, Grant};
+use ballast_node::offline::trial::{Trial, try_start};
+use tokio::sync::{oneshot, watch};
+
+use crate::error::DaemonError;
+use crate::settings::Settings;
+
+/// Pause between two attempts to join.
+const PAUSE: Duration = Duration::from_secs(1);
+
+const AWAITS_COMMAND: &str = "its file does not allow formatting: run `ballastd format`, or set \
+    `format = true` in [[disks]]. Only if the cluster is new, run `ballastctl cluster create`";
+
+/// A request to create a cluster, with the way to its answer.
+type Request = oneshot::Sender<Result<(), String>>;
+
+/// The listeners' view of a node that may be waiting for its id.
+#[derive(Clone)]
+pub struct Joining {
+    /// The id, or why there is none yet.
+    id: watch::Receiver<Result<NodeId, String>>,
+    requests: mpsc::SyncSender<Request>,
+}
+
+impl Joining {
+    /// Begins to find the node's id. The receiver gets an error that waiting would not end.
+    pub fn start(settings: &Settings) -> (Self, oneshot::Receiver<DaemonError>) {
+        let first = settings.first();
+        let listed = first.lists_nodes().then_some(first.node);
+        let (tell, id) = watch::channel(listed.ok_or_else(|| "the node is starting".to_owned()));
+        let ((requests, asked), (fail, failed)) = (mpsc::sync_channel(1), oneshot::channel());
+        if listed.is_none() {
+            let settings = settings.clone();
+            std::thread::spawn(move || match wait(&settings, &asked, &tell) {
+                Ok(id) => drop(tell.send_replace(Ok(id))),
+                Err(error) => drop(fail.send(error)),
+            });
+        }
+        (Self { id, requests }, failed)
+    }
+
+    /// The node's id, or why it has none yet.
+    pub fn id(&self) -> Result<NodeId, String> {
+        self.id.borrow().clone()
+    }
+
+    /// Waits for the node's id; for ever, if it gets none.
+    pub async fn until_known(&self) -> NodeId {
+        let known =
+            self.id.clone().wait_for(Result::is_ok).await.ok().and_then(|it| it.clone().ok());
+        match known {
+            Some(id) => id,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Makes a new cluster of this node. Returns false if it belongs to one already.
+    pub async fn create_cluster(&self) -> Result<bool, String> {
+        let (request, answer) = oneshot::channel();
+        if let Err(mpsc::TrySendError::Full(_)) = self.requests.try_send(request) {
+            return Err("another request to create the cluster is under way: ask again".to_owned());
+        }
+        match answer.await {
+            Ok(created) => created.map(|()| true),
+            Err(_) => self.id().map(|_| false),
+        }
+    }
+}
+
+/// Takes the id of a node with `join` from any of its pools. Returns whether it has an id.
+pub fn identify(settings: &mut Settings) -> bool {
+    settings.first().lists_nodes()
+        || settings.shards.iter().find_map(disks::owner).map(|id| settings.set_id(id)).is_some()
+}
+
+/// Asks the cluster once for the ids of a first pool.
+///
+/// # Errors
+/// [`DaemonError::Join`].
+pub fn ask(settings: &Settings) -> Result<Grant, DaemonError> {
+    let owner = settings.shards.iter().find_map(disks::owner);
+    let asked = LinuxShard::run(async |env| join::join(&env, settings.first(), owner).await);
+    Ok(asked.map_err(DaemonError::system("start a shard"))??)
+}
+
+fn wait(
+    settings: &Settings,
+    asked: &mpsc::Receiver<Request>,
+    tell: &watch::Sender<Result<NodeId, String>>,
+) -> Result<NodeId, DaemonError> {
+    if let Some(id) = disks::owner(settings.first()) {
+        return Ok(id);
+    }
+    // Before the cluster is asked, or it would list a node that never comes.
+    let missing = disks::missing(settings);
+    missing.iter().try_for_each(|&shard| disks::check_is_empty(settings, shard))?;
+    let by_itself = missing.iter().all(|&shard| settings.new_pools[shard].by_itself);
+    loop {
+        let why = match by_itself.then(|| ask(settings)) {
+            Some(Ok(grant)) => return disks::format_missing(settings, &grant).map(|()| grant.node),
+            Some(Err(error)) => error.to_string(),
+            None => AWAITS_COMMAND.to_owned(),
+        };
+        let why = format!("this node has no pool, and waits to join: {why}");
+        if tell.send_replace(Err(why.clone())) != Err(why.clone()) {
+            tracing::warn!("{why}");
+        }
+        // Whoever has stopped waiting may have asked another node since.
+        if let Some(request) = asked.recv_timeout(PAUSE).ok().filter(|it| !it.is_closed()) {
+            let _ = request.send(create(settings).map_err(|error| error.to_string()));
+        }
+        if let Some(id) = disks::owner(settings.first()).filter(|&id| is_finished(settings, id)) {
+            return Ok(id);
+        }
+    }
+}
+
+/// Whether the first pool opens. `ballastd format` may still be at it.
+fn is_finished(settings: &Settings, id: NodeId) -> bool {
+    let config = settings.first().with_id(id);
+    let tried = LinuxShard::run(async |env| try_start(&env, &config, ShardId(0)).await);
+    matches!(tried, Ok(Ok(Trial::Opens { .. })))
+}
+
+fn create(settings: &Settings) -> Result<(), DaemonError> {
+    if let Some(further) = settings.shards.iter().find(|it| disks::owner(it).is_some()) {
+        let remedy =
+            "this node can only join its cluster. If that never had a volume, empty the disk";
+        return Err(DaemonError::OwnPool { path: further.pool.clone(), remedy: remedy.to_owned() });
+    }
+    let granted = LinuxShard::run(async |env| join::create(&env, settings.first()).await);
+    disks::format_missing(settings, &granted.map_err(DaemonError::system("start a shard"))??)
+}

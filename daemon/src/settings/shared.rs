@@ -1,0 +1,151 @@
+//! The settings of a file that all nodes share: it has `join` instead of a list of the nodes, so
+//! each machine supplies its own name and address.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::path::PathBuf;
+
+use ballast_block::{Feature, Level, NodeId};
+use ballast_env::network::Address;
+use ballast_node::cluster::is_node_name;
+use ballast_node::config::{Contact, NodeConfig};
+
+use super::{check_pools, is_reachable, pools, setting};
+use crate::address::TcpAddress;
+use crate::config::{ConfigError, ConfigFile, DiskEntry};
+
+/// The name of the pool's file in a `directory`.
+const POOL_FILE: &str = "pool";
+
+/// How a missing pool is made.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NewPool {
+    /// As a new file of this many bytes.
+    pub create: Option<u64>,
+    /// Without a command.
+    pub by_itself: bool,
+}
+
+/// The node, with the id 0.
+pub(super) fn node(file: &ConfigFile, join: &[TcpAddress]) -> Result<NodeConfig, ConfigError> {
+    let join: Vec<Address> = join.iter().map(|it| it.0.clone()).collect();
+    if file.node.is_some() || !file.nodes.is_empty() {
+        return setting("join", "takes the place of `node` and [[nodes]]: keep one or the other");
+    }
+    if join.is_empty() || !join.iter().all(is_reachable) {
+        return setting("join", "must have addresses at which nodes listen for their peers");
+    }
+    if file.level_max.is_some_and(|it| !Level(it).has(Feature::Roster)) {
+        return setting("level_max", "is below 6, which `join` needs: take it out");
+    }
+    let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = file.name.clone().unwrap_or_else(|| host().trim().to_lowercase());
+    if !is_node_name(&name) {
+        let problem = "give a --name of lowercase letters, digits, '-' and '.'";
+        return setting("name", format!("is {name:?}: {problem}"));
+    }
+    let own = Contact { node: NodeId(0), name, peer_address: own_address(file, &join)? };
+    Ok(NodeConfig { join, ..NodeConfig::new(file.cluster, own.node, PathBuf::new(), vec![own]) })
+}
+
+fn own_address(file: &ConfigFile, join: &[Address]) -> Result<Address, ConfigError> {
+    let listen = file.listen.peer.as_ref().map(|it| &it.0);
+    match file.address.as_ref().map(|it| &it.0).or(listen.filter(|it| is_reachable(it))) {
+        Some(given) if is_reachable(given) => return Ok(given.clone()),
+        Some(_) => return setting("address", "must be one that the other nodes can connect to"),
+        None => {}
+    }
+    let resolved: Vec<_> =
+        join.iter().filter_map(|it| it.to_string().to_socket_addrs().ok()).collect();
+    let are_all_known = resolved.len() == join.len();
+    let resolved = resolved.into_iter().flatten();
+    // Debian's /etc/hosts maps a machine's own name to a loopback address.
+    let found = resolved.filter_map(source_towards).min_by_key(|it| it.ip().is_loopback());
+    let Some(mut found) = found.filter(|it| are_all_known || !it.ip().is_loopback()) else {
+        return setting(
+            "address",
+            "is missing, and `join` does not resolve, or has no route: give --address",
+        );
+    };
+    if let Some(Address::Tcp(listen)) = listen {
+        found.set_port(listen.port());
+    }
+    Ok(Address::Tcp(found))
+}
+
+/// The local address that packets to `peer` would come from, with the peer's port. Sends nothing.
+fn source_towards(peer: SocketAddr) -> Option<SocketAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(SocketAddr::new(socket.local_addr().ok()?.ip(), peer.port()))
+}
+
+/// The node's pools, shard 0's first, and how each is made.
+pub(super) fn disks(file: &ConfigFile) -> Result<(Vec<PathBuf>, Vec<NewPool>), ConfigError> {
+    if file.disks.is_empty() {
+        let pools = pools(file.pool.clone(), file.pools.clone())?;
+        return Ok(pools.into_iter().map(|pool| (pool, NewPool::default())).unzip());
+    }
+    if file.pool.is_some() || file.pools.is_some() {
+        return setting("disks", "takes the place of `pool` and `pools`: keep one or the other");
+    }
+    let (paths, new) = file.disks.iter().map(disk).collect::<Result<_, _>>()?;
+    Ok((check_pools("disks", paths)?, new))
+}
+
+fn disk(entry: &DiskEntry) -> Result<(PathBuf, NewPool), ConfigError> {
+    let (path, create) = match (&entry.path, &entry.directory, entry.size) {
+        (Some(path), None, None) => (path.clone(), None),
+        (None, Some(directory), Some(size)) => (directory.join(POOL_FILE), Some(size.0)),
+        _ => {
+            return setting(
+                "disks",
+                "needs either `path`, or `directory` and `size`, in each entry",
+            );
+        }
+    };
+    Ok((path, NewPool { create, by_itself: entry.format }))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::settings::Settings;
+
+    const FILE: &str = "cluster = \"0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21\"\nname = \"a\"\n\
+        join = [\"127.0.0.1:7430\"]\n[[disks]]\ndirectory = \"/data\"\nsize = \"1GiB\"\n";
+
+    fn check(from: &str, to: &str) -> Result<Settings, String> {
+        Settings::check(toml::from_str(&FILE.replace(from, to)).unwrap())
+            .map_err(|it| it.to_string())
+    }
+
+    #[test]
+    fn a_node_finds_its_own_address() {
+        for (line, address) in [
+            ("", "127.0.0.1:7430"),
+            ("listen.peer = \"0.0.0.0:9\"", "127.0.0.1:9"),
+            ("listen.peer = \"127.0.0.2:9\"", "127.0.0.2:9"),
+            ("address = \"a.example:8\"", "a.example:8"),
+        ] {
+            let settings = check("[[disks]]", &format!("{line}\n[[disks]]")).unwrap();
+            assert_eq!(settings.first().own().unwrap().peer_address.to_string(), address);
+        }
+    }
+
+    #[test]
+    fn what_does_not_go_with_join_is_refused_by_name() {
+        for (from, to, words) in [
+            ("name", "node = 1\nname", "takes the place of `node`"),
+            ("name", "pool = \"p\"\nname", "takes the place of `pool`"),
+            ("name", "level_max = 5\nname", "below 6"),
+            ("name", "address = \"0.0.0.0:1\"\nname", "can connect"),
+            ("\"a\"", "\"A_1\"", "lowercase"),
+            ("\"127.0.0.1:7430\"", "", "must have addresses"),
+            ("size = \"1GiB\"", "", "`directory` and `size`"),
+        ] {
+            let error = check(from, to).unwrap_err();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}
