@@ -24,6 +24,7 @@ mod many;
 mod moments;
 mod moves;
 mod neighbours;
+mod nodes;
 mod nvme;
 mod nvme_device;
 mod nvme_load;

@@ -29,7 +29,7 @@ fn sizes(replicas: u32) -> Sizes {
 }
 
 /// Runs a script beside the oracles that look inside the nodes.
-async fn watched(scene: Scene, script: impl AsyncFnOnce(Scene)) {
+pub async fn watched(scene: Scene, script: impl AsyncFnOnce(Scene)) {
     let (ballast, world) = (scene.ballast.clone(), scene.world.clone());
     tokio::select! {
         biased;
