@@ -30,6 +30,7 @@ mod memory;
 mod moves;
 mod multi_conn;
 mod network;
+mod nodes;
 mod nvme;
 mod package;
 mod postgres;

@@ -1,0 +1,250 @@
+//! Nodes with one file create a cluster, join it and leave it, as `docs/guide/nodes.md` says.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+
+use ballast_e2e::guide::{Section, Shell};
+use ballast_e2e::plain::{Plain, Ports, ballastd};
+use ballast_e2e::process::{Running, output, run};
+use ballast_e2e::verify::Verify;
+use ballast_e2e::wait::until_true;
+
+/// The guide's file, with the first three nodes in `join`.
+fn shared_file(plain: &Plain) -> String {
+    let page = fs::read_to_string(ballast_e2e::repository().join("docs/guide/nodes.md")).unwrap();
+    let mut text = page.split("```").nth(1).unwrap().trim_start_matches("toml").to_owned();
+    for node in 1..=3 {
+        let ours = format!("127.0.0.1:{}", plain.ports(node).peer);
+        text = text.replace(&format!("10.0.0.{node}:7430"), &ours);
+    }
+    let text = text.replace("/var/lib/ballast", ".").replace("100GiB", "256MiB");
+    text + "[volumes]\nleases = \"optional\"\n[memory]\nlock = false\n"
+}
+
+/// The command line of a node. Its folder stands for its machine, and flags for its address.
+fn line(plain: &Plain, node: usize, command: &str, file: &str) -> String {
+    let folder = plain.scratch.file(&format!("host-{node}"));
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(format!("{folder}/ballastd.toml"), file).unwrap();
+    let Ports { peer, nbd, grpc, metrics } = plain.ports(node);
+    let ports = [("peer", peer), ("nbd", nbd), ("nvme", 0), ("grpc", grpc), ("metrics", metrics)];
+    let flags = ports.map(|(key, port)| format!("--{key}-listen 127.0.0.1:{port}")).join(" ");
+    format!("{command} --config {folder}/ballastd.toml --name host-{node} {flags}")
+}
+
+fn start_with(plain: &mut Plain, node: usize, file: &str) {
+    let line = format!("{} {}", ballastd(), line(plain, node, "run", file));
+    let log = plain.scratch.path().join(format!("log-{node}"));
+    plain.adopt(node, Running::start(&log, &Vec::from_iter(line.split(' ')), false));
+}
+
+fn start(plain: &mut Plain, node: usize) {
+    start_with(plain, node, &shared_file(plain));
+}
+
+fn shell(plain: &Plain, node: usize) -> Shell {
+    Shell::new(&plain.scratch, &format!("localhost:{}", plain.ports(node).grpc))
+}
+
+#[track_caller]
+fn until_it_says(plain: &Plain, node: usize, words: &str) {
+    until_true(words, 60, || {
+        let said = plain.ctl(node, &["status"]);
+        String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).contains(words)
+    });
+}
+
+#[track_caller]
+fn until_voters(plain: &Plain, node: usize, count: usize) {
+    until_true("the voters", 60, || plain.say(node, "node list").matches("voter").count() == count);
+}
+
+fn created(test: &str, nodes: usize) -> Plain {
+    let mut plain = Plain::described(test, 0);
+    (1..=nodes).for_each(|node| start(&mut plain, node));
+    until_it_says(&plain, 1, "ballastctl cluster create");
+    assert_eq!((plain.page(1, "/healthz").0, plain.page(1, "/readyz").0), (200, 503));
+    shell(&plain, 1).follow(&mut Section::of("nodes", "Creating a cluster"), 1);
+    plain.wait_well(1, nodes);
+    plain
+}
+
+fn load(plain: &Plain, node: usize) -> Verify {
+    Verify::start(&plain.scratch, &[&format!("nbd://127.0.0.1:{}/db", plain.ports(node).nbd)], &[])
+}
+
+#[test]
+fn nodes_join_and_are_removed_under_load_as_the_guide_says() {
+    let mut plain = created("nodes", 3);
+    assert_eq!(plain.json(2, "cluster create")["existed"], true);
+    plain.say(3, "volume create db --size 8MiB --wait");
+    let (mut load, mut shell) = (load(&plain, 3), shell(&plain, 3));
+    (4..=5).for_each(|node| start(&mut plain, node));
+    plain.wait_well(3, 5);
+    assert!(shell.follow(&mut Section::of("nodes", "Adding a node"), 1).contains("host-5"));
+
+    shell.replace("node-a", "host-1").replace("node-b", "host-2");
+    shell.follow(&mut Section::of("nodes", "Removing a node"), 3);
+    until_it_says(&plain, 1, "was removed");
+    until_voters(&plain, 3, 3);
+    plain.wait_well(3, 4);
+    plain.kill(2);
+    plain.wait_status(3, "node remove host-2 --dead");
+    shell.follow(&mut Section::of("nodes", "Removing a dead node"), 1);
+    plain.wait_well(3, 3);
+    load.progress(100, 60);
+    load.finish().assert_ok();
+    plain.say(4, "volume verify db");
+}
+
+#[test]
+fn a_disk_that_holds_anything_is_not_formatted() {
+    let plain = Plain::described("not-empty", 1);
+    let disk = plain.scratch.file("pool-1");
+    let file = shared_file(&plain).replace("size = ", "# ").replace("0f2b5c3e", "11111111");
+    let file = file.replace("directory = \".\"", &format!("path = {disk:?}"));
+    let is_refused = |words: &str| {
+        let before = run("cksum", &[&disk]);
+        let ended = output(&ballastd(), &Vec::from_iter(line(&plain, 1, "run", &file).split(' ')));
+        assert!(String::from_utf8_lossy(&ended.stderr).contains(words), "{ended:?}");
+        assert_eq!((ended.status.code(), run("cksum", &[&disk])), (Some(1), before));
+    };
+    run("mkfs.ext4", &["-q", &disk, "128M"]);
+    is_refused("TYPE=ext4");
+    for offset in [700_000, 64 << 20, (128 << 20) - 9] {
+        let raw = fs::File::create(&disk).unwrap();
+        raw.set_len(128 << 20).and_then(|()| raw.write_all_at(b"data", offset)).unwrap();
+        is_refused("it holds data");
+    }
+    plain.format(1, &[]);
+    is_refused("cluster 0f2b5c3e");
+}
+
+mod long {
+    use ballast_e2e::cluster::{Cluster, Options};
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_grows_from_one_node_to_twelve_and_shrinks_to_three_others() {
+        let mut plain = created("twelve", 1);
+        plain.say(1, "volume create db --size 8MiB --replicas 1 --wait");
+        (2..=12).for_each(|node| start(&mut plain, node));
+        plain.wait_well(12, 12);
+        until_voters(&plain, 12, 5);
+        let mut load = load(&plain, 12);
+        (1..=9).for_each(|node| drop(plain.say(12, &format!("node cordon host-{node}"))));
+        plain.say(12, "volume set db --replicas 3 --wait");
+        plain.say(12, "volume move db --from host-1 --wait");
+        for node in 1..=9 {
+            plain.say(node, &format!("node remove host-{node} --yes"));
+            plain.stop(node);
+            load.progress(20, 60);
+        }
+        load.finish().assert_ok();
+        (10..=12).for_each(|node| plain.kill(node));
+        (10..=12).for_each(|node| start(&mut plain, node));
+        plain.wait_well(10, 3);
+        plain.say(10, "volume verify db");
+    }
+
+    #[test]
+    fn a_cluster_is_recovered_from_a_node_without_a_vote() {
+        let mut plain = created("from-learner", 2);
+        plain.say(2, "volume create db --size 8MiB --replicas 1 --prefer host-2 --wait");
+        plain.io(2, "db", "write -P 7 0 1M");
+        assert_eq!(plain.json(2, "node show host-2")["node"]["role"], "learner");
+        (1..=2).for_each(|node| plain.kill(node));
+        fs::remove_file(plain.scratch.file("host-1/pool")).unwrap();
+        let recover =
+            line(&plain, 2, "recover --lost host-1 --reason fire --yes", &shared_file(&plain));
+        for (more, words) in [("", "add --left"), (" --left host-2 --left host-3", "was away")] {
+            assert!(
+                shell(&plain, 2).run_failing(&format!("ballastd {recover}{more}")).contains(words)
+            );
+        }
+        shell(&plain, 2).run(&format!("ballastd {recover} --left host-2"));
+        (1..=2).for_each(|node| start(&mut plain, node));
+        plain.wait_well(1, 2);
+        plain.io(1, "db", "read -P 7 0 1M");
+    }
+
+    #[test]
+    fn a_node_without_its_disk_makes_no_pool_and_no_cluster_until_the_pool_is_abandoned() {
+        let mut plain = created("unmounted", 3);
+        plain.create(1, "db", "3");
+        until_voters(&plain, 2, 3);
+        plain.kill(1);
+        fs::remove_file(plain.scratch.file("host-1/pool")).unwrap();
+        start(&mut plain, 1);
+        until_it_says(&plain, 1, "mount its disk");
+        assert!(shell(&plain, 1).run_failing("ballastctl cluster create").contains("exists"));
+        assert!(!fs::exists(plain.scratch.file("host-1/pool")).unwrap());
+        plain.say(2, "pool replace --node host-1 --yes");
+        plain.wait_well(1, 3);
+    }
+
+    #[test]
+    fn no_cluster_is_created_outside_join_or_beside_another() {
+        let mut plain = Plain::described("not-created", 1);
+        start(&mut plain, 4);
+        until_it_says(&plain, 4, "ballastctl cluster create");
+        assert!(
+            shell(&plain, 4).run_failing("ballastctl cluster create").contains("not in `join`")
+        );
+        plain.edit(1, "0f2b5c3e", "11111111");
+        plain.install(1);
+        until_it_says(&plain, 4, "correct `cluster`");
+        assert!(shell(&plain, 4).run_failing("ballastctl cluster create").contains("11111111"));
+        let huge = line(&plain, 5, "run", &shared_file(&plain).replace("256MiB", "900TiB"));
+        assert!(shell(&plain, 5).run_failing(&format!("ballastd {huge}")).contains("lower `size`"));
+    }
+
+    #[test]
+    fn two_clusters_from_one_file_take_no_node_and_stay_apart() {
+        let mut plain = created("two-clusters", 2);
+        (1..=2).for_each(|node| plain.stop(node));
+        fs::remove_file(plain.scratch.file("host-1/pool")).unwrap();
+        start(&mut plain, 1);
+        until_it_says(&plain, 1, "ballastctl cluster create");
+        plain.say(1, "cluster create");
+        start(&mut plain, 2);
+        until_it_says(&plain, 2, "two clusters");
+        start(&mut plain, 3);
+        until_it_says(&plain, 3, "two clusters");
+        plain.wait_well(1, 1);
+    }
+
+    #[test]
+    fn listed_nodes_take_one_that_joins_and_change_to_the_shared_file() {
+        let mut plain = Plain::running("change-over", 3);
+        plain.create(1, "db", "3");
+        plain.io(1, "db", "write -P 7 0 1M");
+        let file = shared_file(&plain).replace("format = true", "");
+        start_with(&mut plain, 4, &file);
+        until_it_says(&plain, 4, "run `ballastd format`");
+        run(&ballastd(), &Vec::from_iter(line(&plain, 4, "format", &file).split(' ')));
+        plain.wait_well(4, 4);
+        for node in 1..=3 {
+            plain.stop(node);
+            let kept = format!("path = \"../pool-{node}\"");
+            start_with(
+                &mut plain,
+                node,
+                &file.replace("directory = \".\"", &kept).replace("size = ", "# "),
+            );
+            plain.wait_well(node, 4);
+        }
+        plain.io(4, "db", "read -P 7 0 1M");
+    }
+
+    #[test]
+    fn a_development_cluster_has_any_number_of_nodes() {
+        for nodes in [2, 7] {
+            let more = vec!["--pool-size".into(), "128MiB".into()];
+            let cluster = Cluster::with("any-number", &Options { nodes, volume_mib: 8, more });
+            run("qemu-io", &["-f", "raw", "-c", "write -P 7 0 1M", &cluster.uri(nodes)]);
+            run("qemu-io", &["-f", "raw", "-c", "read -P 7 0 1M", &cluster.uri(1)]);
+        }
+    }
+}
