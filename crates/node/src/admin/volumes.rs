@@ -204,10 +204,16 @@ impl Admin {
     /// [`AdminError`].
     pub async fn move_leader(&self, name_or_id: &str, node: NodeId) -> Result<(), AdminError> {
         let volume = self.find_any_volume(name_or_id).await?;
+        let has_one =
+            || self.cluster_state().replicas_of(volume.group_id).any(|it| it.node == node);
+        if !has_one() {
+            // A move may just have ended.
+            self.hear_all().await?;
+        }
         if self.cluster_state().node(node).is_none() {
             return Err(AdminError::NodeUnknown(node));
         }
-        if !self.cluster_state().replicas_of(volume.group_id).any(|it| it.node == node) {
+        if !has_one() {
             let reason = "it has no replica there; `ballastctl volume show` lists them".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
