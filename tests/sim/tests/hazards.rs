@@ -95,6 +95,9 @@ impl Watch {
 /// follower with the first write would count as having the second, and lose it on becoming leader.
 async fn a_leader_dies_before_its_own_flush(scene: Scene) {
     let first = writer_at_2(&scene).await;
+    // The followers alone may have committed that write.
+    let flushed = || scene.member(N2).group().replica().durable().map(|id| id.index);
+    scene.until("node 2 has flushed all", || flushed() == Some(scene.last_index(N2))).await;
     // Only node 1 gets the next entry, and node 2's disk never does.
     scene.set_isolated(N3, true);
     scene.hang_disk(N2);

@@ -120,6 +120,10 @@ fn a_host_that_connects_without_a_majority_waits_and_learns_each_size() {
         assert_eq!((device.paths.states(), device.paths.size()), (vec![Some(Inaccessible); 3], 0));
         scene.heal();
         device.must_write(1, 10_000, "with the majority back").await;
+        // The third node's links may come later, and then so would its first announcement.
+        for node in scene.nodes() {
+            scene.ask(node, async |it| it.admin().hear_all().await).await.unwrap();
+        }
         let size = 2 * device.paths.size();
         let grow = move |node: ballast_node::node::Node| async move {
             node.admin().resize_volume(&volume_name(0), size).await.is_ok()
