@@ -1,5 +1,5 @@
 {{- /* What deploy/kubernetes/config.yaml is without Helm, from the list of nodes. */ -}}
-{{- if or (not .Values.nodes) (gt (len .Values.nodes) 100) }}
+{{- if gt (len .Values.nodes) 100 }}
 {{- fail (printf "nodes: a cluster has 1 to 100 storage nodes, not %d" (len .Values.nodes)) }}
 {{- end }}
 {{- $endpoints := list }}

@@ -155,9 +155,11 @@ fn a_node_is_reached_by_its_host_name_and_listens_on_an_address() {
 #[test]
 fn wrong_values_are_refused_with_their_reason() {
     let scratch = Scratch::new("chart-refused");
-    let none: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("name: node-")).collect();
+    let node = |id| format!("  - {{id: {id}, name: n{id}, address: 10.0.0.{id}, pool: /dev/x}}\n");
+    let with = |nodes| EXAMPLE.to_owned() + &String::from_iter((4..=nodes).map(node));
+    assert!(helm(&scratch, &with(4)).status.success());
     for (values, reason) in [
-        (none.join("\n").replace("nodes:", "nodes: []"), "1 to 100 storage nodes, not 0"),
+        (with(101), "1 to 100 storage nodes, not 101"),
         (EXAMPLE.replace("id: 2", "id: 1"), "two have the id 1"),
         (EXAMPLE.replace("node-b", "node-a"), "two have the name node-a"),
         (EXAMPLE.replace("10.0.0.2", "10.0.0.1"), "two have the address 10.0.0.1"),
