@@ -301,11 +301,6 @@ fn repaired(test: &str, leads: bool) {
     assert_eq!(code, 0, "right on disk afterwards: {damaged:#}");
 }
 
-#[test]
-fn damage_on_a_follower_is_repaired() {
-    repaired("damage-follower", false);
-}
-
 /// Damage on a node that only follows, in a volume that nobody reads or writes any more.
 #[test]
 fn scrubbing_repairs_damage_in_unread_data() {
@@ -404,5 +399,10 @@ mod long {
         }
         verify.finish().assert_ok();
         cluster.assert_replicas_are_equal();
+    }
+
+    #[test]
+    fn damage_on_a_follower_is_repaired() {
+        repaired("damage-follower", false);
     }
 }

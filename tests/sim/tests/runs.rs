@@ -30,11 +30,6 @@ fn seeds_4_to_6() {
 }
 
 #[test]
-fn seeds_7_to_9() {
-    passes("--seeds=7..10");
-}
-
-#[test]
 fn nvme_seeds_0_to_1() {
     passes("--nvme --seeds=0..2");
 }
@@ -127,5 +122,10 @@ mod long {
     #[test]
     fn pools_fall_idle_before_their_sweep() {
         passes("--seed=10 --faults=rot-on-several");
+    }
+
+    #[test]
+    fn seeds_7_to_9() {
+        passes("--seeds=7..10");
     }
 }
