@@ -112,7 +112,8 @@ async fn a_leader_dies_before_its_own_flush(scene: Scene) {
     scene.set_cut(&[(2, 3), (3, 2)], false);
     scene.start_node(N2);
     let second = scene.host();
-    second.attach(N3).await;
+    // At node 2, so that the leadership stays where the log id could be reused.
+    second.attach(N2).await;
     second.must_write(BLOCKS).await;
     scene.set_isolated(N1, false);
     scene.level().await;
