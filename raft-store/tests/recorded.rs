@@ -271,17 +271,21 @@ impl<'a> Replay<'a> {
     }
 }
 
-#[test]
-fn power_losses_of_a_run_under_load() {
-    let record = record();
-    run(async {
-        let random = &mut Random(29);
-        let all = record.log.events().len();
-        let step = ((all - record.made) / PREFIXES).max(1);
-        let mut replay = Replay::new(&record);
-        for (nth, events) in (record.made..=all).step_by(step).enumerate() {
-            replay.go_on(events);
-            replay.check(IN_FLIGHT[nth % IN_FLIGHT.len()], random).await;
-        }
-    });
+mod long {
+    use super::*;
+
+    #[test]
+    fn power_losses_of_a_run_under_load() {
+        let record = record();
+        run(async {
+            let random = &mut Random(29);
+            let all = record.log.events().len();
+            let step = ((all - record.made) / PREFIXES).max(1);
+            let mut replay = Replay::new(&record);
+            for (nth, events) in (record.made..=all).step_by(step).enumerate() {
+                replay.go_on(events);
+                replay.check(IN_FLIGHT[nth % IN_FLIGHT.len()], random).await;
+            }
+        });
+    }
 }
