@@ -116,6 +116,9 @@ fn is_found(bug: &str, first: u64, options: &str, expected: &[&str]) {
         let why = said.lines().find(|line| line.starts_with(&format!("seed {seed}: ")));
         if why.is_some_and(|why| expected.iter().any(|text| why.contains(text))) {
             passes(&format!("--seed={seed} {options}"));
+            if seed != first {
+                println!("the search for {bug} is faster if it begins at seed {seed}");
+            }
             return;
         }
         others.push(why.unwrap_or(failure).to_owned());
@@ -149,7 +152,7 @@ mod long {
     fn a_leader_that_resumes_its_term_is_found() {
         is_found(
             "leader-restore",
-            20,
+            24,
             "--faults=kill-soon,slow-disk,restart-in-turn --every=400",
             &[STALE, DIVERGED],
         );
@@ -159,7 +162,7 @@ mod long {
     fn a_skipped_read_gate_is_found() {
         let options =
             "--faults=isolate-from-nodes --every=2000 --readers=4 --claims=0 --snapshots=false";
-        is_found("skipped-read-gate", 24, options, &[STALE]);
+        is_found("skipped-read-gate", 26, options, &[STALE]);
     }
 
     #[test]
@@ -171,7 +174,7 @@ mod long {
     fn a_checkpoint_above_the_durable_watermark_is_found() {
         is_found(
             "early-checkpoint",
-            17,
+            18,
             "--faults=checkpoint-and-crash,slow-disk --every=400",
             &[DAMAGE, STALE, DIVERGED],
         );
@@ -184,13 +187,13 @@ mod long {
 
     #[test]
     fn epochs_that_begin_anew_with_a_volume_are_found() {
-        is_found("epochs-anew", 7, "--claims=1", &["succeeded under epoch"]);
+        is_found("epochs-anew", 8, "--claims=1", &["succeeded under epoch"]);
     }
 
     /// This bug loses nothing: it leaves a volume without a leader.
     #[test]
     fn suspects_that_vote_for_nobody_are_found() {
-        is_found("idle-suspects", 10, "--faults=rot-on-several", &["no progress within"]);
+        is_found("idle-suspects", 11, "--faults=rot-on-several", &["no progress within"]);
     }
 
     #[test]
@@ -205,14 +208,14 @@ mod long {
 
     #[test]
     fn a_request_that_moves_unseen_between_connections_is_found() {
-        is_found("hidden-moves", 32, "", &[STALE]);
+        is_found("hidden-moves", 57, "", &[STALE]);
     }
 
     #[test]
     fn a_lease_on_a_clock_that_stands_still_is_found() {
         is_found(
             "trusted-clock",
-            59,
+            68,
             "--readers=4 --steps=6000 --faults=stop,move-leaders --every=2000",
             &[STALE],
         );
@@ -222,7 +225,7 @@ mod long {
     fn a_path_that_reopens_is_found() {
         is_found(
             "path-reopened",
-            0,
+            55,
             "--nvme --faults=isolate-from-nodes,stop,move-leaders --every=1500",
             &[STALE],
         );
@@ -232,7 +235,7 @@ mod long {
     fn a_path_error_for_a_command_that_runs_is_found() {
         is_found(
             "path-error-after-start",
-            0,
+            32,
             "--nvme --faults=isolate-from-nodes,slow-link,move-leaders",
             &[STALE],
         );
