@@ -12,6 +12,9 @@ begin_stages() {
     export BALLAST_SKIPPED=$logs/skipped
     : >"$BALLAST_SKIPPED"
     trap end_stages EXIT
+    # Otherwise a run that is stopped would end with `0 failed`.
+    trap 'exit 130' INT
+    trap 'exit 143' TERM
 }
 
 end_stages() {
