@@ -93,7 +93,7 @@ impl Watch {
 /// A leader sends an entry, dies before its own flush, and restarts at once (hazard
 /// **restarted-leader**). If it resumed its term, it would reuse the log id for another write. A
 /// follower with the first write would count as having the second, and lose it on becoming leader.
-async fn a_leader_dies_before_its_own_flush(scene: Scene) {
+async fn a_leader_dies_before_its_own_flush(scene: Scene, next_writer: NodeId) {
     let first = writer_at_2(&scene).await;
     // The followers alone may have committed that write.
     let flushed = || scene.member(N2).group().replica().durable().map(|id| id.index);
@@ -112,8 +112,7 @@ async fn a_leader_dies_before_its_own_flush(scene: Scene) {
     scene.set_cut(&[(2, 3), (3, 2)], false);
     scene.start_node(N2);
     let second = scene.host();
-    // At node 2, so that the leadership stays where the log id could be reused.
-    second.attach(N2).await;
+    second.attach(next_writer).await;
     second.must_write(BLOCKS).await;
     scene.set_isolated(N1, false);
     scene.level().await;
@@ -123,12 +122,11 @@ async fn a_leader_dies_before_its_own_flush(scene: Scene) {
 
 #[test]
 fn a_leader_that_dies_before_its_own_flush_never_resumes_its_term() {
-    holds(a_leader_dies_before_its_own_flush);
-    finds(
-        PlantedBug::LeaderRestore,
-        "at one log position differ",
-        a_leader_dies_before_its_own_flush,
-    );
+    let at_2 = |scene| a_leader_dies_before_its_own_flush(scene, N2);
+    holds(at_2);
+    holds(|scene| a_leader_dies_before_its_own_flush(scene, N3));
+    // The leadership follows the writer, and only node 2 could reuse the log id.
+    finds(PlantedBug::LeaderRestore, "at one log position differ", at_2);
 }
 
 /// Guarantee **durable-on-majority**: two of three nodes have the write in memory, none on disk. If
