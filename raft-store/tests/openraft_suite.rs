@@ -19,20 +19,6 @@ async fn build(env: Env, path: &Path) -> (Log, Machine) {
     (replica.log(), Machine::new(pool, replica))
 }
 
-struct InMemory;
-
-impl StoreBuilder<TypeConfig, Log, Machine> for InMemory {
-    async fn build(&self) -> Result<((), Log, Machine), StorageError<TypeConfig>> {
-        let (log, machine) = build(MemoryEnv::default().as_env(), Path::new("/pool")).await;
-        Ok(((), log, machine))
-    }
-}
-
-#[test]
-fn suite_over_a_disk_in_memory() {
-    support::run(async { Suite::test_all(InMemory).await.unwrap() });
-}
-
 /// A pool file on the disk of the target directory (`/tmp` may be in memory), gone at the end.
 struct PoolFile(PathBuf);
 
@@ -43,22 +29,33 @@ impl Drop for PoolFile {
     }
 }
 
-#[derive(Default)]
-struct OnDisk {
-    made: AtomicUsize,
+/// One type for both, so that the large suite is compiled once.
+enum Store {
+    InMemory,
+    OnDisk { made: AtomicUsize },
 }
 
-impl StoreBuilder<TypeConfig, Log, Machine, PoolFile> for OnDisk {
-    async fn build(&self) -> Result<(PoolFile, Log, Machine), StorageError<TypeConfig>> {
-        let number = self.made.fetch_add(1, Ordering::Relaxed);
+impl StoreBuilder<TypeConfig, Log, Machine, Option<PoolFile>> for Store {
+    async fn build(&self) -> Result<(Option<PoolFile>, Log, Machine), StorageError<TypeConfig>> {
+        let Store::OnDisk { made } = self else {
+            let (log, machine) = build(MemoryEnv::default().as_env(), Path::new("/pool")).await;
+            return Ok((None, log, machine));
+        };
+        let number = made.fetch_add(1, Ordering::Relaxed);
         let name = format!("suite-{}-{number}.pool", std::process::id());
         let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
         let (log, machine) = build(Env::linux(LinuxEnv::new().unwrap()), &path).await;
-        Ok((PoolFile(path), log, machine))
+        Ok((Some(PoolFile(path)), log, machine))
     }
 }
 
 #[test]
+fn suite_over_a_disk_in_memory() {
+    support::run(async { Suite::test_all(Store::InMemory).await.unwrap() });
+}
+
+#[test]
 fn suite_over_a_real_disk() {
-    LinuxShard::run(|_| async { Suite::test_all(OnDisk::default()).await.unwrap() }).unwrap();
+    let store = Store::OnDisk { made: AtomicUsize::new(0) };
+    LinuxShard::run(|_| async { Suite::test_all(store).await.unwrap() }).unwrap();
 }

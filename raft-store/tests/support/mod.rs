@@ -20,6 +20,7 @@ use ballast_env::network::{Address, Listener, Network};
 use ballast_env::planted::Planted;
 use ballast_env::spawn::{AnyFuture, Spawn, Task};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::io::DuplexStream;
 
 pub mod crash;
@@ -424,5 +425,6 @@ pub fn run<T>(test: impl Future<Output = T>) -> T {
         .start_paused(true)
         .build()
         .expect("runtime");
-    tokio::task::LocalSet::new().block_on(&runtime, test)
+    // Boxed, or the runtime would be compiled again for each test.
+    tokio::task::LocalSet::new().block_on(&runtime, test.boxed_local())
 }

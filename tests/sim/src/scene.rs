@@ -19,6 +19,7 @@ use ballast_node::node::Node;
 use ballast_node::offline::recover::{Plan, RecoverError};
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::ballast::{Ballast, Sizes, VolumeInfo, pool_of, volume_name};
@@ -55,6 +56,13 @@ pub fn play<F: Future<Output = ()>>(
     planted: Option<PlantedBug>,
     script: impl FnOnce(Scene) -> F,
 ) {
+    play_boxed(seed, sizes, planted, Box::new(|scene| script(scene).boxed_local()));
+}
+
+type Script<'a> = Box<dyn FnOnce(Scene) -> LocalBoxFuture<'a, ()> + 'a>;
+
+/// Not generic, or the runtime would be compiled again for each of hundreds of scripts.
+fn play_boxed(seed: u64, sizes: Sizes, planted: Option<PlantedBug>, script: Script<'_>) {
     run(seed, |world| async move {
         world.plant(planted);
         let scene = Scene::start(world, sizes).await;
@@ -74,8 +82,10 @@ pub fn fails<F: Future<Output = ()>>(
 ) {
     // Use a separate thread, because panics are recorded per thread.
     let planted = planted.into();
-    let playing = std::thread::spawn(move || play(0, sizes, planted, script));
-    let Err(panic) = playing.join() else { panic!("the script passes with {planted:?}") };
+    let playing: Box<dyn FnOnce() + Send> = Box::new(move || play(0, sizes, planted, script));
+    let Err(panic) = std::thread::spawn(playing).join() else {
+        panic!("the script passes with {planted:?}")
+    };
     let said = panic.downcast_ref::<String>().map_or("(no text)", String::as_str);
     assert!(said.contains(expected), "with {planted:?} it must fail by `{expected}`, not: {said}");
 }
@@ -263,14 +273,10 @@ impl Scene {
         id: NodeId,
         call: impl FnOnce(Node) -> F,
     ) -> T {
-        self.run_there(id, call(self.node(id))).await
+        self.run_there(id, call(self.node(id)).boxed_local()).await
     }
 
-    async fn run_there<T: 'static>(
-        &self,
-        id: NodeId,
-        call: impl Future<Output = T> + 'static,
-    ) -> T {
+    async fn run_there<T: 'static>(&self, id: NodeId, call: LocalBoxFuture<'static, T>) -> T {
         let answer = Asked::new(&self.world);
         let state = answer.state.clone();
         self.machine(id).inject(async move {
@@ -342,8 +348,8 @@ impl Scene {
     pub async fn move_leader(&self, to: NodeId) {
         let shard = self.ballast.shard_of(to, self.volume()).expect("the node is up");
         let (node, name) = (self.shard(to, shard), volume_name(self.volume()));
-        let moved = self.run_there(to, async move { node.admin().move_leader(&name, to).await });
-        moved.await.expect("all is well");
+        let moved = async move { node.admin().move_leader(&name, to).await };
+        self.run_there(to, moved.boxed_local()).await.expect("all is well");
         self.until("the leader moved", || self.leader() == Some(to)).await;
     }
 
