@@ -1,5 +1,6 @@
 //! The guest's tests of the long tier.
 
+mod by_hand;
 mod nbd;
 mod nvme_driver;
 
