@@ -118,13 +118,22 @@ run_conformance() { on_kubernetes conformance conformance topology growth source
 run_conformance_multi() { on_kubernetes conformance-multi conformance several; }
 
 run_fuzz() {
-    local target fuzz=(env RUSTC_BOOTSTRAP=1 cargo fuzz) # The sanitizer's flags are unstable.
+    local target targets cores fuzz=(env RUSTC_BOOTSTRAP=1 cargo fuzz) # The sanitizer's flags are unstable.
+    cores=$(nproc)
     stage fuzz-tools scripts/install-test-tools.sh --fuzz
     stage fuzz-build "${fuzz[@]}" build --fuzz-dir tests/fuzz
-    for target in tests/fuzz/fuzz_targets/*.rs; do
-        target=$(basename "$target" .rs)
-        check "fuzz-$target" "${fuzz[@]}" run --fuzz-dir tests/fuzz "$target" -- \
-            -seed=$((first_seed % 2 ** 31 + 1)) -max_total_time=240
+    mapfile -t targets < <(basename -s .rs tests/fuzz/fuzz_targets/*.rs)
+    # Each uses one core.
+    while ((${#targets[@]})); do
+        for target in "${targets[@]:0:cores}"; do
+            start_stage "fuzz-$target" "${fuzz[@]}" run --fuzz-dir tests/fuzz "$target" -- \
+                -seed=$((first_seed % 2 ** 31 + 1)) -max_total_time=240
+        done
+        for target in "${targets[@]:0:cores}"; do
+            await_stage "fuzz-$target"
+            passed=$((passed + 1))
+        done
+        targets=("${targets[@]:cores}")
     done
 }
 
