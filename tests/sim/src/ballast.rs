@@ -76,6 +76,8 @@ struct Inner {
     running: RefCell<BTreeMap<(NodeId, ShardId), Node>>,
     /// Shards other than 0 that have exited while their process keeps running.
     ended: RefCell<BTreeSet<(NodeId, ShardId)>>,
+    /// Pools that were refused at a start because their checkpoint is damaged.
+    unusable: RefCell<BTreeSet<(NodeId, ShardId)>>,
     /// Pools that have applied a write which a crash tore: a read may meet it before it is
     /// repaired.
     torn: RefCell<BTreeSet<(NodeId, ShardId)>>,
@@ -102,6 +104,7 @@ impl Ballast {
             machines: RefCell::new(nodes::Machines::new(sizes)),
             running: RefCell::default(),
             ended: RefCell::default(),
+            unusable: RefCell::default(),
             torn: RefCell::default(),
             formatted: RefCell::default(),
             pool_bytes: RefCell::default(),

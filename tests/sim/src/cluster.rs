@@ -193,6 +193,9 @@ impl Cluster {
         }
         self.power_loss(rotten, whole).await?;
         self.compare(rotten).await?;
+        if let Some(id) = rotten {
+            self.replace_unusable_pools(id).await?;
+        }
         self.audit(rotten).await?;
         self.check_nodes(true)?;
         match self.plan.ending {
@@ -217,6 +220,18 @@ impl Cluster {
                 Some(_) => world.sleep_ms(500).await,
             }
         }
+    }
+
+    /// The audit counts every pool, so one that does not open must have a successor by then.
+    async fn replace_unusable_pools(&self, rotten: NodeId) -> Result<(), Failure> {
+        let (ballast, what) = (&self.ballast, "a pool that does not open is replaced");
+        let replaced = ballast.replace_unusable_pools(&self.world, rotten);
+        if self.within(self.plan.liveness_ms, what, replaced).await? {
+            let serves = || (0..ballast.pools().len()).all(|nth| ballast.serves(rotten, nth));
+            self.until("the new pool serves", serves).await?;
+            self.compare(Some(rotten)).await?;
+        }
+        Ok(())
     }
 
     /// Compares snapshots, counts the live blocks of every pool, and exports a copy of one.

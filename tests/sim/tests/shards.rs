@@ -141,6 +141,39 @@ fn a_lost_pool_of_a_further_shard_is_replaced() {
     holds(a_further_pool_is_lost);
 }
 
+/// A pool has its checkpoint only once, so one flipped bit there costs the whole pool.
+async fn a_checkpoint_rots(scene: Scene, shard: ShardId) {
+    let host = writer(&scene, shard, N2).await;
+    let (ballast, world) = (&scene.ballast, &scene.world);
+    let made = ballast.call(world, N1, shard, async |node| node.pool().checkpoint().await);
+    made.await.expect("it runs").expect("a checkpoint");
+    assert!(!ballast.replace_unusable_pools(world, N1).await, "a sound pool stays");
+    scene.machine(N1).crash(Crash::PowerLoss);
+    let mut bodies = Vec::new();
+    world.disk(N1).each_stored(&pool_of(shard), |offset, block| {
+        bodies.extend(block.starts_with(b"BSEG\x01\x00\x04").then_some(offset + 4096));
+    });
+    // A small body is mostly padding, which no checksum covers.
+    for offset in bodies.repeat(200) {
+        world.disk(N1).rot(&pool_of(shard), offset);
+    }
+    scene.start_node(N1);
+    goes_on(&host, "the other two replicas").await;
+    assert!(!scene.serves(N1, shard));
+    assert!(ballast.replace_unusable_pools(world, N1).await);
+    scene.until("the new pool serves", || scene.is_ready(N1)).await;
+    scene.level().await;
+    assert_eq!(ballast.audit(world, None, 60_000).await, Ok(()));
+    scene.end().await;
+}
+
+#[test]
+fn a_pool_whose_checkpoint_is_damaged_is_replaced_and_counted() {
+    for shard in [FIRST, FURTHER] {
+        holds(|scene| a_checkpoint_rots(scene, shard));
+    }
+}
+
 /// Shard 0's pool is rolled back, so the cluster refuses the node. Its other shards have intact
 /// pools but get no more cluster updates, so they must not serve either.
 async fn a_first_pool_goes_back(scene: Scene) {

@@ -36,7 +36,7 @@ impl Ballast {
         nodes.find_map(|node| differs_from(&state, &node))
     }
 
-    fn all_running(&self, world: &World) -> impl Iterator<Item = Node> {
+    pub(super) fn all_running(&self, world: &World) -> impl Iterator<Item = Node> {
         let up = self.nodes().filter(|id| world.machine(*id).is_some_and(|it| it.is_running()));
         up.flat_map(|id| self.running_shards(id))
     }

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ReplicaId, ShardId};
 use ballast_env::clock::Clock;
+use ballast_node::error::StartNodeError;
 use ballast_node::node::Node;
 use ballast_node::offline::format;
 use ballast_node::shards::{self, ShardWiring};
+use ballast_raft_store::pool::OpenPoolError;
+use ballast_raft_store::stream::OpenStoreError;
 use tokio::task::LocalSet;
 
 use super::{Ballast, pool_of};
@@ -30,7 +33,7 @@ impl Ballast {
             self.start_further(env.clone(), wiring);
         }
         let first = wirings.pop().expect("a node has a shard");
-        let node = match Node::start_at(env.as_env(), self.config(id, ShardId(0)), first).await {
+        let node = match self.start_shard(&env, first).await {
             Ok(node) => node,
             Err(error) => {
                 env.world().note(format!("{id} can't start: {error}"));
@@ -45,6 +48,20 @@ impl Ballast {
         env.world().note(format!("{id} ends: {failed:?}"));
         env.world().coverage().mark(Mark::PoolFailed);
         env.sleep(RESTART_PAUSE).await;
+    }
+
+    async fn start_shard(&self, env: &SimEnv, wiring: ShardWiring) -> Result<Node, StartNodeError> {
+        let (id, shard) = (env.node(), wiring.shard());
+        let started = Node::start_at(env.as_env(), self.config(id, shard), wiring).await;
+        let mut unusable = self.0.unusable.borrow_mut();
+        match &started {
+            Err(StartNodeError::OpenPool {
+                problem: OpenPoolError::Store(OpenStoreError::CheckpointDamaged { .. }),
+                ..
+            }) => unusable.insert((id, shard)),
+            _ => unusable.remove(&(id, shard)),
+        };
+        started
     }
 
     /// Drops all handles to the dead process on `node`, before a new one starts there.
@@ -126,8 +143,7 @@ impl Ballast {
 
     async fn further(&self, env: &SimEnv, wiring: ShardWiring) {
         let (id, shard) = (env.node(), wiring.shard());
-        let started = Node::start_at(env.as_env(), self.config(id, shard), wiring).await;
-        let node = match started {
+        let node = match self.start_shard(env, wiring).await {
             Ok(node) => node,
             Err(error) => return env.world().note(format!("{id} {shard} can't start: {error}")),
         };

@@ -1,6 +1,7 @@
 //! Replaces a disk as an administrator would, while other faults continue.
 
-use ballast_block::{NodeId, ShardId};
+use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_cluster::PoolState;
 use ballast_node::admin::{AdminError, Replacement};
 
 use super::{Ballast, pool_of};
@@ -20,7 +21,27 @@ impl Ballast {
     pub async fn replace_disk(&self, world: &World, id: NodeId, nth: usize) -> bool {
         let shard = ShardId(nth as u32);
         let Some(node) = self.shard(id, shard) else { return false };
-        let (pool, machine) = (node.identity().pool, world.machine(id).expect("a node"));
+        self.replace(world, id, shard, node.identity().pool).await
+    }
+
+    /// Replaces the node's pools whose checkpoint is damaged, as their error tells an administrator
+    /// to. Returns whether any was replaced.
+    pub async fn replace_unusable_pools(&self, world: &World, id: NodeId) -> bool {
+        let (unusable, mut is_replaced) = (self.0.unusable.borrow().clone(), false);
+        for shard in self.shards().filter(|shard| unusable.contains(&(id, *shard))) {
+            let pool = self.all_running(world).find_map(|node| {
+                let state = node.admin().cluster_state();
+                state.pools_of(id, shard).find(|it| it.state != PoolState::Lost).map(|it| it.id)
+            });
+            if let Some(pool) = pool {
+                is_replaced |= self.replace(world, id, shard, pool).await;
+            }
+        }
+        is_replaced
+    }
+
+    async fn replace(&self, world: &World, id: NodeId, shard: ShardId, pool: PoolId) -> bool {
+        let machine = world.machine(id).expect("a node");
         machine.set_gone(true);
         let others: Vec<NodeId> = self.nodes().filter(|other| *other != id).collect();
         let mut is_replaced = false;
