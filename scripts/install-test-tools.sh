@@ -20,6 +20,7 @@ packages=(
     shellcheck python3-pip                         # scripts/lint.sh
     git ca-certificates xz-utils dash socat binutils curl
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
+    udev systemd iputils-ping                      # the guide's rule, units and MTU check
 )
 bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf python3)
 # Where tools go that Debian does not have; /usr/local/bin gets links.

@@ -21,7 +21,7 @@ series=${BALLAST_GUEST_KERNEL:-}
 
 # What the CSI driver calls on a host, what lets the test in, and clients; busybox has the rest.
 programs=(dash mount umount setpriv blkid blockdev mkfs.ext4 e2fsck resize2fs mkfs.xfs xfs_growfs ss socat
-    nvme fio nbd-client)
+    nvme fio nbd-client jq udevadm)
 # Each with what it needs. tcp_diag is what `ss --kill` asks.
 modules=(virtio_pci virtio_net nbd nvme-tcp tcp_diag ext4 xfs crc32c_generic)
 
@@ -65,7 +65,7 @@ copy_programs() {
         cp -L --parents -t "$1" "$path"
         copy_libraries_of "$path" "$1"
     done
-    cp --parents -t "$1" /etc/mke2fs.conf
+    cp --parents -t "$1" /etc/mke2fs.conf /lib/udev/rules.d/60-persistent-storage.rules
     ln -sf /usr/bin/dash "$1/bin/sh"
     ln -sf /bin/modprobe "$1/sbin/modprobe"
 }

@@ -10,11 +10,12 @@ slices=(
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
     case $1 in
-        docs/guide/*) echo processes faults csi sources packages kubernetes kubernetes-faults ;;
+        docs/guide/*) echo processes faults csi guest sources packages kubernetes kubernetes-faults ;;
         *.md) ;;
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
         crates/attach/* | csi-shim/*) echo csi guest kubernetes kubernetes-faults conformance conformance-multi ;;
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
+        deploy/udev/*) echo guest ;;
         deploy/prometheus/*) echo simulator sources ;;
         deploy/*) echo sources kubernetes kubernetes-faults conformance conformance-multi ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;

@@ -44,6 +44,7 @@ fn a_leader_cut_off_both_ways_is_replaced() {
 
 mod long {
     use ballast_e2e::cluster::MIB;
+    use ballast_e2e::guide::{Section, Shell};
 
     use super::*;
     use crate::snapshots::image::Image;
@@ -58,6 +59,12 @@ mod long {
         cluster.wait_for_reason("rebuild-stalled", "demo");
         let status = cluster.ballastctl(1, &["status"]);
         assert!(status.contains("(MTU)") && !status.contains("s left"), "{status}");
+        let guide = Section::of("trouble", "`rebuild-stalled`, `BallastReplicaCramped`");
+        let ping = guide.inline("ping").replace("NODE", "-c 1 -W 1 127.0.0.1");
+        let over = |mtu| format!("unshare --net sh -c 'ip link set lo up mtu {mtu} && {ping}'");
+        let mut shell = Shell::beside(&cluster);
+        shell.run(&over(9000));
+        shell.run_failing(&over(8999));
         cluster.island(3).heal();
         cluster.wait_in_sync("demo");
         cluster.assert_replicas_are_equal();

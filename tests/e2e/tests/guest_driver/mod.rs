@@ -27,7 +27,8 @@ pub struct InGuest {
     driver: Driver,
     /// The cluster.
     pub cluster: Cluster,
-    guest: Held,
+    /// The guest.
+    pub guest: Held,
     /// Storage nodes, and where the guest finds their NBD servers.
     servers: Vec<(u32, String)>,
     connections: Option<u16>,

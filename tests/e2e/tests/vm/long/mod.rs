@@ -1,8 +1,10 @@
 //! The guest's tests of the long tier.
 
+mod boot;
 mod by_hand;
 mod nbd;
 mod nvme_driver;
+mod udev;
 
 #[test]
 fn xfs_is_staged_published_written_grown_and_unstaged() {

@@ -113,6 +113,18 @@ fn take_down(host: InGuest, used: &Used) {
     host.end();
 }
 
+#[test]
+fn the_udev_rule_marks_the_drivers_device_and_no_other() {
+    let host = InGuest::start("vm-udev-nbd");
+    let used = mounted_in_guest(&host);
+    let udev = super::udev::Udev::start(&host.guest);
+    udev.add_rule();
+    let seen = udev.properties("/dev/nbd*");
+    assert_eq!(seen.matches("DM_UDEV_DISABLE_OTHER_RULES_FLAG=1").count(), 1, "{seen}");
+    udev.stop();
+    take_down(host, &used);
+}
+
 /// Several devices lose their server at once, and the watcher repairs them together.
 #[test]
 fn the_loss_of_the_serving_node_is_a_stall_and_no_error() {
