@@ -338,6 +338,18 @@ impl Group {
         }
     }
 
+    /// Whether the replica must refuse the leader of `term`, whose log has these entries, because
+    /// it has committed others (hazard **forked-log**).
+    pub fn diverges_from(&self, term: u64, entries: impl Iterator<Item = LogId>) -> bool {
+        if self.inner.replica.diverges_from(term, entries) {
+            self.inner.update_elections();
+            let replica = self.inner.replica.clone();
+            // A pool that fails reports that itself.
+            self.inner.env.spawn(async move { drop(replica.keep_divergence().await) });
+        }
+        self.inner.replica.has_diverged()
+    }
+
     /// Notes how far a leader of `term` has committed: a suspect that has caught up is cleared.
     pub fn note_commit(&self, term: u64, commit: LogId) {
         let replica = &self.inner.replica;

@@ -91,6 +91,7 @@ impl VolumeGroup {
 
     fn check_snapshot_end(&self, id: SnapshotId, end: Option<u64>) -> Result<(), ExecuteError> {
         let size = self.state().snapshots().get(id).map(|cut| cut.size.div_ceil(BLOCK_SIZE_U64));
+        let size = size.filter(|_| !self.inner.group.replica().has_diverged());
         let size = size.ok_or(ExecuteError::NotLeader { hint: None })?;
         if end.is_some_and(|end| end <= size) { Ok(()) } else { Err(IoError::RangeOutside.into()) }
     }

@@ -3,6 +3,10 @@
 //!
 //! Tracks where a suspect's log ended before the loss. Recovery finds most suspects (`pool::open`);
 //! this file marks those whose leader reports the loss.
+//!
+//! A replica is suspect for good if it has committed entries that its group has lost (hazard
+//! **forked-log**). Raft rules that out, so openraft takes every position up to the commit index as
+//! matching. But a disk can lose the end of its log unnoticed, and help to elect a leader.
 
 use ballast_env::planted::PlantedBug;
 use prost::Message;
@@ -14,6 +18,15 @@ use super::{ClearSuspectError, Health, Replica};
 use crate::pool::PoolFailure;
 use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, log_id, term_of};
+
+/// The term of a suspect that has diverged: no leader has a newer one.
+const DIVERGED_TERM: u64 = u64::MAX;
+
+/// Whether one log can have both entries. Its terms never fall.
+fn fit_one_log(one: LogId, other: LogId) -> bool {
+    let by_term = term_of(&one).cmp(&term_of(&other));
+    by_term.is_eq() || by_term == one.index.cmp(&other.index)
+}
 
 impl Health {
     /// Whether a replica with this health may vote for a candidate whose log ends at `last`.
@@ -94,6 +107,39 @@ impl Replica {
         let both = found.and(&inner.health.borrow());
         inner.health.replace(both);
         inner.keep_suspicion().await
+    }
+
+    /// Whether the replica has committed entries that its group has replaced by others.
+    pub fn has_diverged(&self) -> bool {
+        matches!(self.health(), Health::Suspect { term: DIVERGED_TERM, .. })
+    }
+
+    /// Compares entries in the log of the leader of `term` with what is committed here. If that log
+    /// can't have it, marks the replica as diverged, in memory, and returns true.
+    pub fn diverges_from(&self, term: u64, mut entries: impl Iterator<Item = LogId>) -> bool {
+        let log = self.inner.log.borrow();
+        let Some(committed) = log.committed.max(self.applied()) else { return false };
+        // A deposed leader need not have what was committed since. Only the vote tells one.
+        if log.vote.is_none_or(|vote| term < vote.leader_id.term)
+            || matches!(self.health(), Health::Suspect { vote_lost: true, .. })
+        {
+            return false;
+        }
+        let Some(entry) = entries.find(|it| !fit_one_log(*it, committed)) else { return false };
+        tracing::error!(replica = %self.id(), %committed, %entry,
+            "this replica has committed entries that its leader lacks, so another disk has lost \
+            them: it takes no part any more; see \"A replica has diverged\" in docs/guide/trouble.md");
+        let diverged = Health::Suspect { vote_lost: true, term: DIVERGED_TERM, end: None };
+        self.inner.health.replace(diverged);
+        true
+    }
+
+    /// Makes the mark of [`Self::diverges_from`] durable.
+    ///
+    /// # Errors
+    /// [`PoolFailure`].
+    pub async fn keep_divergence(&self) -> Result<(), PoolFailure> {
+        self.inner.keep_suspicion().await
     }
 
     /// Notes that the log of the leader of `term` ends at `last`. A suspect that does not know its
@@ -191,5 +237,18 @@ impl ReplicaInner {
         let suspect = SuspectV1::of(&health);
         let body = LogPointV1 { suspect, ..LogPointV1::of(log.committed) }.encode_to_vec();
         self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_term_fits_only_at_a_later_index() {
+        let fitting = |term| [39, 40, 41].map(|at| fit_one_log(log_id(term, at), log_id(5, 40)));
+        assert_eq!(fitting(4), [true, false, false]);
+        assert_eq!(fitting(5), [true, true, true]);
+        assert_eq!(fitting(6), [false, false, true]);
     }
 }

@@ -85,6 +85,59 @@ fn a_follower_that_forgot_an_acknowledged_write_catches_up() {
     holds(a_follower_forgets);
 }
 
+/// Node 1 loses writes unnoticed, and goes on with node 3, which never had them. Node 2 has applied
+/// them, and returns after `later` more writes. The lost blocks are never read: they are gone.
+async fn a_group_goes_on_without_committed_writes(scene: Scene, later: u64) {
+    let writer = writer_at_2(&scene).await;
+    scene.machine(N3).crash(Crash::Kill);
+    scene.world.sleep_ms(500).await;
+    let before = scene.world.disk(N1).image();
+    for _ in 0..20 {
+        writer.must_write(BlockRange::new(64, 1)).await;
+    }
+    scene.world.sleep_ms(500).await;
+    let (replica, last) = (scene.replica(N2), scene.last_index(N2));
+    scene.machine(N1).crash(Crash::PowerLoss);
+    scene.machine(N2).crash(Crash::PowerLoss);
+    scene.world.disk(N1).restore(Some(&before));
+    scene.start_node(N1);
+    scene.start_node(N3);
+    let writer = scene.host();
+    writer.attach(N1).await;
+    for _ in 0..later {
+        writer.must_write(BLOCKS).await;
+    }
+    scene.start_node(N2);
+    let has_diverged = || {
+        let stored = scene.ballast.running(N2).and_then(|node| node.pool().replica(replica));
+        stored.is_some_and(|it| it.has_diverged())
+    };
+    scene.until("node 2 notices", has_diverged).await;
+    for _ in 0..40 {
+        writer.must_write(BLOCKS).await;
+    }
+    scene.world.sleep_ms(10_000).await;
+    assert!(!scene.member(scene.leader().unwrap()).group().caught_up().contains(&replica));
+    assert_eq!(scene.replica(N2), replica, "it is kept for an export");
+    assert!(scene.last_index(N2) <= last, "it takes nothing of the other log");
+
+    scene.machine(N2).crash(Crash::PowerLoss);
+    scene.set_isolated(N2, true);
+    scene.start_node(N2);
+    scene.until("node 2 remembers", has_diverged).await;
+    scene.set_isolated(N2, false);
+    assert!(scene.ballast.replace_disk(&scene.world, N2, 0).await);
+    writer.must_write(BlockRange::new(64, 1)).await;
+    scene.end().await;
+}
+
+#[test]
+fn a_replica_with_writes_that_its_group_has_lost_stays_out() {
+    for later in [0, 40] {
+        holds(|scene| a_group_goes_on_without_committed_writes(scene, later));
+    }
+}
+
 /// Node 1's disk loses a resync, which is all that it has acknowledged to this leader.
 async fn a_follower_forgets_a_resync(scene: Scene) {
     scene.machine(N1).crash(Crash::Kill);

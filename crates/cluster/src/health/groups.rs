@@ -83,6 +83,7 @@ impl Observation {
         let live = self.report(replica).filter(|_| !self.in_sync(replica));
         live.is_some_and(|live| {
             live.cramped
+                || live.diverged
                 || self.standing_still.contains_key(&replica.id)
                 || self.stall(replica).is_some()
         })

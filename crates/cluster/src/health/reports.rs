@@ -130,6 +130,9 @@ pub struct ReplicaReportV1 {
     /// On the leader: how far it has come with a rollback or a flatten.
     #[prost(message, optional, tag = "26")]
     pub rewrite: Option<RewriteReportV1>,
+    /// It has committed entries that its group has lost. `suspect` is set as well.
+    #[prost(bool, tag = "43")]
+    pub diverged: bool,
 }
 
 impl ReplicaReportV1 {

@@ -80,6 +80,7 @@ pub(crate) use self::snapshot_bytes::SnapshotBytesAskV1;
 pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
+pub(crate) use raft_server::DIVERGED;
 
 /// The groups of one shard.
 pub(crate) struct Groups {

@@ -26,11 +26,16 @@ use crate::peers::wire::Frame;
 /// Longest that a message waits for a member that is about to start.
 const STARTING_MAX: Duration = Duration::from_millis(250);
 
+pub(crate) const DIVERGED: &str = "this replica has diverged from its group";
+
 impl Groups {
     /// The group that a frame is addressed to, if exactly that replica is here.
     pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group, PeerError> {
         let group = self.group(frame.group_id);
-        group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
+        match group.filter(|group| group.replica().id() == frame.to) {
+            Some(group) if group.replica().has_diverged() => Err(refused(DIVERGED)),
+            group => group.ok_or(PeerError::ReplicaNotHere),
+        }
     }
 
     /// Like [`Self::addressed_by`], but waits briefly for the member of a new volume. Its peers may
@@ -155,6 +160,10 @@ fn accept_from(group: &Group, request: &AppendEntriesRequest<TypeConfig>) -> Res
             "{} may have lost entries: it waits for a leader of a newer term than {term}",
             group.replica().id()
         )));
+    }
+    let entries = request.entries.iter().map(|entry| entry.log_id);
+    if group.diverges_from(term, entries.chain(request.prev_log_id).chain(request.leader_commit)) {
+        return Err(refused(DIVERGED));
     }
     // Leaders reserve no space for a learner, and it must not take what the voters here need.
     let replica = group.replica();

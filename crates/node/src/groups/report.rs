@@ -173,6 +173,7 @@ fn replica(group: &Group) -> ReplicaReportV1 {
         map_lost: store.lost().is_some(),
         history_bytes: store.history_bytes(),
         base_missing: !store.has_base(),
+        diverged: store.has_diverged(),
         rewrite: None,
     }
 }

@@ -37,7 +37,8 @@ impl Repair {
             let env = &self.env;
             resync::drop_stale(&self);
             let groups = self.groups.all();
-            for group in groups {
+            // A diverged replica has the only copy of some writes: an administrator decides on it.
+            for group in groups.into_iter().filter(|it| !it.replica().has_diverged()) {
                 repair_entries(&self, &group, &mut held_up).await;
                 refill(&self, &group, &mut refills).await;
                 leave_lead_without_base(&self, &group).await;

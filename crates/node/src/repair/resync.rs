@@ -55,6 +55,9 @@ impl Repair {
         offer: OfferV1,
     ) -> Result<Vote, PeerError> {
         let (vote, meta) = raft_codec::decode_offer(&offer.meta).map_err(refused)?;
+        if group.diverges_from(vote.leader_id.term, meta.last_log_id.into_iter()) {
+            return Err(refused(crate::groups::DIVERGED));
+        }
         let replica = group.replica().clone();
         let sequence = Sequence(offer.sequence);
         let snapshots = decode_snapshots(&offer.snapshots)?;

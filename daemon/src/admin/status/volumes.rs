@@ -17,6 +17,9 @@ use crate::admin::status_report::{StatusReport, count};
 /// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
 const WAITS_MIN: Duration = Duration::from_secs(5);
 
+const DIVERGED: &str = "it has diverged, with acknowledged writes that the volume has lost: export it \
+    if you need them, then move it or replace its pool (docs/guide/trouble.md)";
+
 /// Adds the status reasons for every volume.
 pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     for volume in status_report.state.volumes() {
@@ -56,6 +59,7 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
     let describe = |replica: &Replica| {
         let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
+            _ if status_report.report(replica).is_some_and(|it| it.diverged) => "has diverged".to_owned(),
             _ if stall(status_report, replica).is_some() => "is behind, and gets no further".to_owned(),
             (Some(rebuild), _) => format!("is being rebuilt: {rebuild}"),
             _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
@@ -192,6 +196,7 @@ fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
     let what = stall.map(|stall| stall.to_string()).or(still);
     let space = "its pool has no space for it: delete or trim volumes there, or replace the pool by a larger one";
     match (what, live.cramped) {
+        _ if live.diverged => Some(DIVERGED.to_owned()),
         (_, true) => Some(space.to_owned()),
         (Some(what), false) => Some(format!(
             "{what}; see the logs of that node and of the leader, its disk, and whether large packets pass \

@@ -286,3 +286,11 @@ fn the_least_size_of_a_replacement_holds_the_data_of_its_volumes() {
     let least = to_replace(&report, &request).unwrap().least_bytes / MIB;
     assert!((1200..2000).contains(&least), "{least} MiB");
 }
+
+#[test]
+fn a_diverged_replica_is_not_said_to_catch_up() {
+    let mut report = well(3);
+    let diverged = replica(&mut report, 3);
+    (diverged.diverged, diverged.suspect) = (true, true);
+    assert_says(&report, &["on n3 has diverged", "export it"], &["by itself"]);
+}
