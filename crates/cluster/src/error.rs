@@ -195,7 +195,8 @@ pub enum Refusal {
     /// See the message.
     #[error(
         "pool {pool} knows of a start that the cluster does not know ({settled_boot}, the cluster \
-         knows {known}): the cluster group went back in time; bring back its nodes"
+         knows {known}): the cluster group went back in time; bring back its nodes, or if all run, \
+         export the volumes (docs/guide/last-copy.md)"
     )]
     PoolAhead { pool: PoolId, settled_boot: u64, known: u64 },
     /// See the message.

@@ -49,8 +49,8 @@ pub enum Objection {
     /// A volume, by its [`handle`], has no majority in sync without a dead node.
     #[error(
         "{0} can't be removed: volume {1:?} has no majority in sync without it (`ballastctl volume \
-         show {1}`). Bring its other nodes back, or recover it (docs/guide/recover.md), or delete \
-         it and its snapshots"
+         show {1}`). Start the nodes of its replicas, or recover it (docs/guide/recover.md), or \
+         delete it and its snapshots"
     )]
     VolumeNeedsNode(NodeId, String),
     /// It serves a volume's only good replica. Even with force that must be a mistake.
@@ -80,8 +80,8 @@ pub enum Objection {
     /// A volume has no majority in sync without it.
     #[error(
         "pool {pool} can't be abandoned: without it {left} of the {all} replicas of volume \
-         {volume:?} are in sync, which is no majority; wait until the others are (`ballastctl \
-         volume show {volume}`), or take its loss with --force and --reason"
+         {volume:?} are in sync, which is no majority; start their nodes and wait until they are \
+         (`ballastctl volume show {volume}`), or take its loss with --force and --reason"
     )]
     VolumeNeedsIt {
         /// The pool.

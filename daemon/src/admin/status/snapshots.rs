@@ -61,7 +61,10 @@ pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
         }
         let (name, size) = (&clone.name, show_size(base.data_bytes));
         let remedy = match clone.can_be_flattened() {
-            true => format!("`ballastctl volume flatten {name}` copies the rest, and frees them"),
+            true => format!(
+                "`ballastctl volume flatten {name}` copies the rest, if the pools have room for \
+                 that, and frees what nothing else holds"
+            ),
             false => format!("delete its older snapshots (`ballastctl volume show {name}`)"),
         };
         let message = format!(
