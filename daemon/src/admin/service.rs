@@ -66,6 +66,7 @@ impl Admin for Service {
         &self,
         request: Request<api::GetVolumeRequest>,
     ) -> Result<Response<api::GetVolumeResponse>, Status> {
+        self.check_is_not_refused().await?;
         let api::GetVolumeRequest { volume: name, fresh } = request.into_inner();
         let asked = name.clone();
         let find = async move |node: Node| {
@@ -367,6 +368,7 @@ impl Admin for Service {
         &self,
         _request: Request<api::ListNodesRequest>,
     ) -> Result<Response<api::ListNodesResponse>, Status> {
+        self.check_is_not_refused().await?;
         let status_report = self.status_report_of(Cover::NODE).await?;
         let nodes = status_report.state.nodes().map(|node| status_report.node(node)).collect();
         Ok(Response::new(api::ListNodesResponse { nodes }))
@@ -376,6 +378,7 @@ impl Admin for Service {
         &self,
         request: Request<api::GetNodeRequest>,
     ) -> Result<Response<api::GetNodeResponse>, Status> {
+        self.check_is_not_refused().await?;
         let name = request.into_inner().node;
         let status_report = self.status_report().await?;
         let node = status_report.state.find_node(&name).ok_or_else(|| node_unknown(&name))?;
@@ -429,6 +432,7 @@ impl Admin for Service {
         &self,
         request: Request<api::ListPoolsRequest>,
     ) -> Result<Response<api::ListPoolsResponse>, Status> {
+        self.check_is_not_refused().await?;
         pools::list(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 

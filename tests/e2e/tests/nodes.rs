@@ -87,6 +87,12 @@ fn nodes_join_and_are_removed_under_load_as_the_guide_says() {
     shell.follow(&mut Section::of("nodes", "Removing a node"), 3);
     until_it_says(&plain, 1, "was removed");
     until_voters(&plain, 3, 3);
+    let removed = format!("localhost:{}", plain.ports(1).grpc);
+    for list in ["node list", "pool list", "volume list", "lease list", "volume show db"] {
+        let said =
+            shell.run_failing(&format!("ballastctl --endpoint {removed} --timeout 1 {list}"));
+        assert!(said.contains("was removed"), "{list}: {said}");
+    }
     plain.wait_well(3, 4);
     plain.kill(2);
     plain.wait_status(3, "node remove host-2 --dead");

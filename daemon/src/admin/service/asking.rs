@@ -91,10 +91,19 @@ impl Service {
 
     /// Refuses a list on a node that knows nothing yet: it would look like an empty cluster's.
     pub(super) async fn check_has_joined(&self) -> Result<(), Status> {
+        self.check_is_not_refused().await?;
         let knows = async |node: Node| node.admin().cluster_state().nodes().next().is_some();
         match self.ask(knows).await? {
             true => Ok(()),
             false => Err(Status::unavailable("the node has not joined the cluster yet")),
+        }
+    }
+
+    /// Refuses a list on a node that the cluster refuses: it hears of no change any more.
+    pub(super) async fn check_is_not_refused(&self) -> Result<(), Status> {
+        match self.ask(async |node: Node| node.admin().refused()).await? {
+            Some(why) => Err(Status::unavailable(format!("the cluster refuses this node: {why}"))),
+            None => Ok(()),
         }
     }
 
