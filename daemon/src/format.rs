@@ -41,9 +41,12 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     if !joining::identify(&mut settings) && !wanted.contains(&0) {
         return Err(DaemonError::Usage("this node has no pool yet: leave --shard out".to_owned()));
     }
-    let new_pools = settings.new_pools.clone();
+    joining::check_order(&settings)?;
+    // A wiped file is formatted in place, like a disk.
+    let pools = settings.new_pools.iter().zip(&settings.shards);
+    let sizes = Vec::from_iter(pools.map(|(new, it)| new.create.filter(|_| !it.pool.exists())));
     let making = |shard: u32| Making {
-        create: arguments.create.map(|size| size.0).or(new_pools[shard as usize].create),
+        create: arguments.create.map(|size| size.0).or(sizes[shard as usize]),
         overwrite_foreign: arguments.overwrite_foreign,
         replacement: arguments.replacement.map(ReplicaId),
         grant: None,

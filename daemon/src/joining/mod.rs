@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxShard;
+use ballast_node::error::StartNodeError;
 use ballast_node::offline::join::{self, Grant};
 use ballast_node::offline::trial::{Trial, try_start};
 use tokio::sync::{oneshot, watch};
@@ -83,6 +84,26 @@ pub fn identify(settings: &mut Settings) -> bool {
         || settings.shards.iter().find_map(disks::owner).map(|id| settings.set_id(id)).is_some()
 }
 
+/// Refuses a configuration that lists the node's first pool in a later place. The cluster would
+/// take that pool for lost.
+///
+/// # Errors
+/// [`StartNodeError::ClusterReplicaUnexpected`].
+pub fn check_order(settings: &Settings) -> Result<(), DaemonError> {
+    if disks::owner(settings.first()).is_some() {
+        return Ok(());
+    }
+    for (shard, config) in (0..).map(ShardId).zip(&settings.shards) {
+        let Some(node) = disks::owner(config) else { continue };
+        let config = config.with_id(node);
+        let tried = LinuxShard::run(async |env| try_start(&env, &config, shard).await);
+        if let Ok(Err(error @ StartNodeError::ClusterReplicaUnexpected { .. })) = tried {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
 /// Asks the cluster once for the ids of a first pool.
 ///
 /// # Errors
@@ -101,6 +122,7 @@ fn wait(
     if let Some(id) = disks::owner(settings.first()) {
         return Ok(id);
     }
+    check_order(settings)?;
     // Before the cluster is asked, or it would list a node that never comes.
     let missing = disks::missing(settings);
     missing.iter().try_for_each(|&shard| disks::check_is_empty(settings, shard))?;

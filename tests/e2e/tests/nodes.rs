@@ -155,6 +155,28 @@ mod long {
     }
 
     #[test]
+    fn a_disk_out_of_order_is_named_and_a_wiped_file_is_formatted_again() {
+        let mut plain = created("disk-order", 3);
+        until_voters(&plain, 1, 3);
+        plain.stop(3);
+        let (file, mut shell) = (shared_file(&plain), shell(&plain, 1));
+        let new = "[[disks]]\ndirectory = \"new\"\nsize = \"256MiB\"\nformat = true\n[[disks]]";
+        shell.run("mkdir host-3/new");
+        for command in ["run", "format", "format --shard 0"] {
+            let line = line(&plain, 3, command, &file.replace("[[disks]]", new));
+            let said = shell.run_failing(&format!("timeout 60 ballastd {line}"));
+            assert!(said.contains("back in their order"), "{command}: {said}");
+        }
+        plain.say(1, "pool replace --node host-3 --yes");
+        let said = shell.run_failing("ballastd wipe --pool host-3/pool");
+        let id = said.split_whitespace().last().unwrap();
+        shell.run(&format!("ballastd wipe --pool host-3/pool --id {id}"));
+        shell.run(&format!("ballastd {}", line(&plain, 3, "format", &file)));
+        start(&mut plain, 3);
+        plain.wait_well(1, 3);
+    }
+
+    #[test]
     fn a_cluster_is_recovered_from_a_node_without_a_vote() {
         let mut plain = created("from-learner", 2);
         plain.say(2, "volume create db --size 8MiB --replicas 1 --prefer host-2 --wait");
