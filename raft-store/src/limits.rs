@@ -242,3 +242,6 @@ const _: () = assert!(ENTRY_BLOCKS_MAX * BLOCK_SIZE <= APPEND_BYTES_MAX);
 
 /// Payloads that a cache remembers having turned away: a megabyte of memory.
 pub const CACHE_REFUSALS_MAX: usize = 1 << 16;
+
+/// Changes of term that a replica remembers, in 1 KiB: more than a node misses in an outage.
+pub const TERM_EDGES_MAX: usize = 32;

@@ -47,7 +47,9 @@ impl OfflineVolume {
     /// What may be wrong with all of the head or of a snapshot in `replica`, whose log this is.
     pub fn doubts(&self, replica: &Replica, snapshot: Option<SnapshotId>) -> Vec<String> {
         let mut doubts = replica.tolerated();
-        if replica.health() != Health::Good {
+        if replica.has_diverged() {
+            doubts.push("it has diverged: the volume went on without its last entries".into());
+        } else if replica.health() != Health::Good {
             doubts.push("later entries may be missing: records of its log were damaged".into());
         }
         if snapshot.is_none() && replica.is_partly_resynced() {

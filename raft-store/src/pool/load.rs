@@ -71,8 +71,12 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     replica.snapshots.change(|all| *all = snapshots);
     let applied = saved.applied.map(Into::into);
     replica.checkpointed.set(applied, membership.clone(), replica.snapshots.all());
-    *replica.applied.borrow_mut() =
-        Applied { id: applied, membership, sequence: Sequence(saved.sequence) };
+    *replica.applied.borrow_mut() = Applied {
+        id: applied,
+        membership,
+        sequence: Sequence(saved.sequence),
+        term_edges: Vec::new(),
+    };
     replica.restored.borrow_mut().state = saved.state;
     replica.flattened.set(saved.flattened.map(Sequence));
     replica.drop_unnamed();

@@ -195,7 +195,7 @@ async fn read_votes(shared: &Rc<Shared>, suspects: &BTreeMap<ReplicaId, Suspicio
         let term = log.vote.map_or(0, |vote| vote.leader_id.term);
         let last_term = log.last().map_or(0, |last| crate::types::term_of(&last));
         let mut health = replica.health.borrow_mut();
-        if suspects.contains_key(&id) {
+        if suspects.contains_key(&id) && !health.has_diverged() {
             let before = matches!(*health, Health::Suspect { vote_lost: true, .. });
             let vote_lost = before || *slot == SlotState::Damaged;
             *health = Health::Suspect { vote_lost, term: term.max(last_term), end: None };

@@ -105,7 +105,7 @@ impl ReplicaInner {
             "{}: apply before set_state_source: a checkpoint could not say what state belongs to it",
             self.descriptor.replica,
         );
-        applied.id = Some(id);
+        applied.advance_to(id);
         self.state_is_restored.set(false);
         if let Some(sequence) = sequence {
             assert!(sequence >= applied.sequence, "sequence goes back to {sequence}");

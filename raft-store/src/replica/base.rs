@@ -86,7 +86,9 @@ impl ReplicaInner {
 
     /// Whether this replica has that snapshot, and has lost none of its blocks.
     fn has_whole(&self, snapshot: SnapshotId) -> bool {
-        self.snapshot_at(snapshot).is_some_and(|at| !self.losses.concern(Some(at)))
+        // The group of a diverged replica may have cut it again, at another entry.
+        (self.shared.salvages || !self.health.borrow().has_diverged())
+            && self.snapshot_at(snapshot).is_some_and(|at| !self.losses.concern(Some(at)))
     }
 
     pub(crate) fn has_base(&self) -> bool {

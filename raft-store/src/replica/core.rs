@@ -45,6 +45,19 @@ pub(crate) struct Applied {
     pub membership: StoredMembership,
     /// The highest sequence applied so far.
     pub sequence: Sequence,
+    /// The last entry of a term and the first of the next, oldest first. Only in memory.
+    pub term_edges: Vec<[LogId; 2]>,
+}
+
+impl Applied {
+    pub fn advance_to(&mut self, id: LogId) {
+        if let Some(last) = self.id.replace(id).filter(|last| last.leader_id != id.leader_id) {
+            if self.term_edges.len() == crate::limits::TERM_EDGES_MAX {
+                self.term_edges.remove(0);
+            }
+            self.term_edges.push([last, id]);
+        }
+    }
 }
 
 /// A replica's share of the pool's unmerged map changes.

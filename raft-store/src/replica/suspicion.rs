@@ -111,7 +111,13 @@ impl Replica {
 
     /// Whether the replica has committed entries that its group has replaced by others.
     pub fn has_diverged(&self) -> bool {
-        matches!(self.health(), Health::Suspect { term: DIVERGED_TERM, .. })
+        self.inner.health.borrow().has_diverged()
+    }
+
+    /// The entries on both sides of the latest changes of term that this process has applied. They
+    /// show a fork to a follower when the log is purged.
+    pub fn term_edges(&self) -> Vec<LogId> {
+        self.inner.applied.borrow().term_edges.iter().flatten().copied().collect()
     }
 
     /// Compares entries in the log of the leader of `term` with what is committed here. If that log
@@ -199,6 +205,10 @@ impl Replica {
 }
 
 impl Health {
+    pub(crate) fn has_diverged(&self) -> bool {
+        matches!(self, Self::Suspect { term: DIVERGED_TERM, .. })
+    }
+
     /// Combines two suspicions.
     fn and(self, other: &Self) -> Self {
         let Self::Suspect { vote_lost, term, end } = *other else { return self };

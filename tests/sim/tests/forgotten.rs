@@ -104,8 +104,12 @@ async fn a_group_goes_on_without_committed_writes(scene: Scene, later: u64) {
     scene.start_node(N3);
     let writer = scene.host();
     writer.attach(N1).await;
-    for _ in 0..later {
-        writer.must_write(BLOCKS).await;
+    for round in 0..later {
+        writer.must_write(BlockRange::new(0, 32)).await;
+        scene.world.sleep_ms(100).await;
+        if round % 10 == 0 {
+            scene.ballast.checkpoint(&scene.world, N1, || {});
+        }
     }
     scene.start_node(N2);
     let has_diverged = || {
@@ -135,6 +139,14 @@ async fn a_group_goes_on_without_committed_writes(scene: Scene, later: u64) {
 fn a_replica_with_writes_that_its_group_has_lost_stays_out() {
     for later in [0, 40] {
         holds(|scene| a_group_goes_on_without_committed_writes(scene, later));
+    }
+}
+
+#[test]
+fn a_replica_with_writes_that_its_group_has_lost_takes_no_resync() {
+    for seed in seeds(SEEDS) {
+        let sizes = Sizes { retention_bytes: 1 << 20, ..Sizes::default() };
+        play(seed, sizes, None, |scene| a_group_goes_on_without_committed_writes(scene, 80));
     }
 }
 

@@ -148,7 +148,7 @@ impl Groups {
         frame: &Frame,
         ask: BlockV1,
     ) -> Result<Vec<Bytes>, PeerError> {
-        let group = self.addressed_by(frame)?;
+        let group = self.holder_addressed_by(frame)?;
         if ask.branch != ONLY_BRANCH {
             return Err(refused(format!("branch {} is not supported", ask.branch)));
         }

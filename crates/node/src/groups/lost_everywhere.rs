@@ -75,7 +75,7 @@ pub(crate) async fn answer(
     frame: &Frame,
     ask: HasLostV1,
 ) -> Result<FlagV1, PeerError> {
-    let group = groups.addressed_by(frame)?;
+    let group = groups.holder_addressed_by(frame)?;
     let replica = group.replica().clone();
     let snapshot = ask.snapshot.map(|id| id.try_into().map(SnapshotId::from_bytes)).transpose();
     let snapshot = snapshot.map_err(|_| refused("a snapshot's id has the wrong length"))?;

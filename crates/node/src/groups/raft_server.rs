@@ -29,13 +29,16 @@ const STARTING_MAX: Duration = Duration::from_millis(250);
 pub(crate) const DIVERGED: &str = "this replica has diverged from its group";
 
 impl Groups {
-    /// The group that a frame is addressed to, if exactly that replica is here.
+    /// The group that a frame is addressed to, if exactly that replica is here and takes part.
     pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group, PeerError> {
+        let group = self.holder_addressed_by(frame)?;
+        if group.replica().has_diverged() { Err(refused(DIVERGED)) } else { Ok(group) }
+    }
+
+    /// The same, even if it has diverged: for questions about the blocks that it holds.
+    pub(crate) fn holder_addressed_by(&self, frame: &Frame) -> Result<Group, PeerError> {
         let group = self.group(frame.group_id);
-        match group.filter(|group| group.replica().id() == frame.to) {
-            Some(group) if group.replica().has_diverged() => Err(refused(DIVERGED)),
-            group => group.ok_or(PeerError::ReplicaNotHere),
-        }
+        group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
     }
 
     /// Like [`Self::addressed_by`], but waits briefly for the member of a new volume. Its peers may

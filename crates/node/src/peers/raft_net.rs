@@ -305,6 +305,12 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             snapshots,
             hidden,
             held_bytes,
+            terms: self
+                .replica
+                .term_edges()
+                .iter()
+                .map(|it| (it.index, it.leader_id.term))
+                .collect(),
         };
         self.acks.note_offered(self.to, vote.leader_id.term, snapshot.meta.last_log_id);
         tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,

@@ -30,6 +30,9 @@ const SOON_BLOCKS: u64 = 4096;
 /// Entries fetched in one round of one replica: bounds what a badly damaged log asks of its peers.
 const ENTRIES_PER_ROUND: usize = 64;
 
+const CLUSTER_DIVERGED: &str = "its replica of the cluster group has diverged, with changes that \
+    the cluster has lost: see \"A replica has diverged\" in docs/guide/trouble.md";
+
 impl Repair {
     pub(crate) async fn run_replica_repair(self: Rc<Self>) {
         let (mut held_up, mut refills) = (BTreeMap::new(), Refills::default());
@@ -37,8 +40,14 @@ impl Repair {
             let env = &self.env;
             resync::drop_stale(&self);
             let groups = self.groups.all();
-            // A diverged replica has the only copy of some writes: an administrator decides on it.
-            for group in groups.into_iter().filter(|it| !it.replica().has_diverged()) {
+            for group in groups {
+                // It has the only copy of some entries, so an administrator decides on it.
+                if group.replica().has_diverged() {
+                    if group.replica().group_id() == ballast_block::GroupId::CLUSTER {
+                        self.groups.refuse(CLUSTER_DIVERGED);
+                    }
+                    continue;
+                }
                 repair_entries(&self, &group, &mut held_up).await;
                 refill(&self, &group, &mut refills).await;
                 leave_lead_without_base(&self, &group).await;

@@ -16,7 +16,7 @@ use ballast_raft_store::replica::{
     DiffChange, DiffCursor, DiffPage, Hidden, HiddenV1, Replica, Resync, ResyncBase, ResyncError,
     Snapshots,
 };
-use ballast_raft_store::types::{LogId, Vote};
+use ballast_raft_store::types::{LogId, Vote, log_id};
 use ballast_volume::group::Group;
 use ballast_volume::raft_snapshot::GroupSnapshot;
 use openraft::raft::AppendEntriesRequest;
@@ -55,7 +55,8 @@ impl Repair {
         offer: OfferV1,
     ) -> Result<Vote, PeerError> {
         let (vote, meta) = raft_codec::decode_offer(&offer.meta).map_err(refused)?;
-        if group.diverges_from(vote.leader_id.term, meta.last_log_id.into_iter()) {
+        let entries = offer.terms.iter().map(|(&index, &term)| log_id(term, index));
+        if group.diverges_from(vote.leader_id.term, entries.chain(meta.last_log_id)) {
             return Err(refused(crate::groups::DIVERGED));
         }
         let replica = group.replica().clone();
