@@ -94,6 +94,10 @@ pub enum PlantedBug {
     NearIsInSync,
     /// The cluster group's only voter starts without asking whether the cluster has gone on.
     SoleVoterAsksNobody,
+    /// A replica follows a leader that lacks what it has committed.
+    ForkUnnoticed,
+    /// An offer of a resync does not say where the terms began.
+    OfferWithoutTerms,
     /// A leaving node is removed while it still votes in the cluster group.
     VoterRemoved,
     /// A learner of the cluster group gets a vote although it has not caught up.

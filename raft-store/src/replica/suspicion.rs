@@ -117,6 +117,9 @@ impl Replica {
     /// The entries on both sides of the latest changes of term that this process has applied. They
     /// show a fork to a follower when the log is purged.
     pub fn term_edges(&self) -> Vec<LogId> {
+        if self.inner.shared.streams.env().is_planted(PlantedBug::OfferWithoutTerms) {
+            return Vec::new();
+        }
         self.inner.applied.borrow().term_edges.iter().flatten().copied().collect()
     }
 
@@ -128,6 +131,7 @@ impl Replica {
         // A deposed leader need not have what was committed since. Only the vote tells one.
         if log.vote.is_none_or(|vote| term < vote.leader_id.term)
             || matches!(self.health(), Health::Suspect { vote_lost: true, .. })
+            || self.inner.shared.streams.env().is_planted(PlantedBug::ForkUnnoticed)
         {
             return false;
         }

@@ -138,16 +138,45 @@ async fn a_group_goes_on_without_committed_writes(scene: Scene, later: u64) {
 #[test]
 fn a_replica_with_writes_that_its_group_has_lost_stays_out() {
     for later in [0, 40] {
-        holds(|scene| a_group_goes_on_without_committed_writes(scene, later));
+        let script = move |scene| a_group_goes_on_without_committed_writes(scene, later);
+        holds(script);
+        // An assertion of openraft, which release builds lack.
+        fails(Sizes::default(), PlantedBug::ForkUnnoticed, "<= self.committed()", script);
     }
 }
 
 #[test]
 fn a_replica_with_writes_that_its_group_has_lost_takes_no_resync() {
+    let sizes = Sizes { retention_bytes: 1 << 20, ..Sizes::default() };
+    let script = |scene| a_group_goes_on_without_committed_writes(scene, 80);
     for seed in seeds(SEEDS) {
-        let sizes = Sizes { retention_bytes: 1 << 20, ..Sizes::default() };
-        play(seed, sizes, None, |scene| a_group_goes_on_without_committed_writes(scene, 80));
+        play(seed, sizes, None, script);
     }
+    fails(sizes, PlantedBug::OfferWithoutTerms, "node 2 notices", script);
+}
+
+#[test]
+fn a_node_with_changes_that_the_cluster_has_lost_is_refused() {
+    holds(async |scene| {
+        scene.machine(N3).crash(Crash::Kill);
+        scene.world.sleep_ms(3_000).await;
+        let before = scene.world.disk(N1).image();
+        for _ in 0..5 {
+            let (host, mode) = (scene.host(), ballast_cluster::LeaseMode::SingleNodeWriter);
+            assert!(host.take_lease(N2, mode, true, 30_000).await);
+        }
+        scene.world.sleep_ms(500).await;
+        scene.machine(N1).crash(Crash::PowerLoss);
+        scene.machine(N2).crash(Crash::PowerLoss);
+        scene.world.disk(N1).restore(Some(&before));
+        scene.start_node(N1);
+        scene.start_node(N3);
+        scene.until("they go on", || scene.is_ready(N1) && scene.is_ready(N3)).await;
+        scene.start_node(N2);
+        let refusal = || scene.ballast.running(N2)?.admin().refused();
+        scene.until("node 2 is refused", || refusal().is_some()).await;
+        assert!(refusal().unwrap().contains("diverged"), "{:?}", refusal());
+    });
 }
 
 /// Node 1's disk loses a resync, which is all that it has acknowledged to this leader.

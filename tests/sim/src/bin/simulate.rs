@@ -146,6 +146,8 @@ const PLANTS: &[(&str, Plant)] = &[
     ("wake-together", Plant::Bug(PlantedBug::WakeTogether)),
     ("leader-trusts-its-disk", Plant::Bug(PlantedBug::LeaderTrustsItsDisk)),
     ("sole-voter-asks-nobody", Plant::Bug(PlantedBug::SoleVoterAsksNobody)),
+    ("fork-unnoticed", Plant::Bug(PlantedBug::ForkUnnoticed)),
+    ("offer-without-terms", Plant::Bug(PlantedBug::OfferWithoutTerms)),
     ("voter-removed", Plant::Bug(PlantedBug::VoterRemoved)),
     ("promoted-behind", Plant::Bug(PlantedBug::PromotedBehind)),
     ("segments-unchecked", Plant::Bug(PlantedBug::SegmentsUnchecked)),
