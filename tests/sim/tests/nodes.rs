@@ -249,6 +249,25 @@ fn a_dead_node_with_an_only_copy_stays() {
 }
 
 #[test]
+fn a_dead_node_stays_until_a_volume_that_was_being_created_on_it_is_deleted() {
+    holds(Sizes { volumes: 0, ..sizes(3) }, async |scene| {
+        add(&scene, 1).await;
+        let (asked, dead) = (NodeId(1), NodeId(4));
+        cut_power(&scene, &[dead]);
+        let create = async move |it: Node| {
+            it.admin().create_volume_near("new", 1 << 20, 1, vec![dead], Duration::ZERO).await
+        };
+        scene.ask(asked, create).await.expect_err("its only node is down");
+        scene.world.sleep_ms(5_000).await;
+        assert!(remove(&scene, dead, true).await.unwrap_err().contains("volume delete new"));
+        let delete = async |it: Node| it.admin().delete_volume("new").await;
+        scene.ask(asked, delete).await.expect("nobody uses it");
+        assert_eq!(remove(&scene, dead, true).await, Ok(true));
+        assert_eq!(state(&scene).volumes().count(), 0);
+    });
+}
+
+#[test]
 fn a_node_that_was_away_catches_up_from_nodes_that_it_never_knew() {
     holds(Sizes { volumes: 0, retention_bytes: 1, ..sizes(3) }, async |scene| {
         add(&scene, 1).await;

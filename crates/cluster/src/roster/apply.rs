@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_block::{NodeId, ReplicaId};
 
 use super::{
-    Duty, RosterCommand, RosterRefusal, is_leaving, is_removed, member_of, replicas_in_the_way,
+    Duty, RosterCommand, RosterRefusal, is_leaving, is_removed, member_of, never_forms_without,
+    replicas_in_the_way,
 };
 use crate::command::RegisterNode;
 use crate::error::Refusal;
@@ -106,6 +107,9 @@ fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Outcome, 
         let pools = state.pools_on(node).filter(|it| it.state != PoolState::Lost);
         let pools: Vec<Pool> = pools.copied().collect();
         pools.iter().try_for_each(|pool| state.check_can_be_abandoned(pool))?;
+        if let Some(new) = held.iter().find(|it| never_forms_without(state, it, node)) {
+            return Err(RosterRefusal::CreationNeedsIt { name, volume: handle(new) }.into());
+        }
         let has_place = |volume: &Volume| {
             let is_free = |id| state.replicas_of(volume.group_id).all(|it| it.node != id);
             state.nodes().any(|it| it.duty == Duty::Serving && is_free(it.id))

@@ -15,7 +15,7 @@ use ballast_block::{NodeId, ReplicaId, ShardId};
 
 pub use self::refusal::RosterRefusal;
 pub use self::voters::{Candidate, ZONE_LABEL, choose_voters, voters_among};
-use crate::{ClusterState, PoolState, Replica, ReplicaState, Volume};
+use crate::{ClusterState, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 
 /// What the administrator wants of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,6 +85,14 @@ pub fn replicas_in_the_way(state: &ClusterState, node: NodeId) -> impl Iterator<
     let is_going =
         |it: &Replica| matches!(it.state, ReplicaState::Removing | ReplicaState::Removed);
     state.replicas_on(node).filter(move |it| !is_going(it))
+}
+
+/// Whether the volume is being created, and has no majority without `node`. Its replicas can't
+/// move before it is ready.
+pub fn never_forms_without(state: &ClusterState, volume: &Volume, node: NodeId) -> bool {
+    let others = state.replicas_of(volume.group_id).filter(|it| it.node != node);
+    let left = others.filter(|it| it.state != ReplicaState::Lost).count();
+    volume.phase == VolumePhase::Creating && left * 2 <= volume.replicas.len()
 }
 
 /// A leaving node on which the volume has a replica. Its leader must move that one.

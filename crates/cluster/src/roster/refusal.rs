@@ -35,6 +35,11 @@ pub enum RosterRefusal {
          a node first, or uncordon one; for a new machine of the same name, use `ballastctl pool replace` instead"
     )]
     NoSuccessor { name: String, volume: String },
+    #[error(
+        "node {name} can't be removed: the new volume {volume} never becomes ready without it. \
+         Run `ballastctl volume delete {volume}` first, and create it again"
+    )]
+    CreationNeedsIt { name: String, volume: String },
     #[error("the cluster has given the id {} to a machine that joins: list this one under another", node.0)]
     IdTaken { node: NodeId },
     #[error("a node has the highest possible id, so none can be given out: list new nodes instead")]

@@ -166,8 +166,12 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
 /// What keeps a leaving node in the cluster, with the remedy.
 pub fn removal_waits_for(state: &ClusterState, node: NodeId) -> String {
     let mut held = roster::replicas_in_the_way(state, node);
-    match held.find_map(|it| state.volume_of_group(it.group_id)).map(handle) {
-        Some(volume) => format!(
+    match held.find_map(|it| state.volume_of_group(it.group_id)).map(|it| (it, handle(it))) {
+        Some((new, volume)) if roster::never_forms_without(state, new, node) => format!(
+            "`ballastctl volume delete {volume}`: that volume lost most of its disks before it \
+             was ready"
+        ),
+        Some((_, volume)) => format!(
             "its replicas to be rebuilt elsewhere, first that of volume {volume}. If that does not \
              begin, `ballastctl volume move {volume} --from {node}` says why"
         ),
