@@ -11,16 +11,17 @@ use std::rc::Rc;
 use ballast_env::Env;
 use ballast_env::overlay::Overlay;
 
+pub use crate::pool::open::LogEnd;
 use crate::pool::shared::Shared;
 use crate::pool::{OpenPoolError, open};
 use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
-use crate::stream::{Finding, PoolInfo, identify};
+use crate::stream::{PoolInfo, identify};
 
 /// A pool opened for salvage. Locked until it is dropped.
 pub struct SalvagedPool {
     shared: Rc<Shared>,
-    findings: Vec<Finding>,
+    log_end: LogEnd,
 }
 
 impl SalvagedPool {
@@ -31,8 +32,8 @@ impl SalvagedPool {
     pub async fn open(env: &Env, path: &Path) -> Result<Self, OpenPoolError> {
         let expect = identify(env, path).await?;
         let env = env.with_disk(Overlay::new(env.clone()));
-        let (shared, findings) = open::salvage(env, path, expect).await?;
-        Ok(Self { shared, findings })
+        let (shared, log_end) = open::salvage(env, path, expect).await?;
+        Ok(Self { shared, log_end })
     }
 
     /// The pool's identity and layout.
@@ -40,9 +41,9 @@ impl SalvagedPool {
         self.shared.streams.info()
     }
 
-    /// Damage found in the log and the superblocks.
-    pub fn findings(&self) -> &[Finding] {
-        &self.findings
+    /// How its log ends.
+    pub fn log_end(&self) -> LogEnd {
+        self.log_end
     }
 
     /// All replicas on it, by id.

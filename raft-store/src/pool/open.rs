@@ -73,15 +73,32 @@ pub(super) async fn open(
     Ok((shared, report))
 }
 
+/// How the hot stream of a stopped pool ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogEnd {
+    /// At the last checkpoint, as after an orderly stop.
+    Checkpoint,
+    /// In a whole batch, as after a crash. Later ones that left no trace would look the same.
+    Open,
+    /// In the remains of a batch, which was either never finished or damaged later.
+    Torn,
+}
+
 /// Opens a pool for salvage: continues with what is left where a node would refuse the pool.
 pub(crate) async fn salvage(
     env: Env,
     path: &Path,
     expect: PoolExpectation,
-) -> Result<(Rc<Shared>, Vec<Finding>), OpenPoolError> {
+) -> Result<(Rc<Shared>, LogEnd), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
     let (shared, recovered) = load_and_replay(opened, true).await?;
-    Ok((shared, recovered.findings))
+    let is_torn = recovered.findings.iter().any(|it| matches!(it, Finding::TornTail { .. }));
+    let end = match (is_torn, recovered.replay.is_empty()) {
+        (true, _) => LogEnd::Torn,
+        (false, true) => LogEnd::Checkpoint,
+        (false, false) => LogEnd::Open,
+    };
+    Ok((shared, end))
 }
 
 /// The recovered replicas, and the records and findings that they came from.

@@ -399,7 +399,9 @@ impl<'a, F: File> Scanner<'a, F> {
         match bytes.map(|bytes| Batch::decode(&Bytes::copy_from_slice(bytes))) {
             // Nothing, or the remains of an earlier use.
             Some(Err(DecodeBatchError::NotABatch)) => false,
-            Some(Ok(batch)) => batch.fields.generation == walked.generation,
+            Some(Ok(Batch { fields, .. })) => {
+                (fields.pool_tag, fields.generation) == (pool_tag(self.pool), walked.generation)
+            }
             Some(Err(_)) | None => true,
         }
     }

@@ -141,6 +141,30 @@ fn damage(cluster: &Cluster, id: u32, place: &Value) {
     file.write_all_at(&piece.map(|byte| byte ^ 0x5a), offset + 48).expect("writable");
 }
 
+#[test]
+fn an_export_says_when_the_end_of_the_log_may_be_missing() {
+    let mut cluster = Cluster::with("export-end", &Options { nodes: 1, ..Options::volume(4) });
+    let ends = |cluster: &Cluster| {
+        wait_unlocked(cluster, 1);
+        let (code, said, _) = export(cluster, 1, &["--force"]);
+        (code, said["open_end"] == true, said["doubts"].to_string().contains("last write"))
+    };
+    run("qemu-io", &["-f", "raw", "-c", "write -P 1 0 4k", &cluster.uri(1)]);
+    cluster.kill(1);
+    assert_eq!(ends(&cluster), (0, true, false));
+
+    let inspected = inspect(&["--places", "-o", "json", &pool(&cluster, 1).display().to_string()]);
+    let inspected: Value = serde_json::from_slice(&inspected.stdout).expect("JSON");
+    let mut places = inspected["places"].as_array().expect("a list").iter();
+    let last = places.rfind(|it| it["kind"] == "batch-header").expect("the log has batches");
+    // Without what follows it, nothing proves that the batch was ever whole.
+    let file = File::options().write(true).open(pool(&cluster, 1)).expect("the pool is there");
+    let offset = last["offset"].as_u64().expect("an offset");
+    file.write_all_at(&[0; 16 << 10], offset + 4096).expect("writable");
+    damage(&cluster, 1, last);
+    assert_eq!(ends(&cluster), (INCOMPLETE, false, true));
+}
+
 mod long {
     use super::*;
 
@@ -175,6 +199,7 @@ mod long {
 
         let (code, said, file) = export(&cluster, 2, &[]);
         assert_eq!((code, &said["complete"]), (INCOMPLETE, &Value::Bool(false)), "{said:#}");
+        assert_eq!(said["open_end"], false, "node 2 stopped in order");
         let missing = said["missing"].as_array().expect("a list");
         let range = |gap: &Value| (gap["offset"].as_u64().unwrap(), gap["bytes"].as_u64().unwrap());
         let lengths: Vec<u64> = missing.iter().map(|gap| range(gap).1).collect();

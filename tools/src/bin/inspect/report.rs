@@ -4,12 +4,17 @@ use std::fmt::Write;
 use std::path::Path;
 
 use ballast_block::SnapshotId;
-use ballast_raft_store::salvage::SalvagedPool;
+use ballast_raft_store::salvage::{LogEnd, SalvagedPool};
 use ballast_raft_store::types::{LogId, term_of};
 use ballast_volume::offline::OfflineVolume;
 use serde_json::{Value, json};
 
 use crate::export::Copy;
+
+const TORN_END: &str =
+    "later entries may be missing: the pool's last write is damaged, or a power loss cut it off";
+
+const OPEN_END: &str = "the node did not stop in order: compare the last entry with other disks'";
 
 /// A byte range with a single problem.
 struct Gap {
@@ -29,6 +34,7 @@ pub struct Report {
     snapshot: Option<SnapshotId>,
     /// What may be wrong with the copy as a whole.
     doubts: Vec<String>,
+    has_open_end: bool,
     gaps: Vec<Gap>,
 }
 
@@ -39,7 +45,10 @@ impl Report {
         volume: &OfflineVolume,
         snapshot: Option<SnapshotId>,
     ) -> Self {
-        let doubts = volume.doubts(&copy.replica, snapshot);
+        let mut doubts = volume.doubts(&copy.replica, snapshot);
+        // Later entries do not change a snapshot.
+        let ends = |end| snapshot.is_none() && pool.log_end() == end;
+        doubts.extend(ends(LogEnd::Torn).then(|| TORN_END.to_owned()));
         Self {
             node: pool.info().node.to_string(),
             replica: copy.replica.id().to_string(),
@@ -47,6 +56,7 @@ impl Report {
             volume: volume.clone(),
             snapshot,
             doubts,
+            has_open_end: ends(LogEnd::Open),
             gaps: Vec::new(),
         }
     }
@@ -90,7 +100,7 @@ impl Report {
             "replica": self.replica, "file": file.display().to_string(),
             "last_entry": entry(&volume.last), "known_on_majority": entry(&volume.committed),
             "voted_in_term": volume.voted, "complete": self.is_complete(),
-            "snapshot": self.snapshot.map(|id| id.to_string()),
+            "snapshot": self.snapshot.map(|id| id.to_string()), "open_end": self.has_open_end,
             "doubts": self.doubts, "missing": self.gaps.iter().map(gap).collect::<Vec<_>>(),
         })
     }
@@ -114,6 +124,9 @@ impl Report {
         let term = last.as_ref().map_or(0, term_of);
         if *voted > term {
             line("note", format!("another copy may have more: there was a vote in term {voted}"));
+        }
+        if self.has_open_end {
+            line("note", OPEN_END.to_owned());
         }
         self.doubts.iter().for_each(|doubt| line("DOUBT", doubt.clone()));
         for Gap { offset, bytes, problem, kept } in &self.gaps {
