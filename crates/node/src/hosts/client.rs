@@ -4,7 +4,7 @@
 //! leader: to `crates/volume/src/volume_group.rs` on this node, or through
 //! `crates/node/src/hosts/operate.rs` to another. It retries through failovers. A retry carries the
 //! same request number, so apply recognises it and does not write twice
-//! (guarantee **linearizable**).
+//! (guarantee **linearizable**). This is step 2 of a write.
 
 mod commands;
 mod snapshot;

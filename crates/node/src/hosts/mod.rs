@@ -3,7 +3,7 @@
 //!
 //! Owns connections, sessions and request memory. Never decides whether a write is applied. Reads
 //! and writes forwarded by other nodes pass through here, from `crates/node/src/server.rs` to
-//! `crates/volume/src/volume_group.rs`.
+//! `crates/volume/src/volume_group.rs` (step 2 of a write).
 
 mod client;
 mod meters;
