@@ -49,6 +49,8 @@ impl Shared {
         let replicas = self.replicas.borrow();
         let own = replicas.values().filter(|it| it.descriptor.volume == base.volume);
         let holders = own.filter(|it| it.snapshot_at(base.snapshot).is_some());
+        // The group of a diverged replica may have cut the snapshot again, at another entry.
+        let holders = holders.filter(|it| self.salvages || !it.health.borrow().has_diverged());
         holders.max_by_key(|it| it.has_whole(base.snapshot)).cloned()
     }
 }
@@ -86,7 +88,6 @@ impl ReplicaInner {
 
     /// Whether this replica has that snapshot, and has lost none of its blocks.
     fn has_whole(&self, snapshot: SnapshotId) -> bool {
-        // The group of a diverged replica may have cut it again, at another entry.
         (self.shared.salvages || !self.health.borrow().has_diverged())
             && self.snapshot_at(snapshot).is_some_and(|at| !self.losses.concern(Some(at)))
     }

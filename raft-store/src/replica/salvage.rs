@@ -89,7 +89,12 @@ impl Replica {
     async fn salvage_base(&self, range: BlockRange) -> Vec<Salvaged> {
         match self.inner.base() {
             Some((base, inner)) => {
-                Box::pin(Replica { inner }.salvage_snapshot(base.snapshot, range)).await
+                let holder = Replica { inner };
+                let mut parts = Box::pin(holder.salvage_snapshot(base.snapshot, range)).await;
+                for part in parts.iter_mut().filter(|_| holder.has_diverged()) {
+                    part.problem.get_or_insert_with(|| "the clone's base has diverged".into());
+                }
+                parts
             }
             None => vec![Salvaged::lost(range.count, "the clone's base is not on this pool")],
         }

@@ -25,14 +25,14 @@ const SEEDS: u64 = 3;
 
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
-fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
+pub fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
     for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, &script);
     }
 }
 
 /// A host that writes through node 2, which leads.
-async fn writer_at_2(scene: &Scene) -> ScriptHost {
+pub async fn writer_at_2(scene: &Scene) -> ScriptHost {
     let writer = scene.host();
     writer.attach(N2).await;
     scene.until("the leader follows its writer", || scene.leader() == Some(N2)).await;
@@ -83,100 +83,6 @@ async fn a_follower_forgets(scene: Scene) {
 #[test]
 fn a_follower_that_forgot_an_acknowledged_write_catches_up() {
     holds(a_follower_forgets);
-}
-
-/// Node 1 loses writes unnoticed, and goes on with node 3, which never had them. Node 2 has applied
-/// them, and returns after `later` more writes. The lost blocks are never read: they are gone.
-async fn a_group_goes_on_without_committed_writes(scene: Scene, later: u64) {
-    let writer = writer_at_2(&scene).await;
-    scene.machine(N3).crash(Crash::Kill);
-    scene.world.sleep_ms(500).await;
-    let before = scene.world.disk(N1).image();
-    for _ in 0..20 {
-        writer.must_write(BlockRange::new(64, 1)).await;
-    }
-    scene.world.sleep_ms(500).await;
-    let (replica, last) = (scene.replica(N2), scene.last_index(N2));
-    scene.machine(N1).crash(Crash::PowerLoss);
-    scene.machine(N2).crash(Crash::PowerLoss);
-    scene.world.disk(N1).restore(Some(&before));
-    scene.start_node(N1);
-    scene.start_node(N3);
-    let writer = scene.host();
-    writer.attach(N1).await;
-    for round in 0..later {
-        writer.must_write(BlockRange::new(0, 32)).await;
-        scene.world.sleep_ms(100).await;
-        if round % 10 == 0 {
-            scene.ballast.checkpoint(&scene.world, N1, || {});
-        }
-    }
-    scene.start_node(N2);
-    let has_diverged = || {
-        let stored = scene.ballast.running(N2).and_then(|node| node.pool().replica(replica));
-        stored.is_some_and(|it| it.has_diverged())
-    };
-    scene.until("node 2 notices", has_diverged).await;
-    for _ in 0..40 {
-        writer.must_write(BLOCKS).await;
-    }
-    scene.world.sleep_ms(10_000).await;
-    assert!(!scene.member(scene.leader().unwrap()).group().caught_up().contains(&replica));
-    assert_eq!(scene.replica(N2), replica, "it is kept for an export");
-    assert!(scene.last_index(N2) <= last, "it takes nothing of the other log");
-
-    scene.machine(N2).crash(Crash::PowerLoss);
-    scene.set_isolated(N2, true);
-    scene.start_node(N2);
-    scene.until("node 2 remembers", has_diverged).await;
-    scene.set_isolated(N2, false);
-    assert!(scene.ballast.replace_disk(&scene.world, N2, 0).await);
-    writer.must_write(BlockRange::new(64, 1)).await;
-    scene.end().await;
-}
-
-#[test]
-fn a_replica_with_writes_that_its_group_has_lost_stays_out() {
-    for later in [0, 40] {
-        let script = move |scene| a_group_goes_on_without_committed_writes(scene, later);
-        holds(script);
-        // An assertion of openraft, which release builds lack.
-        fails(Sizes::default(), PlantedBug::ForkUnnoticed, "<= self.committed()", script);
-    }
-}
-
-#[test]
-fn a_replica_with_writes_that_its_group_has_lost_takes_no_resync() {
-    let sizes = Sizes { retention_bytes: 1 << 20, ..Sizes::default() };
-    let script = |scene| a_group_goes_on_without_committed_writes(scene, 80);
-    for seed in seeds(SEEDS) {
-        play(seed, sizes, None, script);
-    }
-    fails(sizes, PlantedBug::OfferWithoutTerms, "node 2 notices", script);
-}
-
-#[test]
-fn a_node_with_changes_that_the_cluster_has_lost_is_refused() {
-    holds(async |scene| {
-        scene.machine(N3).crash(Crash::Kill);
-        scene.world.sleep_ms(3_000).await;
-        let before = scene.world.disk(N1).image();
-        for _ in 0..5 {
-            let (host, mode) = (scene.host(), ballast_cluster::LeaseMode::SingleNodeWriter);
-            assert!(host.take_lease(N2, mode, true, 30_000).await);
-        }
-        scene.world.sleep_ms(500).await;
-        scene.machine(N1).crash(Crash::PowerLoss);
-        scene.machine(N2).crash(Crash::PowerLoss);
-        scene.world.disk(N1).restore(Some(&before));
-        scene.start_node(N1);
-        scene.start_node(N3);
-        scene.until("they go on", || scene.is_ready(N1) && scene.is_ready(N3)).await;
-        scene.start_node(N2);
-        let refusal = || scene.ballast.running(N2)?.admin().refused();
-        scene.until("node 2 is refused", || refusal().is_some()).await;
-        assert!(refusal().unwrap().contains("diverged"), "{:?}", refusal());
-    });
 }
 
 /// Node 1's disk loses a resync, which is all that it has acknowledged to this leader.

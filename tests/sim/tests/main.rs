@@ -9,6 +9,7 @@ mod clones;
 mod conformance;
 mod copies;
 mod cuts;
+mod diverged;
 mod env;
 mod forgotten;
 mod forming;

@@ -217,7 +217,8 @@ impl Groups {
         let held = replica.log().try_get_log_entries(ask.index..=ask.index).await;
         let held = held.map_err(unreadable)?.first().map(|entry| entry.log_id);
         let passed = replica.applied().is_some_and(|applied| applied.index >= ask.index);
-        let committed = passed && held.is_none_or(|held| held == log_id(ask.term, ask.index));
+        let is_it = held.map_or(!replica.has_diverged(), |it| it == log_id(ask.term, ask.index));
+        let committed = passed && is_it;
         Ok((EntryReplyV1 { committed }, Vec::new()))
     }
 }

@@ -83,8 +83,9 @@ pub(crate) async fn answer(
         return Err(refused("no volume has that block"));
     }
     let votes = replica.last_membership().voter_ids().any(|id| id == replica.id().0);
-    if !votes && replica.applied_sequence() == Sequence(0) {
-        // A replacement can't be filled from maps that have all lost something.
+    // A replacement can't be filled from maps that have all lost something, and a diverged
+    // replica gives its map to nobody.
+    if !votes && replica.applied_sequence() == Sequence(0) || replica.has_diverged() {
         return Ok(FlagV1 { flag: true });
     }
     // While this replica is behind, the log may still bring the block.

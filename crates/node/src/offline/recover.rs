@@ -238,6 +238,7 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
             groups.extend(volume_group(&facts, shard, &replica).await);
         }
         note_missing_bases(pool, &mut groups).await;
+        check_none_diverged(pool, &groups)?;
     }
     let takes_cluster = matches!(groups[0].fate, Fate::Recovered(_));
     let generation = facts.state.generation() + 1;
@@ -368,6 +369,18 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
     };
     let voters = members.voter_ids().count();
     Some(group(shard, replica, label(volume), voters, fate).await)
+}
+
+/// A recovery clears every suspicion, and would hide a fork between two survivors (hazard
+/// **forked-log**).
+fn check_none_diverged(pool: &SalvagedPool, groups: &[Group]) -> Result<(), RecoverError> {
+    let is_shared = |it: &&Group| matches!(&it.fate, Fate::Recovered(left) if left.len() > 1);
+    for replica in pool.replicas().into_iter().filter(Replica::has_diverged) {
+        if let Some(group) = groups.iter().filter(is_shared).find(|it| it.replica == replica.id()) {
+            return Err(RecoverError::Diverged(group.name.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// Marks the recovered clones of `pool` that lack their base. That changes no fate, because another

@@ -72,6 +72,13 @@ pub enum RecoverError {
          that one with --lost"
     )]
     LearnerMayBeAhead(String),
+    /// A replica here has applied entries that another survivor has replaced by others.
+    #[error(
+        "this node's replica of {0:?} has diverged, and can't go on together with the others. \
+         Export what you need from this node (docs/guide/last-copy.md), and name it with --lost \
+         on the other nodes"
+    )]
+    Diverged(String),
     /// Another node is running. It may hold data that this recovery would discard.
     #[error(
         "{name} answers at {address}: stop it first. A node that runs is not lost; one that has a new disk \

@@ -1,0 +1,189 @@
+//! Disks lose the end of their log unnoticed, and a group goes on without entries that one of its
+//! replicas has applied (hazard **forked-log**).
+
+use ballast_block::{BlockRange, ByteRange, NodeId, ReplicaId};
+use ballast_env::planted::PlantedBug;
+use ballast_node::offline::recover::RecoverError;
+use ballast_sim::ballast::{Exported, POOL, Sizes};
+use ballast_sim::machine::Crash;
+use ballast_sim::scene::{Scene, ScriptHost, fails, play};
+
+use crate::forgotten::{holds, writer_at_2};
+use crate::tier::seeds;
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+const N4: NodeId = NodeId(4);
+const N5: NodeId = NodeId(5);
+
+const SEEDS: u64 = 3;
+
+const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
+
+/// The block whose writes are lost. It is written again before anybody reads it.
+const LOST: BlockRange = BlockRange { start: 64, count: 1 };
+
+fn has_diverged(scene: &Scene, replica: ReplicaId) -> bool {
+    let stored = scene.ballast.running(N2).and_then(|node| node.pool().replica(replica));
+    stored.is_some_and(|it| it.has_diverged())
+}
+
+/// Node 1 (and 4) loses writes unnoticed, and goes on with node 3 (and 5), which never had them.
+/// Node 2 has applied them, and returns after `later` more writes. Returns the writer, and where
+/// the log of node 2 ended.
+async fn node_2_diverges(scene: &Scene, later: u64) -> (ScriptHost, u64) {
+    let writer = writer_at_2(scene).await;
+    let minority = scene.nodes().len() / 2;
+    let (forgetful, away) = (&[N1, N4][..minority], &[N3, N5][..minority]);
+    away.iter().for_each(|id| scene.machine(*id).crash(Crash::Kill));
+    scene.world.sleep_ms(500).await;
+    let images = Vec::from_iter(forgetful.iter().map(|id| scene.world.disk(*id).image()));
+    for _ in 0..20 {
+        writer.must_write(LOST).await;
+    }
+    scene.world.sleep_ms(500).await;
+    let (replica, last) = (scene.replica(N2), scene.last_index(N2));
+    scene.machine(N2).crash(Crash::PowerLoss);
+    for (id, image) in forgetful.iter().zip(&images) {
+        scene.machine(*id).crash(Crash::PowerLoss);
+        scene.world.disk(*id).restore(Some(image));
+    }
+    forgetful.iter().chain(away).for_each(|id| scene.start_node(*id));
+    let writer = scene.host();
+    writer.attach(N1).await;
+    for round in 0..later {
+        writer.must_write(BlockRange::new(0, 32)).await;
+        scene.world.sleep_ms(100).await;
+        if round % 10 == 0 {
+            scene.ballast.checkpoint(&scene.world, N1, || {});
+        }
+    }
+    scene.start_node(N2);
+    scene.until("node 2 notices", || has_diverged(scene, replica)).await;
+    (writer, last)
+}
+
+async fn a_group_goes_on_without_committed_writes(scene: Scene, later: u64) {
+    let replica = scene.replica(N2);
+    let (writer, last) = node_2_diverges(&scene, later).await;
+    for _ in 0..40 {
+        writer.must_write(BLOCKS).await;
+    }
+    scene.world.sleep_ms(10_000).await;
+    assert!(!scene.member(scene.leader().unwrap()).group().caught_up().contains(&replica));
+    assert_eq!(scene.replica(N2), replica, "it is kept for an export");
+    assert!(scene.last_index(N2) <= last, "it takes nothing of the other log");
+
+    scene.machine(N2).crash(Crash::PowerLoss);
+    scene.set_isolated(N2, true);
+    scene.start_node(N2);
+    scene.until("node 2 remembers", || has_diverged(&scene, replica)).await;
+    scene.set_isolated(N2, false);
+    assert!(scene.ballast.replace_disk(&scene.world, N2, 0).await);
+    writer.must_write(LOST).await;
+    scene.end().await;
+}
+
+#[test]
+fn a_replica_with_writes_that_its_group_has_lost_stays_out() {
+    for later in [0, 40] {
+        let script = move |scene| a_group_goes_on_without_committed_writes(scene, later);
+        holds(script);
+        // An assertion of openraft, which release builds lack.
+        fails(Sizes::default(), PlantedBug::ForkUnnoticed, "<= self.committed()", script);
+    }
+}
+
+#[test]
+fn a_replica_with_writes_that_its_group_has_lost_takes_no_resync() {
+    let sizes = Sizes { retention_bytes: 1 << 20, ..Sizes::default() };
+    let script = |scene| a_group_goes_on_without_committed_writes(scene, 80);
+    for seed in seeds(SEEDS) {
+        play(seed, sizes, None, script);
+    }
+    fails(sizes, PlantedBug::OfferWithoutTerms, "node 2 notices", script);
+}
+
+#[test]
+fn a_node_with_changes_that_the_cluster_has_lost_is_refused() {
+    holds(async |scene| {
+        scene.machine(N3).crash(Crash::Kill);
+        scene.world.sleep_ms(3_000).await;
+        let before = scene.world.disk(N1).image();
+        for _ in 0..5 {
+            let (host, mode) = (scene.host(), ballast_cluster::LeaseMode::SingleNodeWriter);
+            assert!(host.take_lease(N2, mode, true, 30_000).await);
+        }
+        scene.world.sleep_ms(500).await;
+        scene.machine(N1).crash(Crash::PowerLoss);
+        scene.machine(N2).crash(Crash::PowerLoss);
+        scene.world.disk(N1).restore(Some(&before));
+        scene.start_node(N1);
+        scene.start_node(N3);
+        scene.until("they go on", || scene.is_ready(N1) && scene.is_ready(N3)).await;
+        scene.start_node(N2);
+        let refusal = || scene.ballast.running(N2)?.admin().refused();
+        scene.until("node 2 is refused", || refusal().is_some()).await;
+        assert!(refusal().unwrap().contains("diverged"), "{:?}", refusal());
+    });
+}
+
+/// The first of these blocks, in an export from node 2.
+async fn exported_from_2(scene: &Scene, blocks: BlockRange) -> Exported {
+    let image = scene.world.disk(N2).image();
+    let exports = scene.ballast.export(&scene.world, &image, POOL.into(), &[]).await;
+    exports[&(scene.replica(N2), None)].blocks[blocks.start as usize]
+}
+
+#[test]
+fn the_export_of_a_diverged_replica_has_the_lost_writes_and_is_in_doubt() {
+    holds(async |scene| {
+        node_2_diverges(&scene, 0).await;
+        scene.world.sleep_ms(500).await;
+        let block = exported_from_2(&scene, LOST).await;
+        assert!(matches!(block, Exported::Doubtful(1..)), "{block:?}");
+    });
+}
+
+#[test]
+fn a_clone_is_served_without_its_diverged_base() {
+    crate::snapshots::holds(async |scene| {
+        writer_at_2(&scene).await;
+        let source = scene.source();
+        let clone = scene.clone_of(&scene.snapshot().await).await;
+        let of_clone = scene.snapshot().await;
+        scene.use_volume(&source);
+        node_2_diverges(&scene, 0).await;
+        scene.use_volume(&clone);
+        let reader = scene.host();
+        reader.attach(N2).await;
+        scene.world.sleep_ms(10_000).await;
+        assert!(reader.read(BLOCKS).within(30_000).await.flatten().is_some());
+        assert_ne!(scene.leader(), Some(N2));
+        let (member, id) = (scene.member(N2), of_clone.id);
+        let read = async move |_| member.read_snapshot(id, ByteRange::new(0, 4096)).await.is_ok();
+        assert!(!scene.ask(N2, read).await, "node 2 reads through its diverged replica");
+        scene.read_snapshot(&of_clone, N2).await;
+        assert!(matches!(exported_from_2(&scene, BLOCKS).await, Exported::Doubtful(_)));
+    });
+}
+
+#[test]
+fn a_recovery_leaves_a_diverged_replica_out() {
+    let script = async |scene: Scene| {
+        node_2_diverges(&scene, 0).await.0.must_write(LOST).await;
+        scene.world.sleep_ms(500).await;
+        scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+        let refused = scene.recover(N2, &[N3, N4, N5]).await;
+        assert!(matches!(refused, Err(RecoverError::Diverged(_))), "{refused:?}");
+        let lost = [N2, N3, N4, N5];
+        let plan = scene.recover(N1, &lost).await.expect("it is left");
+        lost.iter().for_each(|&id| scene.give_new_disks(id, &plan));
+        scene.start_node(N1);
+        scene.read_back(N1).await;
+    };
+    for seed in seeds(SEEDS) {
+        play(seed, Sizes { nodes: 5, replicas: 5, ..Sizes::default() }, None, script);
+    }
+}
