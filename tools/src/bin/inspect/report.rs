@@ -115,14 +115,14 @@ impl Report {
         line("copy", format!("{} of {}", self.replica, self.node));
         line("has", format!("everything up to log entry {}", entry(last)));
         let behind = index(last) - index(committed).min(index(last));
-        if behind > 0 {
+        if behind > 0 && self.snapshot.is_none() {
             line(
                 "",
                 format!("the last {behind} may never have been answered; they are in the file"),
             );
         }
         let term = last.as_ref().map_or(0, term_of);
-        if *voted > term {
+        if *voted > term && self.snapshot.is_none() {
             line("note", format!("another copy may have more: there was a vote in term {voted}"));
         }
         if self.has_open_end {
