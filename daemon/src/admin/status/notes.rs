@@ -3,9 +3,9 @@
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_block::{Feature, Level};
-use ballast_node::cluster::Volume;
 use ballast_node::cluster::health::{Provisioning, handle};
 use ballast_node::cluster::roster::Duty;
+use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -37,6 +37,7 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
         }
     }
     notes.extend(level(status_report));
+    notes.extend(status_report.state.volumes().filter_map(|it| creation_waits(status_report, it)));
     disks(status_report, &mut notes);
     let now = Provisioning::of(&status_report.state);
     let is_fault = status_report.overcommit_percent.is_some_and(|percent| now.is_beyond(percent));
@@ -51,6 +52,26 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
     notes.extend(status_report.state.volumes().filter_map(|it| changing(status_report, it)));
     super::snapshots::notes(status_report, &mut notes);
     notes
+}
+
+/// A new volume that can't become ready, because too many of its replicas are away or lost.
+fn creation_waits(status_report: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
+    if volume.phase != VolumePhase::Creating {
+        return None;
+    }
+    let is_missing = |it: &&Replica| {
+        it.state == ReplicaState::Lost || status_report.node_report(it.node).is_none()
+    };
+    let missing = status_report.state.replicas_of(volume.group_id).filter(is_missing);
+    let nodes = Vec::from_iter(missing.map(|it| status_report.name_of(it.node)));
+    let name = handle(volume);
+    let message = format!(
+        "the new volume {name} waits for {}: if that does not return with its disk, delete the \
+         volume and create it again",
+        nodes.join(", ")
+    );
+    (nodes.len() * 2 >= volume.replicas.len())
+        .then(|| reason(api::ClusterHealth::Ok, "creation-waits", &name, message))
 }
 
 /// Notes a volume whose replicas change, or that is copied because it is to have more than its

@@ -8,6 +8,7 @@ use ballast_env::network::Address;
 use ballast_node::cluster::changes::Step;
 use ballast_node::cluster::{
     ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply,
+    Volume,
 };
 use ballast_node::cluster_group::Members;
 use ballast_node::config::Contact;
@@ -52,9 +53,7 @@ fn three_nodes() -> ClusterState {
     state
 }
 
-/// A volume `db` that node 1 leads, with all replicas in sync.
-fn well(replicas: u32) -> StatusReport {
-    let mut state = three_nodes();
+fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
     let Reply::Volume(volume) = state.apply(Command::CreateVolume(CreateVolume {
         volume: VolumeId::from_bytes([7; 16]),
         name: "db".to_owned(),
@@ -66,6 +65,13 @@ fn well(replicas: u32) -> StatusReport {
     })) else {
         panic!("not a volume")
     };
+    volume
+}
+
+/// A volume `db` that node 1 leads, with all replicas in sync.
+fn well(replicas: u32) -> StatusReport {
+    let mut state = three_nodes();
+    let volume = create_db(&mut state, replicas);
     for &replica in &volume.replicas {
         state.apply(Command::ReplicaReady { replica });
     }
@@ -124,6 +130,18 @@ fn assert_says(report: &StatusReport, wanted: &[&str], unwanted: &[&str]) {
     let said = said(report);
     assert!(wanted.iter().all(|it| said.contains(it)), "not all of {wanted:?} in\n{said}");
     assert!(!unwanted.iter().any(|it| said.contains(it)), "one of {unwanted:?} in\n{said}");
+}
+
+#[test]
+fn a_new_volume_is_named_once_most_of_its_nodes_are_down() {
+    let mut state = three_nodes();
+    create_db(&mut state, 3);
+    let mut report = status_report(state);
+    *report.reports_mut() = std::mem::take(well(3).reports_mut());
+    report.reports_mut().get_mut(&ShardId(0)).unwrap().remove(&NodeId(3));
+    assert_says(&report, &[], &["creation-waits"]);
+    report.reports_mut().get_mut(&ShardId(0)).unwrap().remove(&NodeId(2));
+    assert_says(&report, &["creation-waits: the new volume db waits for n2, n3"], &[]);
 }
 
 #[test]
