@@ -31,7 +31,12 @@ impl Udev<'_> {
     }
 
     pub fn stop(self) {
-        self.0.run("udevadm control --exit\nrm -rf /etc/udev /run/udev /dev/disk");
+        let runs = || self.0.output("ls -l /proc/[0-9]*/exe").1.contains("/udevadm");
+        assert!(runs(), "udev has ended early");
+        self.0.run("udevadm control --exit");
+        // Its workers finish their events first, and those change the folders.
+        until_true("udev has ended", 60, || !runs());
+        self.0.run("rm -rf /etc/udev /run/udev /dev/disk");
     }
 }
 
