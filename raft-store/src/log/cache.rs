@@ -1,6 +1,7 @@
 //! Caches payload by its place in the pool: what was written last, so that replication skips the
 //! disk, and what hosts have read. Holds references to the buffers, never copies.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
 use ballast_block::Payload;
@@ -16,11 +17,19 @@ pub(crate) struct PayloadKey {
     pub place: Place,
 }
 
+#[derive(Debug)]
+struct Cached {
+    payload: Payload,
+    /// The bytes that it counts for.
+    charge: usize,
+    /// The cache's `offered` when it was last read.
+    used_at: Cell<u64>,
+}
+
 /// Payload by place, bounded in bytes, first in first out.
 #[derive(Debug)]
 pub(crate) struct PayloadCache {
-    /// Each payload with the bytes that it counts for.
-    by_key: BTreeMap<PayloadKey, (Payload, usize)>,
+    by_key: BTreeMap<PayloadKey, Cached>,
     order: VecDeque<PayloadKey>,
     bytes: usize,
     limit: usize,
@@ -60,20 +69,21 @@ impl PayloadCache {
             return;
         }
         self.bytes += charge;
-        match self.by_key.insert(key, (payload, charge)) {
-            Some((_, replaced)) => self.bytes -= replaced,
+        match self.by_key.insert(key, Cached { payload, charge, used_at: Cell::new(self.offered) })
+        {
+            Some(replaced) => self.bytes -= replaced.charge,
             None => self.order.push_back(key),
         }
         while self.bytes > self.limit
             && let Some(oldest) = self.order.pop_front()
         {
-            self.bytes -= self.by_key.remove(&oldest).expect("in order means in the map").1;
+            self.bytes -= self.by_key.remove(&oldest).expect("in order means in the map").charge;
         }
     }
 
     /// Like [`Self::put`], but a full cache takes only what was offered so recently that keeping it
-    /// then would have saved this read. A scan of more than the cache holds would otherwise push
-    /// everything out, for no gain.
+    /// then would have saved this read, and only in the place of what was not read since. A scan of
+    /// more than the cache holds would otherwise push everything out, for no gain.
     pub fn offer(&mut self, key: PayloadKey, payload: &Payload, charge: usize) {
         self.offered += charge as u64;
         if self.bytes + charge > self.limit {
@@ -86,17 +96,24 @@ impl PayloadCache {
             if place != key.place || self.offered - then > self.limit as u64 {
                 return;
             }
+            if self.order.front().is_some_and(|it| self.by_key[it].used_at.get() >= then) {
+                // The next offer is compared with another one.
+                return self.order.rotate_left(1);
+            }
         }
         self.put(key, payload.clone(), charge);
     }
 
     /// The `count` blocks at `key`, if one payload holds them all.
     pub fn get(&self, key: PayloadKey, count: u32) -> Option<Payload> {
-        let (start, (payload, _)) = self.by_key.range(..=key).next_back()?;
+        let (start, Cached { payload, used_at, .. }) = self.by_key.range(..=key).next_back()?;
         let blocks = (start.generation == key.generation).then(|| key.place.0 - start.place.0)?;
         let from = usize::try_from(blocks).ok()?.checked_mul(BLOCK_SIZE)?;
         let to = from.checked_add(count as usize * BLOCK_SIZE)?;
-        (to <= payload.len()).then(|| payload.slice(from..to))
+        (to <= payload.len()).then(|| {
+            used_at.set(self.offered);
+            payload.slice(from..to)
+        })
     }
 }
 
@@ -131,6 +148,21 @@ mod tests {
         assert_eq!(cache.bytes(), 2 * BLOCK_SIZE);
         assert_eq!(cache.get(at(13), 1).unwrap()[0], 4);
         assert!(PayloadCache::new(0).get(at(0), 1).is_none());
+    }
+
+    #[test]
+    fn a_repeated_scan_keeps_what_fits_until_other_blocks_are_read_instead() {
+        let mut cache = PayloadCache::new(48 * BLOCK_SIZE);
+        let block = AlignedBuf::zeroed(BLOCK_SIZE).freeze();
+        let mut hits = |places: std::ops::Range<u64>| {
+            let is_hit = |&place: &u64| {
+                let found = cache.get(at(place), 1);
+                found.ok_or_else(|| cache.offer(at(place), &block, BLOCK_SIZE)).is_ok()
+            };
+            places.filter(is_hit).count()
+        };
+        assert_eq!([(); 5].map(|()| hits(0..64)), [0, 48, 48, 48, 48]);
+        assert_eq!([(); 3].map(|()| hits(100..104)), [0, 0, 4]);
     }
 
     #[test]
