@@ -117,6 +117,25 @@ fn a_scan_that_is_read_ahead_pushes_nothing_out() {
 }
 
 #[test]
+fn writes_that_are_still_in_memory_are_not_read_ahead() {
+    run(async {
+        let store = Store::with(0, 16 << 20).await;
+        let machine = Machine::new(store.pool.clone(), store.replica.clone());
+        let entry = |index| write(index, index * u64::from(BLOCKS), blocks(BLOCKS, index));
+        // In one batch, so that they lie side by side.
+        append(&store.replica, (0..24).map(entry).collect()).await.unwrap();
+        for index in 0..24 {
+            machine.apply_one(entry(index));
+        }
+        for piece in 0..24 {
+            store.expect(piece, piece).await;
+            store.env.sleep(std::time::Duration::from_millis(5)).await;
+        }
+        assert_eq!(store.counts(), [24, 0, 0]);
+    });
+}
+
+#[test]
 fn deep_queues_and_small_caches_are_not_read_ahead() {
     run(async {
         let deep = Store::with_cache(16 << 20).await;

@@ -36,7 +36,7 @@ pub(crate) struct PayloadCache {
     /// Recent payloads that [`Self::offer`] has turned away: for each hash, the place and the value
     /// of `offered` then.
     refused: Vec<(Place, u64)>,
-    /// Bytes offered so far.
+    /// Offers so far.
     offered: u64,
 }
 
@@ -81,11 +81,11 @@ impl PayloadCache {
         }
     }
 
-    /// Like [`Self::put`], but a full cache takes only what was offered so recently that keeping it
-    /// then would have saved this read, and only in the place of what was not read since. A scan of
-    /// more than the cache holds would otherwise push everything out, for no gain.
+    /// Like [`Self::put`], but a full cache takes only what it has turned away before, and only in
+    /// the place of what was not read since. A scan of more than the cache holds would otherwise
+    /// push everything out, for no gain.
     pub fn offer(&mut self, key: PayloadKey, payload: &Payload, charge: usize) {
-        self.offered += charge as u64;
+        self.offered += 1;
         if self.bytes + charge > self.limit {
             self.refused
                 .resize((self.limit / BLOCK_SIZE).clamp(1, CACHE_REFUSALS_MAX), Default::default());
@@ -93,7 +93,7 @@ impl PayloadCache {
             let slot = hash as usize % self.refused.len();
             let (place, then) =
                 std::mem::replace(&mut self.refused[slot], (key.place, self.offered));
-            if place != key.place || self.offered - then > self.limit as u64 {
+            if place != key.place {
                 return;
             }
             if self.order.front().is_some_and(|it| self.by_key[it].used_at.get() >= then) {
@@ -152,17 +152,18 @@ mod tests {
 
     #[test]
     fn a_repeated_scan_keeps_what_fits_until_other_blocks_are_read_instead() {
-        let mut cache = PayloadCache::new(48 * BLOCK_SIZE);
+        let mut cache = PayloadCache::new(48 << 20);
         let block = AlignedBuf::zeroed(BLOCK_SIZE).freeze();
         let mut hits = |places: std::ops::Range<u64>| {
             let is_hit = |&place: &u64| {
                 let found = cache.get(at(place), 1);
-                found.ok_or_else(|| cache.offer(at(place), &block, BLOCK_SIZE)).is_ok()
+                found.ok_or_else(|| cache.offer(at(place), &block, 1 << 20)).is_ok()
             };
             places.filter(is_hit).count()
         };
         assert_eq!([(); 5].map(|()| hits(0..64)), [0, 48, 48, 48, 48]);
         assert_eq!([(); 3].map(|()| hits(100..104)), [0, 0, 4]);
+        assert_eq!([(); 4].map(|()| hits(200..264)), [0, 0, 48, 48]);
     }
 
     #[test]

@@ -108,7 +108,8 @@ impl ReplicaInner {
         let (shared, bytes) = (&self.shared, run.count as usize * BLOCK_SIZE);
         let key = shared.key_of(first);
         let is_cached = shared.cached_for_host(key, run.count).is_some();
-        if is_cached || shared.payload_in_memory(first, run.count).is_some() {
+        // A run may span several writes. If the first is still in memory, so are the later ones.
+        if is_cached || shared.payload_in_memory(first, 1).is_some() {
             return;
         }
         count(&shared.counters.read_ahead_bytes, bytes as u64);
