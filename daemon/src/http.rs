@@ -64,12 +64,20 @@ async fn page(uri: &Uri, access: &Access, metrics: &Metrics) -> Response<String>
             Ok(()) => text(StatusCode::OK, "ok\n"),
             Err(problem) => text(StatusCode::SERVICE_UNAVAILABLE, problem),
         },
-        "/readyz" => match access.ready(uri.query() != Some("exclude=majority")).await {
+        "/readyz" => match ready(uri, access).await {
             Ok(()) => text(StatusCode::OK, "ready\n"),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         },
         "/" => text(StatusCode::OK, "ballastd: /metrics /healthz /readyz\n"),
         _ => text(StatusCode::NOT_FOUND, "there are /metrics, /healthz and /readyz\n"),
+    }
+}
+
+async fn ready(uri: &Uri, access: &Access) -> Result<(), String> {
+    let has = |wanted| uri.query().unwrap_or_default().split('&').any(|part| part == wanted);
+    match has("include=sync") {
+        true => access.caught_up().await,
+        false => access.ready(!has("exclude=majority")).await,
     }
 }
 

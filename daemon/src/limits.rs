@@ -62,3 +62,6 @@ pub const SHARD_JOBS_MAX: usize = 64;
 
 /// Requests of one administration connection that are worked on at a time. Further ones wait.
 pub const ADMIN_REQUESTS_MAX: usize = 32;
+
+/// Longest maintenance, in seconds. Nothing of the node is repaired meanwhile, and no alert fires.
+pub const MAINTENANCE_SECONDS_MAX: u32 = 24 * 3600;

@@ -24,6 +24,9 @@ use crate::{check, disk, http, log_limit, logging, process};
 /// next start just replays more.
 const STOP_MAX: Duration = Duration::from_secs(15);
 
+/// The part of that for moving leaders away. With more to move, maintenance comes first.
+const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+
 /// How long shard 0 waits for the other shards to stop: a hung disk must not block it.
 const FURTHER_STOP_MAX: Duration = Duration::from_secs(7);
 
@@ -129,6 +132,7 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
         joining,
         overcommit_percent,
         stopping: is_stopping,
+        has_caught_up: Default::default(),
     };
     metrics.keep_up();
     if let Some(listener) = http {
@@ -205,6 +209,10 @@ async fn report_ended(first: &Shard, ended: ShardId) {
 async fn stop(shards: &[Shard]) -> Result<(), DaemonError> {
     let (first, further) = shards.split_first().expect("a node has a shard");
     let stopped = async {
+        let handed =
+            shards.iter().map(|it| it.ask(async |node| node.upkeep().hand_over_all().await));
+        // What is left is decided by elections.
+        let _ = tokio::time::timeout(HAND_OVER_MAX, futures_util::future::join_all(handed)).await;
         further.iter().for_each(Shard::stop);
         let ended = futures_util::future::join_all(further.iter().map(Shard::end));
         if tokio::time::timeout(FURTHER_STOP_MAX, ended).await.is_err() {

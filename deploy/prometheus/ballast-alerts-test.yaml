@@ -35,12 +35,24 @@ tests:
       - {eval_time: 20m, alertname: BallastClusterDown}
       - eval_time: 20m
         alertname: BallastNodeDown
-        exp_alerts:
+        exp_alerts: &node-down
           - exp_labels: {severity: warning, job: a, instance: n1}
             exp_annotations:
               summary: "Storage node n1 does not answer"
               description: "Its volumes have one replica less, and those with no other replica are not served. Start the node."
               runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
+  - name: a node is down for maintenance, and stays down after it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="a", instance="n1"}', values: '1x10 0x30'}
+      - {series: 'ballast_node_ready{job="a", instance="n1", shard="0"}', values: '1x10'}
+      - {series: 'ballast_node_info{job="a", instance="n1", shard="0", name="one"}', values: '1x10'}
+      - {series: 'ballast_peer_maintenance{job="a", instance="n2", shard="0", peer="one"}', values: '0x10 1x15 0x14'}
+      - {series: 'ballast_peer_link_up{job="a", instance="n2", shard="0", peer="one"}', values: '1x10 0x30'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: BallastNodeDown}
+      - {eval_time: 20m, alertname: BallastPeerLinkDown}
+      - {eval_time: 35m, alertname: BallastNodeDown, exp_alerts: *node-down}
   - name: a volume's leader is followed by nobody
     interval: 1m
     input_series:

@@ -369,6 +369,10 @@ calls! {
     get_node(GetNodeRequest) -> GetNodeResponse;
     /// Keeps new replicas off a node, or allows them again.
     cordon_node(CordonNodeRequest) -> CordonNodeResponse;
+    /// Whether nodes may stop now.
+    check_stop(CheckStopRequest) -> CheckStopResponse;
+    /// Grants or ends permission to stop nodes.
+    set_maintenance(SetMaintenanceRequest) -> SetMaintenanceResponse;
     /// Begins to remove a node.
     remove_node(RemoveNodeRequest) -> RemoveNodeResponse;
     /// Pools of a node, or all.

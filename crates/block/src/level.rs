@@ -44,6 +44,8 @@ pub enum Feature {
     ReplicaChanges,
     /// Nodes that join and leave, and a cluster group that chooses its own voters.
     Roster,
+    /// Maintenance, and leaders that return to a node after its restart.
+    Upkeep,
 }
 
 impl Feature {
@@ -62,7 +64,8 @@ impl Feature {
             | Feature::OfferSizes
             | Feature::ReplayCopies
             | Feature::ReplicaChanges
-            | Feature::Roster => Level(6),
+            | Feature::Roster
+            | Feature::Upkeep => Level(6),
         }
     }
 }

@@ -143,6 +143,7 @@ impl ClusterState {
             replicas: self.replicas.values().map(ReplicaRecord::from).collect(),
             level: self.level.number(),
             removed: self.removed.iter().map(|node| node.0).collect(),
+            weakened_at: self.weakened_at,
         }
     }
 
@@ -176,6 +177,7 @@ impl ClusterState {
         state.next_group = record.next_group;
         state.next_replica = record.next_replica;
         state.removed = record.removed.into_iter().map(NodeId).collect();
+        state.weakened_at = record.weakened_at;
         for node in record.nodes {
             let node = Node::try_from(node)?;
             once(state.nodes.insert(node.id, node))?;
@@ -293,6 +295,7 @@ impl From<&Node> for NodeRecord {
             last_granted: node.last_granted.map(|member| member.0),
             is_learner: !node.votes,
             duty: None,
+            maintenance: node.maintenance.as_ref().map(Into::into),
         };
         if node.duty != Duty::Serving {
             record.set_duty(node.duty.into());
@@ -319,6 +322,7 @@ impl TryFrom<NodeRecord> for Node {
             last_granted: record.last_granted.map(ReplicaId),
             votes: !record.is_learner,
             duty,
+            maintenance: record.maintenance.map(Into::into),
         })
     }
 }
@@ -389,6 +393,7 @@ impl From<&Volume> for VolumeRecord {
             ancestry: volume.ancestry.as_ref().map(|ancestry| Box::new(ancestry.into())),
             rewrites: rewrites_record(&volume.rewrites),
             changes: ChangesRecord::of(&volume.changes),
+            chosen_leader: volume.chosen_leader.map(|node| node.0),
         };
         record.set_phase(volume.phase.into());
         record
@@ -425,6 +430,7 @@ impl TryFrom<VolumeRecord> for Volume {
             ancestry: record.ancestry.map(|ancestry| (*ancestry).try_into()).transpose()?,
             rewrites: rewrites(*record.rewrites.unwrap_or_default())?,
             changes: (*record.changes.unwrap_or_default()).try_into()?,
+            chosen_leader: record.chosen_leader.map(NodeId),
         })
     }
 }

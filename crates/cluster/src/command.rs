@@ -14,6 +14,7 @@ use crate::roster::RosterCommand;
 use crate::snapshots::{
     CloneVolume, CreateSnapshot, FlattenVolume, RollbackVolume, SnapshotsApplied,
 };
+use crate::stops::StopCommand;
 use crate::wire::{CommandKind, CommandRecord};
 
 /// The highest reader version of commands and states that this build understands.
@@ -181,6 +182,8 @@ pub enum Command {
     ChangeReplicas(ChangeReplicas),
     /// Changes which nodes belong to the cluster, or what is recorded of their part in it.
     Roster(RosterCommand),
+    /// Grants or ends maintenance, or chooses a leader.
+    Stop(StopCommand),
 }
 
 /// See [`Command::RegisterNode`].
@@ -342,6 +345,7 @@ impl Command {
             Command::FlattenVolume(_) => "flatten-volume",
             Command::ChangeReplicas(_) => "change-replicas",
             Command::Roster(_) => "change-roster",
+            Command::Stop(_) => "plan-stop",
         }
     }
 
@@ -364,6 +368,7 @@ impl Command {
             }
             Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
             Command::Roster(_) => Feature::Roster.since().reader_version(),
+            Command::Stop(_) => Feature::Upkeep.since().reader_version(),
             Command::CloneVolume(_) => Feature::Clones.since().reader_version(),
             Command::AcquireSnapshotLease { .. } | Command::ReleaseSnapshotLease { .. } => {
                 Feature::Snapshots.since().reader_version()

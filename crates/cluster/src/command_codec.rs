@@ -81,6 +81,7 @@ impl From<&Command> for CommandKind {
             Command::FlattenVolume(it) => CommandKind::FlattenVolume(it.into()),
             Command::ChangeReplicas(it) => CommandKind::ChangeReplicas(it.into()),
             Command::Roster(it) => CommandKind::Roster(it.into()),
+            Command::Stop(it) => CommandKind::Stop(it.into()),
         }
     }
 }
@@ -181,6 +182,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::FlattenVolume(it) => Command::FlattenVolume(it.try_into()?),
             CommandKind::ChangeReplicas(it) => Command::ChangeReplicas(it.try_into()?),
             CommandKind::Roster(it) => Command::Roster(it.try_into()?),
+            CommandKind::Stop(it) => Command::Stop(it.try_into()?),
         })
     }
 }

@@ -336,7 +336,6 @@ impl Refusal {
             | Refusal::PoolHoldsClusterMajority { .. }
             | Refusal::LevelTooLow { .. }
             | Refusal::StartedAnew { .. }
-            | Refusal::Roster(_)
             | Refusal::StartTooOld { .. }
             | Refusal::ReplicaNotReplaceable { .. } => Code::FailedPrecondition,
             Refusal::NoSpace { .. }
@@ -347,6 +346,7 @@ impl Refusal {
             Refusal::LeasesMovedOn { .. } => Code::Aborted,
             Refusal::Snapshot(refusal) => refusal.code(),
             Refusal::Change(refusal) => refusal.code(),
+            Refusal::Roster(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

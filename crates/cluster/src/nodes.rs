@@ -12,6 +12,7 @@ use crate::records::{
 use crate::roster::apply::check_stays;
 use crate::roster::{Duty, RosterRefusal};
 use crate::state::{ClusterState, Outcome, Reply};
+use crate::stops::outdate_checks;
 use crate::validate::check_register_node;
 
 impl ClusterState {
@@ -53,6 +54,7 @@ impl ClusterState {
             last_granted: None,
             votes: all_vote,
             duty: Duty::Serving,
+            maintenance: None,
         };
         self.nodes.insert(id, node);
         Ok(Outcome::done(true))
@@ -220,6 +222,7 @@ impl ClusterState {
             self.drop_if_removed(group_id);
         }
         note_lost_pool(self);
+        outdate_checks(self);
         true
     }
 

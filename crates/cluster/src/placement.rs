@@ -13,6 +13,7 @@ use crate::error::Refusal;
 use crate::records::{Pool, PoolState, ReplicaState, Volume};
 use crate::roster::{Duty, RosterRefusal};
 use crate::state::ClusterState;
+use crate::stops::in_maintenance;
 
 /// A pool's sort key; the lowest is best.
 type Rank = (Reverse<u64>, usize, NodeId, PoolId);
@@ -52,7 +53,7 @@ pub fn choose(
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
     for (&shard, nodes) in &shards {
         let mut ranks: Vec<Rank> = nodes.values().copied().flatten().collect();
-        let is_absent = |rank: &Rank| absent.contains(&rank.2);
+        let is_absent = |rank: &Rank| absent.contains(&rank.2) || in_maintenance(state, rank.2);
         ranks.sort_by_key(|rank| (is_absent(rank), place_among(preferred, rank.2), *rank));
         ranks.truncate(*wanted as usize);
         if count(ranks.len()) < *wanted {

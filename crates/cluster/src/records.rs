@@ -10,6 +10,7 @@ use ballast_block::{
 use crate::changes::Changes;
 use crate::roster::Duty;
 use crate::snapshots::{Ancestry, Base, Rewrites, Snapshot, SnapshotPhase, Snapshots, Start};
+use crate::stops::Maintenance;
 
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct Node {
     pub votes: bool,
     /// What the administrator wants of it.
     pub duty: Duty,
+    /// Its permission to stop.
+    pub maintenance: Option<Maintenance>,
 }
 
 impl Node {
@@ -163,6 +166,8 @@ pub struct Volume {
     pub rewrites: Rewrites,
     /// The changes of its replicas.
     pub changes: Changes,
+    /// The node that an administrator wants to lead it.
+    pub chosen_leader: Option<NodeId>,
 }
 
 impl Volume {

@@ -7,12 +7,12 @@ use crate::state::ClusterState;
 
 /// Upper bounds of the encoded length of each kind of record, in bytes, without its strings and
 /// lists: every number at its longest, with tags and lengths.
-const STATE_BYTES: usize = 128;
-const NODE_BYTES: usize = 80;
+const STATE_BYTES: usize = 160;
+const NODE_BYTES: usize = 320;
 const REMOVED_NODE_BYTES: usize = 8;
 const LABEL_BYTES: usize = 16;
 const POOL_BYTES: usize = 128;
-const VOLUME_BYTES: usize = 144;
+const VOLUME_BYTES: usize = 152;
 const LEASE_BYTES: usize = 48;
 const ANCESTRY_BYTES: usize = 256;
 const REWRITES_BYTES: usize = 256;

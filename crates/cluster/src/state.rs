@@ -12,7 +12,7 @@ use crate::leases::are_sound;
 use crate::records::{Node, Pool, Replica, Volume};
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
-use crate::{changes, roster};
+use crate::{changes, roster, stops};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -33,6 +33,8 @@ pub struct ClusterState {
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     /// The ids of the nodes that were removed. None is ever used again.
     pub(crate) removed: BTreeSet<NodeId>,
+    /// The revision at which maintenance was last granted, or a pool lost.
+    pub(crate) weakened_at: u64,
     pub(crate) pools: BTreeMap<PoolId, Pool>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: SharedMap<ReplicaId, Replica>,
@@ -118,6 +120,7 @@ impl ClusterState {
             next_replica: FIRST_REPLICA,
             nodes: BTreeMap::new(),
             removed: BTreeSet::new(),
+            weakened_at: 0,
             pools: BTreeMap::new(),
             volumes: SharedMap::default(),
             replicas: SharedMap::default(),
@@ -170,6 +173,7 @@ impl ClusterState {
             Command::FlattenVolume(it) => rewrites::flatten(self, &it),
             Command::ChangeReplicas(it) => changes::apply::apply(self, it),
             Command::Roster(it) => roster::apply::apply(self, it),
+            Command::Stop(it) => stops::apply(self, it),
         };
         match outcome {
             Ok(Outcome { reply, changed }) => {

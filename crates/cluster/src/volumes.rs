@@ -62,6 +62,7 @@ impl ClusterState {
             ancestry,
             rewrites: Rewrites::default(),
             changes: Changes::default(),
+            chosen_leader: None,
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);

@@ -10,6 +10,7 @@ use crate::changes::wire::{ChangeCommand, ChangesRecord};
 use crate::records;
 use crate::roster::wire::{JoinedReply, RosterRecord};
 use crate::snapshots::wire as snapshots;
+use crate::stops::wire::{MaintenanceRecord, StopRecord};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct CommandRecord {
@@ -17,7 +18,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -78,6 +79,8 @@ pub enum CommandKind {
     ChangeReplicas(ChangeCommand),
     #[prost(message, tag = "42")]
     Roster(RosterRecord),
+    #[prost(message, tag = "43")]
+    Stop(StopRecord),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -293,6 +296,8 @@ pub struct StateRecord {
     pub level: u32,
     #[prost(uint32, repeated, tag = "12")]
     pub removed: Vec<u32>,
+    #[prost(uint64, tag = "13")]
+    pub weakened_at: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -318,6 +323,8 @@ pub struct NodeRecord {
     /// Left out while it serves.
     #[prost(enumeration = "DutyNumber", optional, tag = "10")]
     pub duty: Option<i32>,
+    #[prost(message, optional, tag = "11")]
+    pub maintenance: Option<MaintenanceRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -392,6 +399,8 @@ pub struct VolumeRecord {
     pub rewrites: Option<Box<snapshots::RewritesRecord>>,
     #[prost(message, optional, boxed, tag = "20")]
     pub changes: Option<Box<ChangesRecord>>,
+    #[prost(uint32, optional, tag = "21")]
+    pub chosen_leader: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -15,6 +15,7 @@ use crate::common::{
 use ballast_block::checksum::crc32;
 use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, Sequence, SnapshotId};
 use ballast_cluster::changes::Step;
+use ballast_cluster::stops::StopCommand;
 use ballast_cluster::{
     AcquireLease, CloneVolume, ClusterState, Command, CommandError, CreateSnapshot, CutReport,
     LeaseMode, NodeBooted, PoolStart, PoolState, READER_VERSION, Refusal, RefusalCode, Reply,
@@ -42,6 +43,7 @@ const STATE_4: &str = include_str!("golden/state-v4.txt");
 const STATE_6: &str = include_str!("golden/state-v6.txt");
 const CHANGES_11: &str = include_str!("golden/changes-v11.txt");
 const ROSTER_11: &str = include_str!("golden/roster-v11.txt");
+const UPKEEP_11: &str = include_str!("golden/upkeep-v11.txt");
 const STATE_7: &str = include_str!("golden/state-v7.txt");
 const STATE_10: &str = include_str!("golden/state-v10.txt");
 const STATE_11: &str = include_str!("golden/state-v11.txt");
@@ -363,6 +365,19 @@ fn roster_v11() {
     ];
     commands.iter().for_each(|command| drop(state.apply(command.clone())));
     let (of_commands, of_state) = ROSTER_11.trim().split_once("\n\n").unwrap();
+    compare_commands(of_commands, commands);
+    assert_eq!(of_state, hex(&state.encode()));
+    assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));
+}
+
+#[test]
+fn upkeep_v11() {
+    use crate::stops::{end, grant, returned};
+    let mut state = with_rewrites(3);
+    let chosen = StopCommand::ChooseLeader { volume: volume_id(1), node: Some(NodeId(2)) };
+    let commands = vec![grant(&state, &[1], 9), end(1, 8), returned(1, 7), Command::Stop(chosen)];
+    commands.iter().for_each(|command| drop(state.apply(command.clone())));
+    let (of_commands, of_state) = UPKEEP_11.trim().split_once("\n\n").unwrap();
     compare_commands(of_commands, commands);
     assert_eq!(of_state, hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));

@@ -19,4 +19,5 @@ mod roster;
 mod shards;
 mod snapshot_properties;
 mod snapshots;
+mod stops;
 mod volumes;

@@ -104,6 +104,8 @@ pub enum PlantedBug {
     PromotedBehind,
     /// A disk counts as empty if both its ends are, so a pool without superblocks is formatted.
     SegmentsUnchecked,
+    /// A node calls itself caught up as soon as its pool is accepted.
+    ReadyBeforeInSync,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

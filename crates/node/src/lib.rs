@@ -28,3 +28,4 @@ pub mod repair;
 mod server;
 pub mod shards;
 mod space;
+pub mod upkeep;

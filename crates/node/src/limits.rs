@@ -2,6 +2,10 @@
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_raft_store::limits::APPEND_BYTES_MAX;
+/// Leaderships that a shard hands over at a time: few enough that their elections don't delay each
+/// other (hazard **election-storm**).
+pub const HAND_OVERS_MAX: usize = 16;
+
 /// Default memory that a node's connections share on top of their own, in bytes: sixty clients with
 /// 32 writes of 128 KiB each, or a quarter of a second of a fast network. Two other nodes may each
 /// forward as much again to this one.

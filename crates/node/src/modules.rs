@@ -24,9 +24,11 @@ use crate::peers::transfers::Transfers;
 use crate::repair::Repair;
 use crate::shards::{PoolLevels, ShardChannels, ShardRole};
 use crate::space::Space;
+use crate::upkeep::Upkeep;
 
 /// The modules of one shard, from the top down.
 pub(crate) struct Modules {
+    pub(crate) upkeep: Rc<Upkeep>,
     pub(crate) admin: Rc<Admin>,
     pub(crate) hosts: Rc<Hosts>,
     pub(crate) repair: Rc<Repair>,
@@ -83,7 +85,8 @@ impl Modules {
         let hosts = Hosts::new(&context, channels, &links, &cluster, &groups);
         let admin =
             Admin::new(&context, levels, &links, &cluster, &space, &groups, &repair, &hosts);
-        Ok(Self { admin, hosts, repair, groups, space, cluster, admission, links, context })
+        let upkeep = Upkeep::new(&context, &links, &cluster, &groups, &hosts, &admin);
+        Ok(Self { upkeep, admin, hosts, repair, groups, space, cluster, admission, links, context })
     }
 }
 

@@ -26,6 +26,7 @@ use crate::peers::inbound;
 use crate::peers::links::Handler;
 use crate::server::Server;
 use crate::shards::{self, HandOver, ShardRole, ShardWiring};
+use crate::upkeep::Upkeep;
 
 /// A running node, or one shard of it. Clones share it.
 pub struct Node {
@@ -127,7 +128,8 @@ impl Node {
     /// (`crates/node/src/groups/agenda.rs`). Retention, repair and usage poll the pool, which does
     /// not signal what they wait for. The pool's level follows events, and the rest are timers.
     fn run_background(&self) {
-        let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*self.modules;
+        let Modules { upkeep, admin, hosts, repair, groups, space, cluster, context, .. } =
+            &*self.modules;
         self.spawn(groups.clone().run_reconcile());
         self.spawn(groups.clone().run_snapshots());
         self.spawn(crate::groups::run_flattening(groups.clone()));
@@ -147,6 +149,8 @@ impl Node {
         self.spawn(groups.clone().run_renewal());
         self.spawn(admin.clone().run_pool_level());
         self.spawn(hosts.clone().run_paths());
+        self.spawn(upkeep.clone().run_leaders());
+        self.spawn(upkeep.clone().run_maintenance());
         if cluster.member().is_some() {
             self.spawn(admin.clone().run_cluster_level());
         }
@@ -172,6 +176,11 @@ impl Node {
     /// What an administrator can ask of this shard.
     pub fn admin(&self) -> &Admin {
         &self.modules.admin
+    }
+
+    /// What lets this shard stop and return unnoticed.
+    pub fn upkeep(&self) -> &Upkeep {
+        &self.modules.upkeep
     }
 
     /// Turns `Some` when the pool fails: the node must then end.

@@ -1,8 +1,9 @@
 //! How the gRPC and HTTP listeners reach the shards.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use ballast_block::NodeId;
+use ballast_block::{NodeId, ShardId};
 use ballast_node::node::Node;
 use tokio::sync::watch;
 
@@ -20,6 +21,8 @@ pub struct Access {
     pub overcommit_percent: Option<u64>,
     /// Whether the node was asked to stop.
     pub stopping: watch::Receiver<bool>,
+    /// Whether all shards were found to have caught up.
+    pub has_caught_up: Arc<AtomicBool>,
 }
 
 impl Access {
@@ -43,6 +46,38 @@ impl Access {
     /// Shard 0, which is a member of the cluster group.
     pub fn first(&self) -> &Shard {
         self.shards.first().expect("a node has a shard")
+    }
+
+    /// Checks that every replica here has been in sync since the start. Once that holds, only a
+    /// stop ends it: a rollout replaces all unready pods at once.
+    ///
+    /// # Errors
+    /// What the node waits for.
+    pub async fn caught_up(&self) -> Result<(), String> {
+        if self.has_caught_up.load(Ordering::Relaxed) {
+            return self.check_serves();
+        }
+        self.ready(false).await?;
+        let checks = self.shards.iter().map(async |shard| {
+            match shard.ask(async |node: Node| node.upkeep().check_caught_up().await).await {
+                Ok(Ok(())) => Ok(()),
+                _ if !self.is_needed(shard.id()).await => Ok(()),
+                Ok(Err(behind)) => Err(behind.to_string()),
+                Err(ended) => Err(ended.to_string()),
+            }
+        });
+        futures_util::future::try_join_all(checks).await?;
+        self.has_caught_up.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether a group counts on that shard. A dead disk whose replicas have moved blocks nothing.
+    async fn is_needed(&self, shard: ShardId) -> bool {
+        let has_replicas = async move |node: Node| {
+            let seen = node.admin().observation();
+            seen.state.pools_of(seen.own, shard).any(|pool| seen.needed_on(pool).next().is_some())
+        };
+        shard == ShardId(0) || self.first().ask(has_replicas).await.unwrap_or(true)
     }
 
     /// Checks that the node takes part in the cluster. Only shard 0 matters: the other shards start

@@ -64,7 +64,9 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::NotHeard(_)
         | AdminError::NotRead(..)
         | AdminError::NotTaken(LeaseError::NoQuorum(_)) => Code::Unavailable,
-        AdminError::LevelHeld { .. }
+        AdminError::Needed(it) if !it.lasts => Code::Aborted,
+        AdminError::Needed(_)
+        | AdminError::LevelHeld { .. }
         | AdminError::LevelTooLow { .. }
         | AdminError::CantMove { .. }
         | AdminError::PoolKept(_)

@@ -1,6 +1,7 @@
 //! Implements the generated `Admin` service trait.
 
 mod asking;
+mod stops;
 
 use ballast_api::v1::admin_server::Admin;
 use ballast_api::v1::volume_source::Source;
@@ -321,7 +322,7 @@ impl Admin for Service {
         &self,
         request: Request<api::MoveLeaderRequest>,
     ) -> Result<Response<api::MoveLeaderResponse>, Status> {
-        let api::MoveLeaderRequest { volume, node } = request.get_ref();
+        let api::MoveLeaderRequest { volume, node, .. } = request.get_ref();
         let change = Change::asked(&request, "move leader", &format!("{volume} to {node}"));
         let request = request.into_inner();
         let moved = async {
@@ -406,6 +407,20 @@ impl Admin for Service {
         let change = Change::asked(&request, what, node);
         let done = self.ask(|node| nodes::cordon(node, request.into_inner())).await;
         change.came_to(done.flatten()).map(Response::new)
+    }
+
+    async fn check_stop(
+        &self,
+        request: Request<api::CheckStopRequest>,
+    ) -> Result<Response<api::CheckStopResponse>, Status> {
+        stops::check(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_maintenance(
+        &self,
+        request: Request<api::SetMaintenanceRequest>,
+    ) -> Result<Response<api::SetMaintenanceResponse>, Status> {
+        stops::set_maintenance(self, request).await.map(Response::new)
     }
 
     async fn remove_node(

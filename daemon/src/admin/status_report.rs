@@ -289,6 +289,7 @@ impl StatusReport {
             learner: !node.votes,
             cordoned: node.duty == Duty::Cordoned,
             leaving: node.duty == Duty::Leaving,
+            maintenance_until_ms: node.maintenance.as_ref().map(|it| it.until_ms),
             version: version.to_owned(),
             nbd_addresses: nbd.filter(|it| !it.starts_with("unix:")).cloned().collect(),
             nvme_address: self.node_report(node.id).map_or("", |it| &it.nvme_address).to_owned(),

@@ -224,6 +224,8 @@ pub async fn move_leader(
         return Err(status(AdminError::CantMove { volume: request.volume, node: target, reason }));
     }
     node.admin().move_leader(&request.volume, target).await.map_err(status)?;
+    let chosen = request.stay.then_some(target);
+    node.admin().choose_leader(&request.volume, chosen).await.map_err(status)?;
     Ok(api::MoveLeaderResponse { leader_node: target.0 })
 }
 

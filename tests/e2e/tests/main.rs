@@ -39,6 +39,7 @@ mod sessions;
 mod shards;
 mod snapshots;
 mod space;
+mod stops;
 mod stored;
 mod upgrade;
 mod vm;

@@ -44,5 +44,6 @@ mod scrub;
 mod shards;
 mod snapshot_control;
 mod snapshots;
+mod stops;
 mod tier;
 mod verify;

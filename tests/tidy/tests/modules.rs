@@ -15,6 +15,7 @@ const NODE: Floors = &[
     &["server"],
     &["modules"],
     &["offline"],
+    &["upkeep"],
     &["admin"],
     &["hosts"],
     &["repair"],

@@ -16,6 +16,7 @@ use crate::placement;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::roster::Duty;
 use crate::state::ClusterState;
+use crate::stops::in_maintenance;
 
 /// What an administrator wants of a volume's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,11 +168,13 @@ fn surplus(
     observed: &Observed,
 ) -> Result<Vec<ReplicaId>, ChangeRefusal> {
     let mut all: Vec<&Replica> = state.replicas_of(volume.group_id).collect();
-    let in_sync = all.iter().filter(|it| observed.in_sync.contains(&it.node)).count();
+    let mut fit = observed.in_sync.clone();
+    fit.retain(|&node| !in_maintenance(state, node));
+    let in_sync = all.iter().filter(|it| fit.contains(&it.node)).count();
     if in_sync < count as usize {
         return Err(ChangeRefusal::TooFewInSync { volume: volume.name.clone(), count, in_sync });
     }
-    all.sort_by_key(|replica| placement::place_among(&observed.in_sync, replica.node));
+    all.sort_by_key(|replica| placement::place_among(&fit, replica.node));
     Ok(all[count as usize..].iter().map(|replica| replica.id).collect())
 }
 
@@ -280,6 +283,9 @@ fn check_pool(
     }
     if !placement::is_open_for(state, pool.node, volume) {
         return Err(Obstacle::Cordoned);
+    }
+    if in_maintenance(state, pool.node) {
+        return Err(Obstacle::InMaintenance);
     }
     if counts.get(&pool.id).is_some_and(|&count| count >= POOL_REPLICAS_MAX) {
         return Err(Obstacle::Crowded);

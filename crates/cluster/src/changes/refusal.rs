@@ -98,6 +98,8 @@ pub enum Obstacle {
     Crowded,
     #[error("is cordoned or leaving (`ballastctl node list`)")]
     Cordoned,
+    #[error("is in maintenance")]
+    InMaintenance,
     #[error("has no replica of its source {0:?}")]
     NoBase(String),
     #[error("does not answer, so start it first")]

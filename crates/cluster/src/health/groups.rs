@@ -2,7 +2,7 @@
 
 use ballast_block::{Feature, GroupId, NodeId, PoolId, ShardId};
 
-use super::{NodeReportV1, Observation, ReplicaReportV1, Role, StallV1, of_group};
+use super::{Observation, ReplicaReportV1, Role, StallV1, of_group};
 use crate::{Node, Replica, ReplicaState, Volume, VolumePhase};
 
 /// How a volume is.
@@ -44,12 +44,13 @@ impl Observation {
     /// Counts the in-sync members of the cluster group on nodes other than `without`.
     pub fn members_in_sync_without(&self, without: NodeId) -> usize {
         let all = self.reports.get(&ShardId(0)).into_iter().flatten();
-        let others = all.filter(|(node, _)| **node != without);
-        let is_in_sync = |report: &NodeReportV1| {
-            let mut replicas = report.replicas.iter();
-            replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && self.says_in_sync(it))
-        };
-        others.filter(|(_, report)| is_in_sync(report)).count()
+        all.filter(|(node, _)| **node != without && self.is_member_in_sync(**node)).count()
+    }
+
+    /// Whether the node votes in the cluster group, and is in sync.
+    pub fn is_member_in_sync(&self, node: NodeId) -> bool {
+        let mut replicas = self.node_report(node).into_iter().flat_map(|it| &it.replicas);
+        replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && self.says_in_sync(it))
     }
 
     /// Counts a group's replicas outside a node that are in sync, or may turn out to be once an

@@ -8,6 +8,7 @@ mod guards;
 mod pools;
 mod provisioning;
 mod reports;
+mod stops;
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -23,6 +24,7 @@ pub use self::provisioning::{
 pub use self::reports::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, Role, StallV1, WriterV1,
 };
+pub use self::stops::Shortfall;
 use crate::{ClusterState, Replica};
 
 /// One shard's reports, from each node that answered.

@@ -1,7 +1,9 @@
-//! Why a node may not join or leave.
+//! Why a node may not join, stop or leave.
 
 use ballast_block::NodeId;
 use thiserror::Error;
+
+use crate::error::RefusalCode;
 
 /// Why a change of the roster was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -40,6 +42,18 @@ pub enum RosterRefusal {
          Run `ballastctl volume delete {volume}` first, and create it again"
     )]
     CreationNeedsIt { name: String, volume: String },
+    #[error(
+        "nodes {name} and {other} are not of one zone or rack: take them into maintenance one after \
+         the other"
+    )]
+    TwoDomains { name: String, other: String },
+    #[error(
+        "node {name} may not stop while {other} is in maintenance: restart that one, or run \
+         `ballastctl node maintenance {other} --end`"
+    )]
+    OtherInMaintenance { name: String, other: String },
+    #[error("the cluster has changed since the stop was checked: ask again")]
+    StopOutdated,
     #[error("the cluster has given the id {} to a machine that joins: list this one under another", node.0)]
     IdTaken { node: NodeId },
     #[error("a node has the highest possible id, so none can be given out: list new nodes instead")]
@@ -49,4 +63,13 @@ pub enum RosterRefusal {
          see `ballastctl node list`, and `ballastctl node uncordon`"
     )]
     TooFewServing { volume: String, wanted: u32, serving: u32 },
+}
+
+impl RosterRefusal {
+    pub(crate) fn code(&self) -> RefusalCode {
+        match self {
+            Self::OtherInMaintenance { .. } | Self::StopOutdated => RefusalCode::Aborted,
+            _ => RefusalCode::FailedPrecondition,
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Why an administrator's request was not carried out.
 
 use ballast_block::{Level, NodeId};
-use ballast_cluster::health::Objection;
+use ballast_cluster::health::{Objection, Shortfall};
 use ballast_cluster::{InTheWay, Refusal};
 use thiserror::Error;
 
@@ -16,6 +16,12 @@ pub enum AdminError {
     /// The nodes' reports speak against abandoning a pool. Nothing was proposed.
     #[error(transparent)]
     PoolKept(#[from] Objection),
+    /// A group needs a node that is to stop.
+    #[error(
+        "maintenance is not granted, because {0}: see `ballastctl node ok-to-stop`, or accept the \
+         outage with --force"
+    )]
+    Needed(Shortfall),
     /// There is no such volume.
     #[error("there is no volume {0:?}: see the list of volumes")]
     VolumeUnknown(String),

@@ -61,7 +61,7 @@ const COUNTERS: [(&str, &str); 28] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 63] = [
+const GAUGES: [(&str, &str); 65] = [
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
     ("ballast_volume_snapshots", "The volume's snapshots, without deleted ones."),
@@ -120,6 +120,8 @@ const GAUGES: [(&str, &str); 63] = [
     ("ballast_scrub_unmended_blocks", "Damaged blocks that no peer could give."),
     ("ballast_raft_differing_blocks", "Blocks that another replica has otherwise."),
     ("ballast_peer_link_up", "Whether there is a link to the peer."),
+    ("ballast_peer_maintenance", "Whether the peer is in maintenance."),
+    ("ballast_node_info", "Always 1; has the name by which peers know this node."),
     ("ballast_attachments", "Clients of this node that may write."),
     ("ballast_replicas", "Replicas of volumes that run on this node."),
     ("ballast_raft_leader", "Whether this node's replica leads, and a majority follows it."),
@@ -372,7 +374,10 @@ fn clients(admin: &Admin) {
 }
 
 fn peers(admin: &Admin) {
+    gauge!("ballast_node_info", "name" => peer_name(admin, admin.config.node)).set(1.0);
     for peer in admin.members().peers() {
+        let rests = ballast_cluster::stops::in_maintenance(&admin.cluster.state(), peer.node);
+        gauge!("ballast_peer_maintenance", "peer" => peer.name.clone()).set(flag(rests));
         let up = admin.links.peer(peer.node).is_some();
         gauge!("ballast_peer_link_up", "peer" => peer.name.clone()).set(flag(up));
         for (lane, name) in [(Lane::Data, "data"), (Lane::Control, "control")] {

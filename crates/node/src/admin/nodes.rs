@@ -1,10 +1,13 @@
-//! Cordons nodes, and begins their removal. The cluster group's leader completes it.
+//! Cordons nodes, grants their maintenance, and begins their removal, which the cluster group's
+//! leader completes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{Feature, NodeId};
 use ballast_cluster::health::Observation;
 use ballast_cluster::roster::{self, RosterCommand};
+use ballast_cluster::stops::{self, StopCommand};
 use ballast_cluster::{Command, Reply};
 
 use super::{Admin, AdminError};
@@ -16,6 +19,39 @@ impl Admin {
     /// [`AdminError`].
     pub async fn cordon(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
         self.change_roster(RosterCommand::Cordon { node, on }).await
+    }
+
+    /// Lets nodes stop, for `lasts` at most. Without `force`, every group must keep a majority in
+    /// sync by `seen`, which has the reports of all shards.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn begin_maintenance(
+        &self,
+        seen: &Observation,
+        nodes: BTreeSet<NodeId>,
+        lasts: Duration,
+        force: bool,
+    ) -> Result<(), AdminError> {
+        self.need(Feature::Upkeep, "stops under maintenance").await?;
+        stops::check_domain(&seen.state, &nodes)?;
+        let needing = seen.shortfalls(&nodes);
+        if let Some(worst) = needing.iter().min_by_key(|it| !it.lasts).filter(|_| !force) {
+            return Err(AdminError::Needed(worst.clone()));
+        }
+        let until_ms = self.env.wall_ms().saturating_add(lasts.as_millis() as u64);
+        let seen_revision = seen.state.revision();
+        self.decide(Command::Stop(StopCommand::Grant { nodes, seen_revision, until_ms })).await
+    }
+
+    /// Ends a node's maintenance, if this node knows of one.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn end_maintenance(&self, node: NodeId) -> Result<(), AdminError> {
+        let granted = self.cluster_state().node(node).and_then(|it| it.maintenance.clone());
+        let Some(until_ms) = granted.map(|it| it.until_ms) else { return Ok(()) };
+        self.decide(Command::Stop(StopCommand::End { node, until_ms })).await
     }
 
     /// Begins to remove a node, and returns whether that has ended within `patience`. It must have
@@ -45,7 +81,12 @@ impl Admin {
 
     async fn change_roster(&self, command: RosterCommand) -> Result<(), AdminError> {
         self.need(Feature::Roster, "cordons and removals of nodes").await?;
-        match self.cluster.propose(&Command::Roster(command)).await? {
+        self.decide(Command::Roster(command)).await
+    }
+
+    /// Proposes a command whose reply says only whether it was refused.
+    pub(crate) async fn decide(&self, command: Command) -> Result<(), AdminError> {
+        match self.cluster.propose(&command).await? {
             Reply::Refused(refusal) => Err(refusal.into()),
             _ => Ok(()),
         }

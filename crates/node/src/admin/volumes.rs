@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
-use ballast_block::{NodeId, VolumeId};
+use ballast_block::{Feature, NodeId, VolumeId};
 use ballast_cluster::health::Role;
+use ballast_cluster::stops::{self, StopCommand};
 use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
 use ballast_env::clock::Instant;
 
@@ -217,6 +218,11 @@ impl Admin {
             let reason = "it has no replica there; `ballastctl volume show` lists them".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
+        if stops::in_maintenance(&self.cluster_state(), node) {
+            let reason = "it is in maintenance".to_owned();
+            return Err(AdminError::CantMove { volume: volume.name, node, reason });
+        }
+        let ask = MoveLeaderV1::new(node, None);
         let env = &self.env;
         let end = env.now().after(MOVED_MAX);
         let mut reason = "no leader answers; check the volume's nodes".to_owned();
@@ -226,11 +232,15 @@ impl Admin {
                     replica.group_id == volume.group_id.0 && replica.role() == Role::Leader
                 });
                 if leads && leader == node {
+                    if self.cluster_state().level().has(Feature::Upkeep) {
+                        // It leads even if this is lost.
+                        let _ = self.ask_to_move(node, &volume, MoveLeaderV1::holding(node)).await;
+                    }
                     self.hosts.move_paths(volume.group_id, node).await;
                     return Ok(());
                 }
                 if leads
-                    && let Ok(Moved::Refused(why)) = self.ask_to_move(leader, &volume, node).await
+                    && let Ok(Moved::Refused(why)) = self.ask_to_move(leader, &volume, ask).await
                 {
                     reason = why;
                 }
@@ -240,17 +250,32 @@ impl Admin {
         Err(AdminError::CantMove { volume: volume.name, node, reason })
     }
 
+    /// Sets or clears the node that a volume's lead returns to, wherever its writer is.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn choose_leader(
+        &self,
+        name_or_id: &str,
+        node: Option<NodeId>,
+    ) -> Result<(), AdminError> {
+        let volume = self.find_any_volume(name_or_id).await?;
+        if node.or(volume.chosen_leader).is_none() {
+            return Ok(());
+        }
+        self.need(Feature::Upkeep, "leaders that stay").await?;
+        self.decide(Command::Stop(StopCommand::ChooseLeader { volume: volume.id, node })).await
+    }
+
     async fn ask_to_move(
         &self,
         leader: NodeId,
         volume: &Volume,
-        node: NodeId,
+        ask: MoveLeaderV1,
     ) -> Result<Moved, Redirect> {
         if leader == self.config.node {
-            return self.groups.move_leader_here(volume.group_id, node).await;
+            return self.groups.answer_move_leader(volume.group_id, ask).await;
         }
-        self.groups
-            .ask_to_move(volume.group_id, leader, MoveLeaderV1::new(node, None), CALL_MAX)
-            .await
+        self.groups.ask_to_move(volume.group_id, leader, ask, CALL_MAX).await
     }
 }

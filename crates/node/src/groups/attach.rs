@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
+use ballast_cluster::stops;
 use ballast_volume::command::{self, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 
@@ -137,7 +138,13 @@ async fn admit(
 
 /// Hands the lead to the node that serves the writer, if it has a replica in sync. Best effort.
 async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: NodeId) {
-    if groups.config.leader_follows_writer && node != groups.config.node {
+    let is_wanted = {
+        let state = groups.cluster.state();
+        let volume = state.volume_of_group(member.group().replica().group_id());
+        let chosen = volume.and_then(|it| stops::chosen_leader(&state, it));
+        chosen.is_none_or(|it| it == node) && !stops::in_maintenance(&state, node)
+    };
+    if is_wanted && groups.config.leader_follows_writer && node != groups.config.node {
         let _ = hand_over(member.group(), node).await;
     }
 }

@@ -1,9 +1,12 @@
 //! Moves a group's leadership: to the writer's node, away from a leader that is cut off, or on
 //! request.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_cluster::stops::in_maintenance;
 use ballast_volume::group::Group;
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
@@ -26,6 +29,9 @@ pub struct MoveLeaderV1 {
     /// = none.
     #[prost(uint64, tag = "2")]
     suspect: u64,
+    /// An administrator wants the receiver to lead, so it is not to give way by itself.
+    #[prost(bool, tag = "3")]
+    holds: bool,
 }
 
 impl Call for MoveLeaderV1 {
@@ -46,7 +52,29 @@ impl Call for TakeLeadV1 {
 
 impl MoveLeaderV1 {
     pub(crate) fn new(to: NodeId, suspect: Option<ReplicaId>) -> Self {
-        Self { node: to.0, suspect: suspect.map_or(0, |replica| replica.0) }
+        Self { node: to.0, suspect: suspect.map_or(0, |replica| replica.0), holds: false }
+    }
+
+    /// For a `leader` that an administrator has asked for.
+    pub(crate) fn holding(leader: NodeId) -> Self {
+        Self { holds: true, ..Self::new(leader, None) }
+    }
+}
+
+/// The terms in which groups are led here because an administrator asked for that.
+#[derive(Default)]
+pub(crate) struct HeldLeads(RefCell<BTreeMap<GroupId, u64>>);
+
+impl HeldLeads {
+    pub(crate) fn has(&self, group: &Group) -> bool {
+        let held = self.0.borrow().get(&group.replica().group_id()).copied();
+        held.is_some() && held == group.leading_term()
+    }
+
+    fn add(&self, groups: &Groups, group_id: GroupId) {
+        let (mut held, term_of) = (self.0.borrow_mut(), |id| groups.group(id)?.leading_term());
+        held.retain(|&id, term| term_of(id) == Some(*term));
+        held.extend(term_of(group_id).map(|term| (group_id, term)));
     }
 }
 
@@ -93,6 +121,10 @@ impl MovedV1 {
 }
 
 impl Groups {
+    pub(crate) fn held_leads(&self) -> &HeldLeads {
+        &self.held_leads
+    }
+
     /// Transfers leadership to another connected, in-sync member, and returns that member's node.
     /// Prefers the next replica by id, so that repeated transfers reach every member in turn.
     pub(crate) async fn pass_lead_on(&self, group: &Group) -> Option<NodeId> {
@@ -101,6 +133,8 @@ impl Groups {
         let mut heirs = self.other_members(group);
         let behind = heirs.partition_point(|(_, id)| *id < own);
         heirs.rotate_left(behind);
+        // One in maintenance would hand it straight back.
+        heirs.sort_by_key(|(node, _)| in_maintenance(&self.cluster.state(), *node));
         for (node, _) in heirs {
             let is_there = self.links.connection(node, Lane::Control).is_ok();
             if is_there && hand_over(group, node).await.is_ok() {
@@ -153,6 +187,9 @@ impl Groups {
         group_id: GroupId,
         ask: MoveLeaderV1,
     ) -> Result<Moved, Redirect> {
+        if ask.holds {
+            self.held_leads.add(self, group_id);
+        }
         let (to, suspect) =
             (NodeId(ask.node), (ask.suspect != 0).then_some(ReplicaId(ask.suspect)));
         let led = self.group(group_id).filter(|group| group.leading_term().is_some());
@@ -175,7 +212,7 @@ impl Groups {
     }
 }
 
-pub(super) async fn hand_over(group: &Group, node: NodeId) -> Result<(), String> {
+pub(crate) async fn hand_over(group: &Group, node: NodeId) -> Result<(), String> {
     let target = voter_on(group, node)?;
     if !group.has_caught_up(target).await {
         return Err(format!("the replica on {node} is behind; wait until it is in sync"));

@@ -70,7 +70,7 @@ pub(crate) use self::content::ContentReplyV1;
 pub(crate) use self::fetch::{NoCopy, Told};
 pub(crate) use self::flattening::run_flattening;
 pub(crate) use self::forgotten::{answer_forgotten, answer_log_end};
-pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1};
+pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
 pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
 pub(crate) use self::quiesce::answer_sleep;
 pub(crate) use self::raft_server::serve_append_stream;
@@ -110,6 +110,7 @@ pub(crate) struct Groups {
     member_agenda: Agenda,
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
+    held_leads: leadership::HeldLeads,
     /// Blocks that a read found damaged, and no other replica supplied.
     unserved: unserved::Unserved,
     /// Attachments that a client of this node holds now.
@@ -150,6 +151,7 @@ impl Groups {
             snapshot_agenda: Agenda::new(SAFETY_PASS),
             member_agenda: Agenda::new(SAFETY_PASS),
             led: Cell::new(None),
+            held_leads: leadership::HeldLeads::default(),
             unserved: unserved::Unserved::default(),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),

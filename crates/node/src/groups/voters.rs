@@ -93,15 +93,17 @@ impl Voters {
         let candidates = members.nodes().map(|(&id, &Member { node })| {
             let (member, record) = (ReplicaId(id), state.node(node));
             let behind_since = self.behind_since.get(&member);
+            // Neither gains nor loses a vote, because it is about to stop and to return.
+            let rests = record.is_some_and(|it| it.maintenance.is_some());
             Candidate {
                 member,
                 node,
                 zone: record.and_then(|it| it.labels.get(ZONE_LABEL)).map_or("", |zone| zone),
                 votes: members.voter_ids().any(|voter| voter == id),
                 leads: member == group.replica().id(),
-                is_caught_up: behind_since.is_none() || is_hasty(groups),
+                is_caught_up: behind_since.is_none() && !rests || is_hasty(groups),
                 is_unfit: roster::member_of(state, node) != Some(member)
-                    || behind_since.is_some_and(is_long),
+                    || behind_since.is_some_and(is_long) && !rests,
                 is_leaving: roster::is_leaving(state, node),
             }
         });

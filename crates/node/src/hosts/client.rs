@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, IoError, NodeId};
 use ballast_cluster::Volume;
+use ballast_cluster::stops::in_maintenance;
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::Origin;
 use ballast_volume::split::Operation;
@@ -274,6 +275,10 @@ impl VolumeClient {
         let start = self.hosts.env.now();
         let mut backoff = Backoff::new();
         let mut perhaps_proposed = false;
+        // While this host was idle, its leader may have handed over and been switched off.
+        self.search.doubt(|&leader| {
+            leader != self.hosts.config.node && in_maintenance(&self.hosts.cluster.state(), leader)
+        });
         loop {
             let target = self.target();
             match self.attempt(target, request.number, &operation).await {

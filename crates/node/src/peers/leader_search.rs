@@ -50,6 +50,13 @@ impl LeaderSearch {
             .or(members.first().copied())
     }
 
+    /// Has the others asked first if the remembered leader `may_be_gone`.
+    pub(crate) fn doubt(&self, may_be_gone: impl FnOnce(&NodeId) -> bool) {
+        if let Some(leader) = self.leader.get().filter(may_be_gone) {
+            self.failed(leader, Redirect::Unavailable);
+        }
+    }
+
     /// `node` has answered as the leader.
     pub(crate) fn found(&self, node: NodeId) {
         self.leader.set(Some(node));

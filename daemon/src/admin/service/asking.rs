@@ -89,6 +89,15 @@ impl Service {
         self.status_report_of(Cover::All).await
     }
 
+    /// A status report whose state has all that the cluster decided before this call.
+    pub(super) async fn fresh_status_report(&self) -> Result<StatusReport, Status> {
+        self.check_is_not_refused().await?;
+        self.ask(async |node: Node| node.admin().hear_all().await)
+            .await?
+            .map_err(errors::status)?;
+        self.status_report().await
+    }
+
     /// Refuses a list on a node that knows nothing yet: it would look like an empty cluster's.
     pub(super) async fn check_has_joined(&self) -> Result<(), Status> {
         self.check_is_not_refused().await?;

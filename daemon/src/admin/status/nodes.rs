@@ -138,6 +138,9 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
                     "has begun to join, and does not answer at {address}: see its log, or give it up with `ballastctl node remove {name}`"
                 ),
             ),
+            (None, None) if node.maintenance.is_some() => {
+                ("node-down", "is down for maintenance: start it when that is done".to_owned())
+            }
             (None, None) if node.replacing => ("node-down", "waits for its new pool".to_owned()),
             (None, None) if !is_configured => (
                 "node-down",

@@ -5,7 +5,7 @@ use ballast_block::show::{show_seconds, show_size};
 use ballast_block::{Feature, Level};
 use ballast_node::cluster::health::{Provisioning, handle};
 use ballast_node::cluster::roster::Duty;
-use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
+use ballast_node::cluster::{Node, Replica, ReplicaState, Volume, VolumePhase};
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -24,6 +24,7 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
             );
             notes.push(reason(api::ClusterHealth::Ok, "node-cordoned", &node.name, message));
         }
+        notes.extend(maintenance(status_report, node));
         let theirs = status_report.node_report(node.id).map_or(0, |report| report.wall_ms);
         let apart = theirs.abs_diff(status_report.wall_ms());
         if theirs != 0 && apart > CLOCKS_APART_MS {
@@ -52,6 +53,16 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
     notes.extend(status_report.state.volumes().filter_map(|it| changing(status_report, it)));
     super::snapshots::notes(status_report, &mut notes);
     notes
+}
+
+fn maintenance(status_report: &StatusReport, node: &Node) -> Option<api::HealthReason> {
+    let left_ms = node.maintenance.as_ref()?.until_ms.saturating_sub(status_report.wall_ms());
+    let (name, left) = (&node.name, show_seconds(left_ms / 1000));
+    let message = format!(
+        "node {name} may stop. That ends when it has restarted and is in sync, in {left} at the \
+         latest, or by `ballastctl node maintenance {name} --end`"
+    );
+    Some(reason(api::ClusterHealth::Ok, "node-maintenance", name, message))
 }
 
 /// A new volume that can't become ready, because too many of its replicas are away or lost.

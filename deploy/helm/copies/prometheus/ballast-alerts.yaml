@@ -18,7 +18,13 @@ groups:
           description: "The nodes are down, or Prometheus can't reach their port 7432. Start them: the cluster serves as soon as a majority runs."
           runbook: "docs/guide/trouble.md#no-answer-at-all-ballastclusterdown"
       - alert: BallastNodeDown
-        expr: up == 0 and on (job, instance) (last_over_time(ballast_node_ready[1d]) or ALERTS{alertname="BallastNodeDown"})
+        # Two days, because maintenance may silence it for one.
+        expr: |
+          up == 0 and on (job, instance) (last_over_time(ballast_node_ready[2d]) or ALERTS{alertname="BallastNodeDown"})
+          unless on (job, instance) (
+            last_over_time(ballast_node_info[1d])
+              and on (job, name) label_replace(ballast_peer_maintenance == 1, "name", "$1", "peer", "(.*)")
+          )
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -97,7 +103,7 @@ groups:
           description: "The cluster has not accepted its pool, the shard hangs, or its pool has failed. The node's log gives the cause."
           runbook: "docs/guide/trouble.md#a-node-or-pool-is-down"
       - alert: BallastPeerLinkDown
-        expr: ballast_peer_link_up == 0
+        expr: ballast_peer_link_up == 0 unless on (job, peer) ballast_peer_maintenance == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -122,7 +128,7 @@ groups:
           description: "Delete or trim volumes on its pool, or replace the pool by a larger one."
           runbook: "docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
       - alert: BallastReplicaLags
-        expr: ballast_raft_follower_lag_entries > 10000
+        expr: ballast_raft_follower_lag_entries > 10000 unless on (job, peer) ballast_peer_maintenance == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -68,8 +68,11 @@ impl Cluster {
     #[track_caller]
     pub fn move_leader(&self, volume: &str, node: u32) {
         wait::until_true(&format!("the leader on node {node}"), READY, || {
-            let request =
-                || api::MoveLeaderRequest { volume: volume.into(), node: node.to_string() };
+            let request = || api::MoveLeaderRequest {
+                volume: volume.into(),
+                node: node.to_string(),
+                stay: false,
+            };
             let moved = self.ask(node, async |client| client.move_leader(request()).await);
             matches!(moved, Some(Ok(answer)) if answer.get_ref().leader_node == node)
         });

@@ -39,7 +39,10 @@ pub(super) async fn carry_out(world: World, node: Node, act: Act) {
                 let _ = node.admin().raise_level().await;
             }
         }
-        Act::Stop => node.stop().await,
+        Act::Stop => {
+            node.upkeep().hand_over_all().await;
+            node.stop().await;
+        }
         Act::PurgeLogs => {
             let _ = node.pool().checkpoint().await;
             for member in

@@ -150,6 +150,7 @@ const PLANTS: &[(&str, Plant)] = &[
     ("offer-without-terms", Plant::Bug(PlantedBug::OfferWithoutTerms)),
     ("voter-removed", Plant::Bug(PlantedBug::VoterRemoved)),
     ("promoted-behind", Plant::Bug(PlantedBug::PromotedBehind)),
+    ("ready-before-in-sync", Plant::Bug(PlantedBug::ReadyBeforeInSync)),
     ("segments-unchecked", Plant::Bug(PlantedBug::SegmentsUnchecked)),
     ("near-is-in-sync", Plant::Bug(PlantedBug::NearIsInSync)),
     ("hidden-moves", Plant::HiddenMoves),

@@ -87,7 +87,7 @@ pub enum Command {
     /// Say which host may use a volume, and in which way
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// List, show, cordon and remove nodes
+    /// List and show nodes, prepare their stops, cordon and remove them
     #[command(subcommand)]
     Node(crate::nodes::NodeCommand),
     /// List pools, and replace lost ones
@@ -192,6 +192,10 @@ pub enum VolumeCommand {
         /// The node's name or number
         #[arg(long)]
         node: String,
+        /// Keep it there when hosts attach elsewhere, and bring it back after the node's restarts;
+        /// the command without this ends that
+        #[arg(long)]
+        stay: bool,
     },
     /// Read all that a volume reads from the disks of all its replicas, repair what is damaged, and
     /// compare them

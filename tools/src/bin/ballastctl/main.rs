@@ -22,6 +22,7 @@ mod replicas;
 mod rewrites;
 mod run;
 mod snapshots;
+mod stops;
 mod table;
 mod time;
 mod verify;
@@ -66,6 +67,7 @@ fn print(answer: &str) -> ExitCode {
 
 fn fail(failure: &Failure) -> ExitCode {
     if let Failure::NotWell { answer, .. }
+    | Failure::Needed(answer)
     | Failure::Degraded(answer)
     | Failure::Unavailable(answer) = failure
     {

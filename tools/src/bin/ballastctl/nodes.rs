@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::cli::Cli;
 use crate::render::Answer;
 use crate::run::{Failure, all, show, show_named};
-use crate::{confirm, record};
+use crate::{confirm, record, stops};
 
 /// What to do with nodes.
 #[derive(Debug, Subcommand)]
@@ -21,6 +21,14 @@ pub enum NodeCommand {
         /// Name or number
         node: String,
     },
+    /// Tell by the exit code whether every volume keeps a majority in sync without these nodes
+    OkToStop {
+        /// Names or numbers
+        #[arg(required = true)]
+        nodes: Vec<String>,
+    },
+    /// Get permission to stop nodes, and move their leaders away
+    Maintenance(stops::Maintenance),
     /// Keep new volumes and moved replicas off a node
     Cordon {
         /// Name or number
@@ -89,6 +97,8 @@ pub async fn run(cli: &Cli, client: &Client, command: &NodeCommand) -> Result<St
         NodeCommand::Show { node } => {
             Ok(show_named(cli, client, &detail(client, node).await?).await)
         }
+        NodeCommand::OkToStop { nodes } => stops::ok_to_stop(cli, client, nodes).await,
+        NodeCommand::Maintenance(it) => stops::maintenance(cli, client, it).await,
         NodeCommand::Cordon { node } | NodeCommand::Uncordon { node } => {
             let cordoned = matches!(command, NodeCommand::Cordon { .. });
             client.cordon_node(v1::CordonNodeRequest { node: node.clone(), cordoned }).await?;

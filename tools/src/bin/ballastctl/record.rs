@@ -396,6 +396,7 @@ impl From<v1::Node> for Node {
     fn from(it: v1::Node) -> Self {
         let state = match it.state() {
             _ if it.leaving => "leaving",
+            _ if it.maintenance_until_ms.is_some() => "maintenance",
             _ if it.cordoned => "cordoned",
             v1::NodeState::Unspecified => "unknown",
             v1::NodeState::Registered => "registered",

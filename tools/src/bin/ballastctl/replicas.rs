@@ -19,7 +19,7 @@ use crate::line::Line;
 use crate::names::{learn, node_name};
 use crate::record::{Volume, VolumeDetail};
 use crate::render::Answer;
-use crate::run::{Failure, show_named};
+use crate::run::{Failure, afresh, show_named};
 use crate::verify;
 
 /// The pause between two polls of the volume.
@@ -169,11 +169,6 @@ pub async fn relocate(cli: &Cli, client: &Client, it: &Move) -> Result<String, F
         }
     };
     Ok(show_named(cli, client, &Changed(after)).await)
-}
-
-/// Each call has the whole time-out, because a change takes as long as it takes.
-fn afresh(cli: &Cli, client: &Client) -> Client {
-    client.clone().with_deadline(Instant::now() + cli.timeout)
 }
 
 async fn ask(

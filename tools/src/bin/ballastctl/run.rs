@@ -77,6 +77,12 @@ pub enum Failure {
     /// A removal has begun, and not ended.
     #[error("node {0} is not removed yet, and the cluster goes on with that. It waits for {1}")]
     StillLeaving(String, String),
+    /// `ok-to-stop` has found groups that need the nodes. Holds the list to print.
+    #[error("not safe to stop: wait for replicas to catch up (`ballastctl status`), or move them")]
+    Needed(String),
+    /// Maintenance was granted, and stopping would still be noticed.
+    #[error("maintenance is granted, but do not stop yet: {0}; the same command waits again")]
+    NotIdle(String),
     /// Forcing a lease needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not taken by force: there is no terminal to ask on; give --yes")]
     NobodyToAskForForce(String),
@@ -263,8 +269,9 @@ async fn volume(
         VolumeCommand::Flatten(it) => rewrites::flatten(cli, client, it).await,
         VolumeCommand::Set(it) => replicas::set(cli, client, it).await,
         VolumeCommand::Move(it) => replicas::relocate(cli, client, it).await,
-        VolumeCommand::MoveLeader { volume, node } => {
-            let request = v1::MoveLeaderRequest { volume: volume.clone(), node: node.clone() };
+        VolumeCommand::MoveLeader { volume, node, stay } => {
+            let request =
+                v1::MoveLeaderRequest { volume: volume.clone(), node: node.clone(), stay: *stay };
             let leader_node = client.move_leader(request).await?.leader_node;
             Ok(show_named(cli, client, &record::LeaderMoved { leader_node }).await)
         }
@@ -316,6 +323,11 @@ pub async fn show_named(cli: &Cli, client: &Client, answer: &impl Answer) -> Str
         names::learn(client).await;
     }
     show(cli, answer)
+}
+
+/// Gives the next call the whole time-out, for a command that waits as long as its work takes.
+pub fn afresh(cli: &Cli, client: &Client) -> Client {
+    client.clone().with_deadline(Instant::now() + cli.timeout)
 }
 
 /// Renders a result in the requested format.

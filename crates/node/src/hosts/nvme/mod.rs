@@ -17,7 +17,7 @@ mod poll;
 mod size;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
@@ -110,6 +110,17 @@ impl Hosts {
         let open = living.values().filter(|it| it.client().is_some()).count();
         let (connections, timed_out) = (self.nvme.connections(), self.nvme.timed_out.get());
         NvmeCounts { connections, open, standby: living.len() - open, timed_out }
+    }
+
+    /// Whether a host has a usable path to the volume through this node, open or not.
+    pub(crate) fn has_path(&self, group_id: GroupId) -> bool {
+        self.nvme.of_volume(group_id).iter().any(|it| it.activity.has_io_queue())
+    }
+
+    /// The volumes that have an open path of a writer here.
+    pub(crate) fn volumes_written_by_nvme(&self) -> BTreeSet<GroupId> {
+        let writers = self.nvme.all().into_iter().filter(|it| !it.target.read_only);
+        writers.filter(|it| it.client().is_some()).map(|it| it.target.group_id).collect()
     }
 
     /// Has every standby check whether the open path of its lease still lives.

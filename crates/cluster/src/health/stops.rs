@@ -1,0 +1,96 @@
+//! Whether nodes may stop: every group must keep a majority in sync without them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use ballast_block::{GroupId, NodeId};
+
+use super::{Observation, handle};
+use crate::stops::in_maintenance;
+use crate::{Replica, Volume, VolumePhase};
+
+/// A group that would have no majority in sync.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    /// The volume's [`handle`]; `None` for the cluster group.
+    pub volume: Option<String>,
+    /// Its members that are known to be in sync, and keep running.
+    pub left: usize,
+    /// Its members that count.
+    pub all: usize,
+    /// No wait helps, because the nodes that were named have most of its members.
+    pub lasts: bool,
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { left, all, .. } = self;
+        match &self.volume {
+            Some(name) if *all == 1 => write!(f, "volume {name} would be without its only replica"),
+            Some(name) => write!(f, "volume {name} would have {left} of {all} replicas in sync"),
+            None if *all == 1 => write!(f, "the cluster would be without its only voter"),
+            None => write!(f, "the cluster would have {left} of {all} voters in sync"),
+        }
+    }
+}
+
+impl Observation {
+    /// The groups that need one of `nodes`. Nodes in maintenance count as stopped, and so do the
+    /// replicas of a shard that the observing node does not serve.
+    pub fn shortfalls(&self, nodes: &BTreeSet<NodeId>) -> Vec<Shortfall> {
+        let voters = self.state.nodes().filter(|it| it.votes);
+        let voters = voters.map(|it| (it.id, self.is_member_in_sync(it.id)));
+        let mut all = Vec::from_iter(self.shortfall(None, voters.collect(), nodes));
+        let ready = self.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
+        all.extend(ready.filter_map(|volume| {
+            let member = |it: &Replica| (it.node, self.is_good_when_it_votes(volume, it));
+            let now = self.counted(volume).map(member).collect();
+            self.shortfall(Some(volume), now, nodes).or_else(|| {
+                volume.change().filter(|_| volume.changes.cancelled.is_none())?;
+                let after = volume.replicas_after().into_iter();
+                let after = after.filter_map(|id| self.state.replica(id)).map(member);
+                self.shortfall(Some(volume), after.collect(), nodes)
+            })
+        }));
+        all
+    }
+
+    /// A switch waits for the replicas that join. Once it has begun, they may vote already.
+    fn is_good_when_it_votes(&self, volume: &Volume, replica: &Replica) -> bool {
+        if !volume.joining().contains(&replica.id) {
+            return self.is_good(replica);
+        }
+        let leader = self.leader(volume.group_id).filter(|_| self.report(replica).is_some());
+        !volume.is_switching() || leader.is_some_and(|(_, it)| it.caught_up.contains(&replica.id.0))
+    }
+
+    /// `members` has the node of each, and whether it is in sync.
+    fn shortfall(
+        &self,
+        volume: Option<&Volume>,
+        members: Vec<(NodeId, bool)>,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Option<Shortfall> {
+        let others = || members.iter().filter(|(node, _)| !nodes.contains(node));
+        let good =
+            others().filter(|(node, is_good)| *is_good && !in_maintenance(&self.state, *node));
+        let (all, staying, left) = (members.len(), others().count(), good.count());
+        let lasts = staying * 2 <= all;
+        (staying < all && left * 2 <= all).then(|| Shortfall {
+            volume: volume.map(handle),
+            left,
+            all,
+            lasts,
+        })
+    }
+
+    /// How many groups one of `nodes` leads although a member elsewhere could.
+    pub fn leads_to_hand_over(&self, nodes: &BTreeSet<NodeId>) -> usize {
+        let is_led = |id: GroupId| self.leader(id).is_some_and(|(node, _)| nodes.contains(&node));
+        let is_heir = |it: &Replica| self.is_good(it) && !in_maintenance(&self.state, it.node);
+        let led = self.state.volumes().filter(|it| is_led(it.group_id));
+        let mut serving = self.state.nodes().filter(|it| it.maintenance.is_none());
+        let cluster = is_led(GroupId::CLUSTER) && serving.any(|it| self.is_member_in_sync(it.id));
+        led.filter(|it| self.counted(it).any(is_heir)).count() + usize::from(cluster)
+    }
+}

@@ -1,0 +1,175 @@
+//! Planned stops of nodes: maintenance, and where leaders go before and after
+//! (docs/decisions/0028-stops.md).
+//!
+//! Whether a stop is safe depends on reports, so its proposer checks that
+//! (`crates/cluster/src/health/stops.rs`). Apply only keeps two such checks from overlapping.
+
+pub(crate) mod wire;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_block::{NodeId, PoolId, ShardId, VolumeId};
+
+use crate::domains;
+use crate::error::Refusal;
+use crate::records::{Node, PoolState, Volume};
+use crate::roster::RosterRefusal;
+use crate::state::{ClusterState, Outcome};
+
+/// A node's permission to stop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Maintenance {
+    /// When it ends at the latest, in milliseconds since 1970.
+    pub until_ms: u64,
+    /// The shards that have yet to restart and catch up, each with its process at the grant.
+    pub awaited: BTreeMap<ShardId, u64>,
+}
+
+/// A command about planned stops.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StopCommand {
+    /// Begins maintenance, or begins it anew.
+    Grant {
+        /// The nodes, all of one failure domain.
+        nodes: BTreeSet<NodeId>,
+        /// The revision of the state by which the stop was found safe.
+        seen_revision: u64,
+        /// See [`Maintenance::until_ms`].
+        until_ms: u64,
+    },
+    /// Ends the maintenance that was granted until then, and no later one.
+    End {
+        /// The node.
+        node: NodeId,
+        /// See [`Maintenance::until_ms`].
+        until_ms: u64,
+    },
+    /// From a shard: all its replicas have been in sync since it started.
+    Returned {
+        /// Its pool.
+        pool: PoolId,
+        /// Its process.
+        incarnation: u64,
+    },
+    /// Sets or clears [`Volume::chosen_leader`].
+    ChooseLeader {
+        /// The volume.
+        volume: VolumeId,
+        /// The node.
+        node: Option<NodeId>,
+    },
+}
+
+/// Whether the node may stop at any moment.
+pub fn in_maintenance(state: &ClusterState, node: NodeId) -> bool {
+    state.node(node).is_some_and(|it| it.maintenance.is_some())
+}
+
+/// The leader that an administrator has chosen, while it has a replica.
+pub fn chosen_leader(state: &ClusterState, volume: &Volume) -> Option<NodeId> {
+    volume.chosen_leader.filter(|&id| state.replicas_of(volume.group_id).any(|it| it.node == id))
+}
+
+/// Whether a host of the node's name has a lease of the volume.
+pub fn is_used_on(state: &ClusterState, volume: &Volume, node: NodeId) -> bool {
+    state.node(node).is_some_and(|it| volume.lease(&it.name).is_some())
+}
+
+/// The node that should lead: the chosen one, else a host's own, else one that differs from volume
+/// to volume.
+pub fn preferred_leader(state: &ClusterState, volume: &Volume) -> Option<NodeId> {
+    let mut nodes = Vec::from_iter(state.replicas_of(volume.group_id).map(|it| it.node));
+    nodes.sort_unstable();
+    let local = nodes.iter().copied().find(|&node| is_used_on(state, volume, node));
+    let turn = volume.group_id.0.checked_rem(nodes.len() as u64)?;
+    chosen_leader(state, volume).or(local).or(Some(nodes[turn as usize]))
+}
+
+/// Checks that `nodes` and all that are in maintenance are of one failure domain.
+///
+/// # Errors
+/// [`Refusal`].
+pub fn check_domain(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+    let find = |&node: &NodeId| state.node(node).ok_or(Refusal::UnknownNode { node });
+    let asked: Vec<&Node> = nodes.iter().map(find).collect::<Result<_, _>>()?;
+    let Some(first) = asked.first() else { return Ok(()) };
+    let is_apart = |it: &&Node| !domains::are_together(state, first, it);
+    let name = first.name.clone();
+    if let Some(other) = asked.iter().copied().find(is_apart) {
+        return Err(RosterRefusal::TwoDomains { name, other: other.name.clone() }.into());
+    }
+    match state.nodes().filter(|it| it.maintenance.is_some()).find(is_apart) {
+        Some(it) => Err(RosterRefusal::OtherInMaintenance { name, other: it.name.clone() }.into()),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn apply(state: &mut ClusterState, command: StopCommand) -> Result<Outcome, Refusal> {
+    Ok(Outcome::done(match command {
+        StopCommand::Grant { nodes, seen_revision, until_ms } => {
+            grant(state, &nodes, seen_revision, until_ms)?
+        }
+        StopCommand::End { node, until_ms } => {
+            let record = state.nodes.get_mut(&node);
+            record.and_then(|it| it.maintenance.take_if(|it| it.until_ms == until_ms)).is_some()
+        }
+        StopCommand::Returned { pool, incarnation } => {
+            note_return(state, pool, incarnation).is_some()
+        }
+        StopCommand::ChooseLeader { volume, node } => {
+            let record = state.volumes.get_mut(&volume).ok_or(Refusal::UnknownVolume { volume })?;
+            std::mem::replace(&mut record.chosen_leader, node) != node
+        }
+    }))
+}
+
+/// Returns whether the state has changed.
+fn grant(
+    state: &mut ClusterState,
+    nodes: &BTreeSet<NodeId>,
+    seen_revision: u64,
+    until_ms: u64,
+) -> Result<bool, Refusal> {
+    check_domain(state, nodes)?;
+    let has_it =
+        |id| state.nodes[id].maintenance.as_ref().is_some_and(|it| it.until_ms == until_ms);
+    if nodes.iter().all(has_it) {
+        return Ok(false);
+    }
+    if seen_revision < state.weakened_at {
+        return Err(RosterRefusal::StopOutdated.into());
+    }
+    for id in nodes {
+        let pools = state.pools_on(*id).filter(|it| it.state != PoolState::Lost);
+        let awaited = pools.map(|it| (it.shard, it.incarnation)).collect();
+        let node = state.nodes.get_mut(id).expect("its domain was checked");
+        node.maintenance = Some(Maintenance { until_ms, awaited });
+    }
+    outdate_checks(state);
+    Ok(true)
+}
+
+/// Has grants refused that were checked before the command that is being applied.
+pub(crate) fn outdate_checks(state: &mut ClusterState) {
+    if state.level.has(ballast_block::Feature::Upkeep) {
+        state.weakened_at = state.revision + 1;
+    }
+}
+
+/// `None` if nothing has changed.
+fn note_return(state: &mut ClusterState, pool: PoolId, incarnation: u64) -> Option<()> {
+    let pool = state.pools.get(&pool).filter(|it| it.incarnation == incarnation)?;
+    let maintenance = &mut state.nodes.get_mut(&pool.node)?.maintenance;
+    let awaited = &mut maintenance.as_mut()?.awaited;
+    awaited.get(&pool.shard).filter(|&&granted| granted != incarnation)?;
+    // A pool that has failed or is lost may never report.
+    let works = |shard| {
+        state
+            .pools
+            .values()
+            .any(|it| (it.node, it.shard, it.state) == (pool.node, shard, PoolState::Ok))
+    };
+    awaited.retain(|&shard, _| shard != pool.shard && works(shard));
+    maintenance.take_if(|it| it.awaited.is_empty());
+    Some(())
+}

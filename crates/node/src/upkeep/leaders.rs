@@ -1,0 +1,170 @@
+//! Hands leaderships over before a node stops, and gives them back when it has returned.
+//!
+//! Only a return makes a leader give way. A standing preference would fight the rules that move a
+//! leader away from a bad link or a damaged replica (docs/decisions/0028-stops.md).
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{GroupId, NodeId};
+use ballast_cluster::{PoolState, stops};
+use ballast_env::clock::timeout;
+use ballast_volume::group::Group;
+use ballast_volume::volume_group::VolumeGroup;
+use futures_util::StreamExt;
+
+use super::Upkeep;
+use super::peers::{Presence, Returns};
+use crate::groups::hand_over;
+use crate::limits::HAND_OVERS_MAX;
+
+const ROUND: Duration = Duration::from_secs(1);
+
+/// How often a group is looked at until its heir leads.
+const POLL: Duration = Duration::from_millis(10);
+
+/// Longest pass over the leaderships, which a hung disk would never end.
+const PASS_MAX: Duration = Duration::from_secs(10);
+
+impl Upkeep {
+    /// Gives each leadership to a member that is in sync, so that no host waits for an election
+    /// when the shard stops. Best effort.
+    pub async fn hand_over_all(&self) {
+        let mut led = self.groups.all();
+        led.retain(|it| it.leading_term().is_some());
+        led.sort_by_key(Group::is_asleep);
+        let all = futures_util::stream::iter(&led);
+        let handed = all.for_each_concurrent(HAND_OVERS_MAX, async |group| {
+            if let Some(heir) = self.heir(group) {
+                self.hand_to(group, heir).await;
+            }
+        });
+        timeout(&self.env, PASS_MAX, handed).await;
+    }
+
+    pub(crate) async fn run_leaders(self: Rc<Self>) {
+        let (mut returns, mut owed) = (Returns::default(), BTreeMap::new());
+        loop {
+            self.env.sleep(ROUND).await;
+            if !self.may_act() {
+                continue;
+            }
+            for node in returns.note(self.env.now(), self.presences()) {
+                let all = self.groups.volume_groups().into_iter();
+                let theirs = all.filter(|member| self.owes(member, node));
+                owed.extend(theirs.map(|it| (it.group().replica().group_id(), node)));
+            }
+            if self.may_lead(self.config.node) {
+                self.give_back_some(&mut owed).await;
+            } else {
+                self.hand_over_all().await;
+                self.move_paths_away().await;
+            }
+        }
+    }
+
+    fn may_lead(&self, node: NodeId) -> bool {
+        self.admin.is_linked(node) && !stops::in_maintenance(&self.cluster.state(), node)
+    }
+
+    fn presences(&self) -> Vec<(NodeId, Presence)> {
+        let state = self.cluster.state();
+        let pools =
+            state.pools().filter(|it| it.shard == self.shard && it.state != PoolState::Lost);
+        let of =
+            |node, incarnation| (node, Presence { incarnation, may_lead: self.may_lead(node) });
+        pools.map(|it| of(it.node, it.incarnation)).collect()
+    }
+
+    /// The other nodes that could lead now.
+    fn heirs(&self, group: &Group) -> Vec<NodeId> {
+        let (caught_up, members) = (group.caught_up(), group.replica().last_membership());
+        let mut others = self.groups.other_members(group);
+        others.retain(|(_, id)| caught_up.contains(id) && members.voter_ids().any(|it| it == id.0));
+        others.into_iter().map(|(node, _)| node).filter(|&node| self.may_lead(node)).collect()
+    }
+
+    fn heir(&self, group: &Group) -> Option<NodeId> {
+        let (heirs, member) =
+            (self.heirs(group), self.groups.volume_group(group.replica().group_id()));
+        let wanted = member.iter().flat_map(|it| [self.followed_writer(it), self.preferred(it)]);
+        let any = self.env.random_u64().checked_rem(heirs.len() as u64)?;
+        wanted.flatten().find(|node| heirs.contains(node)).or(Some(heirs[any as usize]))
+    }
+
+    fn preferred(&self, member: &VolumeGroup) -> Option<NodeId> {
+        let state = self.cluster.state();
+        stops::preferred_leader(&state, state.volume_of_group(member.group().replica().group_id())?)
+    }
+
+    /// The node that serves the volume's writer, if the leader is to be there.
+    fn followed_writer(&self, member: &VolumeGroup) -> Option<NodeId> {
+        let state = self.cluster.state();
+        let volume = state.volume_of_group(member.group().replica().group_id())?;
+        let follows =
+            self.config.leader_follows_writer && stops::chosen_leader(&state, volume).is_none();
+        member.state().writer().filter(|_| follows).map(|writer| writer.node)
+    }
+
+    /// Whether the volume is led here in the place of `node`.
+    fn owes(&self, member: &VolumeGroup, node: NodeId) -> bool {
+        member.group().leading_term().is_some()
+            && !self.groups.held_leads().has(member.group())
+            && [self.followed_writer(member), self.preferred(member)].contains(&Some(node))
+            && self.groups.other_members(member.group()).iter().any(|(other, _)| *other == node)
+    }
+
+    /// Gives back one volume that has a writer, which pauses, or several without.
+    async fn give_back_some(&self, owed: &mut BTreeMap<GroupId, NodeId>) {
+        let (mut due, mut cost) = (Vec::new(), 0);
+        owed.retain(|&id, &mut node| {
+            if cost >= HAND_OVERS_MAX {
+                return true;
+            }
+            let member = self.groups.volume_group(id).filter(|it| self.owes(it, node));
+            let Some(member) = member.filter(|_| self.may_lead(node)) else { return false };
+            let is_behind = !self.heirs(member.group()).contains(&node);
+            if !is_behind {
+                cost += if member.state().writer().is_some() { HAND_OVERS_MAX } else { 1 };
+                due.push((id, member, node));
+            }
+            is_behind
+        });
+        let given = due.iter().map(async |&(id, ref member, node)| {
+            // The lead follows an NVMe path by itself. An NBD connection can't be moved.
+            if member.state().writer().is_some() {
+                self.hosts.move_paths(id, node).await;
+            }
+            if self.followed_writer(member).is_none_or(|writer| writer == node) {
+                self.hand_to(member.group(), node).await;
+            }
+        });
+        futures_util::future::join_all(given).await;
+    }
+
+    async fn hand_to(&self, group: &Group, node: NodeId) {
+        let Some(term) = group.leading_term() else { return };
+        if hand_over(group, node).await.is_ok() {
+            // The heir may need this member's vote.
+            let taken = async {
+                while group.followed_term() <= Some(term) {
+                    self.env.sleep(POLL).await;
+                }
+            };
+            timeout(&self.env, group.settings().election_max, taken).await;
+        }
+    }
+
+    /// Has the NVMe hosts that write through this node go to their volumes' leaders.
+    async fn move_paths_away(&self) {
+        let all = futures_util::stream::iter(self.hosts.volumes_written_by_nvme());
+        let moved = all.for_each_concurrent(HAND_OVERS_MAX, async |id| {
+            let leader = self.groups.group(id).and_then(|group| group.leader_node());
+            if let Some(leader) = leader.filter(|&node| self.may_lead(node)) {
+                self.hosts.move_paths(id, leader).await;
+            }
+        });
+        moved.await;
+    }
+}

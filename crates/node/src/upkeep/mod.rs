@@ -1,0 +1,81 @@
+//! What a shard does so that nodes can stop and return without their hosts noticing.
+//!
+//! Owns what it has seen of its peers over time, and whether it has caught up since its start. No
+//! guarantee rests on it: it only moves leaders, and proposes what an administrator could.
+
+mod leaders;
+mod maintenance;
+mod peers;
+mod readiness;
+
+use std::rc::Rc;
+
+use ballast_block::{Feature, ShardId};
+use ballast_cluster::health::Observation;
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+
+pub use self::readiness::NotInSync;
+use self::readiness::Readiness;
+use crate::admin::Admin;
+use crate::cluster_group::ClusterGroup;
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::groups::Groups;
+use crate::hosts::Hosts;
+use crate::peers::links::Links;
+
+/// The upkeep of one shard.
+pub struct Upkeep {
+    env: Env,
+    config: Rc<NodeConfig>,
+    shard: ShardId,
+    /// When the shard began to serve.
+    opened: Instant,
+    links: Rc<Links>,
+    cluster: Rc<ClusterGroup>,
+    groups: Rc<Groups>,
+    hosts: Rc<Hosts>,
+    admin: Rc<Admin>,
+    readiness: Readiness,
+}
+
+impl Upkeep {
+    pub(crate) fn new(
+        context: &ShardContext,
+        links: &Rc<Links>,
+        cluster: &Rc<ClusterGroup>,
+        groups: &Rc<Groups>,
+        hosts: &Rc<Hosts>,
+        admin: &Rc<Admin>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            shard: context.shard,
+            opened: context.env.now(),
+            links: links.clone(),
+            cluster: cluster.clone(),
+            groups: groups.clone(),
+            hosts: hosts.clone(),
+            admin: admin.clone(),
+            readiness: Readiness::default(),
+        })
+    }
+
+    fn may_act(&self) -> bool {
+        self.admin.is_ready() && self.cluster.state().level().has(Feature::Upkeep)
+    }
+
+    fn leads_cluster(&self) -> bool {
+        self.cluster.group().is_some_and(|it| self.groups.is_followed(it))
+    }
+
+    /// The state, with all reports of this shard's number.
+    async fn observe(&self) -> Observation {
+        let reports = self.admin.reports().await;
+        let mut seen = self.admin.observation();
+        seen.add(self.shard, reports);
+        seen
+    }
+}

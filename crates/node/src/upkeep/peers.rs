@@ -1,0 +1,42 @@
+//! Notices the nodes that have come back: from a restart, a lost link or maintenance.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_env::clock::Instant;
+
+/// How long a node must have been back before it gets leaders. Hosts have reconnected by then, and
+/// a node that fails at every start gets none.
+const STEADY: Duration = Duration::from_secs(10);
+
+/// One look at a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Presence {
+    /// The process of its pool, by the cluster's state.
+    pub(super) incarnation: u64,
+    pub(super) may_lead: bool,
+}
+
+/// The last look at each node, and when that changed unless it was told since.
+#[derive(Default)]
+pub(super) struct Returns(BTreeMap<NodeId, (Presence, Option<Instant>)>);
+
+impl Returns {
+    /// Takes a look at all nodes, and names each once that has returned and stayed.
+    pub(super) fn note(&mut self, now: Instant, all: Vec<(NodeId, Presence)>) -> Vec<NodeId> {
+        let (before, mut returned) = (std::mem::take(&mut self.0), Vec::new());
+        for (node, presence) in all {
+            let mut changed = match before.get(&node) {
+                Some((last, changed)) if *last == presence => *changed,
+                Some(_) => Some(now),
+                None => None,
+            };
+            if changed.take_if(|at| presence.may_lead && now.since(*at) >= STEADY).is_some() {
+                returned.push(node);
+            }
+            self.0.insert(node, (presence, changed));
+        }
+        returned
+    }
+}
