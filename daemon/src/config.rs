@@ -56,6 +56,9 @@ pub struct ConfigFile {
     /// How volumes behave.
     #[serde(default)]
     pub volumes: Volumes,
+    /// When replicas move unasked, and how fast.
+    #[serde(default)]
+    pub moves: Moves,
     /// The process's own memory.
     #[serde(default)]
     pub memory: Memory,
@@ -169,6 +172,18 @@ pub struct RaftTimes {
     pub election_min_ms: Option<u64>,
     /// The upper bound on that time; also the length of the leader's lease.
     pub election_max_ms: Option<u64>,
+}
+
+/// When replicas move unasked, and how fast. A time of 0 means never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Moves {
+    /// How long a node is silent before its replicas are rebuilt elsewhere.
+    pub repair_after_seconds: Option<u32>,
+    /// How long after the last new node or label replicas are spread.
+    pub spread_after_seconds: Option<u32>,
+    /// Most bytes a second for each pool.
+    pub rate: Option<Size>,
 }
 
 /// How volumes behave.
@@ -368,6 +383,7 @@ mod tests {
         assert_eq!(plain.raft, settings.raft);
         assert_eq!(plain.retention_bytes, settings.retention_bytes);
         assert_eq!(plain.leader_follows_writer, settings.leader_follows_writer);
+        assert_eq!((plain.patience, plain.move_rate), (settings.patience, settings.move_rate));
         assert_eq!(plain.leases, settings.leases);
         assert_eq!(plain.no_space_patience, settings.no_space_patience);
         assert_eq!(plain.request_memory, settings.request_memory);

@@ -65,3 +65,6 @@ pub const ADMIN_REQUESTS_MAX: usize = 32;
 
 /// Longest maintenance, in seconds. Nothing of the node is repaired meanwhile, and no alert fires.
 pub const MAINTENANCE_SECONDS_MAX: u32 = 24 * 3600;
+
+/// The end of the log that is kept for a support bundle, in bytes: about a thousand lines.
+pub const LOG_TAIL_BYTES_MAX: usize = 256 << 10;

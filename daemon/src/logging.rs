@@ -4,11 +4,13 @@ use std::io::IsTerminal;
 use std::io::Write;
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{Log, LogFormat};
 use crate::log_limit::Limit;
+use crate::log_tail::Tail;
 
 /// openraft logs every step at `info`, and every heartbeat to an unreachable node at `warn`:
 /// hundreds of lines a second with many volumes. Our own code logs what administrators need. Two of
@@ -26,7 +28,7 @@ pub fn start(log: &Log) {
         .with_thread_names(true)
         // Reporting a closed terminal to that same terminal would panic and end the node.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr)
+        .with_writer(std::io::stderr.and(|| Tail))
         .with_ansi(std::io::stderr().is_terminal());
     // An error means that something logs already.
     let _ = match log.format {

@@ -20,6 +20,7 @@ mod http;
 mod joining;
 mod limits;
 mod log_limit;
+mod log_tail;
 mod logging;
 mod process;
 mod prometheus;

@@ -124,6 +124,7 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     let (joining, not_joined) = Joining::start(&settings);
     let overcommit_percent = settings.overcommit_percent;
     let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
+    let diagnostics = admin::Diagnostics::new(&settings, &metrics);
     let shards = start_shards(settings, &metrics, &joining)?;
     let first = shards.first().expect("a node has a shard").clone();
     let (stopping, is_stopping) = watch::channel(false);
@@ -139,7 +140,7 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
         tokio::spawn(http::serve(listener, access.clone(), metrics));
     }
     if let Some(listener) = grpc {
-        tokio::spawn(admin::serve(Gate::new(listener, shares.admin), access.clone()));
+        tokio::spawn(admin::serve(Gate::new(listener, shares.admin), access.clone(), diagnostics));
     }
     for (shard, pool) in shards.iter().zip(pools) {
         tokio::spawn(disk::watch(shard.clone(), pool));

@@ -19,7 +19,9 @@ use ballast_node::{RaftSettings, Reads};
 pub use self::shared::NewPool;
 use crate::address::ListenAddress;
 use crate::cli::Overrides;
-use crate::config::{ConfigError, ConfigFile, Leases, Log, NodeEntry, RaftTimes, ReadPolicy};
+use crate::config::{
+    ConfigError, ConfigFile, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy,
+};
 use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS, SCRUB_DAYS_MAX};
 use crate::size::Size;
 
@@ -93,6 +95,7 @@ impl Settings {
             ReadPolicy::Lease => Reads::Lease,
             ReadPolicy::ReadIndex => Reads::ReadIndex,
         };
+        set_moves(&mut node, file.moves)?;
         node.leader_follows_writer = file.volumes.leader_follows_writer;
         node.leases = match file.volumes.leases {
             Leases::Required => LeasePolicy::Required,
@@ -346,6 +349,17 @@ fn no_space_patience(seconds: u64) -> Result<Duration, ConfigError> {
     }
     let problem = format!("is {seconds}: use 0 to {NO_SPACE_SECONDS_MAX}");
     setting("volumes.no_space_seconds", problem)
+}
+
+fn set_moves(node: &mut NodeConfig, moves: Moves) -> Result<(), ConfigError> {
+    let time = |seconds: u32| (seconds > 0).then(|| Duration::from_secs(seconds.into()));
+    node.patience.repair = moves.repair_after_seconds.map_or(node.patience.repair, time);
+    node.patience.spread = moves.spread_after_seconds.map_or(node.patience.spread, time);
+    node.move_rate = moves.rate.map_or(node.move_rate, |Size(bytes)| bytes);
+    if node.move_rate < 1 << 20 {
+        return setting("moves.rate", "is under 1MiB: to stop moves, use `ballastctl plan pause`");
+    }
+    Ok(())
 }
 
 /// The scrub period; 0 days turns scrubbing off.

@@ -373,6 +373,18 @@ calls! {
     check_stop(CheckStopRequest) -> CheckStopResponse;
     /// Grants or ends permission to stop nodes.
     set_maintenance(SetMaintenanceRequest) -> SetMaintenanceResponse;
+    /// Has the planner move all replicas off a node, until it is cordoned or uncordoned.
+    drain_node(DrainNodeRequest) -> DrainNodeResponse;
+    /// The moves of replicas that are under way or planned.
+    get_plan(GetPlanRequest) -> GetPlanResponse;
+    /// Keeps the planner from beginning moves, or lets it again.
+    pause_planner(PausePlannerRequest) -> PausePlannerResponse;
+    /// The cluster's recent events.
+    list_events(ListEventsRequest) -> ListEventsResponse;
+    /// Marks the reasons of one code as muted for a time. The health stays as it is.
+    mute_status(MuteStatusRequest) -> MuteStatusResponse;
+    /// The answering node's settings, reports, metrics and last log lines.
+    get_diagnostics(GetDiagnosticsRequest) -> GetDiagnosticsResponse;
     /// Begins to remove a node.
     remove_node(RemoveNodeRequest) -> RemoveNodeResponse;
     /// Pools of a node, or all.

@@ -1,10 +1,10 @@
-//! A rebuild's progress in words: the same in a node's status and in a client's table.
+//! The progress of rebuilds and moves in words: the same in a node's status and a client's table.
 
 use std::fmt;
 
 use ballast_block::show::{show_seconds, show_size};
 
-use crate::v1::{Rebuild, Stall};
+use crate::v1::{GetPlanResponse, Rebuild, Stall};
 
 impl fmt::Display for Rebuild {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -29,5 +29,23 @@ impl fmt::Display for Stall {
                 write!(f, ", {failures} attempts have failed, the last: {}", self.last_error)
             }
         }
+    }
+}
+
+impl fmt::Display for GetPlanResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "moves left: {}, with {}", self.moves.len(), show_size(self.left_bytes))?;
+        if let Some(seconds) = self.left_bytes.checked_div(self.bytes_per_second) {
+            write!(f, ", {}/s, about {}", show_size(self.bytes_per_second), show_seconds(seconds))?;
+        }
+        let mut blocked = self.moves.iter().filter(|it| it.blocked);
+        let Some(first) = blocked.next() else { return Ok(()) };
+        write!(
+            f,
+            "; blocked: {}, such as {}: {}",
+            blocked.count() + 1,
+            first.volume,
+            first.progress
+        )
     }
 }

@@ -44,7 +44,7 @@ pub enum Feature {
     ReplicaChanges,
     /// Nodes that join and leave, and a cluster group that chooses its own voters.
     Roster,
-    /// Maintenance, and leaders that return to a node after its restart.
+    /// Maintenance, leaders that return, the planner, placement by zones, and events.
     Upkeep,
 }
 

@@ -14,6 +14,7 @@ use thiserror::Error;
 use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
 use crate::leases::are_sound;
+use crate::notices::wire::NoticesRecord;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
 use crate::roster::Duty;
 use crate::snapshots::codec::{rewrites, rewrites_record, snapshots};
@@ -144,6 +145,8 @@ impl ClusterState {
             level: self.level.number(),
             removed: self.removed.iter().map(|node| node.0).collect(),
             weakened_at: self.weakened_at,
+            notices: NoticesRecord::of(&self.notices),
+            is_planner_paused: self.is_planner_paused,
         }
     }
 
@@ -178,6 +181,8 @@ impl ClusterState {
         state.next_replica = record.next_replica;
         state.removed = record.removed.into_iter().map(NodeId).collect();
         state.weakened_at = record.weakened_at;
+        state.notices = record.notices.unwrap_or_default().into();
+        state.is_planner_paused = record.is_planner_paused;
         for node in record.nodes {
             let node = Node::try_from(node)?;
             once(state.nodes.insert(node.id, node))?;
@@ -394,6 +399,7 @@ impl From<&Volume> for VolumeRecord {
             rewrites: rewrites_record(&volume.rewrites),
             changes: ChangesRecord::of(&volume.changes),
             chosen_leader: volume.chosen_leader.map(|node| node.0),
+            chosen_nodes: volume.chosen_nodes.iter().map(|node| node.0).collect(),
         };
         record.set_phase(volume.phase.into());
         record
@@ -431,6 +437,7 @@ impl TryFrom<VolumeRecord> for Volume {
             rewrites: rewrites(*record.rewrites.unwrap_or_default())?,
             changes: (*record.changes.unwrap_or_default()).try_into()?,
             chosen_leader: record.chosen_leader.map(NodeId),
+            chosen_nodes: record.chosen_nodes.into_iter().map(NodeId).collect(),
         })
     }
 }

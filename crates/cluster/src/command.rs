@@ -9,6 +9,7 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::changes::ChangeReplicas;
+use crate::notices::Notice;
 use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::roster::RosterCommand;
 use crate::snapshots::{
@@ -184,6 +185,8 @@ pub enum Command {
     Roster(RosterCommand),
     /// Grants or ends maintenance, or chooses a leader.
     Stop(StopCommand),
+    /// Records an event, or mutes a reason.
+    Notice(Notice),
 }
 
 /// See [`Command::RegisterNode`].
@@ -346,6 +349,7 @@ impl Command {
             Command::ChangeReplicas(_) => "change-replicas",
             Command::Roster(_) => "change-roster",
             Command::Stop(_) => "plan-stop",
+            Command::Notice(_) => "notice",
         }
     }
 
@@ -368,7 +372,7 @@ impl Command {
             }
             Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
             Command::Roster(_) => Feature::Roster.since().reader_version(),
-            Command::Stop(_) => Feature::Upkeep.since().reader_version(),
+            Command::Stop(_) | Command::Notice(_) => Feature::Upkeep.since().reader_version(),
             Command::CloneVolume(_) => Feature::Clones.since().reader_version(),
             Command::AcquireSnapshotLease { .. } | Command::ReleaseSnapshotLease { .. } => {
                 Feature::Snapshots.since().reader_version()

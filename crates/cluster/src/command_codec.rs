@@ -82,6 +82,7 @@ impl From<&Command> for CommandKind {
             Command::ChangeReplicas(it) => CommandKind::ChangeReplicas(it.into()),
             Command::Roster(it) => CommandKind::Roster(it.into()),
             Command::Stop(it) => CommandKind::Stop(it.into()),
+            Command::Notice(it) => CommandKind::Notice(it.into()),
         }
     }
 }
@@ -183,6 +184,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::ChangeReplicas(it) => Command::ChangeReplicas(it.try_into()?),
             CommandKind::Roster(it) => Command::Roster(it.try_into()?),
             CommandKind::Stop(it) => Command::Stop(it.try_into()?),
+            CommandKind::Notice(it) => Command::Notice(it.try_into()?),
         })
     }
 }

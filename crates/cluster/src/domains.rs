@@ -1,5 +1,7 @@
 //! Failure domains: the zones and racks that nodes' labels name.
 
+use ballast_block::NodeId;
+
 use crate::records::Node;
 use crate::roster::ZONE_LABEL;
 use crate::state::ClusterState;
@@ -17,4 +19,11 @@ pub fn of(node: &Node) -> [&str; 2] {
 pub fn are_together(state: &ClusterState, a: &Node, b: &Node) -> bool {
     let differs = |&tier: &usize| state.nodes().any(|it| of(it)[tier] != of(a)[tier]);
     (0..2).find(differs).map_or(a.id == b.id, |tier| of(a)[tier] == of(b)[tier])
+}
+
+/// How many of `others` share the node's zone, and how many its rack. Less is safer.
+pub fn crowding(state: &ClusterState, node: NodeId, others: &[NodeId]) -> [usize; 2] {
+    let own = of(&state.nodes[&node]);
+    let others = || others.iter().map(|id| of(&state.nodes[id]));
+    [others().filter(|it| it[0] == own[0]).count(), others().filter(|it| *it == own).count()]
 }

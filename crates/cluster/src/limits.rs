@@ -50,3 +50,23 @@ pub const LABEL_BYTES_MAX: usize = 317;
 
 /// Pools that one node can ever have registered, lost ones included: the state stays small.
 pub const NODE_POOLS_MAX: usize = 64;
+
+/// Events that the state keeps. At their longest they take less than half of what a peer frame has
+/// beyond [`ballast_block::limits::CLUSTER_STATE_BYTES_MAX`].
+pub const EVENTS_MAX: usize = 1000;
+
+/// Length of an event's text, in bytes: a sentence with a reason. The rest is cut off.
+pub const EVENT_TEXT_BYTES_MAX: usize = 320;
+
+/// Length of an event's author and of a muted code, in bytes: an address and a program's name.
+pub const NOTICE_NAME_BYTES_MAX: usize = 96;
+
+/// Muted codes: more than there are. One more replaces the one that ends first.
+pub const MUTES_MAX: usize = 64;
+
+/// Small moves that the planner runs into a pool, and out of it, at a time. A large one runs alone,
+/// and repairs may take twice as much.
+pub const POOL_MOVES_MAX: u32 = 4;
+
+/// A move is small below this many bytes: its steps take longer than its copy.
+pub const SMALL_MOVE_BYTES: u64 = 64 << 20;

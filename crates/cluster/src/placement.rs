@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_block::{Feature, NodeId, PoolId, ShardId};
 
 use crate::changes::offers_base;
 use crate::command::CreateVolume;
+use crate::domains;
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, ReplicaState, Volume};
 use crate::roster::{Duty, RosterRefusal};
@@ -16,7 +17,7 @@ use crate::state::ClusterState;
 use crate::stops::in_maintenance;
 
 /// A pool's sort key; the lowest is best.
-type Rank = (Reverse<u64>, usize, NodeId, PoolId);
+pub type Rank = (Reverse<u64>, usize, NodeId, PoolId);
 
 /// A shard number's sort key; the lowest is best. In order: absent nodes used, preferred nodes left
 /// out (most preferred first), free space of the worst chosen pool, replicas already on the chosen
@@ -27,8 +28,9 @@ type ShardRank = (usize, Vec<bool>, Reverse<u64>, usize, ShardId);
 type Candidates = BTreeMap<NodeId, Option<Rank>>;
 
 /// Chooses a shard number, and for each replica a pool of that shard on a different node. Among
-/// nodes with space, preferred ones come first and absent ones last. Pools rank by most free space,
-/// then fewest replicas, then id. The shard number with the best pools wins.
+/// nodes with space, preferred ones come first and absent ones last. Pools rank by the spread
+/// over zones and racks, then most free space, then fewest replicas, then id. The shard number with
+/// the best pools wins.
 ///
 /// Volumes are thin, so a pool needs some free space, not the volume's size.
 pub fn choose(
@@ -52,10 +54,10 @@ pub fn choose(
     let shards = candidates(state, |pool| state.nodes[&pool.node].duty == Duty::Serving);
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
     for (&shard, nodes) in &shards {
-        let mut ranks: Vec<Rank> = nodes.values().copied().flatten().collect();
+        let ranks: Vec<Rank> = nodes.values().copied().flatten().collect();
         let is_absent = |rank: &Rank| absent.contains(&rank.2) || in_maintenance(state, rank.2);
-        ranks.sort_by_key(|rank| (is_absent(rank), place_among(preferred, rank.2), *rank));
-        ranks.truncate(*wanted as usize);
+        let wish = |rank: &Rank| (is_absent(rank), place_among(preferred, rank.2));
+        let ranks = pick(state, ranks, *wanted as usize, Vec::new(), wish);
         if count(ranks.len()) < *wanted {
             continue;
         }
@@ -71,6 +73,28 @@ pub fn choose(
     }
     let Some(((.., shard), ranks)) = best else { return Err(shortage(&shards, name, *wanted)) };
     Ok((shard, ranks.into_iter().map(|(_, _, node, pool)| (node, pool)).collect()))
+}
+
+/// Takes up to `wanted` pools for a volume that has replicas on `nodes`: by `wish`, then far from
+/// each other, then by rank.
+pub fn pick<K: Ord>(
+    state: &ClusterState,
+    mut left: Vec<Rank>,
+    wanted: usize,
+    mut nodes: Vec<NodeId>,
+    wish: impl Fn(&Rank) -> K,
+) -> Vec<Rank> {
+    // Older programs apply the same log, and ignore labels.
+    let spreads = state.level().has(Feature::Upkeep);
+    let next = || {
+        let key =
+            |it: &Rank| (wish(it), spreads.then(|| domains::crowding(state, it.2, &nodes)), *it);
+        let best = left.iter().copied().min_by_key(key)?;
+        left.retain(|it| *it != best);
+        nodes.push(best.2);
+        Some(best)
+    };
+    std::iter::from_fn(next).take(wanted).collect()
 }
 
 /// Chooses a pool for one more replica of a volume, by the same ranking. `None` if the volume has
@@ -98,7 +122,7 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
 pub fn is_open_for(state: &ClusterState, node: NodeId, volume: &Volume) -> bool {
     match state.nodes[&node].duty {
         Duty::Serving => true,
-        Duty::Cordoned => volume.held().is_some(),
+        Duty::Cordoned | Duty::Draining => volume.held().is_some(),
         Duty::Leaving => false,
     }
 }

@@ -168,6 +168,8 @@ pub struct Volume {
     pub changes: Changes,
     /// The node that an administrator wants to lead it.
     pub chosen_leader: Option<NodeId>,
+    /// The nodes on which a user has put a replica. Spreading and balancing leave those alone.
+    pub chosen_nodes: Vec<NodeId>,
 }
 
 impl Volume {

@@ -9,7 +9,7 @@ use crate::state::ClusterState;
 /// lists: every number at its longest, with tags and lengths.
 const STATE_BYTES: usize = 160;
 const NODE_BYTES: usize = 320;
-const REMOVED_NODE_BYTES: usize = 8;
+const NODE_ID_BYTES: usize = 8;
 const LABEL_BYTES: usize = 16;
 const POOL_BYTES: usize = 128;
 const VOLUME_BYTES: usize = 152;
@@ -30,8 +30,9 @@ impl ClusterState {
     /// An upper bound of the length of [`ClusterState::encode`]. It allocates nothing.
     pub fn length_at_most(&self) -> usize {
         STATE_BYTES
+            + self.notices.length_at_most()
             + self.nodes().map(node_bytes).sum::<usize>()
-            + self.removed.len() * REMOVED_NODE_BYTES
+            + self.removed.len() * NODE_ID_BYTES
             + self.pools.len() * POOL_BYTES
             + self.volumes().map(volume_bytes).sum::<usize>()
             + self.replicas.len() * REPLICA_BYTES
@@ -49,6 +50,7 @@ fn volume_bytes(volume: &Volume) -> usize {
     let snapshots = volume.snapshots.encoded_bytes();
     let rewrites = if volume.rewrites == Rewrites::default() { 0 } else { REWRITES_BYTES };
     let changes = if volume.changes == Changes::default() { 0 } else { CHANGES_BYTES };
-    let parts = ancestry + snapshots + rewrites + changes;
+    let parts =
+        ancestry + snapshots + rewrites + changes + volume.chosen_nodes.len() * NODE_ID_BYTES;
     VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + parts
 }

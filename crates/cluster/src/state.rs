@@ -9,6 +9,7 @@ use ballast_block::{
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::leases::are_sound;
+use crate::notices::Notices;
 use crate::records::{Node, Pool, Replica, Volume};
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
@@ -35,6 +36,8 @@ pub struct ClusterState {
     pub(crate) removed: BTreeSet<NodeId>,
     /// The revision at which maintenance was last granted, or a pool lost.
     pub(crate) weakened_at: u64,
+    pub(crate) notices: Notices,
+    pub(crate) is_planner_paused: bool,
     pub(crate) pools: BTreeMap<PoolId, Pool>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: SharedMap<ReplicaId, Replica>,
@@ -121,6 +124,8 @@ impl ClusterState {
             nodes: BTreeMap::new(),
             removed: BTreeSet::new(),
             weakened_at: 0,
+            notices: Notices::default(),
+            is_planner_paused: false,
             pools: BTreeMap::new(),
             volumes: SharedMap::default(),
             replicas: SharedMap::default(),
@@ -174,6 +179,7 @@ impl ClusterState {
             Command::ChangeReplicas(it) => changes::apply::apply(self, it),
             Command::Roster(it) => roster::apply::apply(self, it),
             Command::Stop(it) => stops::apply(self, it),
+            Command::Notice(it) => Ok(Outcome::done(self.notices.apply(it))),
         };
         match outcome {
             Ok(Outcome { reply, changed }) => {
@@ -225,6 +231,16 @@ impl ClusterState {
     pub fn groups_changed_since(&self, older: &Self) -> BTreeSet<GroupId> {
         let volumes = self.volumes.changed_since(&older.volumes).map(|it| it.group_id);
         volumes.chain(self.replicas.changed_since(&older.replicas).map(|it| it.group_id)).collect()
+    }
+
+    /// Its events, and the muted reasons of its status.
+    pub fn notices(&self) -> &Notices {
+        &self.notices
+    }
+
+    /// Whether the planner is to begin no move.
+    pub fn is_planner_paused(&self) -> bool {
+        self.is_planner_paused
     }
 
     /// All nodes, by id.

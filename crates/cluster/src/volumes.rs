@@ -41,6 +41,9 @@ impl ClusterState {
         let group_id = GroupId(self.next_group);
         self.next_group += 1;
         let replicas = places.iter().map(|&(_, pool)| self.add_replica(group_id, pool)).collect();
+        let is_chosen =
+            |node: &NodeId| self.level.has(Feature::Upkeep) && command.preferred.contains(node);
+        let chosen_nodes = places.iter().map(|&(node, _)| node).filter(is_chosen).collect();
         let volume = Volume {
             id: command.volume,
             name: command.name,
@@ -63,6 +66,7 @@ impl ClusterState {
             rewrites: Rewrites::default(),
             changes: Changes::default(),
             chosen_leader: None,
+            chosen_nodes,
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);

@@ -2,11 +2,15 @@
 //! changed; fields are only added, and a reader that must not ignore one is kept out by
 //! `min_reader`.
 
+mod numbers;
+
 use std::collections::BTreeMap;
 
-use prost::{Enumeration, Message, Oneof};
+use prost::{Message, Oneof};
 
+pub use self::numbers::*;
 use crate::changes::wire::{ChangeCommand, ChangesRecord};
+use crate::notices::wire::{NoticeRecord, NoticesRecord};
 use crate::records;
 use crate::roster::wire::{JoinedReply, RosterRecord};
 use crate::snapshots::wire as snapshots;
@@ -18,7 +22,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -81,6 +85,8 @@ pub enum CommandKind {
     Roster(RosterRecord),
     #[prost(message, tag = "43")]
     Stop(StopRecord),
+    #[prost(message, tag = "44")]
+    Notice(NoticeRecord),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -298,6 +304,10 @@ pub struct StateRecord {
     pub removed: Vec<u32>,
     #[prost(uint64, tag = "13")]
     pub weakened_at: u64,
+    #[prost(message, optional, tag = "14")]
+    pub notices: Option<NoticesRecord>,
+    #[prost(bool, tag = "15")]
+    pub is_planner_paused: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -401,6 +411,8 @@ pub struct VolumeRecord {
     pub changes: Option<Box<ChangesRecord>>,
     #[prost(uint32, optional, tag = "21")]
     pub chosen_leader: Option<u32>,
+    #[prost(uint32, repeated, tag = "22")]
+    pub chosen_nodes: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -500,67 +512,6 @@ pub struct RefusedReply {
     #[prost(string, tag = "2")]
     pub message: String,
 }
-
-/// A number that no reader of this version knows.
-#[derive(Clone, Copy, Debug)]
-pub struct UnknownNumber;
-
-macro_rules! numbers {
-    ($name:ident for $plain:ty { $($variant:ident = $number:literal),* $(,)? }) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
-        #[repr(i32)]
-        pub enum $name {
-            Unknown = 0,
-            $($variant = $number),*
-        }
-
-        impl From<$plain> for $name {
-            fn from(value: $plain) -> Self {
-                match value {
-                    $(<$plain>::$variant => $name::$variant),*
-                }
-            }
-        }
-
-        impl TryFrom<$name> for $plain {
-            type Error = UnknownNumber;
-
-            fn try_from(number: $name) -> Result<Self, UnknownNumber> {
-                match number {
-                    $name::Unknown => Err(UnknownNumber),
-                    $($name::$variant => Ok(<$plain>::$variant)),*
-                }
-            }
-        }
-    };
-}
-
-numbers!(NodeStateNumber for records::NodeState { Registered = 1, Active = 2 });
-numbers!(DutyNumber for crate::roster::Duty { Serving = 1, Cordoned = 2, Leaving = 3 });
-numbers!(PoolStateNumber for records::PoolState { Ok = 1, Failed = 2, Lost = 3 });
-numbers!(VolumePhaseNumber for records::VolumePhase { Creating = 1, Ready = 2, Deleting = 3 });
-numbers!(ReplicaStateNumber for records::ReplicaState {
-    Creating = 1, Ready = 2, Lost = 3, Removing = 4, Removed = 5,
-});
-numbers!(LeaseModeNumber for records::LeaseMode {
-    SingleNodeWriter = 1, SingleNodeMultiWriter = 2, SingleNodePublisher = 3, Readers = 4,
-    Writers = 5,
-});
-numbers!(RefusalCodeNumber for crate::error::RefusalCode {
-    InvalidArgument = 1, NotFound = 2, AlreadyExists = 3, FailedPrecondition = 4,
-    ResourceExhausted = 5, Aborted = 6, OutOfRange = 7,
-});
-numbers!(SnapshotPhaseNumber for crate::snapshots::SnapshotPhase {
-    Cutting = 1, Ready = 2, Deleting = 3, Lost = 4,
-});
-numbers!(RollbackPhaseNumber for crate::snapshots::RollbackPhase {
-    Running = 1, Done = 2, Abandoned = 3,
-});
-numbers!(StageNumber for crate::changes::Stage {
-    Filling = 1, MovingClones = 2, Switching = 3, Cancelled = 4,
-});
-numbers!(CauseNumber for crate::changes::Cause { Asked = 1, PoolLost = 2, NoSpace = 3 });
-numbers!(ListingNumber for crate::snapshots::Listing { Listed = 1, Hidden = 2, Deleted = 3 });
 
 impl From<records::PoolSpace> for SpaceRecord {
     fn from(space: records::PoolSpace) -> Self {

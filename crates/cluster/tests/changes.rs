@@ -28,7 +28,7 @@ fn not_planned(state: &ClusterState, id: u8, wish: Wish, observed: &Observed) ->
 }
 
 /// Applies a command that begins a change, and makes its replicas.
-fn open(state: &mut ClusterState, command: Command) {
+pub fn open(state: &mut ClusterState, command: Command) {
     for &replica in created(checked(state, command)).joining() {
         checked(state, Command::ReplicaReady { replica });
     }
@@ -72,7 +72,7 @@ pub fn switch(state: &mut ClusterState, id: u8) {
     assert_eq!(take(state, |it| members(it, id, 9, true)), None);
 }
 
-fn nodes(state: &ClusterState, id: u8) -> BTreeSet<u32> {
+pub fn nodes(state: &ClusterState, id: u8) -> BTreeSet<u32> {
     state.replicas_of(volume(state, id).group_id).map(|it| it.node.0).collect()
 }
 
@@ -216,7 +216,7 @@ fn a_refusal_names_what_is_in_the_way_on_each_node() {
     let mut state = with_rewrites(5);
     checked(&mut state, report(5, PoolState::Ok, 1000 * MIB, 800 * MIB));
     let bytes = [(volume(&state, 1).group_id, 60 * MIB)].into();
-    let seen = Observed { absent: vec![NodeId(4)], in_sync: Vec::new(), bytes };
+    let seen = Observed { absent: vec![NodeId(4)], bytes, ..Observed::default() };
     for (wish, words) in [
         (Wish::Count(5), "n4 does not answer"),
         (Wish::Count(5), "n5 has room for 50 MiB of the 60 MiB"),

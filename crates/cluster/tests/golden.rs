@@ -14,7 +14,9 @@ use crate::common::{
 };
 use ballast_block::checksum::crc32;
 use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, Sequence, SnapshotId};
-use ballast_cluster::changes::Step;
+use ballast_cluster::changes::{Motive, Step};
+use ballast_cluster::notices::{Event, Notice};
+use ballast_cluster::roster::RosterCommand;
 use ballast_cluster::stops::StopCommand;
 use ballast_cluster::{
     AcquireLease, CloneVolume, ClusterState, Command, CommandError, CreateSnapshot, CutReport,
@@ -44,6 +46,7 @@ const STATE_6: &str = include_str!("golden/state-v6.txt");
 const CHANGES_11: &str = include_str!("golden/changes-v11.txt");
 const ROSTER_11: &str = include_str!("golden/roster-v11.txt");
 const UPKEEP_11: &str = include_str!("golden/upkeep-v11.txt");
+const PLANNER_11: &str = include_str!("golden/planner-v11.txt");
 const STATE_7: &str = include_str!("golden/state-v7.txt");
 const STATE_10: &str = include_str!("golden/state-v10.txt");
 const STATE_11: &str = include_str!("golden/state-v11.txt");
@@ -129,6 +132,16 @@ fn compare_commands(golden: &str, now: Vec<Command>) {
         let (_, bytes) = line.split_once(' ').expect("name and bytes");
         assert_eq!(Command::decode(&unhex(bytes)), Ok(command));
     }
+}
+
+/// For a file with commands, an empty line, and the state after them.
+fn compare_both(golden: &str, commands: Vec<Command>, state: ClusterState) {
+    let lines: String =
+        commands.iter().map(|it| format!("{} {}\n", it.name(), hex(&it.encode()))).collect();
+    assert_eq!(golden, format!("{lines}\n{}\n", hex(&state.encode())));
+    let (of_commands, of_state) = golden.trim().split_once("\n\n").unwrap();
+    compare_commands(of_commands, commands);
+    assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));
 }
 
 #[test]
@@ -333,7 +346,12 @@ fn changes_v11() {
     let mut state = with_rewrites(5);
     changes::begin(&mut state, 1, changes::to(3, 4));
     changes::switch(&mut state, 1);
-    let begin = Step::Begin { add: vec![pool_id(5)], drop: vec![ReplicaId(1000)], bytes: 7 };
+    let begin = Step::Begin {
+        add: vec![pool_id(5)],
+        drop: vec![ReplicaId(1000)],
+        bytes: 7,
+        motive: Motive::Asked,
+    };
     let mut commands = vec![state.find_volume("data").unwrap().change_command(begin)];
     let steps: [fn(&ClusterState) -> Command; 3] = [
         |it| changes::approval(it, 1, 2),
@@ -345,10 +363,7 @@ fn changes_v11() {
         commands.push(step(&state));
         changes::take(&mut state, step);
     }
-    let (of_commands, of_state) = CHANGES_11.trim().split_once("\n\n").unwrap();
-    compare_commands(of_commands, commands);
-    assert_eq!(of_state, hex(&state.encode()));
-    assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));
+    compare_both(CHANGES_11, commands, state);
 }
 
 #[test]
@@ -364,10 +379,7 @@ fn roster_v11() {
         remove(5),
     ];
     commands.iter().for_each(|command| drop(state.apply(command.clone())));
-    let (of_commands, of_state) = ROSTER_11.trim().split_once("\n\n").unwrap();
-    compare_commands(of_commands, commands);
-    assert_eq!(of_state, hex(&state.encode()));
-    assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));
+    compare_both(ROSTER_11, commands, state);
 }
 
 #[test]
@@ -377,10 +389,31 @@ fn upkeep_v11() {
     let chosen = StopCommand::ChooseLeader { volume: volume_id(1), node: Some(NodeId(2)) };
     let commands = vec![grant(&state, &[1], 9), end(1, 8), returned(1, 7), Command::Stop(chosen)];
     commands.iter().for_each(|command| drop(state.apply(command.clone())));
-    let (of_commands, of_state) = UPKEEP_11.trim().split_once("\n\n").unwrap();
-    compare_commands(of_commands, commands);
-    assert_eq!(of_state, hex(&state.encode()));
-    assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));
+    compare_both(UPKEEP_11, commands, state);
+}
+
+#[test]
+fn planner_v11() {
+    let mut state = with_rewrites(5);
+    let (add, drop) = (vec![pool_id(5)], vec![ReplicaId(1000)]);
+    let commands = vec![
+        Command::Roster(RosterCommand::Drain(NodeId(1))),
+        volume(&state, 1).change_command(Step::Begin {
+            add,
+            drop,
+            bytes: 7,
+            motive: Motive::Drain,
+        }),
+        Command::Roster(RosterCommand::PausePlanner(true)),
+        Command::Notice(Notice::Record(Event {
+            at_ms: 9,
+            by: "n1".into(),
+            text: "it is up".into(),
+        })),
+        Command::Notice(Notice::Mute { code: "node-down".into(), until_ms: 9 }),
+    ];
+    commands.iter().for_each(|command| _ = state.apply(command.clone()));
+    compare_both(PLANNER_11, commands, state);
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn of_two_removals_that_would_cost_a_majority_the_second_is_refused() {
 #[test]
 fn a_removed_node_owes_no_deletion_and_the_last_node_stays() {
     let mut state = with_rewrites(3);
-    assert!(refusal_of(&mut state, leave(1, false)).contains("volume move"));
+    assert!(refusal_of(&mut state, leave(1, false)).contains("node drain n1"));
     checked(&mut state, Command::DeleteVolume { volume: volume_id(1) });
     for node in [1, 2] {
         checked(&mut state, leave(node, false));

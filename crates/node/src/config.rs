@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_block::{ClusterId, Level, NodeId};
+use ballast_cluster::planner::Patience;
 use ballast_cluster::roster::voters_among;
 use ballast_env::network::Address;
 use ballast_volume::group::RaftSettings;
 
 use crate::limits::{
-    GROUP_RETENTION_BYTES_MAX, NBD_CONNECTIONS_MAX, NO_SPACE_SECONDS_MAX, NVME_CONNECTIONS_MAX,
-    READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
+    GROUP_RETENTION_BYTES_MAX, MOVE_RATE, NBD_CONNECTIONS_MAX, NO_SPACE_SECONDS_MAX,
+    NVME_CONNECTIONS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
 };
 
 /// Idle time after which a volume's group sleeps. Much longer than an election, yet short enough
@@ -50,6 +51,10 @@ pub struct NodeConfig {
     pub labels: BTreeMap<String, String>,
     /// See [`VOTER_PATIENCE`].
     pub voter_patience: Duration,
+    /// How long the planner waits before it moves replicas unasked.
+    pub patience: Patience,
+    /// Most bytes a second that moves copy into this pool and out of it.
+    pub move_rate: u64,
     /// Where to listen for peers, if not at this node's own address.
     pub peer_listen: Option<Address>,
     /// Where to listen for NBD clients.
@@ -101,6 +106,8 @@ impl NodeConfig {
             join: Vec::new(),
             labels: BTreeMap::new(),
             voter_patience: VOTER_PATIENCE,
+            patience: Patience::default(),
+            move_rate: MOVE_RATE,
             peer_listen: None,
             nbd_listen: Vec::new(),
             nvme_listen: None,

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use crate::config::{Contact, NodeConfig};
 use crate::error::StartNodeError;
+use crate::pace::Pace;
 
 /// Each module copies the handles that it needs from here.
 pub(crate) struct ShardContext {
@@ -27,6 +28,7 @@ pub(crate) struct ShardContext {
     pub(crate) shard: ShardId,
     pub(crate) pool: Pool,
     pub(crate) buffers: BufferPool,
+    pub(crate) pace: Rc<Pace>,
     /// When the shard was started.
     pub(crate) begun: Instant,
     /// How long it took to open the pool.
@@ -56,7 +58,20 @@ impl ShardContext {
         // A version without marks settles none, so its pools are told by their volumes.
         let is_new = pool.lineage().settled_boot == 0
             && pool.replicas().iter().all(|replica| replica.group_id() == GroupId::CLUSTER);
-        Ok(Self { env, config, shard, pool, buffers, begun, opened_in, is_new, recovery, stopping })
+        let pace = Rc::new(Pace::new(config.move_rate));
+        Ok(Self {
+            env,
+            config,
+            shard,
+            pool,
+            buffers,
+            pace,
+            begun,
+            opened_in,
+            is_new,
+            recovery,
+            stopping,
+        })
     }
 }
 

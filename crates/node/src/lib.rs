@@ -23,6 +23,7 @@ pub mod limits;
 mod modules;
 pub mod node;
 pub mod offline;
+mod pace;
 pub mod peers;
 pub mod repair;
 mod server;

@@ -6,6 +6,17 @@ use ballast_raft_store::limits::APPEND_BYTES_MAX;
 /// other (hazard **election-storm**).
 pub const HAND_OVERS_MAX: usize = 16;
 
+/// Default for what moves copy into a pool and out of it, in bytes a second: a sixth of a 10 Gbit/s
+/// link.
+pub const MOVE_RATE: u64 = 200 << 20;
+
+/// What moves copy however much hosts are slowed, in bytes a second: a TiB in a day and a half.
+pub const MOVE_RATE_MIN: u64 = 8 << 20;
+
+/// Events a minute that a shard records of nodes, and as many of moves, so that a large drain does
+/// not push all others out at once. The log has the rest.
+pub const EVENTS_PER_MINUTE_MAX: u32 = 10;
+
 /// Default memory that a node's connections share on top of their own, in bytes: sixty clients with
 /// 32 writes of 128 KiB each, or a quarter of a second of a fast network. Two other nodes may each
 /// forward as much again to this one.

@@ -151,8 +151,10 @@ impl Node {
         self.spawn(hosts.clone().run_paths());
         self.spawn(upkeep.clone().run_leaders());
         self.spawn(upkeep.clone().run_maintenance());
+        self.spawn(upkeep.clone().run_planner());
         if cluster.member().is_some() {
             self.spawn(admin.clone().run_cluster_level());
+            self.spawn(upkeep.clone().run_events());
         }
     }
 

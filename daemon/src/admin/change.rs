@@ -5,6 +5,7 @@ use ballast_node::cluster::Volume;
 use tonic::{Code, Request, Status};
 
 use super::errors::shortened;
+use crate::shard::Shard;
 
 /// The target of these lines in the log.
 pub const CHANGES: &str = module_path!();
@@ -18,6 +19,7 @@ pub struct Change {
     by: String,
     reason: String,
     is_told: bool,
+    recorder: Option<Shard>,
 }
 
 impl Change {
@@ -28,7 +30,7 @@ impl Change {
         let (of, by) = (shortened(of), by.unwrap_or_default().to_owned());
         let reason = request.metadata().get_bin(REASON_KEY).and_then(|it| it.to_bytes().ok());
         let reason = String::from_utf8_lossy(&reason.unwrap_or_default()).into_owned();
-        Self { what, of, from, by, reason, is_told: false }
+        Self { what, of, from, by, reason, is_told: false, recorder: None }
     }
 
     /// Adds the reason given in the request's body, if any.
@@ -36,6 +38,21 @@ impl Change {
         let both = [reason, &self.reason].into_iter().filter(|it| !it.is_empty());
         self.reason = both.collect::<Vec<_>>().join("; ");
         self
+    }
+
+    /// Has that shard add it to the cluster's events, if it is done.
+    pub fn recorded_by(mut self, shard: Option<&Shard>) -> Self {
+        self.recorder = shard.cloned();
+        self
+    }
+
+    fn record(&self, shard: Shard) {
+        let Self { what, of, from, by, reason, .. } = self;
+        let parts = [*what, of, reason].into_iter().filter(|it| !it.is_empty());
+        let (by, text) = (format!("{from} {by}"), Vec::from_iter(parts).join(": "));
+        tokio::spawn(
+            async move { shard.ask(async |node| node.admin().record(by, text).await).await },
+        );
     }
 
     /// Replaces the volume's id with its name in the log line.
@@ -62,6 +79,9 @@ impl Change {
     /// breaks.
     pub fn came_to<T>(mut self, answer: Result<T, Status>) -> Result<T, Status> {
         self.is_told = true;
+        if let Some(shard) = self.recorder.take().filter(|_| answer.is_ok()) {
+            self.record(shard);
+        }
         let Self { what, of, from, by, reason, .. } = &self;
         match &answer {
             Ok(_) => tracing::info!(of, from, by, reason, "administration: {what}"),

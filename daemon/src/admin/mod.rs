@@ -6,6 +6,7 @@
 mod access;
 mod ancestry;
 mod change;
+mod diagnostics;
 mod errors;
 mod leases;
 mod nodes;
@@ -26,6 +27,7 @@ use ballast_api::v1::admin_server::AdminServer;
 
 pub use access::Access;
 pub use change::CHANGES;
+pub use diagnostics::Diagnostics;
 use service::Service;
 
 use crate::gate::Gate;
@@ -46,8 +48,8 @@ async fn watch_status(service: Arc<Service>) {
 }
 
 /// Serves until the process ends.
-pub async fn serve(gate: Gate, access: Access) {
-    let service = Arc::new(Service::new(access));
+pub async fn serve(gate: Gate, access: Access, diagnostics: Diagnostics) {
+    let service = Arc::new(Service::new(access, diagnostics));
     tokio::spawn(watch_status(service.clone()));
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
     let incoming = futures_util::stream::unfold(gate, async |mut gate| {

@@ -1,6 +1,8 @@
 //! Implements the generated `Admin` service trait.
 
 mod asking;
+mod moves;
+mod notices;
 mod stops;
 
 use ballast_api::v1::admin_server::Admin;
@@ -137,7 +139,7 @@ impl Admin for Service {
         let api::RollbackVolumeRequest { volume, snapshot, force, discard, .. } = request.get_ref();
         let what = if *force { "roll volume back by force" } else { "roll volume back" };
         let of = format!("{volume} to {snapshot}{}", if *discard { ", discarding" } else { "" });
-        let (mut change, request) = (Change::asked(&request, what, &of), request.into_inner());
+        let (mut change, request) = (self.event(&request, what, &of), request.into_inner());
         let begun = async {
             let (volume, shard) = self.volume_at(&request.volume).await?;
             change.name(&volume);
@@ -169,7 +171,7 @@ impl Admin for Service {
         request: Request<api::ChangeReplicasRequest>,
     ) -> Result<Response<api::ChangeReplicasResponse>, Status> {
         let (what, of) = replicas::in_words(request.get_ref());
-        let (mut change, request) = (Change::asked(&request, what, &of), request.into_inner());
+        let (mut change, request) = (self.event(&request, what, &of), request.into_inner());
         let begun = async {
             let (volume, shard) = self.any_volume_at(&request.volume).await?;
             change.name(&volume);
@@ -259,7 +261,7 @@ impl Admin for Service {
         let api::AcquireLeaseRequest { volume, host, force, reason, .. } = request.get_ref();
         let what = if *force { "grant lease by force" } else { "grant lease" };
         let change = Change::asked(&request, what, &format!("{volume} for {host}"));
-        let mut change = change.because(reason);
+        let mut change = change.because(reason).recorded_by(force.then(|| self.access.first()));
         let request = request.into_inner();
         let granted = async {
             let (volume, shard) = self.volume_at(&request.volume).await?;
@@ -323,7 +325,7 @@ impl Admin for Service {
         request: Request<api::MoveLeaderRequest>,
     ) -> Result<Response<api::MoveLeaderResponse>, Status> {
         let api::MoveLeaderRequest { volume, node, .. } = request.get_ref();
-        let change = Change::asked(&request, "move leader", &format!("{volume} to {node}"));
+        let change = self.event(&request, "move leader", &format!("{volume} to {node}"));
         let request = request.into_inner();
         let moved = async {
             let (_, shard) = self.any_volume_at(&request.volume).await?;
@@ -404,7 +406,7 @@ impl Admin for Service {
     ) -> Result<Response<api::CordonNodeResponse>, Status> {
         let api::CordonNodeRequest { node, cordoned } = request.get_ref();
         let what = if *cordoned { "cordon node" } else { "uncordon node" };
-        let change = Change::asked(&request, what, node);
+        let change = self.event(&request, what, node);
         let done = self.ask(|node| nodes::cordon(node, request.into_inner())).await;
         change.came_to(done.flatten()).map(Response::new)
     }
@@ -423,13 +425,55 @@ impl Admin for Service {
         stops::set_maintenance(self, request).await.map(Response::new)
     }
 
+    async fn drain_node(
+        &self,
+        request: Request<api::DrainNodeRequest>,
+    ) -> Result<Response<api::DrainNodeResponse>, Status> {
+        moves::drain(self, request).await.map(Response::new)
+    }
+
+    async fn get_plan(
+        &self,
+        request: Request<api::GetPlanRequest>,
+    ) -> Result<Response<api::GetPlanResponse>, Status> {
+        moves::plan(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn pause_planner(
+        &self,
+        request: Request<api::PausePlannerRequest>,
+    ) -> Result<Response<api::PausePlannerResponse>, Status> {
+        moves::pause(self, request).await.map(Response::new)
+    }
+
+    async fn list_events(
+        &self,
+        request: Request<api::ListEventsRequest>,
+    ) -> Result<Response<api::ListEventsResponse>, Status> {
+        notices::events(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn mute_status(
+        &self,
+        request: Request<api::MuteStatusRequest>,
+    ) -> Result<Response<api::MuteStatusResponse>, Status> {
+        notices::mute(self, request).await.map(Response::new)
+    }
+
+    async fn get_diagnostics(
+        &self,
+        _request: Request<api::GetDiagnosticsRequest>,
+    ) -> Result<Response<api::GetDiagnosticsResponse>, Status> {
+        Ok(Response::new(self.diagnostics.collect(&self.access).await))
+    }
+
     async fn remove_node(
         &self,
         request: Request<api::RemoveNodeRequest>,
     ) -> Result<Response<api::RemoveNodeResponse>, Status> {
         let api::RemoveNodeRequest { node: name, dead } = request.get_ref().clone();
         let what = if dead { "remove dead node" } else { "remove node" };
-        let (change, timeout) = (Change::asked(&request, what, &name), timeout_of(&request));
+        let (change, timeout) = (self.event(&request, what, &name), timeout_of(&request));
         let removed = async {
             let id = self.ask(async move |node| nodes::find(&node, &name).await).await??;
             let seen = match dead {
@@ -461,7 +505,7 @@ impl Admin for Service {
             self.status_report_after(|it| pools::waits_for_election(it, request.get_ref())).await?;
         let asked = pools::to_replace(&status_report, request.get_ref());
         let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
-        let change = Change::asked(&request, what, format!("{pool} of {node}").trim());
+        let change = self.event(&request, what, format!("{pool} of {node}").trim());
         let change = change.because(reason);
         let replaced = match asked {
             Ok(asked) => {
@@ -477,7 +521,7 @@ impl Admin for Service {
         request: Request<api::ClusterLevelRequest>,
     ) -> Result<Response<api::ClusterLevelResponse>, Status> {
         let raise = request.get_ref().raise;
-        let change = raise.then(|| Change::asked(&request, "raise feature level", ""));
+        let change = raise.then(|| self.event(&request, "raise feature level", ""));
         let asked = async move |node: Node| {
             if raise {
                 node.admin().raise_level().await?;

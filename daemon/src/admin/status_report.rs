@@ -2,6 +2,7 @@
 //! administration interface's types.
 
 mod changes;
+mod plan;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -10,6 +11,7 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
 use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
+use ballast_node::cluster::planner::Patience;
 use ballast_node::cluster::roster::Duty;
 use ballast_node::cluster::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
@@ -34,6 +36,8 @@ pub struct StatusReport {
     pub seen: Observation,
     /// The cluster's nodes.
     pub members: Members,
+    /// How long the planner waits.
+    pub patience: Patience,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
     /// Why the cluster permanently refuses pools of this node, by shard.
@@ -66,7 +70,13 @@ impl StatusReport {
         };
         let of_first = first.ask(async move |node: node::Node| {
             let (refused, reports) = heard(node.clone()).await;
-            (node.admin().observation(), node.admin().members(), refused, reports)
+            (
+                node.admin().observation(),
+                node.admin().members(),
+                node.upkeep().patience(),
+                refused,
+                reports,
+            )
         });
         let others = further.iter().map(async |shard| {
             let asked = tokio::time::timeout(FURTHER_MAX, shard.ask(heard)).await;
@@ -74,10 +84,11 @@ impl StatusReport {
         });
         let others = futures_util::future::join_all(others);
         let (of_first, others) = futures_util::future::join(of_first, others).await;
-        let (seen, members, refused, reports) = of_first?;
+        let (seen, members, patience, refused, reports) = of_first?;
         let mut status_report = Self {
             seen,
             members,
+            patience,
             overcommit_percent: access.overcommit_percent,
             refused: BTreeMap::new(),
         };
@@ -226,6 +237,7 @@ impl StatusReport {
             in_sync: self.in_sync(replica),
             live: live.is_some(),
             rebuild: self.rebuild(replica),
+            chosen: volume.is_some_and(|it| it.chosen_nodes.contains(&replica.node)),
         }
     }
 
@@ -287,7 +299,8 @@ impl StatusReport {
             capacity_bytes: capacity,
             used_bytes: used,
             learner: !node.votes,
-            cordoned: node.duty == Duty::Cordoned,
+            cordoned: matches!(node.duty, Duty::Cordoned | Duty::Draining),
+            draining: node.duty == Duty::Draining,
             leaving: node.duty == Duty::Leaving,
             maintenance_until_ms: node.maintenance.as_ref().map(|it| it.until_ms),
             version: version.to_owned(),

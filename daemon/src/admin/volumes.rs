@@ -368,6 +368,7 @@ pub(super) mod tests {
         StatusReport {
             seen: Observation::new(NodeId(1), 0, state),
             members: Members::new(NodeId(1), &[]),
+            patience: Default::default(),
             overcommit_percent: None,
             refused: BTreeMap::new(),
         }

@@ -33,6 +33,7 @@ mod network;
 mod nodes;
 mod nvme;
 mod package;
+mod planner;
 mod postgres;
 mod recover;
 mod sessions;

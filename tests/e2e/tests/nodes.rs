@@ -84,7 +84,12 @@ fn nodes_join_and_are_removed_under_load_as_the_guide_says() {
     assert!(shell.follow(&mut Section::of("nodes", "Adding a node"), 1).contains("host-5"));
 
     shell.replace("node-a", "host-1").replace("node-b", "host-2");
-    shell.follow(&mut Section::of("nodes", "Removing a node"), 3);
+    let mut draining = Section::of("nodes", "Draining a node");
+    let planned = shell.follow(&mut draining, 1);
+    assert!(planned.contains("db") && planned.contains("moves left: 1"), "{planned}");
+    assert_eq!(plain.json(3, "node show host-1")["node"]["state"], "active");
+    shell.follow(&mut draining, 1);
+    shell.follow(&mut Section::of("nodes", "Removing a node"), 1);
     until_it_says(&plain, 1, "was removed");
     until_voters(&plain, 3, 3);
     let removed = format!("localhost:{}", plain.ports(1).grpc);

@@ -132,6 +132,7 @@ impl Ballast {
     fn config(&self, id: NodeId, shard: ShardId) -> NodeConfig {
         let mut config = self.0.machines.borrow().config(self.0.cluster, id, shard);
         config.voter_patience = self.0.sizes.voter_patience;
+        (config.patience, config.move_rate) = (self.0.sizes.patience, self.0.sizes.move_rate);
         config.nbd_listen = vec![self.nbd_address(id)];
         config.nvme_listen = Some(Address::Tcp(SocketAddr::new(ip_of(id), names::PORT)));
         config.retention_bytes = self.0.sizes.retention_bytes;

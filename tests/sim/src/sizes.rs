@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use ballast_block::NodeId;
+use ballast_cluster::planner::Patience;
 use ballast_node::Reads;
 use ballast_node::config::RISE_AFTER;
 use ballast_node::config::{SLEEP_AFTER, VOTER_PATIENCE};
-use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
+use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, MOVE_RATE, NO_SPACE_SECONDS_MAX};
 
 use crate::host::islands;
 use crate::rng::Rng;
@@ -51,6 +52,10 @@ pub struct Sizes {
     pub joins: bool,
     /// How long a voter of the cluster group may be behind before it is replaced.
     pub voter_patience: Duration,
+    /// How long the planner waits before it moves replicas unasked.
+    pub patience: Patience,
+    /// Most bytes a second that moves copy, for each pool.
+    pub move_rate: u64,
 }
 
 /// Size in blocks of a volume that does not fit the smallest pools.
@@ -79,6 +84,8 @@ impl Default for Sizes {
             moved: None,
             joins: false,
             voter_patience: VOTER_PATIENCE,
+            patience: Patience::default(),
+            move_rate: MOVE_RATE,
         }
     }
 }
@@ -139,6 +146,8 @@ impl Sizes {
             moved: None,
             joins: false,
             voter_patience: VOTER_PATIENCE,
+            patience: Patience::default(),
+            move_rate: MOVE_RATE,
         };
         let rises = sizes.level_after_ms != LEVEL_AFTER_MS;
         sizes.with_snapshots(rises && Rng::named(seed, "snapshots", 0).chance(500_000))
@@ -165,6 +174,10 @@ impl Sizes {
             level_after_ms: LEVEL_AT_ONCE_MS,
             // Shorter than many faults.
             voter_patience: Duration::from_secs(2),
+            patience: Patience {
+                repair: Some(Duration::from_secs(3)),
+                spread: Some(Duration::from_secs(6)),
+            },
             ..self
         }
     }

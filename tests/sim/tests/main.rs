@@ -30,6 +30,7 @@ mod nvme;
 mod nvme_device;
 mod nvme_load;
 mod oracle;
+mod planner;
 mod pools;
 mod program;
 mod recovery;

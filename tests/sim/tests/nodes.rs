@@ -27,7 +27,7 @@ fn holds(sizes: Sizes, script: impl AsyncFn(Scene)) {
     seeds(3).for_each(|seed| play(seed, sizes, None, |it| watched(it, &script)));
 }
 
-fn state(scene: &Scene) -> ClusterState {
+pub fn state(scene: &Scene) -> ClusterState {
     scene.ballast.newest_state(&scene.world).expect("a node runs")
 }
 
@@ -39,7 +39,7 @@ fn learners(scene: &Scene) -> Vec<NodeId> {
     state(scene).nodes().filter(|it| !it.votes).map(|it| it.id).collect()
 }
 
-async fn settle(scene: &Scene) {
+pub async fn settle(scene: &Scene) {
     let (Scene { ballast, world, .. }, end) = (scene, scene.world.now_ms() + 60_000);
     while let Some(left) =
         ballast.unsettled_roster(world, None).or_else(|| ballast.unsettled_replicas(world, None))

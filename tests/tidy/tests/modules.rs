@@ -24,7 +24,7 @@ const NODE: Floors = &[
     &["space"],
     &["peers"],
     &["context"],
-    &["config", "counter", "error", "shards"],
+    &["config", "counter", "error", "pace", "shards"],
     &["limits"],
 ];
 
@@ -42,7 +42,7 @@ const STORE: Floors = &[
 
 const ADMIN: Floors = &[
     &["service"],
-    &["nodes", "pools", "snapshots"],
+    &["diagnostics", "nodes", "pools", "snapshots"],
     &["leases", "replicas", "verify", "volumes"],
     &["status"],
     &["status_report"],

@@ -15,7 +15,7 @@ use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 
 use super::clones::{carries_clones, clones_in_the_way, source_of};
 use super::plan::{check_begin, working_pool};
-use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Stage, Step};
+use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Motive, Stage, Step};
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume};
 use crate::state::{ClusterState, Outcome, Reply};
@@ -27,7 +27,9 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
         return Err(moved_on(&before));
     }
     match step {
-        Step::Begin { add, drop, bytes } => begin(state, &before, &add, drop, bytes)?,
+        Step::Begin { add, drop, bytes, motive } => {
+            begin(state, &before, &add, drop, bytes, motive)?
+        }
         Step::Cancel(cause) => {
             check_cancel(state, &before)?;
             // Its leader would begin again. After another cause, that is what should happen.
@@ -61,6 +63,7 @@ fn begin(
     add: &[PoolId],
     drop: Vec<ReplicaId>,
     bytes: u64,
+    motive: Motive,
 ) -> Result<(), Refusal> {
     let replica_count = check_begin(state, volume, add, &drop)?;
     let add: Vec<_> = add.iter().map(|&pool| state.add_replica(volume.group_id, pool)).collect();
@@ -70,7 +73,8 @@ fn begin(
         // It lacks replicas, and those that it has are declared enough.
         (volume.replica_count, volume.changes.widening) = (replica_count, false);
     } else {
-        let change = Change { add, drop, replica_count, bytes, stage: Stage::Filling, term: 0 };
+        let change =
+            Change { add, drop, replica_count, bytes, stage: Stage::Filling, term: 0, motive };
         volume.changes.open = Some(Box::new(change));
     }
     Ok(())
@@ -191,7 +195,13 @@ fn finish(
     // Only after a recovery is a replica that was to leave still needed.
     let is_needed = |id: &ReplicaId| voters.contains(id) || carries_clones(state, volume, *id);
     let gone: Vec<ReplicaId> = change.drop.iter().copied().filter(|id| !is_needed(id)).collect();
+    let nodes = |ids: &[ReplicaId]| Vec::from_iter(ids.iter().map(|id| state.replicas[id].node));
+    let (left, reached) = (nodes(&gone), nodes(&change.add));
     let after = volume_mut(state, volume.id);
+    after.chosen_nodes.retain(|node| !left.contains(node));
+    if change.motive == Motive::Asked && !change.drop.is_empty() {
+        after.chosen_nodes.extend(reached);
+    }
     after.replicas.retain(|id| !gone.contains(id));
     after.replicas.extend(&change.add);
     after.replicas.sort_unstable();

@@ -58,6 +58,37 @@ pub struct Change {
     pub stage: Stage,
     /// The newest term of the volume's group whose leader has taken a step.
     pub term: u64,
+    /// Why it is made.
+    pub motive: Motive,
+}
+
+/// Why replicas change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Motive {
+    /// A user asked for it. The others are the planner's, the most urgent first.
+    #[default]
+    Asked,
+    /// A replica's node or pool is gone.
+    Repair,
+    /// Its node is to be emptied.
+    Drain,
+    /// It shares a zone or a rack with another one.
+    Spread,
+    /// Its pool is fuller than others.
+    Balance,
+}
+
+impl Motive {
+    /// Its stable name in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Asked => "request",
+            Self::Repair => "repair",
+            Self::Drain => "drain",
+            Self::Spread => "spread",
+            Self::Balance => "balance",
+        }
+    }
 }
 
 /// How far a change has come.
@@ -82,6 +113,10 @@ pub enum Cause {
     PoolLost,
     /// The pool of a new replica has no space for it.
     NoSpace,
+    /// What made the planner begin it is over.
+    NotNeeded,
+    /// The planner has given up waiting for the new replica's node.
+    Silent,
 }
 
 impl std::fmt::Display for Cause {
@@ -90,6 +125,8 @@ impl std::fmt::Display for Cause {
             Cause::Asked => "an administrator asked for that",
             Cause::PoolLost => "a pool that it needed was lost",
             Cause::NoSpace => "the new replica's pool had no space for it",
+            Cause::NotNeeded => "it was not needed any more",
+            Cause::Silent => "the new replica's node did not answer",
         })
     }
 }
@@ -116,6 +153,8 @@ pub enum Step {
         drop: Vec<ReplicaId>,
         /// See [`Change::bytes`].
         bytes: u64,
+        /// See [`Change::motive`].
+        motive: Motive,
     },
     /// Keep the replicas as they are.
     Cancel(Cause),

@@ -8,7 +8,7 @@ use ballast_block::{GroupId, NodeId, PoolId, ReplicaId};
 use super::clones::{
     clones_in_the_way, clones_of, has_majority, moving_with, offered, offers_base, source_of,
 };
-use super::{ChangeRefusal, Obstacle, Stage, Step};
+use super::{ChangeRefusal, Motive, Obstacle, Stage, Step};
 use crate::command::{Command, CreateVolume};
 use crate::error::Refusal;
 use crate::limits::{CLONES_MOVING_MAX, MOVE_POOL_PERCENT_MAX};
@@ -41,6 +41,8 @@ pub struct Observed {
     pub in_sync: Vec<NodeId>,
     /// What the volume and its clones each hold, with their snapshots.
     pub bytes: BTreeMap<GroupId, u64>,
+    /// Why the change is made.
+    pub motive: Motive,
 }
 
 impl Observed {
@@ -73,19 +75,21 @@ pub fn plan(
                 let (volume, node) = (volume.name.clone(), name_of(state, from));
                 return Err(ChangeRefusal::NoReplicaThere { volume, node }.into());
             };
-            (choose(state, volume, (1, bytes), to, observed)?, vec![old.id])
+            (choose(state, volume, (1, bytes), (Some(from), to), observed)?, vec![old.id])
         }
         Wish::Count(count) => {
             check_count(volume, count)?;
             match (count as usize).checked_sub(volume.replicas.len()) {
-                Some(more) => (choose(state, volume, (more, bytes), None, observed)?, Vec::new()),
+                Some(more) => {
+                    (choose(state, volume, (more, bytes), (None, None), observed)?, Vec::new())
+                }
                 None => (Vec::new(), surplus(state, volume, count, observed)?),
             }
         }
     };
     check_begin(state, volume, &add, &drop)?;
     check_clones_can_follow(state, volume, (&add, &drop), observed)?;
-    Ok(Some(volume.change_command(Step::Begin { add, drop, bytes })))
+    Ok(Some(volume.change_command(Step::Begin { add, drop, bytes, motive: observed.motive })))
 }
 
 /// Checks the clones on the replicas that leave, because a change can't be cancelled once one of
@@ -129,9 +133,9 @@ pub fn plan_for_clone(state: &ClusterState, source: &Volume) -> Option<Command> 
         return None;
     }
     let to = source.joining().first().map(|id| state.replicas[id].node);
+    let observed = Observed { motive: source.change()?.motive, ..Observed::default() };
     clones.into_iter().find_map(|(clone, replica)| {
-        let try_to =
-            |to| plan(state, clone, Wish::Move { from: replica.node, to }, &Observed::default());
+        let try_to = |to| plan(state, clone, Wish::Move { from: replica.node, to }, &observed);
         // A clone with fewer replicas than its source may have one on the new pool already.
         try_to(to).or_else(|_| try_to(None)).ok()?
     })
@@ -179,11 +183,12 @@ fn surplus(
 }
 
 /// The best pools for `wanted` new replicas of `bytes` each, on the node `only` if one is named.
+/// The replica on `from` leaves.
 fn choose(
     state: &ClusterState,
     volume: &Volume,
     (wanted, bytes): (usize, u64),
-    only: Option<NodeId>,
+    (from, only): (Option<NodeId>, Option<NodeId>),
     observed: &Observed,
 ) -> Result<Vec<PoolId>, ChangeRefusal> {
     let counts = placement::replicas_per_pool(state);
@@ -208,8 +213,10 @@ fn choose(
         let (volume, found) = (volume.name.clone(), ranks.len());
         return Err(ChangeRefusal::NoPlace { volume, wanted, found, obstacles });
     }
-    ranks.sort_unstable();
-    Ok(ranks[..wanted].iter().map(|&(.., pool)| pool).collect())
+    let staying =
+        state.replicas_of(volume.group_id).map(|it| it.node).filter(|&it| Some(it) != from);
+    let best = placement::pick(state, ranks, wanted, staying.collect(), |_| ());
+    Ok(best.into_iter().map(|(.., pool)| pool).collect())
 }
 
 /// Whether a clone that begins beside `source` will find pools for `wanted` more replicas of

@@ -96,7 +96,7 @@ pub enum Obstacle {
     NoPool(ShardId),
     #[error("has {POOL_REPLICAS_MAX} replicas in that pool, which is the limit")]
     Crowded,
-    #[error("is cordoned or leaving (`ballastctl node list`)")]
+    #[error("is cordoned, draining or leaving (`ballastctl node list`)")]
     Cordoned,
     #[error("is in maintenance")]
     InMaintenance,

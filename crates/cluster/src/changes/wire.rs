@@ -3,9 +3,9 @@
 use ballast_block::{PoolId, ReplicaId, VolumeId};
 use prost::{Message, Oneof};
 
-use super::{Cause, Change, ChangeReplicas, Changes, Step};
+use super::{Cause, Change, ChangeReplicas, Changes, Motive, Step};
 use crate::codec::{StateProblem, id_bytes};
-use crate::wire::{CauseNumber, StageNumber};
+use crate::wire::{CauseNumber, MotiveNumber, StageNumber};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangeCommand {
@@ -37,6 +37,8 @@ struct Begin {
     drop: Vec<u64>,
     #[prost(uint64, tag = "3")]
     bytes: u64,
+    #[prost(enumeration = "MotiveNumber", optional, tag = "4")]
+    motive: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -83,6 +85,8 @@ struct ChangeRecord {
     stage: i32,
     #[prost(uint64, tag = "6")]
     term: u64,
+    #[prost(enumeration = "MotiveNumber", optional, tag = "7")]
+    motive: Option<i32>,
 }
 
 fn numbers<'a>(ids: impl IntoIterator<Item = &'a ReplicaId>) -> Vec<u64> {
@@ -97,12 +101,27 @@ fn cause(number: i32) -> Result<Cause, StateProblem> {
     Ok(CauseNumber::try_from(number).unwrap_or_default().try_into()?)
 }
 
+/// Left out for a user's request.
+fn number_of(motive: Motive) -> Option<i32> {
+    (motive != Motive::Asked).then(|| MotiveNumber::from(motive).into())
+}
+
+fn motive_of(number: Option<i32>) -> Result<Motive, StateProblem> {
+    let Some(number) = number else { return Ok(Motive::Asked) };
+    Ok(MotiveNumber::try_from(number).unwrap_or_default().try_into()?)
+}
+
 impl From<ChangeReplicas> for ChangeCommand {
     fn from(it: ChangeReplicas) -> Self {
         let step = match it.step {
-            Step::Begin { add, drop, bytes } => {
+            Step::Begin { add, drop, bytes, motive } => {
                 let add = add.iter().map(|pool| pool.as_bytes().to_vec()).collect();
-                StepKind::Begin(Begin { add, drop: numbers(&drop), bytes })
+                StepKind::Begin(Begin {
+                    add,
+                    drop: numbers(&drop),
+                    bytes,
+                    motive: number_of(motive),
+                })
             }
             Step::Cancel(cause) => StepKind::Cancel(CauseNumber::from(cause).into()),
             Step::Approve { term, voters } => {
@@ -123,9 +142,14 @@ impl TryFrom<ChangeCommand> for ChangeReplicas {
 
     fn try_from(it: ChangeCommand) -> Result<Self, StateProblem> {
         let step = match it.step.ok_or(StateProblem::UnknownNumber)? {
-            StepKind::Begin(Begin { add, drop, bytes }) => {
+            StepKind::Begin(Begin { add, drop, bytes, motive }) => {
                 let add = add.iter().map(|pool| id_bytes(pool).map(PoolId::from_bytes));
-                Step::Begin { add: add.collect::<Result<_, _>>()?, drop: ids(&drop), bytes }
+                Step::Begin {
+                    add: add.collect::<Result<_, _>>()?,
+                    drop: ids(&drop),
+                    bytes,
+                    motive: motive_of(motive)?,
+                }
             }
             StepKind::Cancel(number) => Step::Cancel(cause(number)?),
             StepKind::Approve(it) => Step::Approve { term: it.term, voters: ids(&it.voters) },
@@ -148,6 +172,7 @@ impl ChangesRecord {
             bytes: it.bytes,
             stage: StageNumber::from(it.stage).into(),
             term: it.term,
+            motive: number_of(it.motive),
         });
         let record = Self {
             revision: changes.revision,
@@ -169,7 +194,8 @@ impl TryFrom<ChangesRecord> for Changes {
         let open = |it: ChangeRecord| -> Result<_, StateProblem> {
             let ChangeRecord { replica_count, bytes, term, .. } = it;
             let (add, drop, stage) = (ids(&it.add), ids(&it.drop), it.stage().try_into()?);
-            Ok(Box::new(Change { add, drop, replica_count, bytes, stage, term }))
+            let motive = motive_of(it.motive)?;
+            Ok(Box::new(Change { add, drop, replica_count, bytes, stage, term, motive }))
         };
         Ok(Self {
             revision: record.revision,

@@ -22,7 +22,7 @@ pub use self::provisioning::{
     Overcommitted, Provisioning, check_growth, check_new, check_replicas,
 };
 pub use self::reports::{
-    NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, Role, StallV1, WriterV1,
+    NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, Role, StallV1, WatchV1, WriterV1,
 };
 pub use self::stops::Shortfall;
 use crate::{ClusterState, Replica};

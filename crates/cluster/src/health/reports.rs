@@ -275,6 +275,23 @@ pub struct NodeReportV1 {
     /// Of shard 0: where the node listens for NVMe/TCP hosts; empty if it does not.
     #[prost(string, tag = "14")]
     pub nvme_address: String,
+    /// From feature level 6 on: what it has seen over time.
+    #[prost(message, optional, tag = "42")]
+    pub watch: Option<WatchV1>,
+}
+
+/// What a shard has seen over time. The planner has no memory of its own.
+#[derive(Clone, PartialEq, Message)]
+pub struct WatchV1 {
+    /// The nodes that it has no link to, and for how many seconds.
+    #[prost(btree_map = "uint32, uint64", tag = "1")]
+    pub silent_seconds: std::collections::BTreeMap<u32, u64>,
+    /// Seconds since its start, or since a node was added, removed or labelled anew.
+    #[prost(uint64, tag = "2")]
+    pub settled_seconds: u64,
+    /// Its last plan had moves that balance space.
+    #[prost(bool, tag = "3")]
+    pub is_balancing: bool,
 }
 
 /// An attachment that may write.

@@ -20,15 +20,21 @@ pub(crate) fn apply(state: &mut ClusterState, command: RosterCommand) -> Result<
         RosterCommand::Join { name, peer_address, has_pools_of, above } => {
             join(state, name, peer_address, has_pools_of, above)
         }
-        RosterCommand::Cordon { node, on } => {
-            check_stays(state, node)?;
-            let duty = if on { Duty::Cordoned } else { Duty::Serving };
-            Ok(Outcome::done(std::mem::replace(&mut node_mut(state, node)?.duty, duty) != duty))
+        RosterCommand::Cordon { node, on: true } => set_duty(state, node, Duty::Cordoned),
+        RosterCommand::Cordon { node, on: false } => set_duty(state, node, Duty::Serving),
+        RosterCommand::Drain(node) => set_duty(state, node, Duty::Draining),
+        RosterCommand::PausePlanner(on) => {
+            Ok(Outcome::done(std::mem::replace(&mut state.is_planner_paused, on) != on))
         }
         RosterCommand::Leave { node, dead } => leave(state, node, dead),
         RosterCommand::Voters(voters) => Ok(note_voters(state, &voters)),
         RosterCommand::Remove(node) => Ok(remove(state, node)),
     }
+}
+
+fn set_duty(state: &mut ClusterState, node: NodeId, duty: Duty) -> Result<Outcome, Refusal> {
+    check_stays(state, node)?;
+    Ok(Outcome::done(std::mem::replace(&mut node_mut(state, node)?.duty, duty) != duty))
 }
 
 fn node_mut(state: &mut ClusterState, node: NodeId) -> Result<&mut Node, Refusal> {

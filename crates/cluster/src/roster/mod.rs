@@ -25,6 +25,8 @@ pub enum Duty {
     Serving,
     /// It keeps its replicas, and gets new ones only for clones of them.
     Cordoned,
+    /// It is cordoned, and the planner moves its replicas away.
+    Draining,
     /// It is removed as soon as nothing needs it. That can't be taken back.
     Leaving,
 }
@@ -44,13 +46,17 @@ pub enum RosterCommand {
         /// A new node's id is above this one, which a configuration file may list.
         above: NodeId,
     },
-    /// Cordons a node, or ends that.
+    /// Cordons a node, or ends that. Either ends a drain.
     Cordon {
         /// The node.
         node: NodeId,
         /// Whether it is to be cordoned.
         on: bool,
     },
+    /// Has a node emptied.
+    Drain(NodeId),
+    /// Keeps the planner from beginning moves between nodes, or lets it again.
+    PausePlanner(bool),
     /// Begins the removal of a node.
     Leave {
         /// The node.
@@ -93,9 +99,4 @@ pub fn never_forms_without(state: &ClusterState, volume: &Volume, node: NodeId) 
     let others = state.replicas_of(volume.group_id).filter(|it| it.node != node);
     let left = others.filter(|it| it.state != ReplicaState::Lost).count();
     volume.phase == VolumePhase::Creating && left * 2 <= volume.replicas.len()
-}
-
-/// A leaving node on which the volume has a replica. Its leader must move that one.
-pub fn stranded_on(state: &ClusterState, volume: &Volume) -> Option<NodeId> {
-    state.replicas_of(volume.group_id).map(|it| it.node).find(|&node| is_leaving(state, node))
 }

@@ -28,8 +28,8 @@ pub enum RosterRefusal {
     #[error("node {name} can't be removed: no other node with a pool would stay; add one first")]
     LastNode { name: String },
     #[error(
-        "node {name} can't be removed while it has replicas ({count}): move each, as in \
-         `ballastctl volume move {volume} --from {name}`. If it is gone for good, add --dead"
+        "node {name} can't be removed while it has replicas ({count}), such as that of volume \
+         {volume}: run `ballastctl node drain {name} --wait`. If it is gone for good, add --dead"
     )]
     HasReplicas { name: String, count: usize, volume: String },
     #[error(
@@ -39,7 +39,8 @@ pub enum RosterRefusal {
     NoSuccessor { name: String, volume: String },
     #[error(
         "node {name} can't be removed: the new volume {volume} never becomes ready without it. \
-         Run `ballastctl volume delete {volume}` first, and create it again"
+         Run `ballastctl volume delete {volume}` first, and create it again; for a clone, see \
+         `creation-waits` in docs/guide/trouble.md before that"
     )]
     CreationNeedsIt { name: String, volume: String },
     #[error(

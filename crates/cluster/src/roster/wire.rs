@@ -8,7 +8,7 @@ use crate::codec::StateProblem;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct RosterRecord {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
     kind: Option<Kind>,
 }
 
@@ -24,6 +24,10 @@ enum Kind {
     Voters(Nodes),
     #[prost(uint32, tag = "5")]
     Remove(u32),
+    #[prost(uint32, tag = "6")]
+    Drain(u32),
+    #[prost(bool, tag = "7")]
+    PausePlanner(bool),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -74,6 +78,8 @@ impl From<RosterCommand> for RosterRecord {
                 Kind::Voters(Nodes { nodes: nodes.iter().map(|node| node.0).collect() })
             }
             RosterCommand::Remove(node) => Kind::Remove(node.0),
+            RosterCommand::Drain(node) => Kind::Drain(node.0),
+            RosterCommand::PausePlanner(on) => Kind::PausePlanner(on),
         };
         Self { kind: Some(kind) }
     }
@@ -92,6 +98,8 @@ impl TryFrom<RosterRecord> for RosterCommand {
             Kind::Leave(it) => Self::Leave { node: NodeId(it.node), dead: it.flag },
             Kind::Voters(it) => Self::Voters(it.nodes.into_iter().map(NodeId).collect()),
             Kind::Remove(node) => Self::Remove(NodeId(node)),
+            Kind::Drain(node) => Self::Drain(NodeId(node)),
+            Kind::PausePlanner(on) => Self::PausePlanner(on),
         })
     }
 }

@@ -6,19 +6,20 @@ mod leasing;
 mod level;
 mod metrics;
 mod nodes;
+mod notices;
 mod replicas;
 mod rewrites;
 mod snapshots;
 mod verify;
 mod volumes;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
-use ballast_cluster::health::Observation;
+use ballast_cluster::health::{Observation, WatchV1};
 use ballast_cluster::{ClusterState, Command, PoolState, Reply};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -75,6 +76,7 @@ pub struct Admin {
     opened_in: Duration,
     is_new: bool,
     disk: Cell<DiskNow>,
+    watch: RefCell<Option<WatchV1>>,
     recovery: RecoveryReport,
     stopping: watch::Sender<bool>,
     levels: PoolLevels,
@@ -106,6 +108,7 @@ impl Admin {
             opened_in: context.opened_in,
             is_new: context.is_new,
             disk: Cell::default(),
+            watch: RefCell::default(),
             recovery: context.recovery.clone(),
             stopping: context.stopping.clone(),
             levels: levels.clone(),
@@ -231,6 +234,7 @@ impl Admin {
             let unserved = self.groups.unserved().count(GroupId(replica.group_id));
             (replica.differing, replica.unrepaired) = (differing, unrepaired.max(unserved));
         }
+        report.watch = self.watch.borrow().clone();
         let disk = self.disk.get();
         report.pool_in_memory = disk.is_in_memory;
         report.pool_unused = self.pool.segments().geometry().unused_of(disk.bytes);
@@ -242,6 +246,11 @@ impl Admin {
     /// Takes what the program has learnt about the pool's disk, for the reports.
     pub fn note_disk(&self, disk: DiskNow) {
         self.disk.set(disk);
+    }
+
+    /// Takes what the shard's upkeep has seen, for the reports.
+    pub(crate) fn note_watch(&self, watch: WatchV1) {
+        self.watch.replace(Some(watch));
     }
 
     /// What scrubbing has found on the pool.

@@ -1,5 +1,5 @@
-//! Cordons nodes, grants their maintenance, and begins their removal, which the cluster group's
-//! leader completes.
+//! Cordons and drains nodes, grants their maintenance, and begins their removal, which the cluster
+//! group's leader completes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,6 +19,22 @@ impl Admin {
     /// [`AdminError`].
     pub async fn cordon(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
         self.change_roster(RosterCommand::Cordon { node, on }).await
+    }
+
+    /// Has the planner move all replicas off a node. [`Self::cordon`] ends that.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn drain(&self, node: NodeId) -> Result<(), AdminError> {
+        self.change_roster(RosterCommand::Drain(node)).await
+    }
+
+    /// Keeps the planner from beginning moves, or lets it again.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn pause_planner(&self, on: bool) -> Result<(), AdminError> {
+        self.change_roster(RosterCommand::PausePlanner(on)).await
     }
 
     /// Lets nodes stop, for `lasts` at most. Without `force`, every group must keep a majority in
@@ -80,7 +96,7 @@ impl Admin {
     }
 
     async fn change_roster(&self, command: RosterCommand) -> Result<(), AdminError> {
-        self.need(Feature::Roster, "cordons and removals of nodes").await?;
+        self.need(Feature::Roster, "cordons, drains and removals of nodes").await?;
         self.decide(Command::Roster(command)).await
     }
 

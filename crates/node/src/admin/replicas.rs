@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ballast_block::{Feature, NodeId, VolumeId};
-use ballast_cluster::changes::{self, Cause, Observed, Step, Wish};
+use ballast_cluster::changes::{self, Cause, Motive, Observed, Step, Wish};
 use ballast_cluster::health::Observation;
 use ballast_cluster::{ClusterState, Command, Refusal, RefusalCode, Volume};
 
@@ -121,5 +121,6 @@ fn observed(seen: &Observation, volume: &Volume) -> Observed {
         let report = seen.measured_by(it)?;
         Some((it.group_id, report.used_bytes? + report.history_bytes))
     };
-    Observed { absent, in_sync, bytes: seen.state.volumes().filter_map(held).collect() }
+    let bytes = seen.state.volumes().filter_map(held).collect();
+    Observed { absent, in_sync, bytes, motive: Motive::Asked }
 }

@@ -28,7 +28,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// Refuses a new record once the cluster state is as large as members can transfer to each other. A
 /// request for an existing one is a retry, and must not be checked.
 pub(super) fn check_state_size(state: &ClusterState) -> Result<(), AdminError> {
-    let limit = CLUSTER_STATE_BYTES_MAX;
+    // Events have a limit of their own, and take no room from volumes.
+    let limit = CLUSTER_STATE_BYTES_MAX + state.notices().length_at_most();
     let Some(bytes) = state.length_from(limit) else { return Ok(()) };
     let (volumes, snapshots) = (state.volumes().count(), state.snapshots().count());
     Err(AdminError::StateFull { volumes, snapshots, bytes, limit })

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::ReplicaId;
 use ballast_cluster::changes::{self, Cause, Change, Observed, Stage, Step, Wish};
-use ballast_cluster::{ClusterState, Command, ReplicaState, Reply, Volume, roster};
+use ballast_cluster::{ClusterState, Command, ReplicaState, Reply, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::Member;
@@ -31,7 +31,7 @@ impl Changer<'_> {
     /// Tries the next step. Returns false if there is none now; only then may a repair change the
     /// members, because a command that has failed may still be applied.
     pub(super) async fn step(&self) -> bool {
-        let Some(change) = self.volume.change() else { return self.begin().await };
+        let Some(change) = self.volume.change() else { return self.widen().await };
         let voters = self.leading.voters();
         let made = self.new_learners(change);
         if self.volume.is_switching() || change.add.iter().any(|id| voters.contains(id)) {
@@ -122,25 +122,16 @@ impl Changer<'_> {
             && self.member.state().leases().revision() >= volume.lease_revision
     }
 
-    /// Begins a change that nobody has to ask for: moves a replica off a dead node that is being
-    /// removed, or gives a flattened clone the replicas that it could not have beside its source.
-    async fn begin(&self) -> bool {
-        let wish = match roster::stranded_on(self.state, self.volume) {
-            Some(from) => Wish::Move { from, to: None },
-            None if self.volume.changes.widening && self.volume.held().is_none() => {
-                Wish::Count(self.volume.replica_count)
-            }
-            None => return false,
-        };
+    /// Gives a flattened clone the replicas that it could not have beside its source.
+    async fn widen(&self) -> bool {
+        if !self.volume.changes.widening || self.volume.held().is_some() {
+            return false;
+        }
         let others = self.state.nodes().map(|it| it.id).filter(|&id| id != self.groups.config.node);
         let absent = others.filter(|&node| self.groups.links.peer(node).is_none()).collect();
-        // Clones follow a move, and most of them have a replica beside this one.
-        let here = match self.volume.snapshots.is_empty() {
-            true => vec![self.leading.group.replica().clone()],
-            false => self.groups.pool.replicas(),
-        };
-        let bytes = here.iter().map(|it| (it.group_id(), it.used_bytes() + it.history_bytes()));
-        let observed = Observed { absent, bytes: bytes.collect(), ..Observed::default() };
+        let (own, wish) = (self.leading.group.replica(), Wish::Count(self.volume.replica_count));
+        let bytes = [(own.group_id(), own.used_bytes() + own.history_bytes())].into();
+        let observed = Observed { absent, bytes, ..Observed::default() };
         match changes::plan(self.state, self.volume, wish, &observed) {
             Ok(Some(begin)) => propose(self.groups, begin).await.is_some(),
             // `status` says that the volume lacks replicas.

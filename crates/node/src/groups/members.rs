@@ -12,9 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Feature, GroupId, NodeId, ReplicaId};
-use ballast_cluster::{
-    ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase, roster,
-};
+use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::types::{Member, Membership};
@@ -113,7 +111,6 @@ impl Work {
         let is_changing = volume.change().is_some();
         let is_unsettled = is_changing
             || volume.changes.widening
-            || roster::stranded_on(state, volume).is_some()
             || wanted_of_volume(state, volume, &members).is_some_and(|it| !members.are(&it))
             || !dropped_learners(state, volume, &members).is_empty();
         Some(Self { is_changing, is_unsettled, lacks_replica })

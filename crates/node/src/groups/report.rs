@@ -76,6 +76,7 @@ impl Groups {
             refusals: self.links.refusals().into_iter().map(|(node, why)| (node.0, why)).collect(),
             nbd_addresses: Vec::new(),
             nvme_address: String::new(),
+            watch: None,
             leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
             not_accepted: self.not_accepted.borrow().clone().unwrap_or_default(),
         }

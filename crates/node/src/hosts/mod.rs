@@ -36,6 +36,7 @@ use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::groups::Groups;
+use crate::pace::Pace;
 use crate::peers::connection::PeerError;
 use crate::peers::links::Links;
 use crate::peers::wire::Frame;
@@ -61,6 +62,7 @@ pub(crate) struct Hosts {
     links: Rc<Links>,
     cluster: Rc<ClusterGroup>,
     groups: Rc<Groups>,
+    pace: Rc<Pace>,
     meters: Meters,
     repeats: Repeats,
     /// NBD clients connected now.
@@ -92,6 +94,7 @@ impl Hosts {
             links: links.clone(),
             cluster: cluster.clone(),
             groups: groups.clone(),
+            pace: context.pace.clone(),
             meters: Meters::default(),
             repeats: Repeats::default(),
             nbd_connections: Cell::new(0),
@@ -162,6 +165,7 @@ impl Hosts {
         frame: &Frame,
         ask: OperateV1,
     ) -> Result<(operate::OperateReplyV1, Vec<bytes::Bytes>), PeerError> {
+        let start = self.env.now();
         let result = if let Some((snapshot, query)) = operate::decode_query(&ask)? {
             self.query_here(frame.group_id, snapshot, query).await
         } else {
@@ -171,6 +175,8 @@ impl Hosts {
                 None => Err(ExecuteError::Stopped),
             }
         };
+        let now = self.env.now();
+        self.pace.note_command(now, now.since(start));
         Ok(operate::encode_reply(result))
     }
 

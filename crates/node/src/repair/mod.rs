@@ -29,6 +29,7 @@ use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::groups::Groups;
+use crate::pace::Pace;
 use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 
@@ -63,6 +64,7 @@ pub(crate) struct Repair {
     transfers: Rc<Transfers>,
     cluster: Rc<ClusterGroup>,
     groups: Rc<Groups>,
+    pace: Rc<Pace>,
     /// Pins that peers pull from to repair their maps.
     lent_pins: LentPins,
     /// Interrupted resyncs, kept so that they can resume.
@@ -96,6 +98,7 @@ impl Repair {
             transfers: transfers.clone(),
             cluster: cluster.clone(),
             groups: groups.clone(),
+            pace: context.pace.clone(),
             lent_pins: LentPins::default(),
             broken: RefCell::default(),
             awaited: Awaited::default(),

@@ -4,6 +4,7 @@
 //! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
 
 use ballast_block::{Feature, ReplicaId, Sequence};
+use ballast_cluster::changes::Motive;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
@@ -47,9 +48,25 @@ impl Repair {
         let page = self.read_page(&pin, call.from, ask).await;
         let page = page.map_err(|error| refused(ResyncError::Read(error)))?;
         let bytes = page_bytes(&page);
+        self.pace_page(call.from, Sequence(ask.since), bytes).await;
         counter::add(&self.resync_sent, bytes);
         progress::note(self, &pin, &Given { to: call.from, ask, bytes, next: page.next });
         Ok(page)
+    }
+
+    /// On either side: waits if the page is of the first copy for a replica that joins. What hosts
+    /// have changed since is not paced, or the replica might never catch up.
+    pub(super) async fn pace_page(&self, to: ReplicaId, since: Sequence, bytes: u64) {
+        let motive = {
+            let state = self.cluster.state();
+            let change =
+                state.replica(to).and_then(|it| state.volume_of_group(it.group_id)?.change());
+            change.filter(|it| it.add.contains(&to) && since == Sequence(0)).map(|it| it.motive)
+        };
+        let wait = motive.map(|it| self.pace.charge(self.env.now(), bytes, it == Motive::Repair));
+        if let Some(wait) = wait.filter(|it| !it.is_zero()) {
+            self.env.sleep(wait).await;
+        }
     }
 
     async fn read_page(

@@ -269,7 +269,7 @@ impl Pulling<'_> {
         loop {
             tracing::info!(replica = %replica.id(), %from, reach = ?incoming.reach, to = sequence.0,
                 in_place = incoming.resync.is_in_place(), "pulling a resync");
-            let stopped = match self.all(&mut incoming).await {
+            let stopped = match self.all(replica, &mut incoming).await {
                 Ok(()) => break,
                 Err(stopped) => stopped,
             };
@@ -305,7 +305,7 @@ impl Pulling<'_> {
         Ok(incoming.resync)
     }
 
-    async fn all(&self, incoming: &mut Incoming) -> Result<(), Stopped> {
+    async fn all(&self, replica: &Replica, incoming: &mut Incoming) -> Result<(), Stopped> {
         incoming.resync.expect(&self.snapshots, &self.hidden, self.sequence);
         self.holes(incoming).await?;
         let (mut is_first, mut last) = (true, None);
@@ -325,6 +325,7 @@ impl Pulling<'_> {
             incoming.reach.filled(gap, page.next, self.sequence);
             let next = incoming.reach.gap(self.sequence).map_or(u64::MAX, |gap| gap.from);
             incoming.resync.found(0..next);
+            self.repair.pace_page(replica.id(), gap.since, more).await;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use futures_util::StreamExt;
 
 use super::Upkeep;
-use super::peers::{Presence, Returns};
+use super::returns::{Presence, Returns};
 use crate::groups::hand_over;
 use crate::limits::HAND_OVERS_MAX;
 

@@ -1,17 +1,21 @@
-//! What a shard does so that nodes can stop and return without their hosts noticing.
+//! What a shard does unasked, so that nodes can stop, return and go without hosts noticing.
 //!
 //! Owns what it has seen of its peers over time, and whether it has caught up since its start. No
 //! guarantee rests on it: it only moves leaders, and proposes what an administrator could.
 
+mod events;
 mod leaders;
 mod maintenance;
-mod peers;
+mod planning;
 mod readiness;
+mod returns;
+mod watch;
 
 use std::rc::Rc;
 
 use ballast_block::{Feature, ShardId};
 use ballast_cluster::health::Observation;
+use ballast_cluster::planner::Patience;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 
@@ -61,6 +65,11 @@ impl Upkeep {
             admin: admin.clone(),
             readiness: Readiness::default(),
         })
+    }
+
+    /// How long this node's planner waits before it moves replicas unasked.
+    pub fn patience(&self) -> Patience {
+        self.config.patience
     }
 
     fn may_act(&self) -> bool {

@@ -7,9 +7,11 @@ use ballast_api::v1 as api;
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use crate::admin::access::Access;
+use crate::admin::change::Change;
+use crate::admin::diagnostics::Diagnostics;
 use crate::admin::errors::{self, volume_unknown};
 use crate::admin::status::Watcher;
 use crate::admin::status_report::StatusReport;
@@ -24,13 +26,19 @@ const ELECTION_POLL: Duration = Duration::from_millis(250);
 pub struct Service {
     /// How to reach the node.
     pub access: Access,
+    pub(super) diagnostics: Diagnostics,
     watcher: Arc<Watcher>,
 }
 
 impl Service {
     /// The service of the node behind `access`.
-    pub fn new(access: Access) -> Self {
-        Self { access, watcher: Arc::default() }
+    pub fn new(access: Access, diagnostics: Diagnostics) -> Self {
+        Self { access, diagnostics, watcher: Arc::default() }
+    }
+
+    /// A change that is rare and weighty enough to be among the cluster's events.
+    pub(super) fn event<T>(&self, request: &Request<T>, what: &'static str, of: &str) -> Change {
+        Change::asked(request, what, of).recorded_by(Some(self.access.first()))
     }
 
     pub(super) async fn ask<T, F, Fut>(&self, question: F) -> Result<T, Status>

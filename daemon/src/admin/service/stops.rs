@@ -10,7 +10,6 @@ use ballast_node::node::Node;
 use tonic::{Request, Status};
 
 use super::Service;
-use crate::admin::change::Change;
 use crate::admin::errors;
 use crate::admin::status_report::{StatusReport, count, find_node};
 use crate::limits::MAINTENANCE_SECONDS_MAX;
@@ -37,7 +36,7 @@ pub(super) async fn set_maintenance(
         api::SetMaintenanceRequest { force: true, .. } => "begin maintenance by force",
         _ => "begin maintenance",
     };
-    let change = Change::asked(&request, what, &request.get_ref().nodes.join(", "));
+    let change = service.event(&request, what, &request.get_ref().nodes.join(", "));
     change.came_to(set(service, request.into_inner()).await)
 }
 

@@ -1,5 +1,6 @@
 //! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
+mod moves;
 mod nodes;
 mod notes;
 mod onsets;
@@ -36,7 +37,11 @@ impl Watcher {
     pub fn status(&self, mut status_report: StatusReport) -> api::GetStatusResponse {
         status_report.standing_still = self.standstills.watch(&status_report, Instant::now());
         let mut status = status(&status_report);
-        self.onsets.date(&mut status, status_report.wall_ms());
+        let now_ms = status_report.wall_ms();
+        self.onsets.date(&mut status, now_ms);
+        for reason in status.reasons.iter_mut().chain(&mut status.notes) {
+            reason.muted_until_ms = status_report.state.notices().muted_until(&reason.code, now_ms);
+        }
         status
     }
 }
@@ -82,7 +87,7 @@ fn reason(
     message: String,
 ) -> api::HealthReason {
     let (code, object) = (code.to_owned(), object.to_owned());
-    api::HealthReason { severity: severity.into(), code, object, message, since_ms: 0, node: 0 }
+    api::HealthReason { severity: severity.into(), code, object, message, ..Default::default() }
 }
 
 fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {

@@ -172,11 +172,11 @@ pub fn removal_waits_for(state: &ClusterState, node: NodeId) -> String {
     match held.find_map(|it| state.volume_of_group(it.group_id)).map(|it| (it, handle(it))) {
         Some((new, volume)) if roster::never_forms_without(state, new, node) => format!(
             "`ballastctl volume delete {volume}`: that volume lost most of its disks before it \
-             was ready"
+             was ready; for a clone, see `creation-waits` in docs/guide/trouble.md before that"
         ),
         Some((_, volume)) => format!(
             "its replicas to be rebuilt elsewhere, first that of volume {volume}. If that does not \
-             begin, `ballastctl volume move {volume} --from {node}` says why"
+             begin, `ballastctl plan` says why"
         ),
         None => {
             "the other nodes to take over its vote: keep it running, and start or remove those \

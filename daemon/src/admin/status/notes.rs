@@ -37,6 +37,7 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
             notes.push(reason(api::ClusterHealth::Ok, "clock-differs", name, message));
         }
     }
+    super::moves::notes(status_report, &mut notes);
     notes.extend(level(status_report));
     notes.extend(status_report.state.volumes().filter_map(|it| creation_waits(status_report, it)));
     disks(status_report, &mut notes);
@@ -78,7 +79,7 @@ fn creation_waits(status_report: &StatusReport, volume: &Volume) -> Option<api::
     let name = handle(volume);
     let message = format!(
         "the new volume {name} waits for {}: if that does not return with its disk, delete the \
-         volume and create it again",
+         volume and create it again; for a clone, see docs/guide/trouble.md before that",
         nodes.join(", ")
     );
     (nodes.len() * 2 >= volume.replicas.len())

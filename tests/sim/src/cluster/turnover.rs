@@ -1,10 +1,10 @@
 //! The administrator who changes nodes in a random run: adds some, cuts their power, moves them to
-//! other addresses, and removes them, emptied or dead. The first nodes stay, for the nemesis and
+//! other addresses, and removes them, drained or dead. The first nodes stay, for the nemesis and
 //! the hosts. They lose and regain their votes, because the added ones are in other zones.
 
+use std::time::Duration;
+
 use ballast_block::NodeId;
-use ballast_cluster::changes::Wish;
-use ballast_cluster::roster;
 use ballast_node::node::Node;
 
 use crate::ballast::Ballast;
@@ -37,6 +37,9 @@ impl Turnover {
     /// Does one thing. With `may_lose`, that can be the loss of a node with its disks.
     pub(super) async fn act(&self, may_lose: bool) {
         let Self { ballast, world, rng, .. } = self;
+        if rng.chance(150_000) {
+            return self.maintain().await;
+        }
         let added = self.added();
         if rng.below(ADDED_MAX as u64) as usize >= added.len() {
             let id = ballast.add_node(world, *rng.pick(&[None, Some("east"), Some("west")]));
@@ -65,19 +68,24 @@ impl Turnover {
         left.or_else(|| self.ballast.unsettled_roster(&self.world, rotten))
     }
 
-    /// Cordons a node, begins to move its replicas away, and removes it if it has none.
+    /// Asks for a short maintenance of any node, which moves its leaders and paths.
+    async fn maintain(&self) {
+        let Self { ballast, world, rng, .. } = self;
+        let (through, id) = (ballast.any_node(rng), ballast.any_node(rng));
+        let Some(seen) = ballast.observation(world, through) else { return };
+        let lasts = Duration::from_millis(rng.below(4_000));
+        let begin = async move |node: Node| {
+            node.admin().begin_maintenance(&seen, [id].into(), lasts, false).await
+        };
+        let answer = ballast.call(world, through, Default::default(), begin).await;
+        world.note(format!("{id} is to be in maintenance: {answer:?}"));
+    }
+
+    /// Drains a node, and removes it if it is empty.
     async fn retire(&self, id: NodeId) {
         let Self { ballast, world, rng, .. } = self;
-        let Some(state) = ballast.newest_state(world) else { return };
-        let cordon = async move |node: Node| node.admin().cordon(id, true).await;
-        ballast.call(world, ballast.any_node(rng), Default::default(), cordon).await;
-        let held = roster::replicas_in_the_way(&state, id);
-        for volume in held.filter_map(|it| state.volume_of_group(it.group_id)) {
-            let (moved, wish) = (volume.id, Wish::Move { from: id, to: None });
-            let ask = async move |node: Node| node.admin().change_replicas(moved, wish, true).await;
-            let answer = ballast.call(world, ballast.any_node(rng), volume.shard, ask).await;
-            world.note(format!("{} is to leave {id}: {:?}", volume.name, answer.map(Result::err)));
-        }
+        let drain = async move |node: Node| node.admin().drain(id).await;
+        ballast.call(world, ballast.any_node(rng), Default::default(), drain).await;
         self.remove(id, false).await;
     }
 

@@ -87,7 +87,7 @@ pub enum Command {
     /// Say which host may use a volume, and in which way
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// List and show nodes, prepare their stops, cordon and remove them
+    /// List and show nodes, prepare their stops, cordon, drain and remove them
     #[command(subcommand)]
     Node(crate::nodes::NodeCommand),
     /// List pools, and replace lost ones
@@ -102,10 +102,30 @@ pub enum Command {
         /// Tell by the exit code, too: 0 ok, 3 degraded, 4 unavailable
         #[arg(long)]
         exit_code: bool,
-        /// A line for each volume, also where many have the same trouble
+        /// A line for each volume, also where many have the same trouble, and muted lines
         #[arg(long)]
         detail: bool,
+        #[command(subcommand)]
+        command: Option<crate::notices::StatusCommand>,
     },
+    /// Which replicas are moving, and which come next
+    Plan {
+        #[command(subcommand)]
+        command: Option<crate::plan::PlanCommand>,
+    },
+    /// Why something is as it is
+    #[command(subcommand)]
+    Explain(crate::explain::ExplainCommand),
+    /// What administrators and the cluster have done lately
+    Events {
+        /// Keep printing new ones; in JSON, one object a line
+        #[arg(long)]
+        follow: bool,
+    },
+    /// Print as JSON what a bug report needs: the cluster's lists, and each endpoint's settings,
+    /// metrics and last log lines
+    #[command(after_help = "Example:\n  ballastctl support-bundle >bundle.json")]
+    SupportBundle,
     /// Print what a shell needs to complete ballastctl's commands
     #[command(after_help = COMPLETIONS_HELP)]
     Completions {

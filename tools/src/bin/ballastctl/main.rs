@@ -5,10 +5,12 @@
 //! standard output, everything else to standard error.
 
 mod amounts;
+mod bundle;
 mod cli;
 mod confirm;
 mod connect;
 mod create;
+mod explain;
 mod find;
 mod kinds;
 mod leases;
@@ -16,6 +18,8 @@ mod line;
 mod map;
 mod names;
 mod nodes;
+mod notices;
+mod plan;
 mod record;
 mod render;
 mod replicas;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::cli::Cli;
 use crate::render::Answer;
 use crate::run::{Failure, all, show, show_named};
-use crate::{confirm, record, stops};
+use crate::{confirm, plan, record, stops};
 
 /// What to do with nodes.
 #[derive(Debug, Subcommand)]
@@ -34,7 +34,9 @@ pub enum NodeCommand {
         /// Name or number
         node: String,
     },
-    /// Let a node take replicas again
+    /// Move all replicas off a node
+    Drain(plan::Drain),
+    /// Let a node take replicas again, and end its drain
     Uncordon {
         /// Name or number
         node: String,
@@ -97,6 +99,7 @@ pub async fn run(cli: &Cli, client: &Client, command: &NodeCommand) -> Result<St
         NodeCommand::Show { node } => {
             Ok(show_named(cli, client, &detail(client, node).await?).await)
         }
+        NodeCommand::Drain(it) => plan::drain(cli, client, it).await,
         NodeCommand::OkToStop { nodes } => stops::ok_to_stop(cli, client, nodes).await,
         NodeCommand::Maintenance(it) => stops::maintenance(cli, client, it).await,
         NodeCommand::Cordon { node } | NodeCommand::Uncordon { node } => {

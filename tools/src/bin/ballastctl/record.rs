@@ -162,6 +162,8 @@ pub struct Reason {
     pub object: String,
     pub message: String,
     pub since_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub muted_until_ms: Option<u64>,
     /// The node of the pool that it is about.
     #[serde(skip)]
     pub node: Option<u32>,
@@ -397,6 +399,7 @@ impl From<v1::Node> for Node {
         let state = match it.state() {
             _ if it.leaving => "leaving",
             _ if it.maintenance_until_ms.is_some() => "maintenance",
+            _ if it.draining => "draining",
             _ if it.cordoned => "cordoned",
             v1::NodeState::Unspecified => "unknown",
             v1::NodeState::Registered => "registered",
@@ -456,6 +459,7 @@ impl From<v1::GetStatusResponse> for Status {
             object: reason.object,
             message: reason.message,
             since_ms: known(reason.since_ms),
+            muted_until_ms: reason.muted_until_ms,
             node: known(reason.node),
         };
         let counts = it.counts.unwrap_or_default();

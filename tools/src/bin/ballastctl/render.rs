@@ -256,19 +256,33 @@ impl Answer for Status {
                 ("Volumes", "not known: this node has not joined yet".to_owned()),
             ]);
         }
-        let rows = [&self.reasons, &self.notes].map(|it| reason_rows(it, self.detail)).concat();
-        if !rows.is_empty() {
-            text.push('\n');
-            text.push_str(&table(["SEVERITY", "REASON", "OBJECT", "SINCE", "WHAT TO DO"], &rows));
-        }
-        text
+        text + &reason_table(&[&self.reasons, &self.notes], self.detail)
     }
+}
+
+/// These lists one after another, behind an empty line. Unless `detail` is set, muted reasons are
+/// only named.
+pub fn reason_table(lists: &[&[Reason]], detail: bool) -> String {
+    let rows = Vec::from_iter(lists.iter().flat_map(|it| reason_rows(it, detail)));
+    let mut text = match rows.is_empty() {
+        true => String::new(),
+        false => {
+            format!("\n{}", table(["SEVERITY", "REASON", "OBJECT", "SINCE", "WHAT TO DO"], &rows))
+        }
+    };
+    let muted =
+        lists.iter().copied().flatten().filter_map(|it| Some((&it.code, it.muted_until_ms?)));
+    for (code, until_ms) in BTreeSet::from_iter(muted) {
+        text += &fields(&[("Muted", format!("{code}, until {}", show_time(until_ms)))]);
+    }
+    text
 }
 
 /// Lists causes first: a node that is down precedes the volumes that wait for it, although they are
 /// more severe. Unless `detail` is set, a reason shared by many objects takes one line.
 fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
-    let mut reasons: Vec<&Reason> = reasons.iter().collect();
+    let mut reasons: Vec<&Reason> =
+        reasons.iter().filter(|it| detail || it.muted_until_ms.is_none()).collect();
     reasons.sort_by_key(|it| !CAUSES.iter().any(|cause| it.code.starts_with(cause)));
     let kind = |it: &Reason| (it.severity, it.code.clone());
     let mut rows = Vec::new();
@@ -446,6 +460,7 @@ mod tests {
             object: format!("pvc-{object}"),
             message: format!("volume pvc-{object} lacks a replica"),
             since_ms: None,
+            muted_until_ms: None,
             node: None,
         };
         let mut reasons = vec![reason("node-down", 0)];

@@ -26,7 +26,7 @@ use crate::verify;
 const POLL: Duration = Duration::from_millis(200);
 
 const SET_HELP: &str = "\
-Hosts go on meanwhile. New replicas go to the nodes with the most free space. Before their number
+Hosts go on meanwhile. New replicas are placed by zones, racks and free space. Before their number
 falls, the volume is verified, so that those which stay have no damage; the writer's stays.
 
 Example:
@@ -69,7 +69,7 @@ pub struct Move {
     /// The node that has the replica, by name or number; it need not run
     #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
     from: Option<String>,
-    /// The node that gets it; without this, the one with the most free space
+    /// The node that gets it; without this, the best by zones, racks and free space
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     to: Option<String>,
     /// For a clone: move its source there, which takes all its clones on that node along

@@ -13,7 +13,9 @@ use crate::kinds::{self, Named};
 use crate::nodes::{self, NodeCommand};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
-use crate::{create, find, leases, names, record, replicas, rewrites, verify};
+use crate::{
+    bundle, create, explain, find, leases, names, notices, plan, record, replicas, rewrites, verify,
+};
 
 /// Why a command failed.
 #[derive(Debug, Error)]
@@ -78,11 +80,16 @@ pub enum Failure {
     #[error("node {0} is not removed yet, and the cluster goes on with that. It waits for {1}")]
     StillLeaving(String, String),
     /// `ok-to-stop` has found groups that need the nodes. Holds the list to print.
-    #[error("not safe to stop: wait for replicas to catch up (`ballastctl status`), or move them")]
+    #[error(
+        "not safe to stop: name fewer nodes, drain them, or mend what `ballastctl status` shows"
+    )]
     Needed(String),
     /// Maintenance was granted, and stopping would still be noticed.
     #[error("maintenance is granted, but do not stop yet: {0}; the same command waits again")]
     NotIdle(String),
+    /// The wait for a drain has ended before the drain.
+    #[error("node {0} is not empty (see `ballastctl plan`): {1}")]
+    NotDrained(String, String),
     /// Forcing a lease needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not taken by force: there is no terminal to ask on; give --yes")]
     NobodyToAskForForce(String),
@@ -163,8 +170,7 @@ fn completions(shell: clap_complete::Shell) -> String {
 
 /// Does what the command line says; returns what to print.
 pub async fn run(cli: &Cli) -> Result<String, Failure> {
-    let found = if cli.endpoint.is_empty() { find::endpoints() } else { Vec::new() };
-    let client = Client::new(if found.is_empty() { &cli.endpoint } else { &found })?;
+    let client = Client::new(endpoints(cli))?;
     confirm_first(&cli.command)?;
     // Time spent at the confirmation prompt does not count towards the timeout.
     let deadline = Instant::now() + cli.timeout;
@@ -175,7 +181,13 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
     }
 }
 
-async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Failure> {
+/// The nodes to ask.
+pub fn endpoints(cli: &Cli) -> Vec<String> {
+    if cli.endpoint.is_empty() { find::endpoints() } else { cli.endpoint.clone() }
+}
+
+/// Runs a command that needs no more confirmation.
+pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Failure> {
     match &cli.command {
         Command::Volume(command) => volume(cli, client, deadline, command).await,
         Command::Snapshot(command) => snapshots::run(cli, client, command).await,
@@ -214,7 +226,12 @@ async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Fa
             Ok(show(cli, &record::Level { level: it.level, next, in_the_way: it.in_the_way }))
         }
         Command::Completions { shell } => Ok(completions(*shell)),
-        Command::Status { exit_code, detail } => {
+        Command::Plan { command } => plan::run(cli, client, command.as_ref()).await,
+        Command::Explain(command) => explain::run(cli, client, command).await,
+        Command::Events { follow } => notices::events(cli, client, *follow).await,
+        Command::SupportBundle => bundle::collect(cli, client).await,
+        Command::Status { command: Some(command), .. } => notices::mute(cli, client, command).await,
+        Command::Status { exit_code, detail, command: None } => {
             let status = client.get_status(v1::GetStatusRequest {}).await?;
             let health = status.health();
             let answer =

@@ -46,7 +46,7 @@ fn width(text: &str) -> usize {
 }
 
 /// Masks control characters, so that text from the network cannot control the terminal.
-fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     // Line separators, and marks that are invisible or turn the direction of writing.
     let is_hidden = |c| {
         matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')

@@ -34,7 +34,9 @@ impl VolumeClient {
         let env = &self.hosts.env;
         let start = env.now();
         let result = self.execute(command).await;
-        self.hosts.meters.note(&self.meter, kind, result.is_ok(), env.now().since(start));
+        let now = env.now();
+        self.hosts.meters.note(&self.meter, kind, result.is_ok(), now.since(start));
+        self.hosts.pace.note_command(now, now.since(start));
         result
     }
 

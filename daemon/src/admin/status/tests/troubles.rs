@@ -199,7 +199,7 @@ fn a_move_to_a_full_pool_is_blocked_and_nobody_is_told_to_replace_that() {
     report.state.apply(Command::RaiseLevel { to: Level::NEWEST, starts });
     let db = report.state.find_volume("db").unwrap().clone();
     let (add, drop) = (vec![PoolId::from_bytes([3; 16])], db.replicas.clone());
-    let begin = db.change_command(Step::Begin { add, drop, bytes: 0 });
+    let begin = db.change_command(Step::Begin { add, drop, bytes: 0, motive: Default::default() });
     let Reply::Volume(db) = report.state.apply(begin) else { panic!("it is refused") };
     let (group_id, new) = (db.group_id.0, db.joining()[0].0);
     let joining = ReplicaReportV1 { group_id, replica: new, ..Default::default() };

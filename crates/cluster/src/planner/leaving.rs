@@ -1,0 +1,118 @@
+//! The moves off nodes that are gone or being drained, and when an open move is given up.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+
+use super::board::{Board, Tree};
+use super::{Hold, Turn};
+use crate::changes::{Cause, Motive, Step, check_cancel};
+use crate::roster::Duty;
+use crate::stops::in_maintenance;
+use crate::{Node, PoolState, Replica, ReplicaState, Volume, domains};
+
+pub(super) fn open_changes(board: &mut Board<'_>) {
+    for volume in board.volumes().filter(|it| it.change().is_some()) {
+        let cause =
+            why_cancel(board, volume).filter(|_| check_cancel(&board.seen.state, volume).is_ok());
+        let cancel = cause.map(|cause| volume.change_command(Step::Cancel(cause)));
+        board.add_open(volume, cancel.map_or(Turn::Runs, Turn::Due));
+    }
+}
+
+fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
+    let state = &board.seen.state;
+    let old = state.replica(*volume.leaving().first()?)?;
+    let new = state.replica(*volume.joining().first()?)?;
+    let stays = |node| matches!(state.nodes[&node].duty, Duty::Serving | Duty::Cordoned);
+    // Without the leader's word, the fault may be the planner's own.
+    board.seen.leader(volume.group_id)?;
+    let is_silent = |node| silence(board, volume, node) >= Some(board.patience.brief());
+    let is_gone =
+        |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it.node));
+    match volume.change()?.motive {
+        Motive::Asked => None,
+        Motive::Repair if stays(old.node) && board.seen.is_good(old) => Some(Cause::NotNeeded),
+        Motive::Drain if stays(old.node) => Some(Cause::NotNeeded),
+        // A volume has one change at a time, and its repair comes first.
+        Motive::Spread | Motive::Balance if board.seen.counted(volume).any(is_gone) => {
+            Some(Cause::NotNeeded)
+        }
+        _ if !stays(new.node) => Some(Cause::NotNeeded),
+        _ => is_silent(new.node).then_some(Cause::Silent),
+    }
+}
+
+/// How long the volume's leader has not heard a node that does not answer. The planner's own node
+/// may be the one with the bad cable.
+fn silence(board: &Board<'_>, volume: &Volume, node: NodeId) -> Option<Duration> {
+    let leader = board.seen.leader(volume.group_id).map_or(board.seen.own, |(node, _)| node);
+    let seconds = board.reports.get(&leader)?.watch.as_ref()?.silent_seconds.get(&node.0)?;
+    (!board.reports.contains_key(&node)).then(|| Duration::from_secs(*seconds))
+}
+
+pub(super) fn repairs(board: &mut Board<'_>) {
+    let (seen, is_network_in_doubt) = (board.seen, are_many_silent(board));
+    let waiting =
+        board.trees().into_iter().filter_map(|it| Some((time_to_repair(board, &it)?, it)));
+    let mut waiting = Vec::from_iter(waiting);
+    // Those first that the fewest further failures would stop.
+    let good = |volume| seen.counted(volume).filter(|it| seen.is_good(it)).count();
+    waiting
+        .sort_by_cached_key(|(_, it)| good(it.volume).saturating_sub(it.volume.replicas.len() / 2));
+    for (wait, tree) in waiting {
+        let hold = match seen.state.nodes[&tree.replica.node].duty {
+            Duty::Leaving | Duty::Draining => None,
+            _ if is_network_in_doubt => Some(Hold::ManySilent),
+            _ => (!wait.is_zero()).then_some(Hold::Early(wait)),
+        };
+        board.add(&tree, Motive::Repair, hold);
+    }
+}
+
+/// `None` if the tree needs no repair.
+fn time_to_repair(board: &Board<'_>, tree: &Tree<'_>) -> Option<Duration> {
+    let (state, node) = (&board.seen.state, tree.replica.node);
+    let patience = match (state.nodes[&node].duty, state.pools[&tree.replica.pool].state) {
+        (Duty::Leaving, _) => return Some(Duration::ZERO),
+        _ if in_maintenance(state, node) => None,
+        (Duty::Draining, _) => {
+            let is_gone = silence(board, tree.volume, node)? >= board.patience.brief();
+            return is_gone.then_some(Duration::ZERO);
+        }
+        (_, PoolState::Ok) => board.patience.repair,
+        (_, PoolState::Failed | PoolState::Lost) => board.patience.failed_pool(),
+    };
+    Some(patience?.saturating_sub(silence(board, tree.volume, node)?))
+}
+
+/// Whether several nodes are silent for no known reason, and are over a fifth of all or a whole
+/// rack or zone. A dead switch looks like that, and copying their data could fill all other pools.
+fn are_many_silent(board: &Board<'_>) -> bool {
+    let state = &board.seen.state;
+    let working =
+        board.trees().into_iter().filter(|it| state.pools[&it.replica.pool].state == PoolState::Ok);
+    let holding: BTreeSet<NodeId> = working.map(|it| it.replica.node).collect();
+    let is_silent = |it: &&Node| {
+        let is_expected = it.maintenance.is_none() && it.duty != Duty::Draining;
+        is_expected && holding.contains(&it.id) && !board.reports.contains_key(&it.id)
+    };
+    let silent = Vec::from_iter(state.nodes().filter(is_silent));
+    let is_whole_domain = |one: &&Node| {
+        (1..=2).any(|depth| {
+            let shares = |it: &Node| domains::of(it)[..depth] == domains::of(one)[..depth];
+            silent.iter().filter(|it| shares(it)).count() > 1
+                && state.nodes().all(|it| !shares(it) || !board.reports.contains_key(&it.id))
+        })
+    };
+    silent.len() > 1 && silent.len() * 5 > state.nodes.len() || silent.iter().any(is_whole_domain)
+}
+
+pub(super) fn drains(board: &mut Board<'_>) {
+    let mut trees = board.trees();
+    trees.retain(|it| board.seen.state.nodes[&it.replica.node].duty == Duty::Draining);
+    // Small ones still fit where large ones no longer do.
+    trees.sort_by_key(|it| std::cmp::Reverse(it.bytes));
+    trees.iter().for_each(|tree| board.add(tree, Motive::Drain, None));
+}

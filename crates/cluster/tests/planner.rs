@@ -1,0 +1,249 @@
+//! The planner on made-up reports: when it acts, and that it comes to an end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ballast_block::{Level, NodeId, ShardId};
+use ballast_cluster::changes::{Cause, Motive, Step};
+use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
+use ballast_cluster::planner::{Hold, Move, Patience, Turn, plan};
+use ballast_cluster::roster::RosterCommand;
+use ballast_cluster::{ClusterState, Command, NodeBooted, PoolState, Replica};
+use proptest::prelude::*;
+
+use crate::changes::{begin, nodes, open, switch, to};
+use crate::common::snapshots::{rise, volume};
+use crate::common::{MIB, booted, cluster_of, ready_volume, report};
+use crate::roster::cordon;
+use crate::stops::{is_granted, label};
+
+struct Model {
+    state: ClusterState,
+    /// What each volume holds, in MiB.
+    sizes: Vec<u64>,
+    watch: WatchV1,
+}
+
+impl Model {
+    /// Nodes with these labels and pools of 1 GiB. All volumes are on the first three.
+    fn new(labels: &str, sizes: &[u64]) -> Self {
+        let count = labels.split(' ').count() as u32;
+        let mut state = cluster_of(3);
+        rise(&mut state, Level(6));
+        label(&mut state, labels);
+        for node in 4..=count {
+            let Command::NodeBooted(it) = booted(node, 1, 1, 1 << 30) else { unreachable!() };
+            state.apply(Command::NodeBooted(NodeBooted { level: Level(6), ..it }));
+        }
+        (4..=count).for_each(|node| _ = state.apply(cordon(node, true)));
+        (1..=sizes.len() as u8)
+            .for_each(|id| _ = ready_volume(&mut state, &format!("v{id}"), id, 3));
+        (4..=count).for_each(|node| _ = state.apply(cordon(node, false)));
+        Self {
+            state,
+            sizes: sizes.into(),
+            watch: WatchV1 { settled_seconds: 3600, ..Default::default() },
+        }
+    }
+
+    fn answers(&self, node: NodeId) -> bool {
+        !self.watch.silent_seconds.contains_key(&node.0)
+    }
+
+    fn report(&self, replica: &Replica) -> ReplicaReportV1 {
+        let up = self.state.replicas_of(replica.group_id).filter(|it| self.answers(it.node));
+        let up = Vec::from_iter(up.map(|it| it.id.0));
+        let role =
+            if up.len() > 1 && up[0] == replica.id.0 { Role::Leader } else { Role::Follower };
+        ReplicaReportV1 {
+            group_id: replica.group_id.0,
+            replica: replica.id.0,
+            role_name: role.name().into(),
+            voters: up.clone(),
+            caught_up: up,
+            reports_caught_up: true,
+            used_bytes: Some(self.sizes[replica.group_id.0 as usize - 1] * MIB),
+            ..Default::default()
+        }
+    }
+
+    fn plan(&self) -> Vec<Move> {
+        let reports = self.state.nodes().filter(|it| self.answers(it.id)).map(|node| {
+            let replicas = self.state.replicas_on(node.id).map(|it| self.report(it)).collect();
+            (
+                node.id,
+                NodeReportV1 { replicas, watch: Some(self.watch.clone()), ..Default::default() },
+            )
+        });
+        let mut seen = Observation::new(NodeId(1), 0, self.state.clone());
+        seen.add(ShardId(0), reports.collect());
+        plan(&seen, ShardId(0), Patience::default())
+    }
+
+    fn turn(&self) -> Turn {
+        self.plan().remove(0).turn
+    }
+
+    fn drain(&mut self, node: u32) {
+        self.state.apply(Command::Roster(RosterCommand::Drain(NodeId(node))));
+    }
+
+    /// Carries out what is due until nothing is, and returns those moves.
+    fn settle(&mut self) -> Vec<Move> {
+        let mut done = Vec::new();
+        loop {
+            let (before, moves) = (done.len(), self.plan());
+            self.watch.is_balancing = moves.iter().any(|it| it.motive == Motive::Balance);
+            for one in moves {
+                let (Turn::Due(command), id) = (&one.turn, one.volume.as_bytes()[0]) else {
+                    continue;
+                };
+                open(&mut self.state, command.clone());
+                switch(&mut self.state, id);
+                let replica = volume(&self.state, id).changes.dropped[0];
+                self.state.apply(Command::ReplicaRemoved { replica });
+                done.push(one);
+            }
+            assert!(done.len() <= 9 * self.sizes.len(), "the moves don't end");
+            if done.len() == before {
+                return done;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_repair_waits_half_an_hour_for_a_node_and_ten_minutes_for_a_failed_pool() {
+    let mut model = Model::new("a a a a", &[1]);
+    model.watch.silent_seconds.insert(3, 600);
+    assert_eq!(model.turn(), Turn::Held(Hold::Early(Duration::from_secs(1200))));
+    model.state.apply(report(3, PoolState::Failed, 1 << 30, 0));
+    assert!(matches!(model.turn(), Turn::Due(_)));
+    model.state.apply(Command::Roster(RosterCommand::PausePlanner(true)));
+    assert_eq!(model.turn(), Turn::Held(Hold::Paused));
+    assert_eq!(model.plan()[0].to, Some(NodeId(4)));
+    assert!(is_granted(&mut model.state, &[3]));
+    assert_eq!(model.plan(), []);
+}
+
+#[test]
+fn nothing_is_repaired_while_a_fifth_of_the_nodes_or_a_whole_rack_is_silent() {
+    for (labels, waits) in
+        [("a a a a a", true), ("a a a a a a a a a a", false), ("a a a1 a1 a a a a a a", true)]
+    {
+        let mut model = Model::new(labels, &[1, 1]);
+        begin(&mut model.state, 2, to(3, 4));
+        switch(&mut model.state, 2);
+        model.watch.silent_seconds = [(3, 9999), (4, 9999)].into();
+        assert_eq!(model.turn() == Turn::Held(Hold::ManySilent), waits, "{labels}");
+    }
+}
+
+#[test]
+fn a_drain_moves_one_large_volume_at_a_time_and_names_what_does_not_fit() {
+    let mut model = Model::new("a a a a", &[300, 300, 300]);
+    model.drain(3);
+    let turns = Vec::from_iter(model.plan().into_iter().map(|it| it.turn));
+    assert!(
+        matches!(turns[..], [Turn::Due(_), Turn::Queued, Turn::Held(Hold::NoPlace)]),
+        "{turns:?}"
+    );
+}
+
+#[test]
+fn a_repair_waits_for_no_other_move_and_a_dead_node_is_drained_as_one() {
+    let mut model = Model::new("a a a a a", &[1; 9]);
+    (1..=8).for_each(|id| begin(&mut model.state, id, to(2, 4)));
+    model.drain(3);
+    model.watch.silent_seconds.insert(3, 300);
+    assert!(
+        model
+            .plan()
+            .iter()
+            .any(|it| it.motive == Motive::Repair && matches!(it.turn, Turn::Due(_)))
+    );
+}
+
+#[test]
+fn balancing_gives_way_when_a_node_falls_silent() {
+    let mut model = Model::new("a a a a a", &[100; 4]);
+    (3..=4).for_each(|id| begin(&mut model.state, id, to(3, 5)));
+    (3..=4).for_each(|id| switch(&mut model.state, id));
+    let Turn::Due(command) = model.turn() else { panic!("{:?}", model.plan()) };
+    model.watch.silent_seconds.insert(3, 300);
+    assert!(model.plan().iter().all(|it| it.motive == Motive::Repair));
+    open(&mut model.state, command);
+    let cancel = volume(&model.state, 1).change_command(Step::Cancel(Cause::NotNeeded));
+    assert_eq!(model.turn(), Turn::Due(cancel));
+    model.watch.silent_seconds.insert(2, 300);
+    assert_eq!(model.turn(), Turn::Runs, "nothing is cancelled without the leader's report");
+}
+
+#[test]
+fn replicas_are_spread_over_zones_and_then_racks_unless_a_user_has_placed_them() {
+    let mut model = Model::new("a1 a1 a1 a2 b1", &[1]);
+    model.watch.settled_seconds = 3599;
+    assert_eq!(model.settle(), []);
+    model.watch.settled_seconds = 3600;
+    assert_eq!(model.settle().len(), 2);
+    assert_eq!(nodes(&model.state, 1), [3, 4, 5].into());
+    for (from, into) in [(3, 1), (5, 2)] {
+        begin(&mut model.state, 1, to(from, into));
+        switch(&mut model.state, 1);
+        let replica = volume(&model.state, 1).changes.dropped[0];
+        model.state.apply(Command::ReplicaRemoved { replica });
+    }
+    model.settle();
+    assert_eq!(nodes(&model.state, 1), [1, 2, 5].into());
+}
+
+#[test]
+fn a_new_volume_is_spread_from_level_six_on() {
+    for (level, expected) in [(5, [1, 2, 3]), (6, [1, 4, 5])] {
+        let mut state = cluster_of(5);
+        rise(&mut state, Level(level));
+        label(&mut state, "a1 a1 a1 a2 b1");
+        ready_volume(&mut state, "new", 1, 3);
+        assert_eq!(nodes(&state, 1), expected.into());
+    }
+}
+
+#[test]
+fn space_is_balanced_from_ten_points_down_to_five_and_never_moved_back() {
+    assert_eq!(Model::new("a a a a", &[10; 10]).settle(), []);
+    assert_eq!(Model::new("a a a a", &[400]).settle(), []);
+    let mut model = Model::new("a a a a", &[10; 30]);
+    model.settle();
+    let counts = BTreeSet::from_iter((1..=4).map(|id| model.state.replicas_on(NodeId(id)).count()));
+    assert!(counts.last().unwrap() - counts.first().unwrap() <= 5, "{counts:?}");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(31),
+        ..Default::default()
+    })]
+
+    #[test]
+    fn any_cluster_comes_to_rest_and_no_move_undoes_another(
+        labels in "[abc][12]( [abc][12]){3,8}",
+        sizes in prop::collection::vec(0..80_u64, 1..10),
+        drained in prop::option::of(1..=4_u32),
+    ) {
+        let mut model = Model::new(&labels, &sizes);
+        drained.into_iter().for_each(|node| model.drain(node));
+        let mut last = BTreeMap::new();
+        for one in model.settle() {
+            prop_assert_ne!(last.insert(one.volume, (one.from, one.to)), Some((one.to, one.from)));
+        }
+        prop_assert_eq!(model.plan(), []);
+        let zones = BTreeMap::from_iter((1..).zip(labels.split(' ').map(|it| &it[..1])));
+        let open = zones.iter().filter(|(node, _)| Some(**node) != drained).map(|it| *it.1);
+        let open = BTreeSet::from_iter(open);
+        for used in (1..=sizes.len()).map(|id| nodes(&model.state, id as u8)) {
+            prop_assert!(drained.is_none_or(|node| !used.contains(&node)));
+            prop_assert_eq!(&BTreeSet::from_iter(used.iter().map(|node| zones[node])), &open);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! How fast a shard copies for moves: as fast as leaves its hosts' 99th percentile about as it is.
+//!
+//! Only does the arithmetic; the caller waits. Hosts never do (docs/decisions/0029-planner.md).
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use ballast_env::clock::Instant;
+
+use crate::limits::MOVE_RATE_MIN;
+
+/// A command is slow if it takes this many times the usual 99th percentile.
+const SLOW: f64 = 1.25;
+
+/// Factors for a command above a limit, and for one below. One of the first and 99 of the second
+/// cancel, so what they scale rests where one command in a hundred is above.
+const PERCENTILE_STEPS: (f64, f64) = (1.05, 0.999_507);
+const RATE_STEPS: (f64, f64) = (0.8, 1.002_257);
+
+/// How far under the least rate the wanted one may fall. A deep queue is slow in bursts, and all of
+/// a burst must count.
+const DEBT_MAX: f64 = 1024.0;
+
+/// Hosts, or moves, count as idle after this long.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// Longest wait of one page, however many moves were asked for: well within a call's time-out.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// One shard's budget for moves. Rates are bytes a second.
+pub(crate) struct Pace {
+    rate_max: f64,
+    rate: Cell<f64>,
+    /// The hosts' 99th percentile in seconds, without moves or with the slowest.
+    usual: Cell<Option<f64>>,
+    last_command: Cell<Option<Instant>>,
+    /// When all that was copied so far is paid for.
+    paid_at: Cell<Option<Instant>>,
+    /// The same for repairs alone, which do not wait for other moves.
+    repairs_paid_at: Cell<Option<Instant>>,
+}
+
+impl Pace {
+    pub(crate) fn new(rate_max: u64) -> Self {
+        let (usual, last_command, paid_at, repairs_paid_at) = Default::default();
+        let (rate_max, rate) = (rate_max as f64, Cell::new(0.0));
+        Self { rate_max, rate, usual, last_command, paid_at, repairs_paid_at }
+    }
+
+    fn rate_min(&self) -> f64 {
+        self.rate_max.min(MOVE_RATE_MIN as f64)
+    }
+
+    /// Notes a host's command that has just ended.
+    pub(crate) fn note_command(&self, now: Instant, took: Duration) {
+        self.last_command.set(Some(now));
+        // An estimate of zero could never grow.
+        let took = took.max(Duration::from_micros(1)).as_secs_f64();
+        let (usual, least) = (self.usual.get().unwrap_or(took), self.rate_min());
+        let step = |(above, below), limit| if took > limit { above } else { below };
+        let rate = match is_recent(self.paid_at.get(), now) {
+            true => self.rate.get() * step(RATE_STEPS, usual * SLOW),
+            false => least,
+        };
+        self.rate.set(rate.clamp(least / DEBT_MAX, self.rate_max));
+        if rate <= least {
+            self.usual.set(Some(usual * step(PERCENTILE_STEPS, usual)));
+        }
+    }
+
+    /// Charges a page, and returns how long it must wait. A repair gets a quarter of the full rate
+    /// at least, because its volume lacks a replica.
+    pub(crate) fn charge(&self, now: Instant, bytes: u64, is_repair: bool) -> Duration {
+        let rate = match is_recent(self.last_command.get(), now) {
+            true if is_repair => self.rate.get().max(self.rate_max / 4.0),
+            true => self.rate.get(),
+            false => self.rate_max,
+        };
+        let cost = Duration::from_secs_f64(bytes as f64 / rate.max(self.rate_min()));
+        let pay = |paid_at: &Cell<Option<Instant>>| {
+            let wait = paid_at.get().map_or(Duration::ZERO, |at| at.since(now)).min(WAIT_MAX);
+            paid_at.set(Some(now.after(wait + cost)));
+            wait
+        };
+        let behind_all = pay(&self.paid_at);
+        if is_repair { pay(&self.repairs_paid_at) } else { behind_all }
+    }
+}
+
+fn is_recent(moment: Option<Instant>, now: Instant) -> bool {
+    moment.is_some_and(|at| now.since(at) < IDLE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// MiB a second over a minute, beside 10,000 commands a second, if each MiB slows `victims`.
+    fn rate_with(victims: u32, is_repair: bool) -> u32 {
+        let (pace, mut next, mut pages, mut hit) =
+            (Pace::new(200 << 20), Instant(1_000_000_000), 0, 0);
+        for now in (0..610_000).map(|tick| Instant(tick * 100_000)) {
+            if now >= next {
+                next = now.after(pace.charge(now, 1 << 20, is_repair));
+                (pages, hit) = (pages + 1, victims);
+            }
+            pace.note_command(now, Duration::from_micros(if hit > 0 { 900 } else { 100 }));
+            hit = hit.saturating_sub(1);
+        }
+        pages / 60
+    }
+
+    #[test]
+    fn a_repair_does_not_wait_for_other_moves() {
+        let pace = Pace::new(1 << 20);
+        let waits =
+            [false, true, true, false].map(|it| pace.charge(Instant(0), 1 << 20, it).as_secs());
+        assert_eq!(waits, [0, 0, 1, 3]);
+    }
+
+    #[test]
+    fn a_move_slows_about_one_command_in_a_hundred() {
+        assert!((195..=200).contains(&rate_with(0, false)));
+        assert!((90..=110).contains(&rate_with(1, false)));
+        assert!((20..=30).contains(&rate_with(4, false)));
+        assert!(rate_with(4, true) >= 49);
+    }
+}

@@ -1,0 +1,86 @@
+//! Records what becomes of nodes and pools, as the cluster group's leader sees it.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_cluster::roster::{self, Duty};
+use ballast_cluster::{Node, NodeState, PoolState};
+use ballast_env::clock::Instant;
+
+use super::Upkeep;
+use crate::limits::EVENTS_PER_MINUTE_MAX;
+
+/// A change is recorded when two looks this far apart agree, so a quick restart is none.
+const ROUND: Duration = Duration::from_secs(5);
+
+/// The end of a sentence about each subject.
+type Conditions = BTreeMap<String, &'static str>;
+
+/// Logs events, and records a few a minute.
+#[derive(Default)]
+pub(super) struct Recorder {
+    minute: Instant,
+    count: u32,
+}
+
+impl Recorder {
+    pub(super) async fn record(&mut self, upkeep: &Upkeep, text: String) {
+        tracing::info!("{text}");
+        if upkeep.env.now().since(self.minute) >= Duration::from_secs(60) {
+            *self = Self { minute: upkeep.env.now(), count: 0 };
+        }
+        self.count += 1;
+        if let Some(own) = upkeep.config.own().filter(|_| self.count <= EVENTS_PER_MINUTE_MAX) {
+            upkeep.admin.record(own.name.clone(), text).await;
+        }
+    }
+}
+
+impl Upkeep {
+    /// Every node keeps looking, because the one that fails may be the leader.
+    pub(crate) async fn run_events(self: Rc<Self>) {
+        self.env.sleep(ROUND).await;
+        let (mut recorder, mut last) = (Recorder::default(), self.conditions());
+        let mut told = last.clone();
+        loop {
+            self.env.sleep(ROUND).await;
+            let now = self.conditions();
+            told.retain(|subject, _| now.contains_key(subject));
+            for (subject, &condition) in now.iter().filter(|(key, it)| last.get(*key) == Some(it)) {
+                let is_news = told.insert(subject.clone(), condition) != Some(condition);
+                if is_news && self.may_act() && self.leads_cluster() {
+                    recorder.record(&self, format!("{subject} {condition}")).await;
+                }
+            }
+            last = now;
+        }
+    }
+
+    fn conditions(&self) -> Conditions {
+        let (state, mut all) = (self.cluster.state(), Conditions::new());
+        for node in state.nodes().filter(|it| it.state == NodeState::Active) {
+            all.insert(format!("node {}", node.name), self.condition(node));
+            for pool in state.pools_on(node.id) {
+                let condition = match pool.state {
+                    PoolState::Ok => continue,
+                    PoolState::Failed => "has failed",
+                    PoolState::Lost => "is lost",
+                };
+                all.insert(format!("pool {} of {}", pool.id, node.name), condition);
+            }
+        }
+        all
+    }
+
+    fn condition(&self, node: &Node) -> &'static str {
+        let is_empty =
+            || roster::replicas_in_the_way(&self.cluster.state(), node.id).next().is_none();
+        match node.duty {
+            Duty::Draining if is_empty() => "is drained",
+            _ if node.maintenance.is_some() => "is in maintenance",
+            _ if self.admin.is_linked(node.id) => "is up",
+            _ => "does not answer",
+        }
+    }
+}

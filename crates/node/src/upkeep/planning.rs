@@ -1,0 +1,111 @@
+//! Runs the planner for this shard's number, and proposes what is due.
+//! `crates/cluster/src/planner/mod.rs` decides.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_cluster::changes::Motive;
+use ballast_cluster::health::{WatchV1, handle};
+use ballast_cluster::planner::{self, Move, Turn};
+use ballast_cluster::roster::Duty;
+use ballast_cluster::{ClusterState, PoolState};
+
+use super::Upkeep;
+use super::events::Recorder;
+use super::watch::Watch;
+
+const ROUND: Duration = Duration::from_secs(1);
+
+/// Rounds between two plans while nothing moves.
+const QUIET_ROUNDS: usize = 10;
+
+/// A plan has all nodes report on all replicas, so each so many volumes add to the pause after it.
+const VOLUMES_PER_ROUND: usize = 1000;
+
+impl Upkeep {
+    pub(crate) async fn run_planner(self: Rc<Self>) {
+        let (mut watch, mut recorder) = (Watch::default(), Recorder::default());
+        let (mut goals, mut rounds_left) = (self.goals(), 0_usize);
+        loop {
+            self.env.sleep(ROUND).await;
+            if !self.may_act() {
+                continue;
+            }
+            watch.tick(&self.cluster.state(), |node| self.admin.is_linked(node));
+            self.admin.note_watch(watch.seen.clone());
+            let (is_asked, rank) =
+                (std::mem::replace(&mut goals, self.goals()) != goals, self.rank());
+            rounds_left = rounds_left.saturating_sub(1);
+            if rounds_left > 0 && !(is_asked && rank == 0) {
+                continue;
+            }
+            // The second node stands in, slowly, for a first that can't reach the cluster group.
+            let mut moves = match rank < 2 && self.may_have_work(&watch.seen) {
+                true => self.plan_and_propose(&mut recorder).await,
+                false => Vec::new(),
+            };
+            moves.retain(|it| it.motive != Motive::Asked && !matches!(it.turn, Turn::Held(_)));
+            watch.seen.is_balancing = moves.iter().any(|it| it.motive == Motive::Balance);
+            let rounds = if rank == 0 && !moves.is_empty() { 1 } else { QUIET_ROUNDS };
+            rounds_left = rounds * (1 + self.cluster.state().volumes().count() / VOLUMES_PER_ROUND);
+        }
+    }
+
+    /// What administrators have asked of the planner.
+    fn goals(&self) -> (bool, Vec<Duty>) {
+        let state = self.cluster.state();
+        (state.is_planner_paused(), state.nodes().map(|it| it.duty).collect())
+    }
+
+    /// How many nodes with a lower id could plan for this shard.
+    fn rank(&self) -> usize {
+        let state = self.cluster.state();
+        let pools = state.pools().filter(|it| it.shard == self.shard && it.state == PoolState::Ok);
+        pools.filter(|it| it.node < self.config.node && self.admin.is_linked(it.node)).count()
+    }
+
+    /// Whether it is worth asking for reports.
+    fn may_have_work(&self, watch: &WatchV1) -> bool {
+        let (state, patience) = (self.cluster.state(), self.config.patience);
+        let is_over =
+            |seconds, limit: Option<Duration>| limit.is_some_and(|it| seconds >= it.as_secs());
+        let is_lost = |id: NodeId| {
+            watch.silent_seconds.get(&id.0).is_some_and(|&it| is_over(it, patience.failed_pool()))
+        };
+        let going = state
+            .nodes()
+            .filter(|it| matches!(it.duty, Duty::Draining | Duty::Leaving) || is_lost(it.id));
+        let (going, nodes) = (BTreeSet::from_iter(going.map(|it| it.id)), state.nodes().count());
+        let mut movable =
+            state.volumes().filter(|it| it.shard == self.shard && it.replicas.len() < nodes);
+        movable.any(|volume| {
+            is_over(watch.settled_seconds, patience.balance())
+                || volume.change().is_some_and(|it| it.motive != Motive::Asked)
+                || state.replicas_of(volume.group_id).any(|it| going.contains(&it.node))
+        })
+    }
+
+    async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {
+        let seen = self.observe().await;
+        let moves = planner::plan(&seen, self.shard, self.config.patience);
+        for one in &moves {
+            let Turn::Due(command) = &one.turn else { continue };
+            if let Err(error) = self.admin.decide(command.clone()).await {
+                tracing::debug!(%error, "the plan is out of date");
+                break;
+            }
+            recorder.record(self, in_words(&seen.state, one)).await;
+        }
+        moves
+    }
+}
+
+fn in_words(state: &ClusterState, one: &Move) -> String {
+    let volume = state.volume(one.volume).expect("the plan is of this state");
+    let [from, to] =
+        [one.from, one.to].map(|id| id.and_then(|id| state.node(id)).map_or("", |it| &it.name));
+    let does = if volume.change().is_some() { "no longer moves" } else { "begins to move" };
+    format!("{}: volume {} {does} from {from} to {to}", one.motive.name(), handle(volume))
+}

@@ -1,0 +1,28 @@
+//! The two clocks that the planner needs: how long nodes have been silent, and how long the nodes
+//! and their labels have been as they are.
+
+use std::collections::BTreeMap;
+
+use ballast_block::NodeId;
+use ballast_cluster::health::WatchV1;
+use ballast_cluster::{ClusterState, domains};
+
+/// Counts rounds of a second instead of reading a clock, so a paused process calls nobody silent.
+#[derive(Default)]
+pub(super) struct Watch {
+    domains: BTreeMap<NodeId, [String; 2]>,
+    pub(super) seen: WatchV1,
+}
+
+impl Watch {
+    /// Notes that a second has passed.
+    pub(super) fn tick(&mut self, state: &ClusterState, is_linked: impl Fn(NodeId) -> bool) {
+        let before = std::mem::take(&mut self.seen.silent_seconds);
+        let silent = state.nodes().filter(|it| !is_linked(it.id)).map(|it| it.id.0);
+        self.seen.silent_seconds =
+            silent.map(|id| (id, before.get(&id).map_or(0, |it| it + 1))).collect();
+        let now = state.nodes().map(|it| (it.id, domains::of(it).map(str::to_owned))).collect();
+        let is_same = std::mem::replace(&mut self.domains, now) == self.domains;
+        self.seen.settled_seconds = if is_same { self.seen.settled_seconds + 1 } else { 0 };
+    }
+}

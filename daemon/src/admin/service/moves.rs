@@ -1,0 +1,78 @@
+//! Drains nodes, pauses the planner, and shows its plan.
+
+use ballast_api::v1 as api;
+use ballast_node::cluster::changes::source_of;
+use ballast_node::cluster::health::Objection;
+use ballast_node::cluster::roster::RosterCommand;
+use ballast_node::cluster::{Command, Reply};
+use ballast_node::node::Node;
+use tonic::{Request, Status};
+
+use super::Service;
+use crate::admin::errors::{status, volume_unknown};
+use crate::admin::nodes;
+use crate::admin::status_report::{StatusReport, find_node};
+
+pub(super) async fn drain(
+    service: &Service,
+    request: Request<api::DrainNodeRequest>,
+) -> Result<api::DrainNodeResponse, Status> {
+    let name = request.get_ref().node.clone();
+    let change = service.event(&request, "drain node", &name);
+    let drain = async move |node: Node| {
+        node.admin().drain(nodes::find(&node, &name).await?).await.map_err(status)
+    };
+    change.came_to(service.ask(drain).await.flatten()).map(|()| api::DrainNodeResponse {})
+}
+
+pub(super) async fn pause(
+    service: &Service,
+    request: Request<api::PausePlannerRequest>,
+) -> Result<api::PausePlannerResponse, Status> {
+    let paused = request.get_ref().paused;
+    let change =
+        service.event(&request, if paused { "pause planner" } else { "resume planner" }, "");
+    let pause = async move |node: Node| node.admin().pause_planner(paused).await.map_err(status);
+    change.came_to(service.ask(pause).await.flatten()).map(|()| api::PausePlannerResponse {})
+}
+
+pub(super) async fn plan(
+    service: &Service,
+    request: api::GetPlanRequest,
+) -> Result<api::GetPlanResponse, Status> {
+    service.check_has_joined().await?;
+    let status_report = match request.drain_of.is_empty() {
+        true => service.status_report().await?,
+        false => service.fresh_status_report().await?,
+    };
+    status_report.study(move |seen| wanted(seen, &request)).await
+}
+
+fn wanted(
+    mut seen: StatusReport,
+    request: &api::GetPlanRequest,
+) -> Result<api::GetPlanResponse, Status> {
+    // A plan without some volumes would call a node empty that is not.
+    if let Some(unseen) = seen.state.volumes().find(|it| !seen.reports().contains_key(&it.shard)) {
+        return Err(status(Objection::ShardUnseen(unseen.shard).into()));
+    }
+    let drained =
+        (!request.drain_of.is_empty()).then(|| find_node(&seen, &request.drain_of)).transpose()?;
+    if let Some(drain) = drained.map(|node| Command::Roster(RosterCommand::Drain(node))) {
+        seen.state.check_level(&drain).map_err(|refusal| status(refusal.into()))?;
+        if let Reply::Refused(refusal) = seen.state.apply(drain) {
+            return Err(status(refusal.into()));
+        }
+    }
+    let mut moves = seen.moves();
+    moves.retain(|it| drained.is_none_or(|node| it.concerns(&seen.state, node)));
+    if !request.volume.is_empty() {
+        let own = seen
+            .state
+            .find_any_volume(&request.volume)
+            .ok_or_else(|| volume_unknown(&request.volume))?;
+        let chain = || std::iter::successors(Some(own), |it| source_of(&seen.state, it));
+        moves.retain(|one| chain().any(|it| it.id == one.volume));
+    }
+    Ok(seen.plan(&moves))
+}

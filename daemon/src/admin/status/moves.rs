@@ -1,0 +1,50 @@
+//! Notes on what the planner does about nodes that are drained or gone.
+
+use ballast_api::v1 as api;
+use ballast_node::cluster::Node;
+use ballast_node::cluster::changes::Motive;
+use ballast_node::cluster::planner::{Hold, Move, Turn};
+use ballast_node::cluster::roster::{self, Duty};
+
+use super::reason;
+use crate::admin::status_report::StatusReport;
+
+pub fn notes(seen: &StatusReport, notes: &mut Vec<api::HealthReason>) {
+    if seen.state.is_planner_paused() {
+        let message = "no repair, drain or other move begins until `ballastctl plan resume`";
+        notes.push(reason(api::ClusterHealth::Ok, "planner-paused", "", message.to_owned()));
+    }
+    // Most of the time no node needs the plan.
+    let moves = std::cell::LazyCell::new(|| seen.moves());
+    for node in seen.state.nodes() {
+        if node.duty == Duty::Draining {
+            notes.push(drain(seen, node, &moves));
+        } else if seen.state.pools_on(node.id).any(|pool| seen.live_pool(pool).is_none()) {
+            notes.extend(repair(seen, node, &moves));
+        }
+    }
+}
+
+fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason {
+    let (name, left) =
+        (&node.name, seen.plan(moves.iter().filter(|it| it.concerns(&seen.state, node.id))));
+    let message = match roster::replicas_in_the_way(&seen.state, node.id).next() {
+        Some(_) => format!("node {name} is being drained; {left}"),
+        None => format!("node {name} is drained: remove it, or `ballastctl node uncordon {name}`"),
+    };
+    reason(api::ClusterHealth::Ok, "node-draining", name, message)
+}
+
+fn repair(seen: &StatusReport, node: &Node, moves: &[Move]) -> Option<api::HealthReason> {
+    let own = || moves.iter().filter(|it| it.motive == Motive::Repair && it.from == Some(node.id));
+    // Without a spare node there is nothing to announce.
+    let first = own().find(|it| !matches!(it.turn, Turn::Held(Hold::NoPlace | Hold::NoLeader)))?;
+    let when = match &first.turn {
+        Turn::Held(early @ Hold::Early(_)) => early.to_string(),
+        Turn::Held(_) => "waits".to_owned(),
+        _ => "is under way".to_owned(),
+    };
+    let (name, left) = (&node.name, seen.plan(own()));
+    let message = format!("rebuilding the replicas of {name} on other nodes {when}; {left}");
+    Some(reason(api::ClusterHealth::Ok, "repair-planned", name, message))
+}

@@ -1,0 +1,54 @@
+//! The planner's moves in the administration interface's types.
+
+use ballast_api::v1 as api;
+use ballast_node::cluster::health::handle;
+use ballast_node::cluster::planner::{self, Hold, Move, Turn};
+
+use super::StatusReport;
+
+impl StatusReport {
+    /// The plans of all shards that this node sees.
+    pub fn moves(&self) -> Vec<Move> {
+        let all =
+            self.reports().keys().flat_map(|&shard| planner::plan(self, shard, self.patience));
+        let mut moves = Vec::from_iter(all);
+        moves.sort_by_key(|it| (it.turn != Turn::Runs, it.motive));
+        moves
+    }
+
+    /// Some of [`Self::moves`], with their progress.
+    pub fn plan<'a>(&self, moves: impl IntoIterator<Item = &'a Move>) -> api::GetPlanResponse {
+        let paused = self.state.is_planner_paused();
+        let mut plan = api::GetPlanResponse { paused, ..Default::default() };
+        for one in moves {
+            let volume = self.state.volume(one.volume).expect("the plan is of this state");
+            let running = one.turn == Turn::Runs;
+            let (progress, blocked) = match (&one.turn, self.change(volume)) {
+                (Turn::Runs, Some(change)) => (change.progress, change.blocked),
+                (Turn::Held(hold), _) => (hold.to_string(), !matches!(hold, Hold::Early(_))),
+                (Turn::Due(_), Some(_)) => ("is about to be cancelled".to_owned(), false),
+                (Turn::Due(_), None) => ("is next".to_owned(), false),
+                (_, Some(it)) => {
+                    (format!("waits for the volume's change: {}", it.progress), it.blocked)
+                }
+                (_, None) => ("waits for its turn".to_owned(), false),
+            };
+            let new = volume.joining().first().filter(|_| running);
+            let copy =
+                new.and_then(|&id| self.rebuild(self.state.replica(id)?)).unwrap_or_default();
+            plan.left_bytes += one.bytes.saturating_sub(copy.done_bytes).max(copy.left_bytes);
+            plan.bytes_per_second += copy.bytes_per_second;
+            plan.moves.push(api::PlannedMove {
+                volume: handle(volume),
+                from_node: one.from.unwrap_or_default().0,
+                to_node: one.to.unwrap_or_default().0,
+                reason: one.motive.name().to_owned(),
+                bytes: one.bytes,
+                running,
+                blocked,
+                progress,
+            });
+        }
+        plan
+    }
+}

@@ -1,0 +1,146 @@
+//! Replicas move unasked: off drained and dead nodes, and over zones
+//! (docs/decisions/0029-planner.md).
+
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_cluster::changes::Cause;
+use ballast_cluster::planner::Patience;
+use ballast_cluster::{Volume, roster};
+use ballast_node::node::Node;
+use ballast_sim::ballast::{Sizes, volume_name};
+use ballast_sim::machine::Crash;
+use ballast_sim::scene::{Scene, play};
+
+use crate::away::purge_logs;
+use crate::moves::watched;
+use crate::nodes::{settle, state};
+use crate::snapshots::write_blocks;
+use crate::stops::maintain;
+use crate::tier::seeds;
+
+/// It has a replica of the first volume, and does not serve its host.
+const OLD: NodeId = NodeId(3);
+
+/// A move of the first volume takes twelve seconds at least.
+fn sizes(volumes: usize) -> Sizes {
+    let patience =
+        Patience { repair: Some(Duration::from_secs(20)), spread: Some(Duration::from_secs(20)) };
+    Sizes { nodes: 5, volumes, patience, move_rate: 256 << 10, ..Sizes::default() }
+        .with_snapshots(true)
+}
+
+fn holds(sizes: Sizes, script: impl AsyncFn(&Scene)) {
+    let whole = async |scene: Scene| {
+        let host = scene.host();
+        host.attach(NodeId(1)).await;
+        write_blocks(&host, 0..1024).await;
+        purge_logs(&scene).await;
+        script(&scene).await;
+        scene.heal();
+        settle(&scene).await;
+        scene.end().await;
+    };
+    seeds(3).for_each(|seed| play(seed, sizes, None, |it| watched(it, &whole)));
+}
+
+fn first(scene: &Scene) -> Volume {
+    state(scene).volume_by_name(&volume_name(0)).expect("it is there").clone()
+}
+
+/// Waits until the first volume moves, and returns where to.
+async fn until_it_moves(scene: &Scene) -> NodeId {
+    scene.until("it moves", || first(scene).change().is_some()).await;
+    state(scene).replica(first(scene).joining()[0]).unwrap().node
+}
+
+async fn drain(scene: &Scene) {
+    scene.ask(NodeId(2), async |it: Node| it.admin().drain(OLD).await).await.unwrap();
+}
+
+async fn until_empty(scene: &Scene) {
+    let is_empty = || roster::replicas_in_the_way(&state(scene), OLD).next().is_none();
+    scene.until_within(120_000, "it is empty", is_empty).await;
+}
+
+#[test]
+fn a_drain_takes_clones_along_and_continues_after_any_power_loss() {
+    holds(Sizes { shards: 2, ..sizes(4) }, async |scene| {
+        scene.clone_of(&scene.snapshot().await).await;
+        drain(scene).await;
+        until_it_moves(scene).await;
+        for id in scene.nodes() {
+            scene.machine(id).crash(Crash::PowerLoss);
+            scene.world.sleep_ms(2_000).await;
+            scene.start_node(id);
+            scene.until("it is back", || scene.is_ready(id)).await;
+        }
+        until_empty(scene).await;
+    });
+}
+
+#[test]
+fn a_drain_keeps_to_its_rate_and_ends_with_the_cordon() {
+    holds(sizes(1), async |scene| {
+        drain(scene).await;
+        let to = until_it_moves(scene).await;
+        scene.world.sleep_ms(6_000).await;
+        assert!((1 << 20..=2 << 20).contains(&scene.node(to).admin().resyncs().received));
+        scene.ask(OLD, async |it: Node| it.admin().cordon(OLD, false).await).await.unwrap();
+        settle(scene).await;
+        assert_eq!(first(scene).changes.cancelled, Some(Cause::NotNeeded));
+    });
+}
+
+#[test]
+fn a_drain_chooses_again_when_the_new_node_dies() {
+    holds(sizes(1), async |scene| {
+        drain(scene).await;
+        scene.machine(until_it_moves(scene).await).crash(Crash::PowerLoss);
+        until_empty(scene).await;
+    });
+}
+
+#[test]
+fn a_dead_node_is_replaced_when_its_maintenance_is_over() {
+    holds(sizes(1), async |scene| {
+        maintain(scene, OLD, 60).await;
+        scene.machine(OLD).crash(Crash::PowerLoss);
+        scene.world.sleep_ms(50_000).await;
+        assert_eq!(first(scene).changes.revision, 0);
+        until_empty(scene).await;
+        let events = Vec::from_iter(state(scene).notices().events().map(|it| it.1.text.clone()));
+        for words in ["node n3 does not answer", "repair: volume vol-0 begins to move from n3"] {
+            assert!(events.iter().any(|it| it.starts_with(words)), "{events:?}");
+        }
+    });
+}
+
+#[test]
+fn a_node_that_returns_cancels_its_repair() {
+    holds(sizes(1), async |scene| {
+        scene.machine(OLD).crash(Crash::PowerLoss);
+        until_it_moves(scene).await;
+        scene.start_node(OLD);
+        settle(scene).await;
+        assert_eq!(first(scene).changes.cancelled, Some(Cause::NotNeeded));
+    });
+}
+
+#[test]
+fn a_planner_with_a_bad_cable_repairs_nothing() {
+    holds(sizes(1), async |scene| {
+        scene.move_leader(NodeId(2)).await;
+        scene.set_cut(&[(1, 3), (3, 1)], true);
+        scene.world.sleep_ms(60_000).await;
+        assert_eq!(first(scene).changes.revision, 0);
+    });
+}
+
+#[test]
+fn a_new_zone_gets_a_replica() {
+    holds(sizes(1), async |scene| {
+        let new = scene.ballast.add_node(&scene.world, Some("east"));
+        assert_eq!(until_it_moves(scene).await, new);
+    });
+}

@@ -1,0 +1,156 @@
+//! `ballastctl plan` and `node drain`. The cluster does the work; this only shows it and waits.
+
+use std::time::{Duration, Instant};
+
+use ballast_api::{Client, v1};
+use ballast_block::show::show_size;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use tonic::Code;
+
+use crate::cli::Cli;
+use crate::line::Line;
+use crate::names::node_name;
+use crate::render::{Answer, or_dash};
+use crate::run::{Failure, afresh, show_named};
+use crate::table::table;
+
+/// The pause between two looks at a drain. Each has all nodes report on all replicas.
+const POLL: Duration = Duration::from_secs(1);
+
+/// `ballastctl plan ...`
+#[derive(Debug, Subcommand)]
+pub enum PlanCommand {
+    /// Begin no more repairs, drains or other moves; those under way go on
+    Pause,
+    /// End the pause
+    Resume,
+}
+
+/// `ballastctl node drain ...`
+#[derive(Debug, Args)]
+pub struct Drain {
+    /// Name or number
+    node: String,
+    /// Only show what would move where
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    /// Wait until it is empty, or all that is left has been blocked for --timeout
+    #[arg(long)]
+    wait: bool,
+}
+
+/// The moves that are under way or planned.
+#[derive(Serialize)]
+pub struct Plan {
+    moves: Vec<Move>,
+    paused: bool,
+    left_bytes: u64,
+    bytes_per_second: u64,
+    #[serde(skip)]
+    summary: String,
+}
+
+#[derive(Serialize)]
+struct Move {
+    volume: String,
+    from_node: Option<u32>,
+    to_node: Option<u32>,
+    reason: String,
+    bytes: u64,
+    running: bool,
+    blocked: bool,
+    progress: String,
+}
+
+impl From<v1::GetPlanResponse> for Plan {
+    fn from(it: v1::GetPlanResponse) -> Self {
+        let summary = it.to_string();
+        let v1::GetPlanResponse { moves, paused, left_bytes, bytes_per_second } = it;
+        let moves = moves.into_iter().map(|it| {
+            let [from_node, to_node] = [it.from_node, it.to_node].map(|id| (id != 0).then_some(id));
+            let v1::PlannedMove { volume, reason, bytes, running, blocked, progress, .. } = it;
+            Move { volume, from_node, to_node, reason, bytes, running, blocked, progress }
+        });
+        Self { moves: moves.collect(), paused, left_bytes, bytes_per_second, summary }
+    }
+}
+
+impl Answer for Plan {
+    fn text(&self) -> String {
+        let paused = if self.paused { "the planner is paused\n" } else { "" };
+        if self.moves.is_empty() {
+            return format!("nothing is left to move\n{paused}");
+        }
+        let row = |it: &Move| {
+            let [from, to] = [it.from_node, it.to_node].map(|id| or_dash(id.map(node_name)));
+            [
+                it.volume.clone(),
+                it.reason.clone(),
+                from,
+                to,
+                show_size(it.bytes),
+                it.progress.clone(),
+            ]
+        };
+        let rows = Vec::from_iter(self.moves.iter().map(row));
+        let moves = table(["VOLUME", "REASON", "FROM", "TO", "SIZE", "PROGRESS"], &rows);
+        format!("{moves}\n{}\n{paused}", self.summary)
+    }
+}
+
+pub async fn run(
+    cli: &Cli,
+    client: &Client,
+    command: Option<&PlanCommand>,
+) -> Result<String, Failure> {
+    if let Some(command) = command {
+        let paused = matches!(command, PlanCommand::Pause);
+        client.pause_planner(v1::PausePlannerRequest { paused }).await?;
+    }
+    let plan = client.get_plan(v1::GetPlanRequest::default()).await?;
+    Ok(show_named(cli, client, &Plan::from(plan)).await)
+}
+
+pub async fn drain(cli: &Cli, client: &Client, it: &Drain) -> Result<String, Failure> {
+    if !it.dry_run {
+        client.drain_node(v1::DrainNodeRequest { node: it.node.clone() }).await?;
+    }
+    let (line, mut moved_at) = (Line::new(), Instant::now());
+    loop {
+        let (client, is_patient) = (afresh(cli, client), moved_at.elapsed() < cli.timeout);
+        match look(&client, it).await {
+            Ok(plan) if plan.moves.is_empty() || !it.wait => {
+                drop(line);
+                return Ok(show_named(cli, &client, &Plan::from(plan)).await);
+            }
+            Ok(plan) => {
+                line.show(&plan.to_string());
+                // What waits for its turn behind a blocked move gets no further either.
+                let is_stuck = plan.moves.iter().any(|it| it.blocked)
+                    && plan.moves.iter().all(|it| it.blocked || !it.running);
+                match is_stuck {
+                    false => moved_at = Instant::now(),
+                    true if is_patient => {}
+                    true => return Err(Failure::NotDrained(it.node.clone(), plan.to_string())),
+                }
+            }
+            Err(Failure::Refused(no))
+                if no.code() == Code::Unavailable && it.wait && is_patient => {}
+            Err(failure) => return Err(failure),
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn look(client: &Client, it: &Drain) -> Result<v1::GetPlanResponse, Failure> {
+    let request = v1::GetPlanRequest { drain_of: it.node.clone(), ..Default::default() };
+    let plan = client.get_plan(request).await?;
+    if it.wait {
+        let node = client.get_node(v1::GetNodeRequest { node: it.node.clone() }).await?.node;
+        if node.is_some_and(|node| !node.draining) {
+            return Err(Failure::NotDrained(it.node.clone(), "the drain was ended".to_owned()));
+        }
+    }
+    Ok(plan)
+}
