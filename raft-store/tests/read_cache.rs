@@ -116,22 +116,36 @@ fn a_scan_that_is_read_ahead_pushes_nothing_out() {
     });
 }
 
+/// The counts after 24 pieces were written, and then read in order, `pieces` at a time.
+async fn scan_of_recent_writes(pieces: u32) -> [u64; 3] {
+    let store = Store::with(0, 16 << 20).await;
+    let machine = Machine::new(store.pool.clone(), store.replica.clone());
+    let entry = |index| write(index, index * u64::from(BLOCKS), blocks(BLOCKS, index));
+    // In one batch, so that they lie side by side.
+    append(&store.replica, (0..24).map(entry).collect()).await.unwrap();
+    for index in 0..24 {
+        machine.apply_one(entry(index));
+    }
+    for first in (0..24).step_by(pieces as usize) {
+        let found = read(&store.replica, first * u64::from(BLOCKS), pieces * BLOCKS).await.unwrap();
+        for (piece, bytes) in (first..).zip(found.chunks(PIECE as usize)) {
+            assert!(*bytes == blocks(BLOCKS, piece)[..], "piece {piece}");
+        }
+        store.env.sleep(std::time::Duration::from_millis(5)).await;
+    }
+    store.counts()
+}
+
 #[test]
 fn writes_that_are_still_in_memory_are_not_read_ahead() {
+    run(async { assert_eq!(scan_of_recent_writes(1).await, [24, 0, 0]) });
+}
+
+#[test]
+fn reads_that_span_several_recent_writes_are_read_ahead() {
     run(async {
-        let store = Store::with(0, 16 << 20).await;
-        let machine = Machine::new(store.pool.clone(), store.replica.clone());
-        let entry = |index| write(index, index * u64::from(BLOCKS), blocks(BLOCKS, index));
-        // In one batch, so that they lie side by side.
-        append(&store.replica, (0..24).map(entry).collect()).await.unwrap();
-        for index in 0..24 {
-            machine.apply_one(entry(index));
-        }
-        for piece in 0..24 {
-            store.expect(piece, piece).await;
-            store.env.sleep(std::time::Duration::from_millis(5)).await;
-        }
-        assert_eq!(store.counts(), [24, 0, 0]);
+        let [memory, disk, _] = scan_of_recent_writes(2).await;
+        assert!(memory > disk, "{memory} pieces came from memory, {disk} from the disk");
     });
 }
 

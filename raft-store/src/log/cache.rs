@@ -22,14 +22,15 @@ struct Cached {
     payload: Payload,
     /// The bytes that it counts for.
     charge: usize,
-    /// The cache's `offered` when it was last read.
+    /// The cache's `offered` when it was added or last found.
     used_at: Cell<u64>,
 }
 
-/// Payload by place, bounded in bytes, first in first out.
+/// Payload by place, bounded in bytes.
 #[derive(Debug)]
 pub(crate) struct PayloadCache {
     by_key: BTreeMap<PayloadKey, Cached>,
+    /// The order of eviction. New payloads join at the back.
     order: VecDeque<PayloadKey>,
     bytes: usize,
     limit: usize,
@@ -63,7 +64,7 @@ impl PayloadCache {
         self.limit
     }
 
-    /// Remembers `payload`, which counts for `charge` bytes; evicts the oldest above the limit.
+    /// Remembers `payload`, which counts for `charge` bytes; evicts others above the limit.
     pub fn put(&mut self, key: PayloadKey, payload: Payload, charge: usize) {
         if charge > self.limit {
             return;
@@ -75,9 +76,9 @@ impl PayloadCache {
             None => self.order.push_back(key),
         }
         while self.bytes > self.limit
-            && let Some(oldest) = self.order.pop_front()
+            && let Some(victim) = self.order.pop_front()
         {
-            self.bytes -= self.by_key.remove(&oldest).expect("in order means in the map").charge;
+            self.bytes -= self.by_key.remove(&victim).expect("in order means in the map").charge;
         }
     }
 
@@ -96,12 +97,23 @@ impl PayloadCache {
             if place != key.place {
                 return;
             }
-            if self.order.front().is_some_and(|it| self.by_key[it].used_at.get() >= then) {
-                // The next offer is compared with another one.
-                return self.order.rotate_left(1);
+            let in_use = self.victims(charge).position(|it| it.used_at.get() >= then);
+            if let Some(position) = in_use {
+                // The next offer is compared with others.
+                return self.order.rotate_left(position + 1);
             }
         }
         self.put(key, payload.clone(), charge);
+    }
+
+    /// What would be evicted to make room for `charge` bytes.
+    fn victims(&self, charge: usize) -> impl Iterator<Item = &Cached> {
+        let mut bytes = self.bytes + charge;
+        self.order.iter().map(|key| &self.by_key[key]).take_while(move |it| {
+            let is_over = bytes > self.limit;
+            bytes -= it.charge;
+            is_over
+        })
     }
 
     /// The `count` blocks at `key`, if one payload holds them all.
@@ -164,6 +176,19 @@ mod tests {
         assert_eq!([(); 5].map(|()| hits(0..64)), [0, 48, 48, 48, 48]);
         assert_eq!([(); 3].map(|()| hits(100..104)), [0, 0, 4]);
         assert_eq!([(); 4].map(|()| hits(200..264)), [0, 0, 48, 48]);
+    }
+
+    #[test]
+    fn a_large_payload_evicts_no_small_one_that_is_in_use() {
+        let mut cache = PayloadCache::new(4 * BLOCK_SIZE);
+        (0..4).for_each(|place| put(&mut cache, at(place), 1, 1));
+        let large = AlignedBuf::zeroed(3 * BLOCK_SIZE).freeze();
+        for _ in 0..5 {
+            cache.offer(at(100), &large, large.len());
+            assert!((1..4).all(|place| cache.get(at(place), 1).is_some()));
+        }
+        (0..2).for_each(|_| cache.offer(at(100), &large, large.len()));
+        assert!(cache.get(at(100), 3).is_some(), "the small ones are no longer read");
     }
 
     #[test]

@@ -89,27 +89,30 @@ impl ReplicaInner {
         {
             streak.until = window.end();
             reader.window.set(Some(window));
-            self.shared.streams.env().spawn(self.clone().read_window(target, window));
+            self.shared.streams.env().spawn(self.clone().read_window(target, window, range.count));
         }
         reader.streak.set(Some(streak));
         in_flight
     }
 
-    /// Ignores errors: the host's own read meets them again, and reports them.
-    async fn read_window(self: Rc<Self>, target: ReadTarget, window: BlockRange) {
+    /// For a host that reads `request` blocks at a time. Ignores errors: the host's own read meets
+    /// them again, and reports them.
+    async fn read_window(self: Rc<Self>, target: ReadTarget, window: BlockRange, request: u32) {
         let runs = self.runs(target, window).await.unwrap_or_default();
-        join_all(runs.iter().take(READ_AHEAD_RUNS_MAX).map(|run| self.cache_run(run))).await;
+        join_all(runs.iter().take(READ_AHEAD_RUNS_MAX).map(|run| self.cache_run(run, request)))
+            .await;
         self.reader.window.set(None);
         self.reader.arrived.notify_waiters();
     }
 
-    async fn cache_run(&self, run: &Run) {
+    async fn cache_run(&self, run: &Run, request: u32) {
         let RunContent::Data { first, .. } = run.what else { return };
         let (shared, bytes) = (&self.shared, run.count as usize * BLOCK_SIZE);
         let key = shared.key_of(first);
         let is_cached = shared.cached_for_host(key, run.count).is_some();
-        // A run may span several writes. If the first is still in memory, so are the later ones.
-        if is_cached || shared.payload_in_memory(first, 1).is_some() {
+        // A run may span several writes. If the first is in memory and large enough to answer the
+        // host's read, the later ones usually are too.
+        if is_cached || shared.payload_in_memory(first, request.min(run.count)).is_some() {
             return;
         }
         count(&shared.counters.read_ahead_bytes, bytes as u64);
