@@ -29,5 +29,6 @@ mod scrub;
 mod snapshots;
 mod store;
 mod streams;
+mod superblocks;
 mod support;
 mod transfer;

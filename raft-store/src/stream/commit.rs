@@ -150,7 +150,7 @@ impl StreamSet {
         };
         let body = CheckpointBody { segments, length, crc };
         let old = self
-            .rewrite_superblocks(|superblock| {
+            .rewrite_superblocks(move |superblock| {
                 superblock.checkpoint += 1;
                 superblock.starts = frozen.starts;
                 superblock.body = body;
@@ -163,7 +163,23 @@ impl StreamSet {
     }
 
     /// Durably changes both superblocks, one change at a time. Returns the previous superblock.
+    ///
+    /// Completes even if the future is dropped. The disk could otherwise complete the abandoned
+    /// write after the next change's, and so bring an older checkpoint back.
     async fn rewrite_superblocks(
+        &self,
+        change: impl FnOnce(&mut Superblock) + 'static,
+    ) -> Result<Superblock, PoolFailed> {
+        let (send, receive) = oneshot::channel();
+        let streams = self.clone();
+        self.env().spawn(async move {
+            // The caller may have stopped waiting.
+            let _gone = send.send(streams.rewrite_in_turn(change).await);
+        });
+        receive.await.unwrap_or_else(|_| Err(closed()))
+    }
+
+    async fn rewrite_in_turn(
         &self,
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Superblock, PoolFailed> {
@@ -233,7 +249,7 @@ impl StreamSet {
     /// [`PoolFailed`].
     pub async fn offer_mark(&self) -> Result<u64, PoolFailed> {
         let random = self.env().random_u64();
-        let offer = |superblock: &mut Superblock| {
+        let offer = move |superblock: &mut Superblock| {
             let lineage = &mut superblock.lineage;
             if lineage.offered == lineage.settled {
                 lineage.offered = fresh_mark(*lineage, random);
@@ -259,7 +275,7 @@ impl StreamSet {
         if to <= self.level() {
             return Ok(());
         }
-        let raise = |superblock: &mut Superblock| {
+        let raise = move |superblock: &mut Superblock| {
             superblock.level = superblock.level.max(to);
             superblock.features.incompat |= INCOMPAT_LEVEL;
         };

@@ -374,7 +374,8 @@ impl Shared {
         }
     }
 
-    /// One durable write. An error, or no answer in time, fails the pool.
+    /// One durable write. An error, or no answer in time, fails the pool. The future must not be
+    /// dropped while the pool runs: the write would still land, perhaps over a later one.
     pub(super) async fn write(
         &self,
         what: &str,

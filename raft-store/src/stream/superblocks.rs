@@ -108,10 +108,16 @@ pub(super) fn check_expected(
     Ok(())
 }
 
+/// Greater for a newer copy. Version 0.1 may leave two different copies of one generation, if it is
+/// stopped while it writes one.
+fn recency(copy: &Superblock) -> (u64, u64) {
+    (copy.generation, copy.checkpoint)
+}
+
 /// The newer of the valid copies.
 pub(super) fn newest(copies: &Copies) -> Superblock {
     let one_at_least = "one copy at least was read";
-    let newest = copies.iter().flatten().max_by_key(|copy| copy.generation);
+    let newest = copies.iter().flatten().max_by_key(|copy| recency(copy));
     let mut superblock = newest.expect(one_at_least).clone();
     // Take the higher counter, although one that never reached both copies may be unused.
     let boots = copies.iter().flatten().map(|copy| copy.boot_counter);
@@ -133,8 +139,7 @@ pub(super) async fn raise_boot_counter<F: File>(
     copies: &Copies,
     random: u64,
 ) -> Result<(), OpenStoreError> {
-    let age = |copy: usize| copies[copy].as_ref().map_or(0, |copy| copy.generation);
-    let first = usize::from(age(1) < age(0));
+    let first = usize::from(copies[1].as_ref().map(recency) < copies[0].as_ref().map(recency));
     superblock.generation += 1;
     superblock.features.incompat |= INCOMPAT_LINEAGE;
     let lineage = &mut superblock.lineage;

@@ -35,6 +35,23 @@ fn address(node: NodeId, port: u16) -> Address {
 }
 
 #[test]
+#[should_panic(expected = "two writes to 8192+4096 are in flight")]
+fn two_writes_in_flight_to_one_place_fail_the_run() {
+    run(1, |world| async move {
+        two_machines(&world);
+        world.machine(A).unwrap().start(|env| async move {
+            let mode = OpenMode::CreateNew { size: 1 << 20 };
+            let file = env.open(Path::new("pool"), mode).await.unwrap();
+            // The second and third only touch the first.
+            for (first, count) in [(1, 2), (0, 1), (3, 1), (2, 1)] {
+                drop(file.write_at(first * BLOCK_SIZE as u64, vec![block(1); count]));
+            }
+        });
+        world.sleep_ms(1_000).await;
+    });
+}
+
+#[test]
 fn faults_of_one_file_leave_the_others_alone() {
     run(1, |world| async move {
         two_machines(&world);

@@ -302,6 +302,13 @@ impl Content {
         }
     }
 
+    fn is_being_written(&self, bytes: Range<u64>) -> bool {
+        self.in_flight.borrow().values().any(|(start, parts)| {
+            let length: usize = parts.iter().map(Bytes::len).sum();
+            *start < bytes.end && bytes.start < start + length as u64
+        })
+    }
+
     /// Saves the blocks that a write is about to replace, so that a crash can revert it.
     fn note_undo(&self, writes: usize, offset: u64, length: usize) {
         if writes == 0 {
@@ -498,6 +505,8 @@ impl File for SimFile {
             checked = Err(opened_read_only());
         }
         if checked.is_ok() && self.env.process().is_alive() {
+            let overlaps = content.is_being_written(offset..offset + length as u64);
+            assert!(!overlaps, "two writes to {offset}+{length} are in flight: either may win");
             content.in_flight.borrow_mut().insert(number, (offset, parts));
             self.env.process().count_effect();
         }
