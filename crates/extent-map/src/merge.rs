@@ -13,6 +13,8 @@
 //! 4. [`Work::emit`] sorts what is left into pages.
 //! 5. [`State::replace`] puts those into the directory.
 
+use std::collections::BTreeSet;
+
 use crate::delta::{Change, ChangeKind, Delta};
 use crate::directory::{Range, Slot, Slots};
 use crate::label::Label;
@@ -251,7 +253,7 @@ impl Work {
 
     /// Applies writes, marks and moves in the order in which they came.
     fn apply(&mut self, delta: Option<&Delta>) -> Result<(), NeedsHistory> {
-        let mut added = Vec::new();
+        let (mut added, mut unowned) = (Vec::new(), BTreeSet::new());
         for change in delta.into_iter().flat_map(|delta| delta.changes()) {
             match change.kind {
                 ChangeKind::Write | ChangeKind::Mark => {
@@ -260,17 +262,21 @@ impl Work {
                 }
                 ChangeKind::Trim => {}
                 ChangeKind::Move => {
+                    let (from, to) = change.places();
+                    // The move itself has freed its old place, which may hold other data by now.
+                    unowned.remove(&from);
                     if !self.relocate(&change, &mut added) {
                         if self.lacks_history() {
                             return Err(NeedsHistory);
                         }
-                        // The version was pruned before the move arrived, so nothing refers to the
-                        // copy.
-                        self.freed.push(change.places().1);
+                        // The version was pruned before the move arrived, or its page is lost, so
+                        // nothing refers to the copy.
+                        unowned.insert(to);
                     }
                 }
             }
         }
+        self.freed.extend(unowned);
         self.entries.append(&mut added);
         self.entries.sort_by_key(|entry| entry.version.key());
         let Self { entries, changed, freed, .. } = self;

@@ -2,6 +2,7 @@
 
 mod disk;
 mod formats;
+mod lost_moves;
 mod model;
 mod pruning;
 mod random;
