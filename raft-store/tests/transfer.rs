@@ -6,11 +6,12 @@ use crate::store::node::{Node, carry, history, trim};
 use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::pool::path;
 use crate::support::{MemoryEnv, run};
+use ballast_block::checksum::crc32;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
 use ballast_env::clock::Clock;
 use ballast_raft_store::replica::{
-    DiffChange, DiffRecord, InstallState, Resync, ResyncBase, ResyncError,
+    DamagedBlock, DiffChange, DiffRecord, InstallState, Resync, ResyncBase, ResyncError,
 };
 use ballast_raft_store::types::log_id;
 use bytes::Bytes;
@@ -109,6 +110,34 @@ fn an_install_is_all_or_nothing() {
                 assert!(crash_at < 39, "it must end some time");
             }
         }
+    });
+}
+
+#[test]
+fn a_repair_that_a_full_copy_overtakes_frees_nothing_of_the_old_map() {
+    run(async {
+        let (leader, follower) = (Node::new().await, Node::new().await);
+        let entries = [write(0, 0, blocks(1, 7)), write(1, 1, blocks(1, 8))];
+        leader.take(&entries).await;
+        follower.take(&entries[..1]).await;
+        follower.pool.quiesce_maps().await.unwrap();
+        follower.pool.checkpoint().await.unwrap();
+        // The repair has to read the map's page from the disk.
+        let follower = follower.crash().await;
+        follower.env.disk.borrow_mut().read_stall = Some(Duration::from_secs(5));
+        let (replica, payload) = (follower.replica(), blocks(1, 7));
+        let old = replica.pin();
+        let damaged = DamagedBlock { block: 0, sequence: old.sequence(), crc: crc32(&payload) };
+        let copy = async {
+            follower.env.sleep(Duration::from_secs(1)).await;
+            follower.env.disk.borrow_mut().read_stall = None;
+            let resync = replica.resync(ResyncBase::Empty).await.unwrap();
+            carry(&leader.replica().pin(), &resync).await;
+            resync.install(leader.install_state()).await.unwrap();
+        };
+        tokio::join!(replica.repair(damaged, payload), copy).0.unwrap();
+        follower.pool.quiesce_maps().await.unwrap();
+        assert_eq!(follower.pool.segments().live_payload(), 3, "one block is the pinned map's");
     });
 }
 

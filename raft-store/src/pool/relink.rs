@@ -41,6 +41,10 @@ pub(super) async fn relink(shared: &Rc<Shared>) -> Result<(), CheckpointError> {
             continue;
         };
         let first = segments.geometry().place(segment, 1);
+        if !segments.is_from_earlier_start(first) {
+            // It has no lost move, but may have blocks that a running resync or repair owns.
+            continue;
+        }
         let _pin = shared.streams.pin_segment(first);
         let (mut window, mut block) = (Window::default(), 1);
         while let Some((batch, header)) = shared.batch_at(&mut window, segment, block).await

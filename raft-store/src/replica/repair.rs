@@ -1,5 +1,7 @@
 //! Repair of damaged payload: reads a block version for a peer, and stores bytes fetched from one.
 
+use std::rc::Rc;
+
 use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
@@ -61,14 +63,15 @@ impl ReplicaInner {
         let held = self.shared.leaks.hold(to);
         let durable = self.shared.streams.durable(StreamId::Cold, at).await;
         durable.map_err(PoolFailure::from)?;
-        let segments = self.shared.streams.segments();
+        let (segments, map) = (self.shared.streams.segments(), self.map());
         let from = self.place_of(&damaged).await;
         held.end();
         let from = from.inspect_err(|_| segments.mark_dead(to, 1))?;
-        match from.filter(|from| segments.is_live(*from)) {
+        // A map that a full copy has replaced meanwhile frees its blocks itself.
+        match from.filter(|from| segments.is_live(*from) && Rc::ptr_eq(&map, &self.map())) {
             Some(from) => {
                 let DamagedBlock { block, sequence, .. } = damaged;
-                self.map.borrow().relocate(&[Move { block, sequence, from, to }]);
+                map.relocate(&[Move { block, sequence, from, to }]);
                 self.note_damaged_entry(from);
                 self.note_delta();
                 // The cleaner may have skipped the old place's segment, and tries again after a

@@ -290,6 +290,11 @@ impl SegmentTable {
         self.inner.borrow().segments[number.0 as usize].generation
     }
 
+    /// Whether the segment of `place` began its present use before the pool was opened.
+    pub(crate) fn is_from_earlier_start(&self, place: Place) -> bool {
+        self.generation_of(place) >> 32 < self.inner.borrow().generation >> 32
+    }
+
     /// The current totals.
     pub fn counts(&self) -> SegmentCounts {
         let inner = self.inner.borrow();

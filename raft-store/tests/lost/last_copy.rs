@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, SnapshotId};
+use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, Sequence, SnapshotId};
 use ballast_env::clock::Clock;
-use ballast_raft_store::replica::{ReadContent, ReadError, Replica};
+use ballast_raft_store::replica::{ReadContent, ReadError, Replica, ResyncBase};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::survey::{Kind, survey};
 use ballast_raft_store::types::Entry;
@@ -160,6 +160,36 @@ fn whichever_page_is_damaged_an_export_gives_no_less_once_the_node_has_run() {
             }
         }
         assert!(doubtful > 100 && missing > 100, "{doubtful} doubtful, {missing} missing");
+    });
+}
+
+/// Its blocks have the headers of moves, for which a map searches that has lost a page of changes.
+#[test]
+fn a_full_copy_that_breaks_off_takes_no_block_of_a_damaged_map_with_it() {
+    run(async {
+        let whole = written().await.0;
+        let sender = Node::on(whole.clone()).await;
+        let pin = sender.replica().pin();
+        let copy = sender.replica().diff(&pin, Sequence(0), 0, 1 << 20).await.unwrap();
+        for offset in pages_of(&whole).await {
+            let mut live = Vec::new();
+            for is_copied in [false, true] {
+                let mut image = whole.clone();
+                rot(&mut image, offset);
+                let node = Node::on(image).await;
+                node.env.disk.borrow_mut().read_stall = Some(Duration::from_secs(1));
+                let resync = node.replica().resync(ResyncBase::Empty).await.unwrap();
+                if is_copied {
+                    resync.put(copy.records.clone()).await.unwrap();
+                }
+                node.env.disk.borrow_mut().read_stall = None;
+                node.env.sleep(Duration::from_secs(3)).await;
+                drop(resync);
+                while node.pool.reclaim().await.is_err() {}
+                live.push(node.pool.segments().live_payload());
+            }
+            assert_eq!(live[0], live[1], "page at {offset}");
+        }
     });
 }
 

@@ -141,6 +141,8 @@ pub struct DiskState {
     pub hang: bool,
     /// A read takes a millisecond; else no time.
     pub slow_reads: bool,
+    /// Reads that begin while this is set take that long.
+    pub read_stall: Option<Duration>,
     /// Whether the disk is a device, which wants discards.
     pub is_device: bool,
     /// Whether it tells which blocks were never written.
@@ -260,6 +262,10 @@ impl File for MemoryFile {
     ) -> impl Future<Output = (io::Result<()>, AlignedBuf)> + 'static {
         let (disk, path) = (self.disk.clone(), self.path.clone());
         async move {
+            let stall = disk.borrow().read_stall;
+            if let Some(stall) = stall {
+                tokio::time::sleep(stall).await;
+            }
             if disk.borrow().slow_reads {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
