@@ -76,6 +76,7 @@ run_seeds() {
     build_simulator
     test_stage seeds "$simulate" --first "$first_seed" --hours 0.2 --jobs "$(nproc)"
     test_stage move-seeds "$simulate" --moves --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
+    test_stage full-seeds "$simulate" --full --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
     test_stage nvme-seeds "$simulate" --nvme --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
 }
 
