@@ -15,7 +15,8 @@ fn restart(plain: &mut Plain, node: usize) {
 fn load(plain: &Plain) -> Verify {
     plain.say(1, "volume create db --size 8MiB --wait");
     let uris = [1, 2, 3].map(|node| format!("nbd://127.0.0.1:{}/db", plain.ports(node).nbd));
-    let mut load = Verify::start(&plain.scratch, &uris.each_ref().map(String::as_str), &[]);
+    let uris = uris.each_ref().map(String::as_str);
+    let mut load = Verify::start(&plain.scratch, &uris, &["--expect-zeroes"]);
     load.progress(50, 60);
     load
 }

@@ -78,7 +78,8 @@ impl Journal {
     pub fn settle(&mut self, write: &Unanswered, found: &[Content]) {
         let states = &self.blocks[write.blocks.clone()];
         let only_new = |(block, content): (&Block, &Content)| {
-            let could_be_old = block.allowed.iter().filter(|c| *c == content).count() > 1;
+            let could_be_old = block.allowed.iter().filter(|c| *c == content).count() > 1
+                || (block.unknown && *content == Content::Zero);
             *content == write.content && !could_be_old
         };
         let there = states.iter().zip(found).any(only_new);
@@ -216,6 +217,22 @@ mod tests {
         let write = journal.unsettled().remove(0);
         journal.settle(&write, &[Zero, Write(1)]);
         assert!(kinds(&journal).is_empty());
+    }
+
+    #[test]
+    fn only_a_stamp_shows_that_an_unknown_block_was_written() {
+        for (content, found, expected) in [
+            (Zero, [Write(1), Zero], vec![]),
+            (Zero, [Zero, Write(7)], vec!["torn"]),
+            (Write(9), [Write(1), Write(9)], vec!["torn"]),
+        ] {
+            let mut journal = Journal::new(2, false);
+            journal.acknowledged(0..1, Write(1));
+            journal.unanswered(0..2, content);
+            let write = journal.unsettled().remove(0);
+            journal.settle(&write, &found);
+            assert_eq!(kinds(&journal), expected, "{found:?}");
+        }
     }
 
     #[test]
