@@ -12,7 +12,6 @@ use ballast_env::planted::PlantedBug;
 use ballast_extent_map::FrozenMap;
 use bytes::Bytes;
 use prost::Message;
-use tokio::sync::oneshot;
 
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
@@ -20,7 +19,6 @@ use crate::replica::Snapshots;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::record::{DescriptorV1, MembershipV1, SnapshotV1};
 use crate::replica::saved::{LeaksV1, PoolV1, ReplicaV1, ResyncV1, SuspectV1, pack};
-use crate::stream::PoolFailed;
 use crate::types::{LogId, StoredMembership};
 
 /// A replica as it was at the freeze.
@@ -39,17 +37,9 @@ impl Shared {
     /// Makes a durable checkpoint. Runs to completion even if the future is dropped: stopping
     /// halfway would leave changes taken out of the maps but never written.
     pub async fn checkpoint(self: &Rc<Self>) -> Result<(), CheckpointError> {
-        let (send, receive) = oneshot::channel();
         let shared = self.clone();
-        self.streams.env().spawn(async move {
-            // The caller may have stopped waiting.
-            let _gone = send.send(shared.make_checkpoint().await);
-        });
-        receive.await.unwrap_or_else(|_| {
-            let problem = "the process ends".to_owned();
-            let failed = PoolFailed { operation: "checkpoint".to_owned(), problem };
-            Err(PoolFailure::Failed(failed).into())
-        })
+        let made = self.streams.run_to_end(async move { shared.make_checkpoint().await });
+        made.await.map_err(PoolFailure::Failed)?
     }
 
     async fn make_checkpoint(&self) -> Result<(), CheckpointError> {

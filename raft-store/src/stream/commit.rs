@@ -109,15 +109,26 @@ impl StreamSet {
         shared.check_failed()?;
         let was_committing = shared.committing.replace(true);
         assert!(!was_committing, "another checkpoint is being written");
-        let (send, receive) = oneshot::channel();
         let streams = self.clone();
-        shared.env.spawn(async move {
+        let commit = async move {
             let result = streams.commit(frozen, body).await;
             streams.shared().committing.set(false);
+            result
+        };
+        self.run_to_end(commit).await?
+    }
+
+    /// Runs `work` as a task of its own, so that it completes even if this future is dropped.
+    pub(crate) async fn run_to_end<T: 'static>(
+        &self,
+        work: impl Future<Output = T> + 'static,
+    ) -> Result<T, PoolFailed> {
+        let (send, receive) = oneshot::channel();
+        self.env().spawn(async move {
             // The caller may have stopped waiting.
-            let _gone = send.send(result);
+            let _gone = send.send(work.await);
         });
-        receive.await.unwrap_or_else(|_| Err(closed().into()))
+        receive.await.map_err(|_| closed())
     }
 
     async fn commit(
@@ -170,13 +181,8 @@ impl StreamSet {
         &self,
         change: impl FnOnce(&mut Superblock) + 'static,
     ) -> Result<Superblock, PoolFailed> {
-        let (send, receive) = oneshot::channel();
         let streams = self.clone();
-        self.env().spawn(async move {
-            // The caller may have stopped waiting.
-            let _gone = send.send(streams.rewrite_in_turn(change).await);
-        });
-        receive.await.unwrap_or_else(|_| Err(closed()))
+        self.run_to_end(async move { streams.rewrite_in_turn(change).await }).await?
     }
 
     async fn rewrite_in_turn(
