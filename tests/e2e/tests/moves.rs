@@ -68,7 +68,8 @@ mod long {
     #[test]
     fn a_volume_goes_round_five_nodes_and_from_one_replica_to_five_under_load() {
         let cluster = start("moves-round");
-        let mut load = Verify::start(&cluster.scratch, &[&cluster.uri_of(1, "db")], &[]);
+        let mut load =
+            Verify::start(&cluster.scratch, &[&cluster.uri_of(1, "db")], &["--expect-zeroes"]);
         for from in 1..=5 {
             load.progress(100, 60);
             let to = (from + 2) % 5 + 1;

@@ -55,7 +55,11 @@ mod long {
     fn a_drain_under_load_continues_after_a_kill_of_each_node() {
         let (mut plain, mut shell) = start("drain-kills", "rate = \"2MiB\"");
         let uris = [1, 2].map(|node| format!("nbd://127.0.0.1:{}/db", plain.ports(node).nbd));
-        let mut load = Verify::start(&plain.scratch, &uris.each_ref().map(String::as_str), &[]);
+        let mut load = Verify::start(
+            &plain.scratch,
+            &uris.each_ref().map(String::as_str),
+            &["--expect-zeroes"],
+        );
         load.progress(5000, 120);
         shell.run("ballastctl node drain host-3");
         until_true("it copies", 60, || shell.run("ballastctl plan").contains("copying to host-4"));
