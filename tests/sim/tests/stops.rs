@@ -109,6 +109,17 @@ fn a_node_that_stops_hands_over_first() {
 }
 
 #[test]
+fn leaders_spread_again_after_restarts_that_follow_each_other_at_once() {
+    holds(sizes(6), async |scene| {
+        for id in scene.nodes().into_iter().cycle().take(6) {
+            restart(&scene, id).await;
+        }
+        let are_spread = || scene.nodes().into_iter().all(|id| leads(&scene, id) == 2);
+        scene.until("the leaders spread", are_spread).await;
+    });
+}
+
+#[test]
 fn of_two_requests_at_once_one_is_refused_and_the_other_expires() {
     holds(sizes(1), async |scene| {
         let both = [NodeId(1), NodeId(2)];

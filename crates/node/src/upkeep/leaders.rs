@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId};
-use ballast_cluster::{PoolState, stops};
+use ballast_cluster::{Pool, PoolState, stops};
 use ballast_env::clock::timeout;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
@@ -72,9 +72,12 @@ impl Upkeep {
         let state = self.cluster.state();
         let pools =
             state.pools().filter(|it| it.shard == self.shard && it.state != PoolState::Lost);
-        let of =
-            |node, incarnation| (node, Presence { incarnation, may_lead: self.may_lead(node) });
-        pools.map(|it| of(it.node, it.incarnation)).collect()
+        let of = |pool: &Pool| Presence {
+            incarnation: pool.incarnation,
+            has_restarted: pool.boot_counter > 1,
+            may_lead: self.may_lead(pool.node),
+        };
+        pools.map(|it| (it.node, of(it))).collect()
     }
 
     /// The other nodes that could lead now.

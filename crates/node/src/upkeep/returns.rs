@@ -15,6 +15,7 @@ const STEADY: Duration = Duration::from_secs(10);
 pub(super) struct Presence {
     /// The process of its pool, by the cluster's state.
     pub(super) incarnation: u64,
+    pub(super) has_restarted: bool,
     pub(super) may_lead: bool,
 }
 
@@ -30,7 +31,8 @@ impl Returns {
             let mut changed = match before.get(&node) {
                 Some((last, changed)) if *last == presence => *changed,
                 Some(_) => Some(now),
-                None => None,
+                // It may have handed its leaders over and restarted before this first look.
+                None => presence.has_restarted.then_some(now),
             };
             if changed.take_if(|at| presence.may_lead && now.since(*at) >= STEADY).is_some() {
                 returned.push(node);
