@@ -51,7 +51,7 @@ pub struct Machine(Rc<Inner>);
 struct Inner {
     world: World,
     id: NodeId,
-    options: MachineOptions,
+    options: Cell<MachineOptions>,
     disk: Rc<DiskState>,
     entropy: Rng,
     powered: Cell<bool>,
@@ -104,7 +104,7 @@ impl Machine {
         Self(Rc::new(Inner {
             world,
             id,
-            options,
+            options: Cell::new(options),
             disk,
             entropy,
             powered: Cell::new(true),
@@ -137,7 +137,12 @@ impl Machine {
     }
 
     pub(crate) fn options(&self) -> MachineOptions {
-        self.0.options
+        self.0.options.get()
+    }
+
+    /// Sets its wall clock: see [`MachineOptions::wall_start_ms`].
+    pub fn set_wall_start(&self, wall_start_ms: u64) {
+        self.0.options.set(MachineOptions { wall_start_ms, ..self.options() });
     }
 
     /// Whether its kernel answers on the network.
@@ -194,7 +199,7 @@ impl Machine {
         let tasks = LocalSet::new();
         let machine = self.clone();
         // The node's clock rate and task set must already apply while its first future is built.
-        let _rate = RateScope::enter(self.0.options.drift_ppm, self.stood());
+        let _rate = RateScope::enter(self.options().drift_ppm, self.stood());
         let main = {
             let _tasks = tasks.enter();
             main(env)
@@ -351,7 +356,7 @@ impl Future for Runner {
             return Poll::Pending;
         }
         let polled = {
-            let _rate = RateScope::enter(self.machine.0.options.drift_ppm, self.machine.stood());
+            let _rate = RateScope::enter(self.machine.options().drift_ppm, self.machine.stood());
             let mut tasks = process.tasks.borrow_mut();
             let tasks = tasks.as_mut().expect("an alive process has tasks");
             Pin::new(tasks).poll(cx)

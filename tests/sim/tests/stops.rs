@@ -136,6 +136,22 @@ fn of_two_requests_at_once_one_is_refused_and_the_other_expires() {
     });
 }
 
+#[test]
+fn maintenance_lasts_as_long_as_asked_whatever_the_wall_clocks_show() {
+    holds(sizes(1), async |scene| {
+        for id in scene.nodes() {
+            scene.machine(id).set_wall_start(u64::from(id.0) * 3_600_000);
+        }
+        // The first is behind any other node that leads, and the second ahead of it.
+        for id in [NodeId(1), NodeId(3)] {
+            maintain(&scene, id, 20).await;
+            scene.world.sleep_ms(14_000).await;
+            assert!(rests(&scene, id), "the maintenance of {id} ended early");
+            scene.until_within(10_000, "it expires", || !rests(&scene, id)).await;
+        }
+    });
+}
+
 async fn a_node_returns_far_behind(scene: Scene) {
     let (host, away) = (scene.host(), NodeId(3));
     host.attach(NodeId(1)).await;

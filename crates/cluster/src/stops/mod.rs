@@ -19,8 +19,11 @@ use crate::state::{ClusterState, Outcome};
 /// A node's permission to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Maintenance {
-    /// When it ends at the latest, in milliseconds since 1970.
+    /// When it is due to end, in milliseconds since 1970 by the clock of the node that was asked.
+    /// It is shown to people, and tells one grant from the next.
     pub until_ms: u64,
+    /// After how long it expires.
+    pub lasts_ms: u64,
     /// The shards that have yet to restart and catch up, each with its process at the grant.
     pub awaited: BTreeMap<ShardId, u64>,
 }
@@ -36,6 +39,8 @@ pub enum StopCommand {
         seen_revision: u64,
         /// See [`Maintenance::until_ms`].
         until_ms: u64,
+        /// See [`Maintenance::lasts_ms`].
+        lasts_ms: u64,
     },
     /// Ends the maintenance that was granted until then, and no later one.
     End {
@@ -106,8 +111,8 @@ pub fn check_domain(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<()
 
 pub(crate) fn apply(state: &mut ClusterState, command: StopCommand) -> Result<Outcome, Refusal> {
     Ok(Outcome::done(match command {
-        StopCommand::Grant { nodes, seen_revision, until_ms } => {
-            grant(state, &nodes, seen_revision, until_ms)?
+        StopCommand::Grant { nodes, seen_revision, until_ms, lasts_ms } => {
+            grant(state, &nodes, seen_revision, until_ms, lasts_ms)?
         }
         StopCommand::End { node, until_ms } => {
             let record = state.nodes.get_mut(&node);
@@ -129,6 +134,7 @@ fn grant(
     nodes: &BTreeSet<NodeId>,
     seen_revision: u64,
     until_ms: u64,
+    lasts_ms: u64,
 ) -> Result<bool, Refusal> {
     check_domain(state, nodes)?;
     let has_it =
@@ -143,7 +149,7 @@ fn grant(
         let pools = state.pools_on(*id).filter(|it| it.state != PoolState::Lost);
         let awaited = pools.map(|it| (it.shard, it.incarnation)).collect();
         let node = state.nodes.get_mut(id).expect("its domain was checked");
-        node.maintenance = Some(Maintenance { until_ms, awaited });
+        node.maintenance = Some(Maintenance { until_ms, lasts_ms, awaited });
     }
     outdate_checks(state);
     Ok(true)

@@ -34,6 +34,8 @@ struct Grant {
     seen_revision: u64,
     #[prost(uint64, tag = "3")]
     until_ms: u64,
+    #[prost(uint64, tag = "4")]
+    lasts_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -66,14 +68,16 @@ pub struct MaintenanceRecord {
     until_ms: u64,
     #[prost(btree_map = "uint32, fixed64", tag = "2")]
     awaited: BTreeMap<u32, u64>,
+    #[prost(uint64, tag = "3")]
+    lasts_ms: u64,
 }
 
 impl From<StopCommand> for StopRecord {
     fn from(command: StopCommand) -> Self {
         let kind = match command {
-            StopCommand::Grant { nodes, seen_revision, until_ms } => {
+            StopCommand::Grant { nodes, seen_revision, until_ms, lasts_ms } => {
                 let nodes = nodes.iter().map(|node| node.0).collect();
-                Kind::Grant(Grant { nodes, seen_revision, until_ms })
+                Kind::Grant(Grant { nodes, seen_revision, until_ms, lasts_ms })
             }
             StopCommand::End { node, until_ms } => Kind::End(End { node: node.0, until_ms }),
             StopCommand::Returned { pool, incarnation } => {
@@ -93,9 +97,9 @@ impl TryFrom<StopRecord> for StopCommand {
 
     fn try_from(record: StopRecord) -> Result<Self, StateProblem> {
         Ok(match record.kind.ok_or(StateProblem::UnknownNumber)? {
-            Kind::Grant(Grant { nodes, seen_revision, until_ms }) => {
+            Kind::Grant(Grant { nodes, seen_revision, until_ms, lasts_ms }) => {
                 let nodes = nodes.into_iter().map(NodeId).collect();
-                Self::Grant { nodes, seen_revision, until_ms }
+                Self::Grant { nodes, seen_revision, until_ms, lasts_ms }
             }
             Kind::End(End { node, until_ms }) => Self::End { node: NodeId(node), until_ms },
             Kind::Returned(Returned { pool, incarnation }) => {
@@ -112,13 +116,13 @@ impl TryFrom<StopRecord> for StopCommand {
 impl From<&Maintenance> for MaintenanceRecord {
     fn from(it: &Maintenance) -> Self {
         let awaited = it.awaited.iter().map(|(shard, &process)| (shard.0, process)).collect();
-        Self { until_ms: it.until_ms, awaited }
+        Self { until_ms: it.until_ms, lasts_ms: it.lasts_ms, awaited }
     }
 }
 
 impl From<MaintenanceRecord> for Maintenance {
     fn from(it: MaintenanceRecord) -> Self {
         let awaited = it.awaited.into_iter().map(|(shard, process)| (ShardId(shard), process));
-        Self { until_ms: it.until_ms, awaited: awaited.collect() }
+        Self { until_ms: it.until_ms, lasts_ms: it.lasts_ms, awaited: awaited.collect() }
     }
 }

@@ -55,9 +55,11 @@ impl Admin {
         if let Some(worst) = needing.iter().min_by_key(|it| !it.lasts).filter(|_| !force) {
             return Err(AdminError::Needed(worst.clone()));
         }
-        let until_ms = self.env.wall_ms().saturating_add(lasts.as_millis() as u64);
+        let lasts_ms = lasts.as_millis() as u64;
+        let until_ms = self.env.wall_ms().saturating_add(lasts_ms);
         let seen_revision = seen.state.revision();
-        self.decide(Command::Stop(StopCommand::Grant { nodes, seen_revision, until_ms })).await
+        self.decide(Command::Stop(StopCommand::Grant { nodes, seen_revision, until_ms, lasts_ms }))
+            .await
     }
 
     /// Ends a node's maintenance, if this node knows of one.
