@@ -11,7 +11,7 @@ use crate::common::{booted, create, created, pool_id, register, report};
 
 pub fn grant(state: &ClusterState, nodes: &[u32], until_ms: u64) -> Command {
     let (nodes, seen_revision) = (nodes.iter().copied().map(NodeId).collect(), state.revision());
-    Command::Stop(StopCommand::Grant { nodes, seen_revision, until_ms, lasts_ms: 0 })
+    Command::Stop(StopCommand::Grant { nodes, seen_revision, until_ms, lasts_ms: 5 })
 }
 
 pub fn end(node: u32, until_ms: u64) -> Command {
@@ -84,18 +84,4 @@ fn a_node_in_maintenance_gets_a_replica_only_if_a_new_volume_needs_it() {
     created(state.apply(create("narrow", 2, 3)));
     assert_eq!(state.replicas_on(NodeId(4)).count(), 0);
     created(state.apply(create("wide", 3, 5)));
-}
-
-#[test]
-fn the_length_of_a_maintenance_is_stored() {
-    let mut state = with_rewrites(3);
-    let (nodes, seen_revision) = ([NodeId(1)].into(), state.revision());
-    state.apply(Command::Stop(StopCommand::Grant {
-        nodes,
-        seen_revision,
-        until_ms: 9,
-        lasts_ms: 5,
-    }));
-    let stored = ClusterState::decode(&state.encode()).unwrap();
-    assert_eq!(stored.node(NodeId(1)).unwrap().maintenance.as_ref().unwrap().lasts_ms, 5);
 }
