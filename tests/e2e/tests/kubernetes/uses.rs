@@ -182,7 +182,7 @@ pub fn shared_device(space: &Space) {
 /// The guide's commands for this retained volume.
 fn commands_for(volume: &str) -> [String; 3] {
     let guide = Section::for_kubernetes("first-volume", "Bind a retained volume again [k8s]");
-    guide.all().map(|command| command.replace("NAME", volume))
+    guide.all().map(|command| command.replace("pv NAME", &format!("pv {volume}")))
 }
 
 /// Deletes a retained volume's claim, and returns the volume once it is released.
@@ -197,11 +197,11 @@ fn delete_claim(space: &Space, claim: &str) -> String {
     volume
 }
 
-/// Deletes a retained volume's claim and makes the volume available to the next claim.
-fn release(space: &Space, claim: &str) -> String {
+/// Deletes a retained volume's claim and reserves the volume for the claim `next`.
+fn release(space: &Space, claim: &str, next: &str) -> String {
     let volume = delete_claim(space, claim);
-    let [_, free, _] = commands_for(&volume);
-    space.reader().run(&free);
+    let [_, reserve, _] = commands_for(&volume);
+    space.reader().run(&reserve.replace("NAMESPACE", &space.name).replace("CLAIM", next));
     volume
 }
 
@@ -218,7 +218,7 @@ pub fn readers(space: &Space) {
     space.ready("fills");
     space.shell("fills", "echo shared >/data/text && sync");
     space.delete("pod/fills");
-    let volume = release(space, "data");
+    let volume = release(space, "data", "many");
     let many = json!({"spec": {"accessModes": ["ReadOnlyMany"]}}).to_string();
     space.kubectl(&["patch", "pv", &volume, "-p", &many]);
     let reader = |name: &str, node: &str| {
@@ -247,7 +247,13 @@ pub fn retained(space: &Space) {
     space.ready("first");
     space.shell("first", "echo kept >/data/text && sync");
     space.delete("pod/first");
-    let volume = release(space, "data");
+    let volume = release(space, "data", "again");
+    space.kubectl(&["wait", "--for=jsonpath={.status.phase}=Available", &format!("pv/{volume}")]);
+    let other = of_class("ballast-retain", claim("other", "1Gi", "ReadWriteOnce"));
+    space.apply(&[other, pod("other", "other")]);
+    space.ready("other");
+    assert_ne!(space.volume_of("other"), volume, "another claim got the retained data");
+    let_go(space, &space.volume_of("other"));
     let again = of_class("ballast-retain", claim("again", "1Gi", "ReadWriteOnce"));
     space.apply(&[of_volume(&volume, again), pod("second", "again")]);
     space.ready("second");
