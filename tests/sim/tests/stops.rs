@@ -1,6 +1,7 @@
 //! Nodes stop by plan and return: maintenance, readiness, and where the leaders go
 //! (docs/decisions/0028-stops.md).
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId};
@@ -117,6 +118,21 @@ fn leaders_spread_again_after_restarts_that_follow_each_other_at_once() {
         let are_spread = || scene.nodes().into_iter().all(|id| leads(&scene, id) == 2);
         scene.until("the leaders spread", are_spread).await;
     });
+}
+
+#[test]
+fn the_first_start_of_a_node_is_no_return_and_moves_no_path() {
+    let could_move = Cell::new(false);
+    holds(sizes(1), async |scene| {
+        let device = Device::connected(&scene, LeaseMode::SingleNodeWriter).await;
+        device.must_write(1, 300, "at first").await;
+        let (open, state) = (device.open(), seen(&scene).state);
+        let preferred = stops::preferred_leader(&state, state.volumes().next().unwrap());
+        could_move.set(could_move.get() || open != Vec::from_iter(preferred));
+        scene.world.sleep_ms(20_000).await;
+        assert_eq!(device.open(), open, "the path has moved");
+    });
+    assert!(could_move.get(), "in every seed the path opened on the preferred node");
 }
 
 #[test]

@@ -72,9 +72,11 @@ impl Upkeep {
         let state = self.cluster.state();
         let pools =
             state.pools().filter(|it| it.shard == self.shard && it.state != PoolState::Lost);
+        // Formatting opens the pool of shard 0 once, to create the cluster group's replica.
+        let first_boot = if self.shard.0 == 0 { 2 } else { 1 };
         let of = |pool: &Pool| Presence {
             incarnation: pool.incarnation,
-            has_restarted: pool.boot_counter > 1,
+            has_restarted: pool.boot_counter > first_boot,
             may_lead: self.may_lead(pool.node),
         };
         pools.map(|it| (it.node, of(it))).collect()
