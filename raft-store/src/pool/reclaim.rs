@@ -102,8 +102,9 @@ pub(crate) async fn collect(shared: Rc<Shared>) {
             shared.leaks.suspected.notified().await;
             continue;
         }
-        if shared.leaks.may_exist()
-            && is_wanted(&shared)
+        if !is_wanted(&shared) {
+            read_refilled_maps(&shared).await;
+        } else if shared.leaks.may_exist()
             && let Err(error) = pass(&shared, is_wanted).await
         {
             tracing::error!(%error, "cannot reclaim leaked blocks");
@@ -120,6 +121,18 @@ fn is_wanted(shared: &Shared) -> bool {
     shared.is_crowded()
         || shared.pressure() >= Pressure::Pressed
         || shared.replicas.borrow().values().all(|one| one.losses.is_empty())
+}
+
+/// Finds the other damaged pages of each map that a peer has refilled, as a pass would. Pages are
+/// damaged with their neighbours, and each that a read finds puts the pass off again.
+///
+/// A map that no peer refills is left unread: an abandoned page stays lost if the disk recovers.
+async fn read_refilled_maps(shared: &Shared) {
+    for replica in shared.all() {
+        if replica.losses.take_refilled() {
+            visit_own_places(&replica, |_| {}).await;
+        }
+    }
 }
 
 /// Frees all leaked blocks and returns their number, unless that is no longer `wanted` at the end.
@@ -168,25 +181,31 @@ pub(crate) async fn pass(
 
 /// Returns whether it got through the replica's maps. If not, it must begin again.
 async fn strike_off_maps(replica: &ReplicaInner, unheld: &mut LiveSet) -> bool {
+    let mut strike_off = |place| unheld.remove(place, 1);
     if let Some(resync) = replica.resync.current() {
         let is_usable =
             || replica.resync.is(&resync) && !resync.installed.get() && !resync.damaged.get();
         let note = |error: &MapError| replica.note_resync_damage(&resync, error);
-        if !strike_off(&resync.map, is_usable, note, unheld).await {
+        if !visit_places(&resync.map, is_usable, note, &mut strike_off).await {
             return false;
         }
     }
+    visit_own_places(replica, strike_off).await
+}
+
+/// Returns whether it got through the replica's own map.
+async fn visit_own_places(replica: &ReplicaInner, visit: impl FnMut(Place)) -> bool {
     let map = replica.map();
     let is_usable = || replica.alive().is_ok() && Rc::ptr_eq(&map, &replica.map());
-    strike_off(&map, is_usable, |error| replica.note_map_damage(error), unheld).await
+    visit_places(&map, is_usable, |error| replica.note_map_damage(error), visit).await
 }
 
 /// `note_damage` abandons the page that can't be read, or the whole map.
-async fn strike_off(
+async fn visit_places(
     map: &Map,
     is_usable: impl Fn() -> bool,
     note_damage: impl Fn(&MapError),
-    unheld: &mut LiveSet,
+    mut visit: impl FnMut(Place),
 ) -> bool {
     let mut from = 0;
     while is_usable() {
@@ -195,7 +214,7 @@ async fn strike_off(
             _ if !is_usable() => break,
             Ok(None) => return true,
             Ok(Some((next, places))) => {
-                places.into_iter().for_each(|place| unheld.remove(place, 1));
+                places.into_iter().for_each(&mut visit);
                 from = next;
             }
             Err(error) => note_damage(&error),

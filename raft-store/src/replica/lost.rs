@@ -38,6 +38,7 @@ const ALL: Range<u64> = 0..u64::MAX;
 pub(crate) struct Losses {
     blocks: RefCell<LostBlocks>,
     times: Cell<u64>,
+    was_refilled: Cell<bool>,
 }
 
 impl Losses {
@@ -68,6 +69,17 @@ impl Losses {
     /// Notes that the map has all versions of `blocks` again.
     pub fn end(&self, blocks: Range<u64>) {
         self.blocks.borrow_mut().remove(blocks);
+    }
+
+    /// Like [`Self::end`], for blocks that a peer has supplied.
+    pub fn end_by_refill(&self, blocks: Range<u64>) {
+        self.end(blocks);
+        self.was_refilled.set(true);
+    }
+
+    /// Whether a peer has supplied lost blocks since the last call.
+    pub fn take_refilled(&self) -> bool {
+        self.was_refilled.take()
     }
 
     fn add(&self, blocks: Range<u64>, loss: Loss) {

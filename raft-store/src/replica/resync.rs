@@ -117,7 +117,7 @@ impl Resync {
         let losses = &self.replica.inner.losses;
         let counts = self.is_in_place() && losses.times() == self.state.losses;
         if counts {
-            losses.end(blocks);
+            losses.end_by_refill(blocks);
         }
         counts
     }
