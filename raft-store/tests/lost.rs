@@ -3,6 +3,7 @@
 
 mod last_copy;
 mod leaks;
+mod search;
 
 use std::time::Duration;
 

@@ -109,10 +109,12 @@ pub(crate) async fn collect(shared: Rc<Shared>) {
         {
             tracing::error!(%error, "cannot reclaim leaked blocks");
         }
-        let took = env.now().since(begun);
+        let rested = env.now().after(env.now().since(begun) * RECLAIM_TIME_ONE_IN);
+        env.sleep(PERIOD).await;
         // The refill of a stale map leaks as fast as it writes, so a crowded pool has no pause.
-        let rest = if shared.is_crowded() { PERIOD } else { took * RECLAIM_TIME_ONE_IN };
-        env.sleep(rest.max(PERIOD)).await;
+        while env.now() < rested && !shared.is_crowded() {
+            env.sleep(PERIOD).await;
+        }
     }
 }
 
@@ -190,6 +192,8 @@ async fn strike_off_maps(replica: &ReplicaInner, unheld: &mut LiveSet) -> bool {
             return false;
         }
     }
+    // This is the search that a refill asks for. By the next loss, the peers may be gone.
+    replica.losses.take_refilled();
     visit_own_places(replica, strike_off).await
 }
 

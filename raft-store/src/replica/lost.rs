@@ -71,10 +71,12 @@ impl Losses {
         self.blocks.borrow_mut().remove(blocks);
     }
 
-    /// Like [`Self::end`], for blocks that a peer has supplied.
-    pub fn end_by_refill(&self, blocks: Range<u64>) {
+    /// Like [`Self::end`], for blocks that a peer has supplied. Returns whether any was lost.
+    pub fn end_by_refill(&self, blocks: Range<u64>) -> bool {
+        let was_lost = self.blocks.borrow().within(blocks.clone()).next().is_some();
         self.end(blocks);
-        self.was_refilled.set(true);
+        self.was_refilled.set(self.was_refilled.get() || was_lost);
+        was_lost
     }
 
     /// Whether a peer has supplied lost blocks since the last call.

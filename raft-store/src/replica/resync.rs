@@ -116,8 +116,8 @@ impl Resync {
     pub fn found(&self, blocks: Range<u64>) -> bool {
         let losses = &self.replica.inner.losses;
         let counts = self.is_in_place() && losses.times() == self.state.losses;
-        if counts {
-            losses.end_by_refill(blocks);
+        if counts && losses.end_by_refill(blocks) {
+            self.replica.inner.shared.leaks.suspect();
         }
         counts
     }

@@ -26,13 +26,13 @@ fn views() -> [Option<SnapshotId>; 4] {
     [None, Some(snapshot(1)), Some(snapshot(2)), Some(snapshot(3))]
 }
 
-fn page(number: u64) -> BlockRange {
+pub fn page(number: u64) -> BlockRange {
     BlockRange::new(number * 256, 256)
 }
 
 /// A pool with head pages, history, unmerged changes with moves, and a log beyond its checkpoint.
 /// Below feature level 4, so that no two pages share a block.
-async fn written_for(level: Level) -> (Image, Expected) {
+pub async fn written_for(level: Level) -> (Image, Expected) {
     let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
     let mut index = 0..;
     for round in 1..=5 {
@@ -199,7 +199,7 @@ async fn without_heads(numbers: &[u32]) -> (Node, Expected) {
     (after_a_run(rot_heads(image, numbers).await).await, expected)
 }
 
-async fn rot_heads(mut image: Image, numbers: &[u32]) -> Image {
+pub async fn rot_heads(mut image: Image, numbers: &[u32]) -> Image {
     for offset in pages_of(&image).await {
         // docs/internals/extent-map.md, "Page header".
         let header = image.block(offset / BLOCK_SIZE as u64);
@@ -270,37 +270,5 @@ fn a_loss_ends_when_its_blocks_are_rewritten_and_the_snapshots_are_deleted() {
         node.env.sleep(Duration::from_secs(3)).await;
         let needed = expected.needed().0;
         assert_eq!(node.pool.count_live().await.unwrap(), Some((needed, needed)));
-    });
-}
-
-/// Page 2 stays lost, which keeps the collector from its pass. No read asks for pages 4 and 5.
-#[test]
-fn the_rest_of_a_map_is_searched_for_damage_only_once_a_peer_has_refilled_some() {
-    run(async {
-        let peer = Node::on(written_for(Level(3)).await.0).await;
-        peer.apply().await;
-        peer.pool.quiesce_maps().await.unwrap();
-        peer.pool.checkpoint().await.unwrap();
-        peer.pool.raise_level(Level::NEWEST).await.unwrap();
-        let node = Node::on(rot_heads(peer.env.image(&path()), &[1, 2, 4, 5]).await).await;
-        let replica = node.replica();
-        let lost_after_a_while = async || {
-            node.env.sleep(Duration::from_secs(5)).await;
-            let lost = replica.lost().unwrap();
-            lost.runs().flat_map(|(run, _)| run.start / 256..run.end / 256).collect::<Vec<_>>()
-        };
-        for number in [1, 2] {
-            words(replica, None, page(number)).await.unwrap_err();
-        }
-        assert_eq!(lost_after_a_while().await, [1, 2]);
-
-        let (resync, pin) = (replica.resync(ResyncBase::Lost).await.unwrap(), peer.replica().pin());
-        resync.expect(pin.snapshots(), pin.hidden(), pin.sequence());
-        let mut sent = peer.replica().diff(&pin, Sequence(0), 256, 1 << 20).await.unwrap();
-        sent.records.retain(|record| record.start < 512);
-        resync.put(sent.records).await.unwrap();
-        assert!(resync.found(256..512));
-        drop(resync);
-        assert_eq!(lost_after_a_while().await, [2, 4, 5]);
     });
 }
