@@ -121,7 +121,7 @@ fn leaders_spread_again_after_restarts_that_follow_each_other_at_once() {
 }
 
 #[test]
-fn the_first_start_of_a_node_is_no_return_and_moves_no_path() {
+fn neither_a_first_start_nor_a_new_mark_is_a_return_that_moves_a_path() {
     let could_move = Cell::new(false);
     holds(sizes(1), async |scene| {
         let device = Device::connected(&scene, LeaseMode::SingleNodeWriter).await;
@@ -129,7 +129,9 @@ fn the_first_start_of_a_node_is_no_return_and_moves_no_path() {
         let (open, state) = (device.open(), seen(&scene).state);
         let preferred = stops::preferred_leader(&state, state.volumes().next().unwrap());
         could_move.set(could_move.get() || open != Vec::from_iter(preferred));
-        scene.world.sleep_ms(20_000).await;
+        scene.world.sleep_ms(100_000).await;
+        let later = seen(&scene).state;
+        assert!(state.pools().all(|it| later.pool(it.id).unwrap().boot_counter > it.boot_counter));
         assert_eq!(device.open(), open, "the path has moved");
     });
     assert!(could_move.get(), "in every seed the path opened on the preferred node");

@@ -76,7 +76,7 @@ impl Upkeep {
         let first_boot = if self.shard.0 == 0 { 2 } else { 1 };
         let of = |pool: &Pool| Presence {
             incarnation: pool.incarnation,
-            has_restarted: pool.boot_counter > first_boot,
+            may_have_restarted: pool.boot_counter > first_boot,
             may_lead: self.may_lead(pool.node),
         };
         pools.map(|it| (it.node, of(it))).collect()

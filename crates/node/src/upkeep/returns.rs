@@ -11,12 +11,19 @@ use ballast_env::clock::Instant;
 const STEADY: Duration = Duration::from_secs(10);
 
 /// One look at a node.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) struct Presence {
     /// The process of its pool, by the cluster's state.
     pub(super) incarnation: u64,
-    pub(super) has_restarted: bool,
+    /// By the boot counter, which a new mark raises too. So only a first look goes by this.
+    pub(super) may_have_restarted: bool,
     pub(super) may_lead: bool,
+}
+
+impl Presence {
+    fn continues(self, last: Self) -> bool {
+        (self.incarnation, self.may_lead) == (last.incarnation, last.may_lead)
+    }
 }
 
 /// The last look at each node, and when that changed unless it was told since.
@@ -29,10 +36,10 @@ impl Returns {
         let (before, mut returned) = (std::mem::take(&mut self.0), Vec::new());
         for (node, presence) in all {
             let mut changed = match before.get(&node) {
-                Some((last, changed)) if *last == presence => *changed,
+                Some((last, changed)) if presence.continues(*last) => *changed,
                 Some(_) => Some(now),
                 // It may have handed its leaders over and restarted before this first look.
-                None => presence.has_restarted.then_some(now),
+                None => presence.may_have_restarted.then_some(now),
             };
             if changed.take_if(|at| presence.may_lead && now.since(*at) >= STEADY).is_some() {
                 returned.push(node);
