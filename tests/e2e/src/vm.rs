@@ -108,7 +108,14 @@ impl Guest {
     #[track_caller]
     pub fn run(&self, script: &str) -> String {
         let (code, output) = self.output(script);
-        assert_eq!(code, 0, "in the guest: {script}\n{output}");
+        // The quiet console does not say where a program has crashed.
+        let kernel_log = || self.output("dmesg | tail -n 20").1;
+        assert_eq!(
+            code,
+            0,
+            "in the guest: {script}\n{output}\nits kernel's log:\n{}",
+            kernel_log()
+        );
         output
     }
 
