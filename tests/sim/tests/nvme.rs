@@ -47,6 +47,25 @@ fn the_open_path_moves_within_the_promised_times() {
 }
 
 #[test]
+fn the_open_path_follows_a_planned_move_although_the_new_leader_is_slow_to_commit() {
+    with_seeds(|scene| async move {
+        let device = Device::connected(&scene, LeaseMode::SingleNodeWriter).await;
+        device.must_write(1, 1_000, "at first").await;
+        let next = NodeId(device.open()[0].0 % 3 + 1);
+        let stall = async {
+            while scene.leader() != Some(next) {
+                scene.world.sleep_ms(1).await;
+            }
+            let end = scene.world.now_ms() + 2_000;
+            scene.nodes().into_iter().for_each(|node| scene.world.disk(node).stall_until(end));
+        };
+        futures_util::join!(scene.move_leader(next), stall);
+        device.must_write(2, 3_000, "after the stall").await;
+        assert_eq!(device.open(), [next]);
+    });
+}
+
+#[test]
 fn an_idle_path_is_closed_when_its_lease_is_taken_and_never_writes_again() {
     with_seeds(|scene| async move {
         let first = Device::connected(&scene, LeaseMode::SingleNodeWriter).await;

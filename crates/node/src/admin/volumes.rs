@@ -237,7 +237,7 @@ impl Admin {
                         // It leads even if this is lost.
                         let _ = self.ask_to_move(node, &volume, MoveLeaderV1::holding(node)).await;
                     }
-                    self.hosts.move_paths(volume.group_id, node).await;
+                    self.bring_paths(&volume, node).await;
                     return Ok(());
                 }
                 if leads
@@ -249,6 +249,17 @@ impl Admin {
             env.sleep(POLL * 5).await;
         }
         Err(AdminError::CantMove { volume: volume.name, node, reason })
+    }
+
+    /// Moves the open NVMe paths to a new leader, which opens none before its first commit.
+    async fn bring_paths(&self, volume: &Volume, node: NodeId) {
+        let end = self.env.now().after(MOVED_MAX);
+        while !self.hosts.move_paths(volume.group_id, node).await {
+            if self.env.now() >= end {
+                return tracing::warn!(volume = volume.name, %node,
+                    "the leader has moved, but an NVMe path has not: repeat `volume move-leader`");
+            }
+        }
     }
 
     /// Sets or clears the node that a volume's lead returns to, wherever its writer is.

@@ -35,7 +35,7 @@ use crate::limits::NVME_PATHS_OPENING_MAX;
 use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::links::Lane;
 
-/// How long an administrator's move waits for a standby to open.
+/// How long one request to move paths waits for a standby to open.
 const MOVE_MAX: Duration = Duration::from_secs(1);
 
 /// An association's volume, and its controller's id.
@@ -129,14 +129,17 @@ impl Hosts {
     }
 
     /// Moves a volume's open paths to `node`, for the hosts that have a standby there. Best effort.
-    pub(crate) async fn move_paths(&self, group_id: GroupId, node: NodeId) {
+    /// Returns `false` if `node` has a standby that did not open in time.
+    pub(crate) async fn move_paths(&self, group_id: GroupId, node: NodeId) -> bool {
         if node == self.config.node {
-            self.open_paths_here(group_id).await;
-        } else if self.config.nvme_listen.is_some() {
-            // The path that stays open then forwards to the new leader.
-            let _ =
-                self.links.ask(Callee::group(node, group_id), &OpenPathsV1 {}, 2 * MOVE_MAX).await;
+            return self.open_paths_here(group_id).await.flag;
         }
+        if self.config.nvme_listen.is_none() {
+            return true;
+        }
+        let asked = self.links.ask(Callee::group(node, group_id), &OpenPathsV1 {}, 2 * MOVE_MAX);
+        // Without an answer, the path that stays open forwards to the new leader.
+        !matches!(asked.await, Ok(FlagV1 { flag: false }))
     }
 
     /// Opens this node's standbys of a volume. Tells whether all were answered in time.
