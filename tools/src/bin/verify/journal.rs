@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::pattern::Content;
+use ballast_pattern::Content;
 
 /// Violations that are kept with their details; the others are only counted.
 const KEPT: usize = 20;

@@ -8,10 +8,11 @@ use std::ops::Range;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use ballast_pattern::{self as pattern, BLOCK, Content};
+
 use crate::client::{Client, Command, NO_SPACE, Receiver};
 use crate::journal::Journal;
 use crate::meter::Meter;
-use crate::pattern::{self, BLOCK, Content};
 
 /// Attempts to find a range that nothing in flight touches, before waiting for an answer.
 const ATTEMPTS: usize = 8;

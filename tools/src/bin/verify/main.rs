@@ -12,7 +12,6 @@ mod client;
 mod journal;
 mod load;
 mod meter;
-mod pattern;
 mod readback;
 mod report;
 
@@ -21,6 +20,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ballast_pattern::BLOCK;
 use clap::Parser;
 
 use client::{Client, NbdUri};
@@ -139,9 +139,9 @@ fn settled(
 
 fn settings(arguments: &Arguments, size: u64) -> load::Settings {
     load::Settings {
-        blocks: (size.min(arguments.span_mib << 20) / pattern::BLOCK as u64) as usize,
+        blocks: (size.min(arguments.span_mib << 20) / BLOCK as u64) as usize,
         depth: arguments.depth.max(1),
-        max_blocks: (arguments.max_kib as usize * 1024 / pattern::BLOCK).max(1),
+        max_blocks: (arguments.max_kib as usize * 1024 / BLOCK).max(1),
         read_percent: arguments.reads,
         zero_percent: arguments.zeroes,
         seed: arguments.seed,

@@ -7,9 +7,10 @@ use std::io;
 use std::ops::Range;
 use std::time::Instant;
 
+use ballast_pattern::{self as pattern, BLOCK, Content};
+
 use crate::client::{Client, ClientError, Command, Receiver};
 use crate::load::Load;
-use crate::pattern::{self, BLOCK, Content};
 
 /// Blocks in one read of the final pass: 1 MiB.
 const RUN: usize = 256;

@@ -1,6 +1,8 @@
-//! The content of a written block: a header with its write and position, then derived bytes.
+//! What `ballast-verify` writes into a block: a header with its write and position, then derived
+//! bytes.
 //!
-//! Stateless: the content is a function of seed, write number and block number.
+//! Stateless: the content is a function of seed, write number and block number. It is a crate of
+//! its own because it touches every byte, and the tests' build does not optimise the tools.
 
 /// Bytes in a block, the unit of bookkeeping.
 pub const BLOCK: usize = 4096;
