@@ -70,4 +70,8 @@ make_plan "$@"
 ((${#plan[@]})) || { echo "The changed paths call for no slice."; exit; }
 first_seed=${BALLAST_FIRST_SEED:-$(($(date +%s) * 100))}
 begin_stages
-for name in "${plan[@]}"; do "run_${name//-/_}"; done
+for name in "${plan[@]}"; do
+    [[ " ${default_stages[*]} " == *" $name "* ]] || await_background
+    "run_${name//-/_}"
+done
+await_background

@@ -44,7 +44,10 @@ run_lint() {
     stage lint scripts/lint.sh
 }
 
-run_clippy() { stage clippy cargo clippy --workspace --all-targets --locked -- -D warnings; }
+# In a folder of its own, because the tests would wait for cargo's lock.
+run_clippy() {
+    background clippy cargo clippy --target-dir "${CARGO_TARGET_DIR:-target}/clippy" --workspace --all-targets --locked -- -D warnings
+}
 
 run_unit() { nextest unit "not (package(ballast-sim) | $end_to_end | $long)"; }
 

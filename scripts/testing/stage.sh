@@ -61,6 +61,19 @@ stage() {
     await_stage "$1"
 }
 
+# background NAME COMMAND...: a stage that gets only the time in which the following ones wait, until `await_background`.
+in_background=()
+background() {
+    start_stage "$1" chrt --idle 0 "${@:2}"
+    in_background+=("$1")
+}
+
+await_background() {
+    local name
+    for name in "${in_background[@]}"; do await_stage "$name"; done
+    in_background=()
+}
+
 # check NAME COMMAND...: a stage that counts as one test.
 check() {
     stage "$@"

@@ -81,6 +81,16 @@ fn a_stage_fails_when_the_code_does_not_build() {
 }
 
 #[test]
+fn a_warning_fails_the_run_although_later_stages_pass() {
+    let copy =
+        Copy::new("warned", "test $1 != clippy && echo 'test result: ok. 1 passed; 0 failed'");
+    for later in ["kernel", "guest"] {
+        let (passed, output) = copy.run("bash", &["scripts/test.sh", "clippy", later]);
+        assert!(!passed && output.contains("FAILED: clippy"), "{later}: {output}");
+    }
+}
+
+#[test]
 fn a_stage_without_tests_fails() {
     let (passed, output) = Copy::new("empty", "true").test("kernel");
     assert!(!passed && output.contains("kernel ran no test"), "{output}");
