@@ -4,36 +4,21 @@
 //! retried on the next node. Any answer from a node other than "unavailable" is final.
 
 use std::future::Future;
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use thiserror::Error;
 use tonic::metadata::BinaryMetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use crate::endpoints::{EndpointError, Endpoints, Node};
 use crate::v1::admin_client::AdminClient;
 use crate::{probe, v1};
-
-/// How long one node may take to accept a connection: a node that is up does so in milliseconds,
-/// and the next node is waiting to be asked.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Default time that one node may take to answer: longer than the node itself waits for a new
 /// volume to become usable, or for a leader to move.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Interval of keep-alive pings while a request is outstanding.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The client abandons a node that leaves a ping unanswered this long. So a stopped or cut-off
-/// process can't hold a request up, while a slow one is still waited for.
-const ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The port of an endpoint that names none: the one that the guide and the packages use.
-const DEFAULT_PORT: u16 = 7431;
 
 /// The metadata key that carries the reason for a change.
 pub const REASON_KEY: &str = "ballast-reason-bin";
@@ -41,41 +26,15 @@ pub const REASON_KEY: &str = "ballast-reason-bin";
 /// The error text for a node that did not answer.
 const NO_ANSWER: &str = "no answer in time";
 
-/// Largest accepted response, in bytes: the leases of a hundred thousand volumes. Volume lists are
-/// paged.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
-
-/// A list of endpoints that can't be used.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum EndpointError {
-    /// The list is empty.
-    #[error("no endpoint was given: give at least one, such as http://127.0.0.1:7431")]
-    None,
-    /// Not a URL of a node.
-    #[error("endpoint {0:?} is not valid: use http://HOST:PORT")]
-    Invalid(String),
-    /// Encrypted connections are not supported by this build.
-    #[error("endpoint {0:?} asks for TLS, which this build does not support: use http://HOST:PORT")]
-    Tls(String),
-}
-
 /// Tries the nodes in turn, starting with the one that answered last, or else behind the last that
 /// failed. Clones share that choice.
 #[derive(Clone)]
 pub struct Client {
-    nodes: Arc<[Node]>,
+    endpoints: Arc<Endpoints>,
     asked_first: Arc<AtomicUsize>,
     call_timeout: Duration,
     deadline: Option<Instant>,
     reason: Option<BinaryMetadataValue>,
-}
-
-#[derive(Clone)]
-struct Node {
-    url: String,
-    /// `HOST:PORT`.
-    address: String,
-    admin: AdminClient<Channel>,
 }
 
 /// A failed attempt on one node.
@@ -87,7 +46,8 @@ struct Failure<'a> {
 }
 
 impl Client {
-    /// Connects when first used. Each endpoint is `[http://]HOST[:PORT]`; empty ones are skipped.
+    /// Connects when first used. Each endpoint is `[http://]HOST[:PORT]`, or `file:/PATH` for those
+    /// that a file lists at the time of each call. Empty ones are skipped.
     ///
     /// # Errors
     /// [`EndpointError`] when there is none, or one can't be used.
@@ -97,17 +57,18 @@ impl Client {
     pub fn new<S: AsRef<str>>(
         endpoints: impl IntoIterator<Item = S>,
     ) -> Result<Self, EndpointError> {
-        let nodes: Vec<Node> = endpoints
-            .into_iter()
-            .filter(|endpoint| !endpoint.as_ref().trim().is_empty())
-            .map(|endpoint| Node::new(endpoint.as_ref()))
-            .collect::<Result<_, _>>()?;
-        if nodes.is_empty() {
-            return Err(EndpointError::None);
-        }
+        let endpoints = Arc::new(Endpoints::new(endpoints)?);
         let asked_first = Arc::new(AtomicUsize::new(0));
         let (call_timeout, deadline) = (CALL_TIMEOUT, None);
-        Ok(Self { nodes: nodes.into(), asked_first, call_timeout, deadline, reason: None })
+        Ok(Self { endpoints, asked_first, call_timeout, deadline, reason: None })
+    }
+
+    /// The endpoints that a call would try now, with those of files in their place.
+    ///
+    /// # Errors
+    /// [`EndpointError`] when a file of them can't be used.
+    pub fn endpoints(&self) -> Result<Vec<String>, EndpointError> {
+        Ok(self.endpoints.nodes()?.into_iter().map(|node| node.endpoint).collect())
     }
 
     /// Changes how long each node may take to answer.
@@ -225,8 +186,8 @@ impl Client {
     /// # Errors
     /// As the other calls.
     pub async fn create_cluster(&self) -> Result<v1::CreateClusterResponse, Status> {
-        let first =
-            Self { nodes: self.nodes[..1].into(), asked_first: Arc::default(), ..self.clone() };
+        let endpoints = Arc::new(self.endpoints.first().map_err(unusable)?);
+        let first = Self { endpoints, asked_first: Arc::default(), ..self.clone() };
         let method = |mut admin: AdminClient<Channel>, request| async move {
             admin.create_cluster(request).await
         };
@@ -242,11 +203,12 @@ impl Client {
         Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
+        let nodes = self.endpoints.nodes().map_err(unusable)?;
         let first = self.asked_first.load(Ordering::Relaxed);
         let mut failures = Vec::new();
-        for turn in 0..self.nodes.len() {
-            let index = (first + turn) % self.nodes.len();
-            let node = &self.nodes[index];
+        for turn in 0..nodes.len() {
+            let index = (first + turn) % nodes.len();
+            let node = &nodes[index];
             let left = self.time_left();
             if left.is_zero() {
                 let status = Status::deadline_exceeded("not asked any more");
@@ -261,7 +223,7 @@ impl Client {
             match self.in_time(method(node.admin.clone(), request)).await {
                 Err(status) if is_no_answer(&status) => {
                     // It may have used up the deadline, and would do so in every call.
-                    self.asked_first.store((index + 1) % self.nodes.len(), Ordering::Relaxed);
+                    self.asked_first.store((index + 1) % nodes.len(), Ordering::Relaxed);
                     let stranger = self.stranger(node, &status).await;
                     failures.push(Failure { node, status, stranger });
                 }
@@ -397,56 +359,9 @@ calls! {
     health(HealthRequest) -> HealthResponse;
 }
 
-/// The user agent for the nodes' logs: the calling program, its user and its host.
-fn asker() -> String {
-    let program = std::env::args_os().next().unwrap_or_default();
-    let program = Path::new(&program).file_name().unwrap_or_default();
-    let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_default();
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let version = env!("CARGO_PKG_VERSION");
-    let text = format!("{}/{version} ({user}@{})", program.to_string_lossy(), host.trim());
-    // A header may hold only printable ASCII.
-    text.chars().filter(|letter| letter.is_ascii_graphic() || *letter == ' ').collect()
-}
-
-impl Node {
-    fn new(endpoint: &str) -> Result<Self, EndpointError> {
-        let endpoint = endpoint.trim();
-        let invalid = || EndpointError::Invalid(endpoint.to_owned());
-        if endpoint.starts_with("https://") {
-            return Err(EndpointError::Tls(endpoint.to_owned()));
-        }
-        let url = match endpoint.split_once("://") {
-            Some(("http", _)) => endpoint.to_owned(),
-            Some(_) => return Err(invalid()),
-            None => format!("http://{endpoint}"),
-        };
-        let url = match url.strip_suffix('/').unwrap_or(&url) {
-            bare if bare.contains("//")
-                && (bare.ends_with(']') || bare.matches(':').count() == 1) =>
-            {
-                format!("{bare}:{DEFAULT_PORT}")
-            }
-            _ => url,
-        };
-        let endpoint = Endpoint::from_shared(url.clone()).map_err(|_| invalid())?;
-        let is_node = endpoint.uri().port_u16().is_some_and(|port| port != 0)
-            && endpoint.uri().host().is_some_and(|host| !host.is_empty())
-            && endpoint.uri().path_and_query().is_none_or(|path| path == "/");
-        if !is_node {
-            return Err(invalid());
-        }
-        let address = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let channel = endpoint
-            .user_agent(asker())
-            .map_err(|_| invalid())?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(ALIVE_INTERVAL)
-            .keep_alive_timeout(ALIVE_TIMEOUT)
-            .connect_lazy();
-        let admin = AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        Ok(Self { url, address, admin })
-    }
+/// Whoever writes the file may be about to mend it.
+fn unusable(error: EndpointError) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 /// Whether to try the next node: this one did not answer, or can't serve the request.

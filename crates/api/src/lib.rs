@@ -5,11 +5,13 @@
 //! service. Not on the write path. `docs/reference/api.md` is the page for users.
 
 pub mod client;
+mod endpoints;
 mod probe;
 mod rebuild;
 mod timeout;
 
-pub use client::{Client, EndpointError};
+pub use client::Client;
+pub use endpoints::EndpointError;
 pub use timeout::timeout_of;
 
 /// `ballast.v1`, as generated: see `proto/ballast/v1/admin.proto` for what each thing means.

@@ -9,7 +9,7 @@ use clap::Parser;
 use serde_json::{Map, Value, json};
 
 use crate::cli::Cli;
-use crate::run::{Failure, afresh, ask, endpoints};
+use crate::run::{Failure, afresh, ask};
 
 /// The commands whose answers are collected.
 const COMMANDS: [&str; 9] = [
@@ -26,7 +26,7 @@ const COMMANDS: [&str; 9] = [
 
 pub async fn collect(cli: &Cli, client: &Client) -> Result<String, Failure> {
     let mut nodes = Map::new();
-    for endpoint in endpoints(cli) {
+    for endpoint in client.endpoints()? {
         let node = afresh(cli, &Client::new([&endpoint])?);
         let parts = node.get_diagnostics(v1::GetDiagnosticsRequest {}).await;
         let part = or_error(&endpoint, parts.map(|it| json!(it.parts)).map_err(Failure::from));

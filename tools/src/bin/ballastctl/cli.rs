@@ -30,9 +30,10 @@ Exit codes: 0 done, 1 refused or no answer, 2 wrong usage; `status --exit-code` 
 #[derive(Debug, Parser)]
 #[command(name = "ballastctl", version = ballast_version::VERSION, after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Cli {
-    /// Nodes to ask, in turn, until one answers: http://HOST:PORT[,http://HOST:PORT...]. On a
-    /// storage node it is that node, as /etc/ballast/ballastd.toml (or the file in BALLAST_CONFIG)
-    /// has it; else http://127.0.0.1:7431
+    /// Nodes to ask, in turn, until one answers: http://HOST:PORT[,http://HOST:PORT...], or
+    /// file:/PATH for a file that lists them. On a storage node it is that node, as
+    /// /etc/ballast/ballastd.toml (or the file in BALLAST_CONFIG) has it; else
+    /// http://127.0.0.1:7431
     #[arg(
         long,
         global = true,

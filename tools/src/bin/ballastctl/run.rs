@@ -182,7 +182,7 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
 }
 
 /// The nodes to ask.
-pub fn endpoints(cli: &Cli) -> Vec<String> {
+fn endpoints(cli: &Cli) -> Vec<String> {
     if cli.endpoint.is_empty() { find::endpoints() } else { cli.endpoint.clone() }
 }
 
