@@ -19,5 +19,6 @@ pub mod names;
 pub mod nbd;
 pub mod protocols;
 pub mod route;
+pub mod server_list;
 pub mod servers;
 pub mod steps;

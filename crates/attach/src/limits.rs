@@ -117,6 +117,9 @@ pub const UPKEEP_TIME: Duration = Duration::from_secs(5);
 /// minute.
 pub const NVME_WHOLE_ROUNDS: u64 = 12;
 
+/// Such checks after which a host with NBD devices asks which nodes the cluster has: a minute.
+pub const SERVER_LIST_ROUNDS: u64 = 12;
+
 /// How long an NVMe device may take to show a new size or its disk before it is scanned again.
 pub const NVME_RESCAN_TIME: Duration = Duration::from_secs(2);
 

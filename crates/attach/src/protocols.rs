@@ -16,7 +16,8 @@ use crate::attacher::{Attacher, DRIVER, Plan, Protocol};
 use crate::cluster::{Asking, Cluster, IsDeleted};
 use crate::error::AttachError;
 use crate::host::HostError;
-use crate::limits::UPKEEP_TIME;
+use crate::limits::{SERVER_LIST_ROUNDS, UPKEEP_TIME};
+use crate::server_list::ServerList;
 use crate::servers;
 
 /// How volumes become block devices.
@@ -130,20 +131,39 @@ impl Attachers {
         Some(offered)
     }
 
-    /// Starts a thread that keeps up the paths of the recorded `plans`, until the attachers are
-    /// dropped. Call it inside the runtime.
+    /// Starts a thread that keeps up the paths and the servers of the recorded `plans`, until the
+    /// attachers are dropped. `given` are the administrator's own NBD addresses. Call it inside the
+    /// runtime.
     pub fn start_upkeep(
         self: &Arc<Self>,
         cluster: Cluster,
+        list: ServerList,
+        given: Vec<Address>,
         plans: impl Fn() -> Vec<Plan> + Send + 'static,
     ) {
         let (attachers, runtime) = (Arc::downgrade(self), Handle::current());
         std::thread::spawn(move || {
+            let mut rounds_with_nbd: u64 = 0;
             loop {
                 std::thread::sleep(UPKEEP_TIME);
                 let Some(attachers) = attachers.upgrade() else { return };
                 for protocol in [Protocol::Nbd, Protocol::Nvme] {
                     attachers.of(protocol).keep_paths(&cluster, &runtime, &plans);
+                }
+                let by_nbd = plans().into_iter().filter(|it| it.protocol == Protocol::Nbd);
+                let devices = by_nbd.map(|it| (it.attachment.volume_id, it.attachment.addresses));
+                let devices = Vec::from_iter(devices);
+                rounds_with_nbd += 1;
+                if devices.is_empty() {
+                    list.forget();
+                    // A first device does not wait a minute: its publish context may be months old.
+                    rounds_with_nbd = 0;
+                }
+                if rounds_with_nbd % SERVER_LIST_ROUNDS == 1
+                    && let Err(error) =
+                        runtime.block_on(list.renew(&cluster.within(UPKEEP_TIME), &given, &devices))
+                {
+                    tracing::warn!(%error, "cannot renew the list of NBD servers; will retry");
                 }
             }
         });

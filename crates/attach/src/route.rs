@@ -31,6 +31,17 @@ impl Route {
         route
     }
 
+    /// Adds the machines of `listed` that it lacks, and puts those last that are not listed. They
+    /// stay, because the list may be older than the device.
+    pub fn follow(&mut self, listed: &[Address]) {
+        let has = |all: &[Address], one: &Address| all.iter().any(|it| it.host() == one.host());
+        let new = Vec::from_iter(listed.iter().filter(|it| !has(&self.addresses, it)).cloned());
+        self.addresses.extend(new);
+        if !listed.is_empty() {
+            self.addresses.sort_by_key(|it| it.socket().is_none() && !has(listed, it));
+        }
+    }
+
     /// Puts the node with the socket first, as for a new device.
     pub fn own_first(mut self) -> Route {
         self.addresses.sort_by_key(|address| !self.own.contains(address));
@@ -138,6 +149,15 @@ mod tests {
         assert_eq!(route.without_socket(), [OWN, B, C].map(address));
         route.begin_at(&address(C));
         assert_eq!(order(route.own_first().round()), [SOCKET, OWN, C, B]);
+    }
+
+    #[test]
+    fn new_machines_come_before_those_that_have_left() {
+        let mut route = Route::new(Some(&address(SOCKET)), &["a:1", "b:1", "c:1"].map(address));
+        route.follow(&[]);
+        assert_eq!(order(route.round()), [SOCKET, "a:1", "b:1", "c:1"]);
+        route.follow(&["d:1", "c:2", "e:1"].map(address));
+        assert_eq!(order(route.round()), [SOCKET, "c:1", "d:1", "e:1", "a:1", "b:1"]);
     }
 
     #[test]

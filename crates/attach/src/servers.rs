@@ -25,6 +25,15 @@ pub fn of_node(node: &api::Node, all: &[api::Node]) -> Option<Address> {
     }
 }
 
+/// Each node's NBD port, on the host of its peer address as in a publish context.
+pub fn of_all(nodes: &[api::Node]) -> Vec<Address> {
+    let port = |node| listener(node).or_else(|| nodes.iter().find_map(listener));
+    nodes
+        .iter()
+        .filter_map(|it| beside_peers(it, port(it).map_or(NBD_PORT, |it| it.port())))
+        .collect()
+}
+
 fn reached_at(node: &api::Node, listener: SocketAddr) -> Option<Address> {
     // A wildcard or loopback address would lead the client to its own host.
     if listener.ip().is_unspecified() || listener.ip().is_loopback() {

@@ -29,6 +29,7 @@ use ballast_attach::cluster::{Asking, Cluster, ClusterError};
 use ballast_attach::host::{HostError, mounts};
 use ballast_attach::names::is_volume_id;
 use ballast_attach::protocols::Attachers;
+use ballast_attach::server_list::ServerList;
 use tonic::{Request, Response, Status};
 
 use crate::answer::answer;
@@ -110,7 +111,8 @@ impl NodeService {
         let records = Records::open(state)?;
         let (attachers, recorded) = (Arc::new(attachers), records.clone());
         let plans = move || recorded.all().iter().map(Record::plan).collect();
-        attachers.start_upkeep(cluster.clone(), plans);
+        let (list, given) = (ServerList::within(state), host.addresses.clone());
+        attachers.start_upkeep(cluster.clone(), list, given, plans);
         let worker = Arc::new(Worker { host, attachers, records, locks: Locks::default() });
         copies::start_upkeep(cluster.clone(), Arc::downgrade(&worker));
         Ok(NodeService { cluster, worker })

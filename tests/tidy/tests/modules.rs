@@ -54,7 +54,7 @@ const ATTACH: Floors = &[
     &["protocols"],
     &["attacher"],
     &["link"],
-    &["route"],
+    &["route", "server_list"],
     &["nbd"],
     &["error"],
     &["cluster"],

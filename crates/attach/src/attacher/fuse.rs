@@ -17,6 +17,7 @@ use crate::address::Address;
 use crate::host::{HostError, disks, files, mounts, poll, processes, within};
 use crate::limits::{LINK_SIGNAL_TIME, LINK_START_TIME, LINK_TIME};
 use crate::link::{self, fuse};
+use crate::server_list::ServerList;
 use crate::steps::{self, Step};
 
 /// Attaches volumes through link processes and loop devices.
@@ -25,12 +26,14 @@ pub struct FuseAttacher {
     folder: PathBuf,
     program: PathBuf,
     socket: Option<Address>,
+    servers: ServerList,
 }
 
 impl FuseAttacher {
     /// Keeps its files below `folder`; links run this `program`.
     pub fn new(folder: &Path, program: &Path) -> FuseAttacher {
-        FuseAttacher { folder: folder.join("attach"), program: program.to_owned(), socket: None }
+        let (servers, program) = (ServerList::within(folder), program.to_owned());
+        FuseAttacher { folder: folder.join("attach"), program, socket: None, servers }
     }
 
     /// Has new links try the Unix socket of this host's storage node first.
@@ -72,6 +75,7 @@ impl FuseAttacher {
         for address in &attachment.addresses {
             command.args(["--address", address.as_str()]);
         }
+        command.arg("--servers").arg(&self.servers.0);
         if let Some(path) = self.socket.as_ref().and_then(Address::socket) {
             command.arg("--socket").arg(path);
         }

@@ -33,6 +33,7 @@ use crate::limits::{
     NOTICE_TIME, OPEN_TIME, QUIET_TIME, REQUEST_SECONDS,
 };
 use crate::route::Route;
+use crate::server_list::ServerList;
 use crate::steps::{self, Step};
 use abandoned::{Abandoned, disconnect_of};
 use record::{Ends, Record, Records};
@@ -76,6 +77,7 @@ struct Shared {
     connections: u16,
     /// The Unix socket of this host's storage node.
     socket: Option<Address>,
+    servers: ServerList,
     is_deleted: IsDeleted,
 }
 
@@ -105,7 +107,7 @@ impl KernelAttacher {
     ) -> Result<KernelAttacher, HostError> {
         let suiting = || if sysfs::waits_on_one_connection() { 1 } else { CONNECTIONS_BEFORE };
         let connections = connections.unwrap_or_else(suiting);
-        let folder = folder.join("attach");
+        let (servers, folder) = (ServerList::within(folder), folder.join("attach"));
         files::make_folder(&folder)?;
         let none = |error: Errno| {
             HostError::Unexpected(format!(
@@ -118,8 +120,16 @@ impl KernelAttacher {
         let (held, records) = (Mutex::default(), Records::new(folder));
         let abandoned = Abandoned::before_restart(owner, &records);
         let owner = owner.to_owned();
-        let shared =
-            Arc::new(Shared { owner, records, held, abandoned, connections, socket, is_deleted });
+        let shared = Arc::new(Shared {
+            owner,
+            records,
+            held,
+            abandoned,
+            connections,
+            socket,
+            servers,
+            is_deleted,
+        });
         let watcher = Arc::clone(&shared);
         std::thread::spawn(move || watch::watch(&watcher, &notices));
         Ok(KernelAttacher { shared })
@@ -135,6 +145,7 @@ impl KernelAttacher {
             abandoned: Abandoned::default(),
             connections: 1,
             socket: None,
+            servers: ServerList::within(folder),
             is_deleted: Box::new(|_| false),
         };
         KernelAttacher { shared: Arc::new(shared) }
@@ -195,7 +206,9 @@ impl Shared {
 
     /// A device's servers. Only a device that `waits` may use the socket: `local` says why.
     fn route(&self, waits: bool, addresses: &[Address]) -> Route {
-        Route::new(self.socket.as_ref().filter(|_| waits), addresses)
+        let mut route = Route::new(self.socket.as_ref().filter(|_| waits), addresses);
+        route.follow(&self.servers.read());
+        route
     }
 
     fn device(&self, index: u32) -> Arc<Mutex<Streams>> {

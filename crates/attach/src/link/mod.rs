@@ -32,6 +32,7 @@ use crate::limits::LINK_REQUESTS_MAX;
 use crate::logging;
 use crate::nbd::{self, Command, ConnectError, Meaning};
 use crate::route::Route;
+use crate::server_list::ServerList;
 use fuse::Operation;
 use upstream::{Event, Upstream};
 
@@ -57,6 +58,9 @@ pub struct LinkCli {
     /// Servers, the best first.
     #[arg(long = "address", value_parser = parse_address, required = true)]
     pub addresses: Vec<Address>,
+    /// A file with the cluster's present servers. It may be missing.
+    #[arg(long)]
+    pub servers: Option<PathBuf>,
     /// The Unix socket of this host's storage node, to try before them.
     #[arg(long, value_parser = parse_socket)]
     pub socket: Option<Address>,
@@ -90,7 +94,8 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let route = Route::new(cli.socket.as_ref(), &cli.addresses).own_first();
-        let mut upstream = Upstream::new(&cli.export, cli.volume_id.as_deref(), route);
+        let servers = cli.servers.clone().map(ServerList);
+        let mut upstream = Upstream::new(&cli.export, cli.volume_id.as_deref(), route, servers);
         // The mount signals that the link is ready, so connect first.
         let size = upstream.first().await?;
         let device = fuse::mount_over(&cli.file, cli.read_only)?;

@@ -12,6 +12,7 @@ use crate::address::Address;
 use crate::limits::{GREETING_TIME, LINK_OPEN_TIME, LINK_PAUSE};
 use crate::nbd::{self, ConnectError, Export, Meaning, REPLY_BYTES, Stream};
 use crate::route::Route;
+use crate::server_list::ServerList;
 
 /// What happened.
 pub enum Event {
@@ -46,6 +47,7 @@ pub struct Upstream {
     export: String,
     volume_id: Option<String>,
     route: Route,
+    servers: Option<ServerList>,
     /// Tasks of the present connection, or of the search for the next; ended when dropped.
     tasks: JoinSet<()>,
     events: mpsc::UnboundedReceiver<FromTask>,
@@ -56,11 +58,17 @@ pub struct Upstream {
 
 impl Upstream {
     /// Does not connect yet.
-    pub fn new(export: &str, volume_id: Option<&str>, route: Route) -> Upstream {
+    pub fn new(
+        export: &str,
+        volume_id: Option<&str>,
+        route: Route,
+        servers: Option<ServerList>,
+    ) -> Upstream {
         Upstream {
             export: export.to_owned(),
             volume_id: volume_id.map(str::to_owned),
             route,
+            servers,
             tasks: JoinSet::new(),
             events: mpsc::unbounded_channel().1,
             requests: None,
@@ -76,6 +84,7 @@ impl Upstream {
     pub async fn first(&mut self) -> Result<u64, ConnectError> {
         let start = Instant::now();
         loop {
+            follow(&mut self.route, self.servers.as_ref());
             let route = self.route.clone();
             let mut round = route.round();
             while let Some(address) = round.next() {
@@ -164,6 +173,7 @@ impl Upstream {
 
     fn open(&mut self, export: Export) {
         // The server that answered comes first next time.
+        follow(&mut self.route, self.servers.as_ref());
         self.route.begin_at(&export.address);
         self.tasks = JoinSet::new();
         let (sender, events) = mpsc::unbounded_channel();
@@ -185,19 +195,26 @@ impl Upstream {
             self.export.clone(),
             self.volume_id.clone(),
             self.route.clone(),
+            self.servers.clone(),
             sender,
         ));
     }
 }
 
+fn follow(route: &mut Route, servers: Option<&ServerList>) {
+    route.follow(&servers.map(ServerList::read).unwrap_or_default());
+}
+
 async fn find(
     export: String,
     volume_id: Option<String>,
-    route: Route,
+    mut route: Route,
+    servers: Option<ServerList>,
     events: mpsc::UnboundedSender<FromTask>,
 ) {
     let mut warned_of = BTreeSet::new();
     loop {
+        follow(&mut route, servers.as_ref());
         let mut round = route.round();
         while let Some(address) = round.next() {
             let event = match nbd::connect_holding(address, &export, volume_id.as_deref()).await {
@@ -205,7 +222,9 @@ async fn find(
                 Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
                     FromTask::Refused(error.to_string())
                 }
-                Err(error @ ConnectError::OtherVolume { .. }) if warned_of.insert(address) => {
+                Err(error @ ConnectError::OtherVolume { .. })
+                    if warned_of.insert(address.clone()) =>
+                {
                     tracing::warn!(%error, "cannot use this server; trying the next");
                     continue;
                 }
