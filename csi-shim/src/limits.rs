@@ -7,9 +7,6 @@ use std::time::Duration;
 /// own tables, which take up to 6 MiB. A larger gap means that the device has grown.
 pub const UNFILLED_BYTES: u64 = 8 << 20;
 
-/// The longest wait for one answer of Kubernetes' API. A few fit into the provisioner's 60 s.
-pub const KUBERNETES_TIME: Duration = Duration::from_secs(10);
-
 /// Calls that ask Kubernetes at a time. Each runs a process of several MiB in a container of
 /// 128 MiB, and the provisioner makes up to 100 calls at once.
 pub const KUBERNETES_CALLS_MAX: usize = 4;

@@ -9,7 +9,7 @@ use ballast_attach::cluster::Asking;
 
 use super::ControllerService;
 use crate::error::Refusal;
-use crate::kubernetes::KubernetesError;
+use crate::kubernetes::{KubernetesError, allowed_nodes};
 use crate::limits::KUBERNETES_CALLS_MAX;
 use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::parameters::{CLAIM_NAME, CLAIM_NAMESPACE, Placement};
@@ -39,12 +39,12 @@ impl ControllerService {
             return Ok(Restriction::default());
         };
         let _turn = TURNS.acquire().await.expect("nobody closes it");
-        match kubernetes.allowed_nodes(namespace, claim).await {
+        match allowed_nodes(kubernetes, namespace, claim).await {
             Ok(Some(hosts)) => Ok(Restriction { terms: requirement.requisite.clone(), hosts }),
             Ok(None) => Ok(Restriction::default()),
             // The provisioner calls again, and needs that API for the PersistentVolume anyway.
             Err(error @ KubernetesError::Silent(_)) => Err(Refusal::ClassUnread(error)),
-            Err(error @ KubernetesError::Unusable(_)) => {
+            Err(error) => {
                 tracing::warn!(namespace, claim, %error, "allowedTopologies is ignored");
                 Ok(Restriction::default())
             }

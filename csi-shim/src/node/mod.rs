@@ -34,7 +34,7 @@ use tonic::{Request, Response, Status};
 
 use crate::answer::answer;
 use crate::error::{Refusal, required};
-use crate::kubernetes::{Kubernetes, ZONE_KEY};
+use crate::kubernetes::{Kubernetes, ZONE_KEY, zone};
 use crate::locks::{Held, Locks};
 use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::v1::node_server::Node;
@@ -74,7 +74,7 @@ impl Host {
         if let Some(kubernetes) = &self.kubernetes
             && !segments.contains_key(ZONE_KEY)
         {
-            match kubernetes.zone(&self.node_id).await {
+            match zone(kubernetes, &self.node_id).await {
                 Ok(zone) => segments.extend(zone.map(|zone| (ZONE_KEY.to_owned(), zone))),
                 Err(error) => tracing::warn!(%error, "no zone is reported until this pod restarts"),
             }
