@@ -63,7 +63,7 @@ impl Report {
 /// [`DaemonError::Config`] when the file is not valid, [`DaemonError::Unready`] when something else
 /// is wrong.
 pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
-    let mut settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    let mut settings = joining::load(&arguments.config, &arguments.overrides)?;
     joining::identify(&mut settings);
     settings.check_machine(process::machine_memory())?;
     settings.name_nodes();
@@ -86,7 +86,10 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
                 ),
                 Err(error) => Found::Bad(error.to_string()),
             },
-            false => pool(config, shard, &arguments.config, &mut runs),
+            false => match disks::check_is_matched(&settings, shard.0 as usize) {
+                Ok(()) => pool(config, shard, &arguments.config, &mut runs),
+                Err(error) => Found::Bad(error.to_string()),
+            },
         };
         report.add(config.pool.display(), found);
         if let Some(warning) = Medium::of(&config.pool).warning() {

@@ -108,6 +108,9 @@ pub struct NodeEntry {
 pub struct DiskEntry {
     /// A disk, partition or file that exists.
     pub path: Option<PathBuf>,
+    /// A pattern for the names of disks, of which the node finds its own.
+    #[serde(rename = "match")]
+    pub pattern: Option<String>,
     /// A directory that gets a pool file.
     pub directory: Option<PathBuf>,
     /// The size of that file.

@@ -61,6 +61,14 @@ pub enum DaemonError {
         /// Why, and what to do.
         problem: String,
     },
+    /// An entry of `[[disks]]` with `match` does not lead to one disk.
+    #[error("no disk is chosen for {pattern}: {problem}")]
+    Unmatched {
+        /// The entry's pattern.
+        pattern: PathBuf,
+        /// What matches, and what to do.
+        problem: String,
+    },
     /// The cluster gave this machine no id.
     #[error(transparent)]
     Join(#[from] JoinError),

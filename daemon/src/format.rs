@@ -35,7 +35,7 @@ pub struct Making<'a> {
 /// # Errors
 /// [`DaemonError`]; a disk that has ever been a pool is refused, and then no pool is made.
 pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
-    let mut settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    let mut settings = joining::load(&arguments.config, &arguments.overrides)?;
     let mut wanted = wanted(arguments, settings.shards.len())?;
     logging::start(&settings.log);
     if !joining::identify(&mut settings) && !wanted.contains(&0) {
@@ -52,6 +52,7 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         grant: None,
     };
     for &shard in &wanted {
+        joining::disks::check_is_matched(&settings, shard as usize)?;
         check_is_no_own_pool(arguments, &settings, shard)?;
         check(arguments, &settings.shards[shard as usize], making(shard))?;
     }

@@ -1,4 +1,4 @@
-//! Metrics and health over HTTP/1.1: three pages, one request per connection.
+//! Metrics and health over HTTP/1.1: a few pages, one request per connection.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use crate::admin::Access;
+use crate::admin::{Access, check_in_sync};
 use crate::gate::{Admitted, Gate};
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX};
 use crate::prometheus::Metrics;
@@ -68,8 +68,12 @@ async fn page(uri: &Uri, access: &Access, metrics: &Metrics) -> Response<String>
             Ok(()) => text(StatusCode::OK, "ready\n"),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         },
-        "/" => text(StatusCode::OK, "ballastd: /metrics /healthz /readyz\n"),
-        _ => text(StatusCode::NOT_FOUND, "there are /metrics, /healthz and /readyz\n"),
+        "/in-sync" => match check_in_sync(access).await {
+            Ok(()) => text(StatusCode::OK, "in sync\n"),
+            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        },
+        "/" => text(StatusCode::OK, "ballastd: /metrics /healthz /readyz /in-sync\n"),
+        _ => text(StatusCode::NOT_FOUND, "there are /metrics, /healthz, /readyz and /in-sync\n"),
     }
 }
 

@@ -12,14 +12,13 @@ use ballast_node::offline::recover::{self, Fate, Group, Plan};
 use crate::cli::RecoverArguments;
 use crate::error::DaemonError;
 use crate::logging::{self, say};
-use crate::settings::Settings;
 
 /// Prints the recovery plan for this node, and carries it out if confirmed.
 ///
 /// # Errors
 /// [`DaemonError`]; either nothing was written, or repeating the command resumes the recovery.
 pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
-    let mut settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    let mut settings = crate::joining::load(&arguments.config, &arguments.overrides)?;
     crate::joining::identify(&mut settings);
     logging::start(&settings.log);
     let shards = &settings.shards;

@@ -14,7 +14,7 @@ use crate::cli::RunArguments;
 use crate::descriptors::Shares;
 use crate::error::DaemonError;
 use crate::gate::Gate;
-use crate::joining::Joining;
+use crate::joining::{self, Joining, disks};
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
 use crate::shard::{self, Condition, Shard, ShardEnded};
@@ -38,11 +38,17 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// [`DaemonError`].
 pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
-    let settings = Settings::load(&arguments.config, &arguments.overrides)?;
+    let settings = joining::load(&arguments.config, &arguments.overrides)?;
     logging::start(&settings.log);
     if let Some(shard) = settings.shards.first().filter(|it| it.lists_nodes() && !it.pool.exists())
     {
         return Err(DaemonError::PoolMissing(shard.pool.clone()));
+    }
+    // Without its first pool the node ends, and says the same.
+    for shard in (1..settings.shards.len()).filter(|_| disks::owner(settings.first()).is_some()) {
+        if let Err(error) = disks::check_is_matched(&settings, shard) {
+            tracing::error!(%error, "a shard has no disk");
+        }
     }
     serve(settings)
 }

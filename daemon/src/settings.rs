@@ -174,6 +174,11 @@ fn place(file: &mut ConfigFile, path: &Path) {
             *pool = folder.join(&*pool);
         }
     }
+    let literal = PathBuf::from(glob::Pattern::escape(&folder.to_string_lossy()));
+    for pattern in file.disks.iter_mut().flat_map(|it| &mut it.pattern).filter(|it| !it.is_empty())
+    {
+        *pattern = literal.join(&*pattern).to_string_lossy().into_owned();
+    }
     for listen in &mut file.listen.nbd {
         if let Address::Unix(socket) = &mut listen.0 {
             *socket = folder.join(&*socket);
@@ -325,7 +330,7 @@ fn check_pools(key: &'static str, pools: Vec<PathBuf>) -> Result<Vec<PathBuf>, C
 }
 
 /// The canonical form of a path, as far as the path exists.
-fn real_path(path: &Path) -> PathBuf {
+pub fn real_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     path.canonicalize().unwrap_or_else(|_| {
         let folder = path.parent().and_then(|folder| folder.canonicalize().ok());

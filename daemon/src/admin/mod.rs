@@ -8,6 +8,7 @@ mod ancestry;
 mod change;
 mod diagnostics;
 mod errors;
+mod in_sync;
 mod leases;
 mod nodes;
 mod pools;
@@ -28,6 +29,7 @@ use ballast_api::v1::admin_server::AdminServer;
 pub use access::Access;
 pub use change::CHANGES;
 pub use diagnostics::Diagnostics;
+pub use in_sync::check_in_sync;
 use service::Service;
 
 use crate::gate::Gate;

@@ -557,6 +557,7 @@ impl Admin for Service {
             reason: ready.err().unwrap_or_default(),
             node: self.access.node().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            waits_to_join: self.access.joining.waits(),
         }))
     }
 }

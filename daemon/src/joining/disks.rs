@@ -33,8 +33,15 @@ pub(super) fn missing(settings: &Settings) -> Vec<usize> {
     (0..settings.shards.len()).filter(|&it| owner(&settings.shards[it]).is_none()).collect()
 }
 
+/// Fails if a shard's entry has a pattern that does not lead to one disk.
+pub fn check_is_matched(settings: &Settings, shard: usize) -> Result<(), DaemonError> {
+    let Some(problem) = settings.new_pools[shard].unmatched.clone() else { return Ok(()) };
+    Err(DaemonError::Unmatched { pattern: settings.shards[shard].pool.clone(), problem })
+}
+
 /// Fails unless a shard's pool may be made without a command that names the disk.
 pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonError> {
+    check_is_matched(settings, shard)?;
     let (config, create) = (&settings.shards[shard], settings.new_pools[shard].create);
     let path = &config.pool;
     let refuse = |problem: String| Err(DaemonError::NotFormatted { path: path.clone(), problem });
@@ -52,8 +59,8 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
         (false, Some(_)) => return refuse("its directory is missing: mount or make it".into()),
         (false, None) => return refuse("it is not there: attach it, or correct its path".into()),
         (true, _) => {
-            if let Some(problem) = obstacle(path, create.is_some())? {
-                return refuse(problem);
+            if let Some(Obstacle { what, remedy }) = obstacle(path, create.is_some())? {
+                return refuse(format!("{what}; {remedy}"));
             }
         }
     }
@@ -61,36 +68,50 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
     Ok(checked.map_err(DaemonError::system("start a shard"))??)
 }
 
-/// Why an existing disk or file is not formatted, with the remedy.
-fn obstacle(path: &Path, was_to_be_new: bool) -> Result<Option<String>, DaemonError> {
-    const REMEDY: &str = "if nobody needs that, run `ballastd format`, or zero the disk";
-    if sysfs_folder(path).is_some_and(|it| is_on_a_volume(&it)) {
-        return Ok(Some("it is an attached volume, or lies on one: name a local disk".into()));
+/// Why an existing disk or file is not formatted.
+pub(super) struct Obstacle {
+    pub what: String,
+    remedy: &'static str,
+}
+
+pub(super) fn obstacle(path: &Path, was_to_be_new: bool) -> Result<Option<Obstacle>, DaemonError> {
+    const DESTROY: &str = "if nobody needs that, run `ballastd format`, or zero the disk";
+    let found = |what: String, remedy| Ok(Some(Obstacle { what, remedy }));
+    if is_attached(path) {
+        return found("it is an attached volume, or lies on one".into(), "name a local disk");
     }
     if let holds @ (Holds::Pool { .. } | Holds::Remains) = wipe::look(path)? {
-        return Ok(Some(format!(
-            "it holds {}: check `cluster` and the path",
-            wipe::describe(&holds)
-        )));
+        return found(
+            format!("it holds {}", wipe::describe(&holds)),
+            "check `cluster` and the path",
+        );
     }
     if was_to_be_new {
-        return Ok(Some("a file of that name exists, and is no pool: move it away".into()));
+        return found("a file of that name exists, and is no pool".into(), "move it away");
     }
     match wipe::probe(path) {
         Ok(None) => {}
-        Ok(Some(found)) => return Ok(Some(format!("it holds {found}; {REMEDY}"))),
+        Ok(Some(signature)) => return found(format!("it holds {signature}"), DESTROY),
         Err(error) => {
-            return Ok(Some(format!("blkid can't check it ({error}): install util-linux")));
+            return found(format!("blkid can't check it ({error})"), "install util-linux");
         }
     }
     let looked = LinuxShard::run(async |env| is_empty(&env, path).await);
-    let is_empty = looked.flatten().map_err(DaemonError::file("open and read", path))?;
-    Ok((!is_empty).then(|| format!("it holds data, or what is left of a pool; {REMEDY}")))
+    match looked.flatten().map_err(DaemonError::file("open and read", path))? {
+        true => Ok(None),
+        false => found("it holds data, or what is left of a pool".into(), DESTROY),
+    }
 }
 
-fn sysfs_folder(path: &Path) -> Option<PathBuf> {
+/// Whether a disk is a volume of Ballast, or lies on one.
+pub(super) fn is_attached(path: &Path) -> bool {
+    sysfs_folder(path).is_some_and(|it| is_on_a_volume(&it))
+}
+
+/// A block device's folder, without symbolic links: that of a partition lies in its disk's.
+pub(super) fn sysfs_folder(path: &Path) -> Option<PathBuf> {
     let device = fs::metadata(path).ok().filter(|it| it.file_type().is_block_device())?.rdev();
-    Some(format!("/sys/dev/block/{}:{}", major(device), minor(device)).into())
+    fs::canonicalize(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()
 }
 
 /// Whether a device is one that hosts attach, a partition of one, or mapped over one.

@@ -2,7 +2,9 @@
 //! waits. Only an administrator's request makes a new cluster.
 
 pub mod disks;
+mod matching;
 
+use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -13,11 +15,16 @@ use ballast_node::offline::join::{self, Grant};
 use ballast_node::offline::trial::{Trial, try_start};
 use tokio::sync::{oneshot, watch};
 
+use crate::cli::Overrides;
+use crate::config::ConfigError;
 use crate::error::DaemonError;
 use crate::settings::Settings;
 
 /// Pause between two attempts to join.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// Why a node has no id before it has looked at its disks.
+const STARTING: &str = "the node is starting";
 
 const AWAITS_COMMAND: &str = "its file does not allow formatting: run `ballastd format`, or set \
     `format = true` in [[disks]]. Only if the cluster is new, run `ballastctl cluster create`";
@@ -38,7 +45,7 @@ impl Joining {
     pub fn start(settings: &Settings) -> (Self, oneshot::Receiver<DaemonError>) {
         let first = settings.first();
         let listed = first.lists_nodes().then_some(first.node);
-        let (tell, id) = watch::channel(listed.ok_or_else(|| "the node is starting".to_owned()));
+        let (tell, id) = watch::channel(listed.ok_or_else(|| STARTING.to_owned()));
         let ((requests, asked), (fail, failed)) = (mpsc::sync_channel(1), oneshot::channel());
         if listed.is_none() {
             let settings = settings.clone();
@@ -53,6 +60,11 @@ impl Joining {
     /// The node's id, or why it has none yet.
     pub fn id(&self) -> Result<NodeId, String> {
         self.id.borrow().clone()
+    }
+
+    /// Whether the node has found that it has no pool.
+    pub fn waits(&self) -> bool {
+        self.id().is_err_and(|why| why != STARTING)
     }
 
     /// Waits for the node's id; for ever, if it gets none.
@@ -76,6 +88,16 @@ impl Joining {
             Err(_) => self.id().map(|_| false),
         }
     }
+}
+
+/// A node's settings, with the disks that its patterns lead to on this machine.
+///
+/// # Errors
+/// [`ConfigError`].
+pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
+    let mut settings = Settings::load(path, overrides)?;
+    matching::choose_disks(&mut settings);
+    Ok(settings)
 }
 
 /// Takes the id of a node with `join` from any of its pools. Returns whether it has an id.

@@ -17,12 +17,14 @@ use crate::config::{ConfigError, ConfigFile, DiskEntry};
 const POOL_FILE: &str = "pool";
 
 /// How a missing pool is made.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct NewPool {
     /// As a new file of this many bytes.
     pub create: Option<u64>,
     /// Without a command.
     pub by_itself: bool,
+    /// For an entry with `match`: why it has no disk. The pool's path is the pattern until it has.
+    pub unmatched: Option<String>,
 }
 
 /// The node, with the id 0.
@@ -95,17 +97,21 @@ pub(super) fn disks(file: &ConfigFile) -> Result<(Vec<PathBuf>, Vec<NewPool>), C
 }
 
 fn disk(entry: &DiskEntry) -> Result<(PathBuf, NewPool), ConfigError> {
-    let (path, create) = match (&entry.path, &entry.directory, entry.size) {
-        (Some(path), None, None) => (path.clone(), None),
-        (None, Some(directory), Some(size)) => (directory.join(POOL_FILE), Some(size.0)),
-        _ => {
-            return setting(
-                "disks",
-                "needs either `path`, or `directory` and `size`, in each entry",
-            );
+    let new = NewPool { by_itself: entry.format, ..NewPool::default() };
+    match (&entry.path, &entry.pattern, &entry.directory, entry.size) {
+        (Some(path), None, None, None) => Ok((path.clone(), new)),
+        (None, Some(pattern), None, None) => match glob::Pattern::new(pattern) {
+            Ok(_) => {
+                let unmatched = Some("no disk was looked for".to_owned());
+                Ok((pattern.into(), NewPool { unmatched, ..new }))
+            }
+            Err(error) => setting("disks", format!("has the pattern {pattern:?}: {}", error.msg)),
+        },
+        (None, None, Some(directory), Some(size)) => {
+            Ok((directory.join(POOL_FILE), NewPool { create: Some(size.0), ..new }))
         }
-    };
-    Ok((path, NewPool { create, by_itself: entry.format }))
+        _ => setting("disks", "needs `path`, `match`, or `directory` and `size` in each entry"),
+    }
 }
 
 #[cfg(test)]
@@ -143,6 +149,8 @@ mod tests {
             ("\"a\"", "\"A_1\"", "lowercase"),
             ("\"127.0.0.1:7430\"", "", "must have addresses"),
             ("size = \"1GiB\"", "", "`directory` and `size`"),
+            ("size = \"1GiB\"", "match = \"/dev/sd*\"", "`directory` and `size`"),
+            ("directory = \"/data\"\nsize = \"1GiB\"", "match = \"/dev/[a\"", "has the pattern"),
         ] {
             let error = check(from, to).unwrap_err();
             assert!(error.contains(words), "{error}");

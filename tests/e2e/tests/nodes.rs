@@ -131,6 +131,39 @@ fn a_disk_that_holds_anything_is_not_formatted() {
     is_refused("cluster 0f2b5c3e");
 }
 
+/// The guide's file, with a pattern for each pool.
+fn with_patterns(plain: &Plain, patterns: &[&str]) -> String {
+    let entries = patterns.iter().map(|it| format!("match = {it:?}\nformat = true\n"));
+    let entries = Vec::from_iter(entries).join("[[disks]]\n");
+    let file = shared_file(plain).replace("size = ", "# ").replace("format = true", "");
+    file.replace("directory = \".\"", &format!("{entries}#"))
+}
+
+#[test]
+fn a_pattern_never_chooses_between_disks() {
+    let plain = Plain::described("patterns", 1);
+    let mut shell = shell(&plain, 1);
+    let file = with_patterns(&plain, &["../disk-*"]).replace("0f2b5c3e", "11111111");
+    let mut is_refused = |change: &str, words: &str| {
+        shell.run(change);
+        let before = shell.run("cksum disk-* || true");
+        let said =
+            shell.run_failing(&format!("timeout 60 ballastd {}", line(&plain, 1, "run", &file)));
+        assert!(said.contains(words), "{said}");
+        assert_eq!(shell.run("cksum disk-* || true"), before);
+    };
+    is_refused("true", "no free local disk has such a name");
+    is_refused("truncate -s 128M disk-a && /sbin/mkswap -q disk-a", "disk-a: it holds TYPE=swap");
+    is_refused("truncate -s 2M disk-b", "too few for a pool");
+    is_refused("truncate -s 128M disk-c disk-d", "several disks are empty");
+    plain.format(1, &[]);
+    is_refused("mv pool-1 disk-d", "holds a pool of cluster 0f2b5c3e");
+    is_refused(
+        "head -c 8 disk-d >start && mv start disk-d && truncate -s 128M disk-d",
+        "what is left",
+    );
+}
+
 mod long {
     use ballast_e2e::cluster::{Cluster, Options};
 
@@ -179,6 +212,47 @@ mod long {
         shell.run(&format!("ballastd {}", line(&plain, 3, "format", &file)));
         start(&mut plain, 3);
         plain.wait_well(1, 3);
+    }
+
+    #[test]
+    fn a_pattern_finds_its_pool_under_any_name_and_beside_a_later_entry() {
+        let mut plain = Plain::described("patterns-again", 0);
+        let mut shell = shell(&plain, 1);
+        shell.run("truncate -s 128M disk-b && ln -s disk-b disk-same");
+        let file = with_patterns(&plain, &["../disk-*"]);
+        start_with(&mut plain, 1, &file);
+        until_it_says(&plain, 1, "ballastctl cluster create");
+        plain.say(1, "cluster create");
+        plain.create(1, "db", "1");
+        plain.io(1, "db", "write -P 7 0 1M");
+        shell.run("rm disk-same && mv disk-b disk-z && truncate -s 128M disk-a disk-new");
+        let file = with_patterns(&plain, &["../disk-*", "../disk-n*"]);
+        shell.run(&format!("ballastd {}", line(&plain, 1, "format --shard 1", &file)));
+        for (change, pools) in [("true", "2 of 2 ok"), ("mv disk-new away", "1 of 2 ok")] {
+            plain.stop(1);
+            shell.run(change);
+            start_with(&mut plain, 1, &file);
+            plain.wait_status(1, pools);
+            plain.io(1, "db", "read -P 7 0 1M");
+        }
+        shell.run("cmp -n 128M disk-a /dev/zero");
+    }
+
+    #[test]
+    fn an_empty_partition_matches_only_without_its_disk() {
+        let plain = Plain::described("partitions", 0);
+        let script = |pattern: &str| {
+            let check = line(&plain, 1, "check", &with_patterns(&plain, &[pattern]));
+            format!(
+                "echo table >disk && truncate -s 256M disk && loop=$(losetup --find --show --partscan disk) && {{
+                addpart $loop 1 2048 262144 && ln -sf $loop by-id && ln -sf ${{loop}}p1 by-id-part1 && ballastd {check}
+                losetup --detach $loop; }}"
+            )
+        };
+        let said = shell(&plain, 1).run(&script("../by-id*"));
+        assert!(said.contains("none is empty") && !said.contains("part1"), "{said}");
+        let said = shell(&plain, 1).run(&script("../by-id-part*"));
+        assert!(said.contains("by-id-part1: no pool yet"), "{said}");
     }
 
     #[test]

@@ -583,6 +583,12 @@ impl Admin for Fixture {
 
     async fn health(&self, _: Request<v1::HealthRequest>) -> Answer<v1::HealthResponse> {
         let (ready, reason, version) = (true, String::new(), "0.1.0".to_owned());
-        Ok(Response::new(v1::HealthResponse { ready, reason, node: 1, version }))
+        Ok(Response::new(v1::HealthResponse {
+            ready,
+            reason,
+            node: 1,
+            version,
+            waits_to_join: false,
+        }))
     }
 }
