@@ -11,6 +11,7 @@ copies=$root/deploy/helm/copies
 originals=(
     kubernetes/{rbac,ballastd,csidriver,csi-controller,csi-node,storageclasses}.yaml
     snapshots/{rbac,csi-snapshotter,snapshotclass}.yaml
+    snapshot-controller/{crds,controller}.yaml
     file-pools/ballastd.yaml
     prometheus/ballast-alerts.yaml
 )

@@ -23,7 +23,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 kubernetes=v1.34.4
 packages=(containerd runc containernetworking-plugins debootstrap tini openssl jq binutils iproute2 busybox-static)
 parts=(etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl)
-own=(ballastd ballastctl ballast-inspect ballast-csi)
+own=(ballastd ballastctl ballast-inspect ballast-csi ballast-operator)
 
 log() { printf 'kubernetes: %s\n' "$*" >&2; }
 

@@ -26,9 +26,10 @@ spec:
         - {name: dev, mountPath: /dev}
         - {name: rescue, mountPath: /mnt/rescue}
   volumes:
-    # For `ballastd recover`.
+    # For `ballastd recover`. The nodes' files are in the first if the operator writes them.
     - name: config
-      configMap: {name: ballast}
+      projected:
+        sources: [{configMap: {name: ballast-cluster, optional: true}}, {configMap: {name: ballast}}]
     # The disk with the pool.
     - name: dev
       hostPath: {path: /dev, type: Directory}

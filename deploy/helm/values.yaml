@@ -1,14 +1,21 @@
-# helm install ballast deploy/helm --namespace ballast-system --values FILE
-# See docs/guide/install.md. `cluster`, `nodes` and the image's name are required, and unknown
-# values are rejected. Changes to `nodes`, `settings`, `metrics`, `nvme` and `logLevel` need a
-# restart: delete the ballastd pods one at a time, and wait for `ballastctl status` to report ok in
-# between. Or set `restartOnChange`.
+# docs/guide/install.md has the commands. The image's name is required, and so is one of `disks`,
+# `directory` and `nodes`. Unknown values are rejected.
 
-# The cluster's id. Generate it once with uuidgen, and never change it.
+# A pattern for each pool of a node, such as /dev/disk/by-id/nvme-*. A node that joins FORMATS the
+# one empty disk that matches, and leaves all others alone. The order never changes.
+disks: []
+
+# Instead of `disks`: a folder on each node, and the size of the pool's file in it, such as 100GiB.
+# ballastd needs no privileged container then.
+directory: ""
+size: ""
+
+# The cluster's id, which never changes. With `disks` or `directory`, leave it empty for a new
+# cluster, and give it to take up pools that exist. With `nodes`, generate it once with uuidgen.
 cluster: ""
 
-# One, three or five storage nodes, each with its name in Kubernetes and the address at which peers
-# and hosts reach it. Ids and names never change. For example:
+# Instead of `disks`: all storage nodes, each with its name in Kubernetes and the address at which
+# peers and hosts reach it (docs/guide/listed-nodes.md). Ids and names never change. For example:
 #   - id: 1
 #     name: node-a
 #     address: 10.0.0.1
@@ -21,8 +28,8 @@ nodes: []
 # must then be its InternalIP. Use 0.0.0.0 if storage has a network of its own.
 metrics: ""
 
-# Whether the nodes also serve NVMe/TCP, on port 4420. Nodes of release 0.0.1 do not start with this
-# setting, so update them all first.
+# Whether `nodes` also serve NVMe/TCP, on port 4420; with `disks` or `directory` all do. Nodes of
+# release 0.0.1 do not start with this setting, so update them all first.
 nvme: false
 
 # error, warn, info, debug or trace. Empty: info.
@@ -42,17 +49,18 @@ image: {name: registry.example/ballast, tag: "", pullSecrets: []}
 # Where the images of Kubernetes' sidecars come from.
 sidecars: registry.k8s.io/sig-storage
 
-# Whether pools are files below /var/lib/ballast instead of disks: ballastd needs no privileged
-# container then.
+# Whether the pools of `nodes` or `disks` are files below /var/lib/ballast: ballastd needs no
+# privileged container then.
 filePools: false
 
-# Whether VolumeSnapshots are served, with the VolumeSnapshotClass ballast. The cluster needs the
-# snapshot API first: its distribution's, or deploy/snapshot-controller. The chart never installs or
-# removes that API.
+# Whether VolumeSnapshots are served, with the VolumeSnapshotClass ballast. true needs a cluster that
+# has the snapshot API. with-api is for one that has none: it adds the definitions, which are never
+# removed, and a snapshot controller.
 snapshots: false
 
-# Replaces ballastd's resources as a whole, which are 1 CPU and 3Gi of memory. Add 768Mi for
-# each further pool (docs/guide/memory.md). To change only one, use pods.storage.resources.
+# Replaces ballastd's resources as a whole, which are 1 CPU and 3Gi of memory, and 768Mi more for
+# each further entry of `disks`. Add as much for other further pools (docs/guide/memory.md). To
+# change only one, use pods.storage.resources.
 resources: {}
 
 # The StorageClass for claims that name none: ballast or ballast-retain. If empty, neither.
@@ -73,6 +81,7 @@ kubeletDir: /var/lib/kubelet
 #     priorityClassName: storage          # the same; "" for none
 #     resources: {requests: {cpu: 250m}}  # of Ballast's own container
 # A resource that is named gets only the request and limit given here. The others keep theirs.
+# The operator is scheduled like the controller, and the snapshot controller like the snapshotter.
 pods: {}
 
 # Whether to make the ResourceQuota without which GKE refuses the system priority classes.
@@ -90,6 +99,7 @@ controllers: 2
 # Prometheus selects such objects.
 prometheus: {podMonitor: false, rules: false, labels: {}}
 
-# Whether an upgrade that changes the configuration replaces the pods that read it. As with a new
-# image, ballastd's go one at a time, a minute apart, without waiting for replicas to catch up.
+# With `nodes`: whether an upgrade that changes the configuration replaces the pods that read it. As
+# with a new image, ballastd's go one at a time, a minute apart, without waiting for replicas to
+# catch up. With `disks` or `directory` they are always replaced, each once the last is in sync.
 restartOnChange: false

@@ -1,4 +1,4 @@
-# kubectl apply -k deploy/kubernetes        (docs/guide/install.md; change config.yaml first)
+# kubectl apply -k deploy/kubernetes        (docs/guide/listed-nodes.md; change config.yaml first)
 # Each file is plain YAML and can be applied by itself, in this order.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

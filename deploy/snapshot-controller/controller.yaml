@@ -1,4 +1,4 @@
-# kubectl apply -f deploy/snapshot-controller/controller.yaml        (docs/guide/install.md; crds.yaml first)
+# kubectl apply -f deploy/snapshot-controller/controller.yaml        (docs/guide/listed-nodes.md; crds.yaml first)
 # Kubernetes' snapshot controller, only for a cluster that has none. It serves every CSI driver of
 # the cluster, so it lives in kube-system and stays when Ballast is uninstalled.
 apiVersion: v1

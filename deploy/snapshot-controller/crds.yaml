@@ -1,4 +1,4 @@
-# kubectl create -f deploy/snapshot-controller/crds.yaml        (docs/guide/install.md)
+# kubectl create -f deploy/snapshot-controller/crds.yaml        (docs/guide/listed-nodes.md)
 # The snapshot API, version 1, only for a cluster that has none. `create` fails where it exists,
 # whereas `apply` would overwrite what a distribution manages. Deleting these definitions deletes
 # every VolumeSnapshot of every driver.

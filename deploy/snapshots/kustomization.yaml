@@ -1,4 +1,4 @@
-# kubectl apply -k deploy/snapshots        (docs/guide/install.md)
+# kubectl apply -k deploy/snapshots        (docs/guide/listed-nodes.md)
 # Adds VolumeSnapshots to an installation. The cluster needs the snapshot API first: its
 # distribution's, or deploy/snapshot-controller. Nothing here changes an object of
 # deploy/kubernetes.

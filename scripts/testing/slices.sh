@@ -4,33 +4,35 @@
 
 slices=(
     simulator processes kubernetes seeds faults conformance fuzz csi kubernetes-faults guest conformance-multi release
-    sources packages long-run volumes
+    sources packages long-run volumes kubernetes-life
 )
+of_kubernetes=(kubernetes kubernetes-faults kubernetes-life conformance conformance-multi)
 
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
     case $1 in
-        docs/guide/*) echo processes faults csi guest sources packages kubernetes kubernetes-faults ;;
+        docs/guide/*) echo processes faults csi guest sources packages kubernetes kubernetes-faults kubernetes-life ;;
         *.md) ;;
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
-        crates/attach/* | csi-shim/*) echo csi guest kubernetes kubernetes-faults conformance conformance-multi ;;
+        crates/attach/* | crates/kubernetes/* | csi-shim/*) echo csi guest "${of_kubernetes[@]}" ;;
+        crates/operator/* | scripts/image.sh) echo kubernetes-life kubernetes-faults ;;
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
         deploy/udev/*) echo guest ;;
         deploy/prometheus/*) echo simulator sources ;;
-        deploy/*) echo sources kubernetes kubernetes-faults conformance conformance-multi ;;
+        deploy/*) echo sources "${of_kubernetes[@]}" ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
         crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;
         raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes long-run ;;
         crates/env/src/linux/*) echo faults processes release ;;
         tools/src/bin/ballastctl/map.rs) echo csi guest ;;
-        crates/api/* | daemon/* | tools/*) echo processes faults ;;
+        crates/api/* | crates/pattern/* | daemon/* | tools/*) echo processes faults ;;
         crates/*) echo simulator seeds faults ;;
         tests/sim/*) echo simulator seeds ;;
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi ;;
-        tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo kubernetes kubernetes-faults conformance conformance-multi ;;
-        scripts/helm.sh | scripts/chart.sh) echo kubernetes-faults ;;
-        tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults ;;
+        tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo "${of_kubernetes[@]}" ;;
+        scripts/helm.sh | scripts/chart.sh) echo kubernetes-faults kubernetes-life ;;
+        tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults kubernetes-life ;;
         tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
         tests/e2e/tests/*csi*) echo csi ;;
         tests/e2e/tests/*chart* | tests/e2e/tests/deploy.rs) echo sources ;;
@@ -111,7 +113,9 @@ on_kubernetes() {
 
 kubernetes_faults=(kubelet-gone all-killed installed-again power-loss)
 
-run_kubernetes() { on_kubernetes kubernetes kubernetes "${kubernetes_faults[@]/#/--skip=}"; }
+run_kubernetes() { on_kubernetes kubernetes kubernetes "${kubernetes_faults[@]/#/--skip=}" --skip=life-; }
+
+run_kubernetes_life() { on_kubernetes kubernetes-life kubernetes life-; }
 
 run_kubernetes_faults() { on_kubernetes kubernetes-faults kubernetes "${kubernetes_faults[@]}" nothing-left; }
 

@@ -2,14 +2,30 @@
 {{- define "ballast.adapt" -}}
 {{- $object := .object -}}
 {{- $values := .root.Values -}}
-{{- $image := printf "%s:%s" $values.image.name ($values.image.tag | default .root.Chart.AppVersion) -}}
 {{- $namespace := .root.Release.Namespace -}}
 {{- if $object.metadata.namespace }}{{ $_ := set $object.metadata "namespace" $namespace }}{{ end -}}
 {{- range $object.subjects }}{{ $_ := set . "namespace" $namespace }}{{ end -}}
 {{- if and (eq $object.kind "StorageClass") (eq $object.metadata.name $values.defaultStorageClass) -}}
 {{- $_ := set $object.metadata "annotations" (dict "storageclass.kubernetes.io/is-default-class" "true") -}}
 {{- end -}}
-{{- with dig "spec" "template" "spec" dict $object -}}
+{{- include "ballast.images" . -}}
+{{- if and (eq $object.kind "DaemonSet") (eq $object.metadata.name "ballastd") -}}
+{{- include "ballast.storage" . -}}
+{{- end -}}
+{{- if include "ballast.hasOperator" .root }}{{ include "ballast.operatorFiles" . }}{{ end -}}
+{{- include "ballast.modules" . -}}
+{{- include "ballast.pod" . -}}
+{{- include "ballast.counts" . -}}
+{{- include "ballast.metrics" . -}}
+{{- include "ballast.checksum" . -}}
+{{- include "ballast.snapshotApi" . -}}
+{{- end -}}
+
+{{- /* Applies `image` and `sidecars`. */ -}}
+{{- define "ballast.images" -}}
+{{- $values := .root.Values -}}
+{{- $image := printf "%s:%s" $values.image.name ($values.image.tag | default .root.Chart.AppVersion) -}}
+{{- with dig "spec" "template" "spec" dict .object -}}
 {{- range concat (.initContainers | default list) .containers -}}
 {{- $_ := set . "image" (eq .image "ballast" | ternary $image (replace "registry.k8s.io/sig-storage" $values.sidecars .image)) -}}
 {{- end -}}
@@ -17,14 +33,6 @@
 {{- range $values.image.pullSecrets }}{{ $secrets = append $secrets (dict "name" .) }}{{ end -}}
 {{- if $secrets }}{{ $_ := set . "imagePullSecrets" $secrets }}{{ end -}}
 {{- end -}}
-{{- if and (eq $object.kind "DaemonSet") (eq $object.metadata.name "ballastd") -}}
-{{- include "ballast.storage" . -}}
-{{- end -}}
-{{- include "ballast.modules" . -}}
-{{- include "ballast.pod" . -}}
-{{- include "ballast.counts" . -}}
-{{- include "ballast.metrics" . -}}
-{{- include "ballast.checksum" . -}}
 {{- end -}}
 
 {{- /* The same for the pod of the storage nodes. */ -}}
@@ -32,8 +40,9 @@
 {{- $pod := .object.spec.template.spec -}}
 {{- $container := first $pod.containers -}}
 {{- with .root.Values.resources }}{{ $_ := set $container "resources" . }}{{ end -}}
-{{- if .root.Values.filePools -}}
-{{- $patch := (fromYaml (.root.Files.Get "copies/file-pools/ballastd.yaml")).spec.template.spec -}}
+{{- if or .root.Values.filePools .root.Values.directory -}}
+{{- $folder := .root.Values.directory | default "/var/lib/ballast" | clean -}}
+{{- $patch := (.root.Files.Get "copies/file-pools/ballastd.yaml" | replace "/var/lib/ballast" $folder | fromYaml).spec.template.spec -}}
 {{- $changed := first $patch.containers -}}
 {{- $_ := mergeOverwrite $container.securityContext $changed.securityContext -}}
 {{- $mounts := dict "all" $container.volumeMounts "patch" $changed.volumeMounts "key" "mountPath" -}}
@@ -66,8 +75,10 @@
 
 {{- /* Applies `pods`. */ -}}
 {{- define "ballast.pod" -}}
-{{- $parts := dict "ballastd" "storage" "ballast-csi-node" "nodePlugin" "ballast-csi-controller" "controller" "ballast-csi-snapshotter" "snapshotter" -}}
+{{- $parts := dict "ballastd" "storage" "ballast-csi-node" "nodePlugin" "ballast-csi-controller" "controller" "ballast-csi-snapshotter" "snapshotter" "ballast-snapshot-controller" "snapshotter" "ballast-operator" "controller" -}}
 {{- $given := dig "pods" (get $parts .object.metadata.name) dict .root.Values.AsMap | deepCopy -}}
+{{- /* These two only run where the others do. */ -}}
+{{- if has .object.metadata.name (list "ballast-operator" "ballast-snapshot-controller") }}{{ $_ := unset $given "resources" }}{{ end -}}
 {{- with $pod := dig "spec" "template" "spec" dict .object -}}
 {{- $_ := mergeOverwrite $pod (pick $given "nodeSelector" "affinity") -}}
 {{- range $key, $value := pick $given "tolerations" "priorityClassName" }}{{ $_ := set $pod $key $value }}{{ end -}}
@@ -111,5 +122,25 @@
 {{- $data := (include (print .root.Template.BasePath "/config.yaml") .root | fromYaml).data -}}
 {{- $sum := eq .object.metadata.name "ballastd" | ternary $data $data.endpoints | toJson | sha256sum -}}
 {{- $_ := mergeOverwrite .object.spec.template.metadata (dict "annotations" (dict "ballast.storage/configuration" $sum)) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Applies `snapshots: with-api`. */ -}}
+{{- define "ballast.snapshotApi" -}}
+{{- if eq (toString .root.Values.snapshots) "with-api" -}}
+{{- $metadata := .object.metadata -}}
+{{- if eq .object.kind "CustomResourceDefinition" -}}
+{{- /* Deleting one would delete the snapshots of every driver. */ -}}
+{{- $_ := set $metadata.annotations "helm.sh/resource-policy" "keep" -}}
+{{- $_ := set $metadata.annotations "argocd.argoproj.io/sync-options" "Prune=false,Delete=false" -}}
+{{- else if eq .object.kind "VolumeSnapshotClass" -}}
+{{- /* Helm can make it only once its kind exists. With the release's marks, `snapshots: true` can take it over. */ -}}
+{{- $_ := set $metadata.annotations "helm.sh/hook" "post-install,post-upgrade,post-rollback" -}}
+{{- $_ := merge $metadata.annotations (dict "meta.helm.sh/release-name" .root.Release.Name "meta.helm.sh/release-namespace" .root.Release.Namespace) -}}
+{{- $_ := set $metadata "labels" (dict "app.kubernetes.io/managed-by" "Helm") -}}
+{{- else if and (eq .object.kind "Deployment") (eq $metadata.name "ballast-csi-controller") -}}
+{{- /* The provisioner looks for the API only at its start. */ -}}
+{{- $_ := mergeOverwrite .object.spec.template.metadata (dict "annotations" (dict "ballast.storage/snapshots" "with-api")) -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}

@@ -1,5 +1,5 @@
-{{- /* What deploy/kubernetes/config.yaml is without Helm, from the list of nodes. */ -}}
-{{- if gt (len .Values.nodes) 100 }}
+{{- /* What deploy/kubernetes/config.yaml is without Helm, from the list of nodes. Without such a list, the operator's settings. */ -}}
+{{- if gt (len (.Values.nodes | default list)) 100 }}
 {{- fail (printf "nodes: a cluster has 1 to 100 storage nodes, not %d" (len .Values.nodes)) }}
 {{- end }}
 {{- $endpoints := list }}
@@ -12,8 +12,12 @@ metadata:
   name: ballast
   namespace: {{ .Release.Namespace }}
 data:
+  {{- if include "ballast.hasOperator" . }}
+  {{- include "ballast.operatorSettings" . | nindent 2 }}
+  {{- else }}
   endpoints: {{ join "," $endpoints }}
   {{- range .Values.nodes }}
   {{ printf "%s.toml" .name | toJson }}: |
     {{- include "ballast.node" (dict "node" . "values" $.Values) | trim | nindent 4 }}
+  {{- end }}
   {{- end }}

@@ -1,13 +1,19 @@
 {{- /* The objects of the manifests, which describe them for both ways to install. */ -}}
 {{- $files := list }}
 {{- range list "rbac" "ballastd" "csidriver" "csi-controller" "csi-node" "storageclasses" }}
-{{- $files = append $files (printf "kubernetes/%s.yaml" .) }}
+{{- $files = append $files (printf "copies/kubernetes/%s.yaml" .) }}
+{{- end }}
+{{- if include "ballast.hasOperator" . }}
+{{- $files = append $files "files/operator.yaml" }}
 {{- end }}
 {{- if .Values.snapshots }}
-{{- $files = concat $files (list "snapshots/rbac.yaml" "snapshots/csi-snapshotter.yaml" "snapshots/snapshotclass.yaml") }}
+{{- $files = concat $files (list "copies/snapshots/rbac.yaml" "copies/snapshots/csi-snapshotter.yaml" "copies/snapshots/snapshotclass.yaml") }}
+{{- end }}
+{{- if eq (toString .Values.snapshots) "with-api" }}
+{{- $files = concat $files (list "copies/snapshot-controller/crds.yaml" "copies/snapshot-controller/controller.yaml") }}
 {{- end }}
 {{- range $file := $files }}
-{{- range $text := regexSplit "(?m)^---\\n" ($.Files.Get (print "copies/" $file)) -1 }}
+{{- range $text := regexSplit "(?m)^---\\n" ($.Files.Get $file) -1 }}
 {{- $object := replace "/var/lib/kubelet" ($.Values.kubeletDir | default "/var/lib/kubelet" | clean) $text | fromYaml }}
 {{- include "ballast.adapt" (dict "object" $object "root" $) }}
 ---

@@ -1,5 +1,5 @@
 {{- /* Keeps `helm uninstall` from taking the storage away under its users. */ -}}
-{{- define "ballast.guard" -}}
+{{- define "ballast.uninstallCheck" -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -31,6 +31,8 @@ spec:
             - -c
             - |
               if ! leases=$(ballastctl -o json lease list); then
+                # An operator that has created no cluster leaves nothing to ask.
+                case $BALLAST_ENDPOINT in file:*) grep -qsvx new /etc/ballast/stage || exit 0; esac
                 echo "The cluster does not say what is attached. To uninstall anyway, add --no-hooks."
                 exit 1
               fi
@@ -48,7 +50,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
 {{- end -}}
-{{- $object := include "ballast.guard" . | fromYaml }}
+{{- $object := include "ballast.uninstallCheck" . | fromYaml }}
 {{- include "ballast.adapt" (dict "object" $object "root" $) }}
 {{- /* Where the controller runs, the storage nodes can be reached. */ -}}
 {{- $controller := dig "pods" "controller" dict .Values.AsMap | deepCopy }}

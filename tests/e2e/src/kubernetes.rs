@@ -1,6 +1,6 @@
 //! A local Kubernetes cluster with Ballast installed from its manifests.
 //!
-//! There is a control plane and three nodes, each with its own network, mounts and processes, a
+//! There is a control plane and at first three nodes, each with its own network, mounts, processes,
 //! kubelet, containerd, and a loop device for its pool. `scripts/kubernetes.sh` builds the binaries
 //! and images. All nodes share this machine's kernel: `/dev`, loop devices and memory. Tests drive
 //! the cluster only through `kubectl` and `helm`, and inject faults by killing processes.
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -23,11 +24,19 @@ use crate::guide::Shell;
 use crate::repository;
 use crate::scratch::{self, Scratch};
 use control::Control;
-pub use install::{SYSTEM, build_check};
+pub use install::{NEW_TAG, SYSTEM, build_check};
 pub use node::{Node, loop_devices_below};
 
 /// The node names in `deploy/kubernetes/config.yaml`.
 pub const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
+
+/// Further nodes, which a test can [add](Cluster::add_nodes).
+pub const MORE_NODES: [&str; 4] = ["node-d", "node-e", "node-f", "worker"];
+
+/// All nodes that a cluster may have, each with the last part of its address.
+fn all_nodes() -> impl Iterator<Item = (usize, &'static str)> {
+    (1..).zip(NODES.into_iter().chain(MORE_NODES))
+}
 
 /// Polling interval. Each poll runs kubectl, which costs 0.1 s of CPU.
 const POLL: Duration = Duration::from_secs(1);
@@ -48,7 +57,8 @@ pub fn until_true(what: &str, seconds: u64, mut poll: impl FnMut() -> bool) {
 /// The cluster. Dropping it kills its processes and removes its networks and devices.
 #[derive(Debug)]
 pub struct Cluster {
-    nodes: BTreeMap<&'static str, Node>,
+    nodes: BTreeMap<&'static str, OnceLock<Node>>,
+    place: Place,
     control: Control,
     _leftovers: Leftovers,
 }
@@ -97,19 +107,30 @@ impl Cluster {
         make(&place.made, parts);
         let leftovers = Leftovers(place.prefix.clone());
         let control = Control::start(&place);
-        let start = |(number, name)| (name, Node::start(&place, &control, name, number));
-        let nodes = (1..).zip(NODES).map(start).collect();
-        let cluster = Cluster { nodes, control, _leftovers: leftovers };
-        until_true("nodes that are ready", 180, || {
-            cluster.kubectl(&["get", "nodes", "--no-headers"]).matches(" Ready").count() == 3
-        });
+        let nodes = all_nodes().map(|(_, name)| (name, OnceLock::new())).collect();
+        let cluster = Cluster { nodes, place, control, _leftovers: leftovers };
+        cluster.add_nodes(&NODES);
         cluster
+    }
+
+    /// Starts nodes that have never run, and waits until they are ready. They die with this thread.
+    ///
+    /// # Panics
+    /// When one does not come up.
+    pub fn add_nodes(&self, names: &[&str]) {
+        for (number, name) in all_nodes().filter(|(_, name)| names.contains(name)) {
+            self.nodes[name].get_or_init(|| Node::start(&self.place, &self.control, name, number));
+        }
+        until_true("nodes that are ready", 180, || {
+            let listed = self.try_kubectl(&[&["get", "nodes", "--no-headers"], names].concat());
+            String::from_utf8_lossy(&listed.stdout).matches(" Ready").count() == names.len()
+        });
     }
 
     /// Stops the cluster and keeps its logs, but deletes the nodes' gigabytes of data.
     pub fn keep_logs(self, scratch: Scratch) {
         drop(self);
-        for node in NODES {
+        for (_, node) in all_nodes() {
             let _ = std::fs::remove_dir_all(scratch.path().join(node).join("lib"));
             let _ = std::fs::remove_file(scratch.path().join(node).join("disk"));
         }
@@ -117,9 +138,12 @@ impl Cluster {
         std::mem::forget(scratch);
     }
 
-    /// One of [`NODES`].
+    /// A node by its name.
+    ///
+    /// # Panics
+    /// When it was never started.
     pub fn node(&self, name: &str) -> &Node {
-        &self.nodes[name]
+        self.nodes[name].get().expect("it was started")
     }
 
     /// Runs kubectl and returns what it printed.
@@ -172,7 +196,7 @@ impl Cluster {
     /// Kills every process of all nodes and of the control plane, and starts only the control plane
     /// again.
     pub fn black_out(&self) {
-        node::power_off(&self.nodes.values().collect::<Vec<_>>());
+        node::power_off(&self.nodes.values().filter_map(OnceLock::get).collect::<Vec<_>>());
         self.control.power_off();
         self.control.power_on();
     }

@@ -173,7 +173,7 @@ fn commands_of_the_guide_work_or_are_said_to_need_kubernetes() {
                     };
                 }
                 // These need a network or take hours; `ballastd dev` has its own tests.
-                "podman" | "cargo" | "grep" => {}
+                "scripts/image.sh" | "cargo" | "grep" => {}
                 // `tests/e2e/tests/package.rs` covers the steps for plain hosts.
                 "scripts/package.sh" | "apt" | "systemctl" | "ballastd" => {}
                 _ => panic!("{page}: what is {command:?}?"),
@@ -196,7 +196,8 @@ fn the_image_is_built_by_the_pinned_toolchain_from_programs_that_exist() {
     let channel = channel.expect("it is pinned").trim_matches('"');
     assert!(recipe.contains(&format!("/rust:{channel}-")), "another Rust than {channel}");
     assert!(recipe.contains(&format!("RUSTUP_TOOLCHAIN={channel}\n")));
-    let manifests = ["daemon", "tools", "csi-shim"].map(|it| read(&format!("{it}/Cargo.toml")));
+    let manifests = ["daemon", "tools", "csi-shim", "crates/operator"]
+        .map(|it| read(&format!("{it}/Cargo.toml")));
     let copied: Vec<&str> = recipe
         .split_whitespace()
         .filter_map(|word| word.strip_prefix("/src/target/release/"))

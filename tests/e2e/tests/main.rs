@@ -32,6 +32,7 @@ mod multi_conn;
 mod network;
 mod nodes;
 mod nvme;
+mod operator;
 mod package;
 mod planner;
 mod postgres;

@@ -127,7 +127,7 @@ spec:
           emptyDir: {}
 ---
 # A drain waits until the other pod is up. A drain ignores DaemonSets, so ballastd and the node
-# plugin have no such budget: drain storage nodes one at a time yourself.
+# plugin have no such budget. Only the chart's operator guards the storage nodes.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 
-use super::{NODES, Place, repository, until_true, words};
+use super::{Place, all_nodes, repository, until_true, words};
 use crate::guide::Shell;
 use crate::process::{Running, run};
 
@@ -140,7 +140,7 @@ impl Control {
     }
 
     fn make_users(&self) {
-        let nodes = NODES.map(|name| (format!("system:node:{name}"), "system:nodes"));
+        let nodes = all_nodes().map(|(_, name)| (format!("system:node:{name}"), "system:nodes"));
         let users = USERS.map(|(name, group)| (name.to_owned(), group));
         let mut tokens = String::new();
         for (user, group) in users.into_iter().chain(nodes) {

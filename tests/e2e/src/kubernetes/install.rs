@@ -1,4 +1,4 @@
-//! Installs, updates and uninstalls Ballast with the commands of `docs/guide/install.md`.
+//! Installs, updates and uninstalls Ballast with the commands of the guide.
 //!
 //! Where the guide has its reader edit a file, this edits the cluster's copy of `deploy`.
 
@@ -23,25 +23,29 @@ const INSTALL: u64 = 400;
 const STORAGE: &str = "--selector=app.kubernetes.io/name=ballastd";
 
 /// The second tag that `scripts/kubernetes.sh` gives our image.
-const NEW_TAG: &str = "next";
+pub const NEW_TAG: &str = "next";
 
 fn section(heading: &str) -> Section {
     Section::for_kubernetes("install", heading)
 }
 
-/// The commands of "The cluster", of which no single installation runs all.
+fn listed(heading: &str) -> Section {
+    Section::for_kubernetes("listed-nodes", heading)
+}
+
+/// The commands that install listed nodes, of which no single installation runs all.
 struct Steps {
     label: String,
     kustomize: String,
     helm: [String; 3],
     format: [String; 4],
     skip_backoff: String,
-    checks: [String; 3],
+    checks: [String; 2],
 }
 
 impl Steps {
     fn read() -> Steps {
-        let mut guide = section("The cluster");
+        let mut guide = listed("Install");
         Steps {
             label: guide.take(),
             kustomize: guide.take(),
@@ -84,7 +88,7 @@ impl Cluster {
     }
 
     /// Copies `deploy`, and patches the node driver's manifest and the chart's copy of it.
-    fn copy_deploy(&self) {
+    pub fn copy_deploy(&self) {
         run("cp", &["-a", &path("deploy"), &self.control.file("deploy")]);
         let (driver, patch) =
             ("deploy/kubernetes/csi-node.yaml", read("tests/e2e/kubernetes/csi-node.yaml"));
@@ -110,7 +114,7 @@ impl Cluster {
     /// # Panics
     /// When the cluster has that API already.
     pub fn install_snapshots(&self) {
-        let (mut guide, mut shell) = (section("Snapshots"), self.shell("default"));
+        let (mut guide, mut shell) = (listed("Snapshots"), self.shell("default"));
         let (look, define) = (guide.take(), guide.take());
         let missing = shell.run_failing(&look);
         assert!(missing.contains("NotFound"), "{missing}");
@@ -139,7 +143,7 @@ impl Cluster {
         let file = "deploy/kubernetes/kustomization.yaml";
         let old = concat!("newTag: ", env!("CARGO_PKG_VERSION"));
         self.write(file, &read(file).replace(old, &format!("newTag: {NEW_TAG}")));
-        let [apply, wait, _helm] = section("Update").all();
+        let [apply, wait, _helm] = listed("Update").all();
         let mut shell = self.shell("default");
         shell.run(&apply);
         shell.run(&wait);
@@ -151,12 +155,14 @@ impl Cluster {
         self.uninstall("kubectl delete -k");
     }
 
-    /// Packages the chart with its script, and has Helm render that package.
-    pub fn render_package(&self) -> String {
+    /// Packages the chart with the guide's script, and has Helm render that package. No image can
+    /// be built here, so `podman` only prints its arguments, which come first in the result.
+    pub fn render_package(&self, image: &str) -> String {
         let mut shell = self.shell_with_values("");
-        shell.run(&format!("{} package .", path("scripts/chart.sh")));
+        shell.run("printf '#!/bin/sh\\necho podman $*\\n' >podman && chmod +x podman");
+        let built = shell.run(&format!("PATH=.:$PATH {} {image} .", path("scripts/image.sh")));
         let package = concat!("ballast-", env!("CARGO_PKG_VERSION"), ".tgz");
-        shell.run(&format!("helm template {package} --values my-cluster.yaml"))
+        built + &shell.run(&format!("helm template {package} --values my-cluster.yaml"))
     }
 
     /// Installs with Helm.
@@ -169,14 +175,25 @@ impl Cluster {
 
     /// Updates to another tag and these extra values with Helm, until all storage pods are new.
     pub fn upgrade_chart(&self, values: &str) {
-        let [_apply, _wait, upgrade] = section("Update").all();
+        let [_apply, _wait, upgrade] = listed("Update").all();
         self.shell_with_values(&format!("image: {{tag: {NEW_TAG}}}\n{values}")).run(&upgrade);
         until_true("storage pods with the new image", INSTALL, || self.is_updated());
     }
 
+    /// Takes `nodes` out of the values for `disks`, and waits for the rollout.
+    pub fn change_to_operator(&self) {
+        let values = read("tests/e2e/kubernetes/values.yaml");
+        let (cluster, _nodes) = values.split_once("nodes:").expect("they come last");
+        let mut shell = self.shell("default");
+        shell.write("my-cluster.yaml", &format!("{cluster}disks: [/dev/disk/by-id/nvme-*]\n"));
+        let [_apply, wait, upgrade] = listed("Update").all();
+        shell.run(&upgrade);
+        shell.run(&wait);
+    }
+
     /// What Helm says to an upgrade with `--set` of this, which it must refuse.
     pub fn refused_upgrade(&self, setting: &str) -> String {
-        let [_apply, _wait, upgrade] = section("Update").all();
+        let [_apply, _wait, upgrade] = listed("Update").all();
         self.shell_with_values("").run_failing(&format!("{upgrade} --set '{setting}'"))
     }
 
@@ -190,14 +207,21 @@ impl Cluster {
         reason
     }
 
-    /// Uninstalls with Helm, until the namespace is gone.
+    /// Uninstalls with Helm.
     ///
     /// # Panics
     /// When Helm leaves the driver or its pods' controllers.
     pub fn uninstall_chart(&self) {
         self.uninstall("helm uninstall");
         let kinds = "csidrivers,daemonsets,deployments";
-        assert_eq!(self.kubectl(&["-n", SYSTEM, "get", kinds, "-o", "name"]), "");
+        // Kubernetes deletes the guards a moment after their owner.
+        until_true("the end of all that Helm has made", INSTALL, || {
+            self.kubectl(&["-n", SYSTEM, "get", kinds, "-o", "name"]).is_empty()
+        });
+    }
+
+    /// Deletes what Helm leaves.
+    pub fn delete_namespace(&self) {
         self.uninstall("kubectl delete namespace");
     }
 

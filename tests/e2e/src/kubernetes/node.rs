@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::control::Control;
 use super::leftovers::group_trees;
-use super::{NODES, Place, repository};
+use super::{Place, all_nodes, repository};
 use crate::process::{Running, output, run};
 use crate::wait::{until, until_true};
 
@@ -54,7 +54,7 @@ impl Node {
         let node = Node { name, number, place, folder, access, running };
         node.make_network(control);
         node.make_groups();
-        node.make_disk();
+        node.add_disk("disk", &format!("nvme-example_{number:04}"), DISK_BYTES);
         node.configure();
         node.power_on();
         node
@@ -194,7 +194,7 @@ impl Node {
         run("nsenter", &[&inside, "sysctl", "-qw", "net.ipv4.ip_forward=1"]);
         // Route pod traffic to other nodes' pods, and to the API, through the nodes.
         ip(&control_network, format!("route replace {} via {}", pods(self.number), self.address()));
-        for number in (1..=NODES.len()).filter(|&number| number != self.number) {
+        for number in all_nodes().map(|it| it.0).filter(|&number| number != self.number) {
             ip(&own, format!("route replace {} via {}", pods(number), address_of(number)));
         }
     }
@@ -220,15 +220,31 @@ impl Node {
         }
     }
 
-    /// Creates a loop device under this node's disk name in `deploy/kubernetes/config.yaml`.
-    fn make_disk(&self) {
-        let file = self.file("disk");
+    /// Creates an empty disk with this name in `/dev/disk/by-id`, and returns its device.
+    ///
+    /// # Panics
+    /// When the machine has no loop device to spare.
+    pub fn add_disk(&self, file: &str, name: &str, bytes: u64) -> String {
+        let file = self.file(file);
         let disk = fs::File::create(&file).expect("a file can be made");
-        disk.set_len(DISK_BYTES).expect("it has no bytes yet");
+        disk.set_len(bytes).expect("it has no bytes yet");
         let device = run("losetup", &["--find", "--show", "--direct-io=on", &file]);
-        let link = self.folder.join("by-id").join(format!("nvme-example_{:04}", self.number));
-        let device = device.trim().replacen("/dev/", "../../", 1);
-        std::os::unix::fs::symlink(device, link).expect("a link can be made");
+        let (device, link) = (device.trim(), self.folder.join("by-id").join(name));
+        let target = device.replacen("/dev/", "../../", 1);
+        std::os::unix::fs::symlink(target, link).expect("a link can be made");
+        device.to_owned()
+    }
+
+    /// Puts an empty disk of another name in the place of its own, while it is off.
+    ///
+    /// # Panics
+    /// When that was done before.
+    pub fn swap_disk(&self) {
+        detach(&loop_devices_below(&self.file("disk")));
+        for file in ["disk".to_owned(), format!("by-id/nvme-example_{:04}", self.number)] {
+            fs::remove_file(self.file(&file)).expect("it is there");
+        }
+        self.add_disk("disk", "nvme-replacement", DISK_BYTES);
     }
 
     fn configure(&self) {

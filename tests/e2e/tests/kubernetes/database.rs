@@ -17,6 +17,18 @@ impl<'a> Database<'a> {
         Database::fill(space)
     }
 
+    /// The same on a certain node.
+    pub fn start_on(space: &'a Space<'a>, node: &str) -> Database<'a> {
+        let (grace, mut reader) = ("      terminationGracePeriodSeconds:", space.reader());
+        let pinned = format!("      nodeSelector: {{kubernetes.io/hostname: {node}}}\n{grace}");
+        let manifest = std::fs::read_to_string(example("postgresql.yaml")).expect("it is there");
+        reader.write("postgresql.yaml", &manifest.replace(grace, &pinned));
+        reader.run("kubectl apply -f postgresql.yaml");
+        let database = Database::fill(space);
+        assert_eq!(database.node(), node);
+        database
+    }
+
     /// Inserts a thousand rows into a database whose manifest is applied.
     pub fn fill(space: &'a Space<'a>) -> Database<'a> {
         let database = Database(space);

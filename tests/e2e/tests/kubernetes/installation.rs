@@ -3,7 +3,9 @@
 use ballast_e2e::kubernetes::{Cluster, NODES, SYSTEM, loop_devices_below, until_true};
 use serde_json::Value;
 
+use crate::life::await_guards;
 use crate::space::{READY, Space, claim, list, on, pod};
+use crate::uses::{assert_unbroken, writer};
 
 fn get(cluster: &Cluster, what: &[&str]) -> Value {
     let said = cluster.kubectl(&[&["-n", SYSTEM, "get"], what].concat());
@@ -85,8 +87,8 @@ fn bytes(quantity: &Value) -> u64 {
     units.find_map(read).expect(text)
 }
 
-/// A volume survives reinstalling Ballast: first with Helm, which then updates it and sets an
-/// overcommit limit, and again from the manifests.
+/// A volume survives reinstalling Ballast: first with Helm, which then updates it, sets an
+/// overcommit limit and changes to the operator, and again from the manifests.
 pub fn installed_again(space: &Space) {
     let cluster = space.cluster;
     let visit = |node: &str| {
@@ -100,7 +102,10 @@ pub fn installed_again(space: &Space) {
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce")]);
     visit("node-a");
     cluster.delete_manifests();
-    assert!(cluster.render_package().contains("kind: CSIDriver"));
+    let packaged = cluster.render_package("other.example:5000/ballast");
+    for words in ["--tag other.example:5000/ballast:0", "image: other.example:5000/ballast:0"] {
+        assert!(packaged.contains(words), "{packaged}");
+    }
     cluster.install_chart();
     cluster.await_installed();
     assert_nvme_is_offered(cluster);
@@ -113,10 +118,25 @@ pub fn installed_again(space: &Space) {
     cluster.await_installed();
     assert_eq!(visit("node-b"), "node-a\nnode-b");
     assert_growth_is_limited(space);
+    assert_changes_to_operator(space);
     cluster.uninstall_chart();
+    cluster.delete_namespace();
     cluster.apply_manifests();
     cluster.await_installed();
     assert_eq!(visit("node-c"), "node-a\nnode-b\nnode-c");
+}
+
+fn assert_changes_to_operator(space: &Space) {
+    let mut writes = writer("writes");
+    // The writer's log is not the visitors'.
+    writes["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = "writes".into();
+    space.apply(&[writes]);
+    space.ready("writes");
+    space.cluster.change_to_operator();
+    await_guards(space.cluster, &NODES);
+    assert_unbroken(space, "writes");
+    space.delete("pod/writes");
+    space.detached(&space.volume_of("data"));
 }
 
 fn assert_uninstall_is_refused(space: &Space) {

@@ -8,6 +8,7 @@
 mod database;
 mod faults;
 mod installation;
+mod life;
 mod snapshots;
 mod space;
 mod topology;
@@ -62,46 +63,62 @@ const ALONE: &[Test] = &[
     ("nothing-left", installation::nothing_left),
 ];
 
+/// Tests that run in order on a cluster of their own, which has the operator.
+const LIFE: &[Test] = &[
+    ("life-first-pod", uses::first_volume),
+    ("life-snapshots", life::snapshots),
+    ("life-reboots", life::drains),
+    ("life-update", life::update),
+    ("life-reinstalled", life::installed_again),
+    ("life-all-replaced", life::all_replaced),
+];
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     // Ignore the options of cargo's standard test harness.
     let names: Vec<&String> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
     let is_named = |name: &str| names.is_empty() || names.iter().any(|it| name.contains(&**it));
-    let is_wanted = |name: &str| is_named(name) && !arguments.contains(&format!("--skip={name}"));
-    let [together, alone] = [TOGETHER, ALONE].map(|tests| {
+    let skipped = Vec::from_iter(arguments.iter().filter_map(|it| it.strip_prefix("--skip=")));
+    let is_wanted = |name: &str| is_named(name) && !skipped.iter().any(|it| name.starts_with(it));
+    let [together, alone, life] = [TOGETHER, ALONE, LIFE].map(|tests| {
         tests.iter().copied().filter(|(name, _)| is_wanted(name)).collect::<Vec<Test>>()
     });
-    let wanted = [&together[..], &alone].concat();
+    let wanted = [&together[..], &alone, &life].concat();
     if arguments.iter().any(|it| it == "--list") {
         wanted.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
-    if wanted.is_empty() {
-        println!(
-            "test result: ok. 0 passed; 0 failed; {} filtered out",
-            TOGETHER.len() + ALONE.len()
-        );
-        return ExitCode::SUCCESS;
-    }
-    let scratch = Scratch::new("kubernetes");
-    let cluster = Cluster::start(&scratch);
-    let start = Instant::now();
-    cluster.install();
-    println!("installed after {} s", start.elapsed().as_secs());
-    let mut passed = run_together(&cluster, &together);
-    passed += alone.iter().filter(|test| passes(&cluster, test)).count();
+    let passed = run_cluster("kubernetes", Cluster::install, &together, &alone)
+        + run_cluster("kubernetes-life", life::install, &[], &life);
     let failed = wanted.len() - passed;
     let word = if failed == 0 { "ok" } else { "FAILED" };
     println!("test result: {word}. {passed} passed; {failed} failed");
+    ExitCode::from(u8::from(failed > 0))
+}
+
+/// Starts a cluster, unless there is no test for it. Returns how many tests passed.
+fn run_cluster(name: &str, install: fn(&Cluster), together: &[Test], alone: &[Test]) -> usize {
+    if together.is_empty() && alone.is_empty() {
+        return 0;
+    }
+    let scratch = Scratch::new(name);
+    let cluster = Cluster::start(&scratch);
+    let start = Instant::now();
+    let mut passed = 0;
+    if catch_unwind(AssertUnwindSafe(|| install(&cluster))).is_ok() {
+        println!("installed after {} s", start.elapsed().as_secs());
+        passed += run_together(&cluster, together);
+        passed += alone.iter().filter(|test| passes(&cluster, test)).count();
+    }
     if std::env::var_os("BALLAST_E2E_KEEP").is_some() {
         println!("the cluster runs until Ctrl-C: {}", cluster.kubectl_line());
         let ends: SigSet = [Signal::SIGINT, Signal::SIGTERM].into_iter().collect();
         ends.thread_block().and_then(|()| ends.wait()).expect("signals can be waited for");
     }
-    if failed > 0 {
+    if passed < together.len() + alone.len() {
         cluster.keep_logs(scratch);
     }
-    ExitCode::from(u8::from(failed > 0))
+    passed
 }
 
 /// Returns how many tests passed.

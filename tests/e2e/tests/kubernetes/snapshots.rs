@@ -83,8 +83,8 @@ pub fn restore(space: &Space) {
     space.cluster.delete_snapshotter();
 }
 
-/// The snapshot API and the driver's part of it, installed as `docs/guide/install.md` says. They go
-/// at the end, because the other tests are about a cluster without them.
+/// The snapshot API and the driver's part of it, installed as `docs/guide/listed-nodes.md` says.
+/// They go at the end, because the other tests are about a cluster without them.
 struct Installed<'a>(&'a Cluster);
 
 impl Installed<'_> {

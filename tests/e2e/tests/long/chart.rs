@@ -170,6 +170,11 @@ fn wrong_values_are_refused_with_their_reason() {
         (EXAMPLE.replace("10.0.0.1", "a.example, listen: a.example"), "'/nodes/0/listen'"),
         (format!("{EXAMPLE}\nimage: {{name: 'ballast:next'}}"), "'/image/name'"),
         (format!("{EXAMPLE}\nsettings:"), "missing property 'settings'"),
+        ("nvme: true".to_owned(), "say where the data goes"),
+        (format!("{EXAMPLE}\ndisks: [/dev/x]"), "disks and nodes: give only one"),
+        (EXAMPLE.replace("cluster: 0f", "# "), "needs the cluster's id"),
+        ("directory: /data".to_owned(), "directory and size go together"),
+        ("disks: [nvme-*]".to_owned(), "'/disks/0'"),
     ] {
         let refused = helm(&scratch, &values);
         let message = String::from_utf8_lossy(&refused.stderr);
@@ -286,4 +291,45 @@ fn a_changed_configuration_can_replace_the_pods_that_read_it() {
     });
     let changed = old.keys().filter(|key| old[*key] != new[*key]);
     assert_eq!(changed.map(|(_, name)| name).collect::<Vec<_>>(), ["ballast", "ballastd"]);
+}
+
+#[test]
+fn the_operator_gets_a_file_that_ballastd_reads_and_pods_get_the_operators() {
+    let scratch = Scratch::new("chart-operator");
+    let values = "directory: /srv/pools/\nsize: 100Gi\nsnapshots: with-api\nmetrics: 0.0.0.0";
+    let objects = made(&scratch, values);
+    assert_eq!(made(&scratch, values), objects, "GitOps would see a change each time");
+    let data = &find(&objects, "ConfigMap", "ballast")["data"];
+    let own =
+        "cluster = '0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21'\nname = 'a'\njoin = ['127.0.0.1:1']";
+    let [file, guard] = ["a.toml", "guard.yaml"].map(|name| scratch.file(name));
+    fs::write(&file, format!("{own}\n{}", text(&data["shared"]))).expect("a file can be written");
+    let ballastd = scratch::program("ballastd").display().to_string();
+    let said = output(&ballastd, &["format", "--config", &file]);
+    assert_eq!(
+        said.status.code(),
+        Some(1),
+        "only the folder and the cluster are missing: {said:?}"
+    );
+    fs::write(&guard, text(&data["guard"])).expect("a file can be written");
+    assert!(objects_of(&[guard])[0].1.to_string().contains("registry.example/ballast:0.2.0"));
+
+    let storage = pod_of(&objects, "DaemonSet", "ballastd");
+    assert_eq!(storage["containers"][0]["securityContext"]["privileged"], false);
+    assert_eq!(storage.to_string().matches("\"/srv/pools\"").count(), 2, "{storage}");
+    let asking =
+        objects.values().map(Value::to_string).filter(|it| it.contains("BALLAST_ENDPOINT"));
+    let mounts = Vec::from_iter(asking.map(|it| it.contains("\"name\":\"ballast-cluster\"")));
+    assert_eq!(mounts, [true; 5]);
+    let definitions = objects.values().filter(|it| it["kind"] == "CustomResourceDefinition");
+    let kept =
+        definitions.map(|it| it["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep");
+    assert_eq!(Vec::from_iter(kept), [true; 3]);
+}
+
+#[test]
+fn each_further_disk_gets_its_memory() {
+    let objects = made(&Scratch::new("chart-disks"), "disks: [/dev/a*, /dev/b*, /dev/c*]");
+    let resources = &pod_of(&objects, "DaemonSet", "ballastd")["containers"][0]["resources"];
+    assert_eq!([&resources["requests"]["memory"], &resources["limits"]["memory"]], ["4608Mi"; 2]);
 }

@@ -1,0 +1,59 @@
+//! What the operator asks of the storage nodes.
+
+use ballast_api::{Client, v1 as api};
+
+use crate::error::Problem;
+use crate::limits::ANSWER_TIME;
+use crate::nodes::StorageNode;
+use crate::record::Answer;
+
+/// Asks all nodes at once whether they have a cluster.
+pub async fn survey(nodes: &[StorageNode]) -> Vec<(String, Answer)> {
+    let ask = async |node: &StorageNode| {
+        (node.name.clone(), answer_of(node).await.unwrap_or(Answer::Silent))
+    };
+    futures_util::future::join_all(nodes.iter().map(ask)).await
+}
+
+async fn answer_of(node: &StorageNode) -> Option<Answer> {
+    let client = Client::new([node.endpoint()]).ok()?.with_call_timeout(ANSWER_TIME);
+    if client.health(api::HealthRequest {}).await.ok()?.waits_to_join {
+        return Some(Answer::Waits);
+    }
+    Some(Answer::Member(client.get_status(api::GetStatusRequest {}).await.ok()?.cluster_id))
+}
+
+/// Has a node create the cluster. Asking the same node again does nothing.
+pub async fn create(nodes: &[StorageNode], founder: &str) -> Result<(), Problem> {
+    let node = nodes.iter().find(|node| node.name == founder);
+    let node = node.ok_or_else(|| Problem::FounderGone(founder.to_owned()))?;
+    match Client::new([node.endpoint()])?.create_cluster().await {
+        Ok(answer) if answer.existed => {}
+        Ok(_) => tracing::info!(node = founder, "created the cluster"),
+        Err(status) => {
+            let (node, answer) = (founder.to_owned(), status.message().to_owned());
+            return Err(Problem::NotCreated { node, answer });
+        }
+    }
+    Ok(())
+}
+
+/// The cluster's nodes, from one that reaches most voters: another's list may be out of date.
+pub async fn members(nodes: &[StorageNode]) -> Result<Vec<api::Node>, Problem> {
+    let mut problem = Problem::NoNodes;
+    for node in nodes {
+        let client = Client::new([node.endpoint()])?.with_call_timeout(ANSWER_TIME);
+        let why = match client.list_nodes(api::ListNodesRequest {}).await {
+            Ok(answer) if has_quorum(&answer.nodes) => return Ok(answer.nodes),
+            Ok(_) => "most voters are down: see `ballastctl status`".to_owned(),
+            Err(status) => status.message().to_owned(),
+        };
+        problem = Problem::MembersUnknown(why);
+    }
+    Err(problem)
+}
+
+fn has_quorum(nodes: &[api::Node]) -> bool {
+    let voters = || nodes.iter().filter(|node| !node.learner);
+    voters().filter(|node| node.liveness() == api::NodeLiveness::Up).count() * 2 > voters().count()
+}

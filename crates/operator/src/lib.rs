@@ -1,0 +1,195 @@
+//! `ballast-operator`: makes a cluster of the labelled nodes of Kubernetes, and guards it against
+//! drains (docs/decisions/0030-operator.md).
+//!
+//! It remembers nothing between rounds, and each write names the version that it has read. So it
+//! may be killed at any moment, and two may run at once. It never removes a node or a pool, and no
+//! request of a host waits for it.
+
+mod cluster;
+mod error;
+mod guards;
+pub mod limits;
+mod nodes;
+mod record;
+mod settings;
+
+use ballast_api::v1::{self as api, NodeLiveness};
+use ballast_kubernetes::{Kubernetes, KubernetesError, escaped, list};
+use serde_json::{Value, json};
+
+pub use crate::error::Problem;
+use crate::guards::{BUDGET, GUARDS, Step};
+use crate::limits::PAGE_OBJECTS;
+use crate::nodes::{STORAGE_KEY, StorageNode};
+use crate::record::{RECORD, Record, Stage};
+use crate::settings::{SETTINGS, Settings};
+
+/// The name of Ballast's CSI driver.
+const DRIVER: &str = "csi.ballast.storage";
+
+/// The operator of one installation.
+pub struct Operator {
+    api: Kubernetes,
+    config_maps: String,
+    deployments: String,
+    budget: String,
+}
+
+/// How a round went.
+#[derive(Debug, Default)]
+pub struct Round {
+    /// Whether the cluster has been seen to run.
+    pub has_cluster: bool,
+    /// What was left undone, and why.
+    pub problems: Vec<Problem>,
+}
+
+impl Operator {
+    /// For the Helm release in this namespace.
+    pub fn new(api: Kubernetes, namespace: &str) -> Operator {
+        let namespace = escaped(namespace);
+        Operator {
+            api,
+            config_maps: format!("api/v1/namespaces/{namespace}/configmaps"),
+            deployments: format!("apis/apps/v1/namespaces/{namespace}/deployments"),
+            budget: format!("apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets/{BUDGET}"),
+        }
+    }
+
+    /// Reads everything anew, and does what is due.
+    pub async fn round(&self) -> Round {
+        let mut round = Round::default();
+        let done = self.work(&mut round).await;
+        round.problems.extend(done.err());
+        round
+    }
+
+    async fn work(&self, round: &mut Round) -> Result<(), Problem> {
+        let settings = Settings::read(&self.config_map(SETTINGS).await?)?;
+        let stored = match self.config_map(RECORD).await {
+            Err(KubernetesError::NotFound(_)) => None,
+            found => Some(found?),
+        };
+        let mut record = match stored.as_ref().and_then(Record::read) {
+            Some(record) => record,
+            None => Record::new(draw_id()?),
+        };
+        round.has_cluster = record.stage == Stage::Running;
+        round.problems.extend(settings.cluster.as_ref().and_then(|it| record.take_id(it).err()));
+        round.problems.extend(settings.shared.clone().err().map(Problem::Shared));
+        let mut nodes = self.storage_nodes(&mut round.problems).await?;
+        let too_many = record.sort(&mut nodes);
+        round.problems.extend(too_many.into_iter().map(|it| Problem::TooManyNodes(it.name)));
+        if record.stage != Stage::Running {
+            let are_all_asked = round.problems.is_empty();
+            round.problems.extend(self.advance(&mut record, &nodes, are_all_asked).await.err());
+        }
+        record.describe(&nodes, &settings);
+        // Before the cluster is asked anything: it may need the new files to run, and its founder
+        // must be on record.
+        if self.store(&record, stored.as_ref()).await? {
+            return Ok(());
+        }
+        match record.stage.clone() {
+            Stage::New | Stage::Given => Ok(()),
+            Stage::Founding(founder) => cluster::create(&nodes, &founder).await,
+            Stage::Running => {
+                let mut members = cluster::members(&nodes).await?;
+                // One outside Kubernetes needs no guard, unless it is to hold all drains back.
+                members.retain(|it| record.knows(&it.name) || it.liveness() != NodeLiveness::Up);
+                self.keep_guards(&members, &nodes, &settings).await?;
+                record.forget_others(|name| members.iter().any(|member| member.name == name));
+                self.store(&record, stored.as_ref()).await.map(drop)
+            }
+        }
+    }
+
+    /// Takes the record a stage further, but to no new cluster while an old one may exist.
+    async fn advance(
+        &self,
+        record: &mut Record,
+        nodes: &[StorageNode],
+        are_all_asked: bool,
+    ) -> Result<(), Problem> {
+        let mut next = record.clone();
+        next.advance(&cluster::survey(nodes).await)?;
+        if record.stage == Stage::New && matches!(next.stage, Stage::Founding(_)) {
+            self.check_has_no_volumes().await?;
+            if !are_all_asked {
+                return Ok(());
+            }
+        }
+        *record = next;
+        Ok(())
+    }
+
+    async fn check_has_no_volumes(&self) -> Result<(), Problem> {
+        let mut from = String::new();
+        loop {
+            let path = format!("api/v1/persistentvolumes?limit={PAGE_OBJECTS}&continue={from}");
+            let page = self.api.get(&path).await?;
+            if let Some(it) = list(&page["items"]).find(|it| it["spec"]["csi"]["driver"] == DRIVER)
+            {
+                return Err(Problem::OldVolumes(it["metadata"]["name"].to_string()));
+            }
+            from = escaped(page["metadata"]["continue"].as_str().unwrap_or_default());
+            if from.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn config_map(&self, name: &str) -> Result<Value, KubernetesError> {
+        self.api.get(&format!("{}/{name}", self.config_maps)).await
+    }
+
+    async fn storage_nodes(
+        &self,
+        problems: &mut Vec<Problem>,
+    ) -> Result<Vec<StorageNode>, Problem> {
+        let labelled = escaped(&format!("{STORAGE_KEY}=true"));
+        let found = self.api.get(&format!("api/v1/nodes?labelSelector={labelled}")).await?;
+        let read = |node| StorageNode::read(node).map_err(|it| problems.push(it)).ok();
+        Ok(list(&found["items"]).filter_map(read).collect())
+    }
+
+    /// Returns whether that was a change. The next round then goes on from what is stored.
+    async fn store(&self, record: &Record, stored: Option<&Value>) -> Result<bool, Problem> {
+        let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": RECORD}});
+        let mut object = stored.cloned().unwrap_or(new);
+        object["data"] = record.data();
+        match stored {
+            Some(stored) if *stored == object => return Ok(false),
+            Some(_) => self.api.replace(&format!("{}/{RECORD}", self.config_maps), &object).await?,
+            None => self.api.create(&self.config_maps, &object).await?,
+        }
+        tracing::info!(cluster = record.cluster, stage = ?record.stage, "wrote the nodes' files");
+        Ok(true)
+    }
+
+    async fn keep_guards(
+        &self,
+        members: &[api::Node],
+        nodes: &[StorageNode],
+        settings: &Settings,
+    ) -> Result<(), Problem> {
+        let all = format!("{}?labelSelector={}", self.deployments, escaped(GUARDS));
+        let existing = self.api.get(&all).await?;
+        let template = guards::owned_by(&self.api.get(&self.budget).await?, &settings.guard);
+        for (name, step) in guards::plan(members, nodes, list(&existing["items"]), &template) {
+            let path = format!("{}/{name}", self.deployments);
+            match &step {
+                Step::Create(guard) => self.api.create(&self.deployments, guard).await?,
+                Step::Replace(guard) => self.api.replace(&path, guard).await?,
+                Step::Delete => self.api.delete(&path).await?,
+            }
+            tracing::info!(guard = name, is_needed = step != Step::Delete, "changed a guard");
+        }
+        Ok(())
+    }
+}
+
+fn draw_id() -> Result<String, Problem> {
+    let drawn = std::fs::read_to_string("/proc/sys/kernel/random/uuid");
+    Ok(drawn.map_err(Problem::NoEntropy)?.trim().to_owned())
+}

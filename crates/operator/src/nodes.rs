@@ -1,0 +1,156 @@
+//! A labelled node of Kubernetes, and the configuration of its `ballastd`. No I/O.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ballast_kubernetes::{ZONE_KEY, list};
+use serde_json::Value;
+use toml::Table;
+
+use crate::error::Problem;
+
+/// The label of storage nodes.
+pub const STORAGE_KEY: &str = "ballast.storage/storage-node";
+/// The annotation with a node's address in a storage network.
+pub const ADDRESS_KEY: &str = "ballast.storage/address";
+/// The annotation with the patterns of a node's disks, if they are not the chart's.
+const DISKS_KEY: &str = "ballast.storage/disks";
+/// Ballast's labels, and the labels of Kubernetes that they come from.
+const LABELS: [(&str, &str); 2] = [("zone", ZONE_KEY), ("rack", "ballast.storage/rack")];
+
+/// The ports of `deploy/kubernetes/ballastd.yaml`.
+const PEER_PORT: u16 = 7430;
+const GRPC_PORT: u16 = 7431;
+const METRICS_PORT: u16 = 7432;
+const NVME_PORT: u16 = 4420;
+const NBD_PORT: u16 = 10809;
+
+pub struct StorageNode {
+    pub name: String,
+    /// Where the kubelet probes it.
+    internal: IpAddr,
+    /// Where peers and hosts reach it.
+    address: IpAddr,
+    labels: Table,
+    disks: Vec<String>,
+    pub taints: Vec<Value>,
+}
+
+impl StorageNode {
+    pub fn read(object: &Value) -> Result<StorageNode, Problem> {
+        let metadata = &object["metadata"];
+        let name = metadata["name"].as_str().unwrap_or_default().to_owned();
+        let annotation = |key: &str| metadata["annotations"][key].as_str().map(str::trim);
+        let internal = list(&object["status"]["addresses"]).find(|it| it["type"] == "InternalIP");
+        let internal = internal.and_then(|it| it["address"].as_str());
+        let parse =
+            |text: Option<&str>| text?.parse::<IpAddr>().ok().filter(|it| !it.is_unspecified());
+        let (Some(address), Some(internal)) =
+            (parse(annotation(ADDRESS_KEY).or(internal)), parse(internal))
+        else {
+            return Err(Problem::NoAddress(name));
+        };
+        let label = |(ours, theirs): (&str, &str)| {
+            let value = metadata["labels"][theirs].as_str().filter(|it| !it.is_empty())?;
+            Some((ours.to_owned(), toml::Value::from(value)))
+        };
+        let disks = annotation(DISKS_KEY).unwrap_or_default().split(',').map(str::trim);
+        Ok(StorageNode {
+            name,
+            internal,
+            address,
+            labels: LABELS.into_iter().filter_map(label).collect(),
+            disks: disks.filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            taints: list(&object["spec"]["taints"]).cloned().collect(),
+        })
+    }
+
+    /// Where it takes administrators' requests.
+    pub fn endpoint(&self) -> String {
+        format!("http://{}", self.at(GRPC_PORT))
+    }
+
+    /// Where it listens for its peers.
+    pub fn peer_address(&self) -> String {
+        self.at(PEER_PORT)
+    }
+
+    fn at(&self, port: u16) -> String {
+        SocketAddr::new(self.address, port).to_string()
+    }
+
+    /// Its configuration file. The shared part's listeners and labels win over the node's.
+    pub fn file(&self, shared: &Table, cluster: &str, join: &[String]) -> String {
+        let mut file = shared.clone();
+        file.insert("cluster".into(), cluster.into());
+        file.insert("join".into(), join.to_vec().into());
+        file.insert("name".into(), self.name.as_str().into());
+        file.insert("address".into(), self.peer_address().into());
+        if !self.disks.is_empty() {
+            let entry = |pattern: &String| {
+                table([("match", pattern.as_str().into()), ("format", true.into())])
+            };
+            file.insert("disks".into(), Vec::from_iter(self.disks.iter().map(entry)).into());
+        }
+        let listen = table([
+            ("nbd", vec![self.at(NBD_PORT)].into()),
+            ("nvme", self.at(NVME_PORT).into()),
+            ("grpc", self.at(GRPC_PORT).into()),
+            ("metrics", SocketAddr::new(self.internal, METRICS_PORT).to_string().into()),
+        ]);
+        for (key, mut own) in [("listen", listen), ("labels", self.labels.clone())] {
+            own.extend(file.get(key).and_then(toml::Value::as_table).cloned().unwrap_or_default());
+            file.insert(key.into(), own.into());
+        }
+        file.to_string()
+    }
+}
+
+fn table<const N: usize>(entries: [(&str, toml::Value); N]) -> Table {
+    entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+#[cfg(test)]
+pub mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    pub fn object(name: &str, address: &str) -> Value {
+        let addresses = [("Hostname", name), ("InternalIP", address)];
+        let addresses = addresses.map(|(kind, it)| json!({"type": kind, "address": it}));
+        json!({"metadata": {"name": name}, "status": {"addresses": addresses}})
+    }
+
+    #[test]
+    fn labels_and_annotations_reach_the_file() {
+        let mut object = object("a", "10.0.0.1");
+        object["metadata"]["labels"] = json!({ZONE_KEY: "east", "ballast.storage/rack": ""});
+        object["metadata"]["annotations"] =
+            json!({ADDRESS_KEY: " fd00::1", DISKS_KEY: "/dev/\"x\"*, /dev/y,"});
+        let shared = "[[disks]]\nmatch = '/dev/z'\n[listen]\nnvme = '[::]:9'\n".parse().unwrap();
+        let file = StorageNode::read(&object).unwrap().file(&shared, "id", &["b:1".into()]);
+        let expected = toml::toml! {
+            cluster = "id"
+            join = ["b:1"]
+            name = "a"
+            address = "[fd00::1]:7430"
+            disks = [{ match = "/dev/\"x\"*", format = true }, { match = "/dev/y", format = true }]
+            labels = { zone = "east" }
+            [listen]
+            nbd = ["[fd00::1]:10809"]
+            nvme = "[::]:9"
+            grpc = "[fd00::1]:7431"
+            metrics = "10.0.0.1:7432"
+        };
+        assert_eq!(file.parse::<Table>().unwrap(), expected);
+    }
+
+    #[test]
+    fn a_wrong_address_is_not_replaced_by_another() {
+        for wrong in ["", "a.example", "10.1.0.1/24", "0.0.0.0"] {
+            let mut object = object("a", "10.0.0.1");
+            object["metadata"]["annotations"] = json!({ADDRESS_KEY: wrong});
+            assert!(matches!(StorageNode::read(&object), Err(Problem::NoAddress(_))), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What the Helm chart asks of the operator, in a ConfigMap that only Helm writes.
+
+use serde_json::Value;
+use toml::Table;
+
+use crate::error::Problem;
+
+/// The ConfigMap's name.
+pub const SETTINGS: &str = "ballast";
+
+/// The chart's values, as far as the operator needs them.
+pub struct Settings {
+    /// The id of a cluster that exists.
+    pub cluster: Option<String>,
+    /// The part of a node's configuration that all nodes share, or why it can't be read.
+    pub shared: Result<Table, String>,
+    /// Names `shared`. A storage pod starts only once it sees files of its own revision.
+    pub revision: String,
+    /// The Deployment of a guard, without its node.
+    pub guard: Value,
+}
+
+impl Settings {
+    pub fn read(object: &Value) -> Result<Settings, Problem> {
+        let text = |key: &str| object["data"][key].as_str().unwrap_or_default();
+        let invalid = |key, problem| Problem::Settings { key, problem };
+        let cluster = Some(text("cluster")).filter(|it| !it.is_empty()).map(uuid::Uuid::try_parse);
+        let cluster = cluster.transpose().map_err(|it| invalid("cluster", it.to_string()))?;
+        let shared = text("shared").parse::<Table>();
+        let guard = serde_json::from_str::<serde_json::Map<_, _>>(text("guard"));
+        Ok(Settings {
+            cluster: cluster.map(|id| id.to_string()),
+            shared: shared.map_err(|it| it.to_string()),
+            revision: text("revision").to_owned(),
+            guard: guard.map_err(|it| invalid("guard", it.to_string()))?.into(),
+        })
+    }
+}
