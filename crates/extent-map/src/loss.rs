@@ -111,11 +111,12 @@ impl LostBlocks {
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Abandons the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
-    /// knows which payload the page referred to. `None` if it was abandoned or replaced already.
-    pub fn lose(&self, first: u64, at: PageAddress) -> Option<Loss> {
-        let (uncached, loss) = self.state.borrow_mut().lose_page(range_of(first), at)?;
+    /// knows which payload the page referred to. Returns the blocks that it may have had versions
+    /// of, or `None` if it was abandoned or replaced already.
+    pub fn lose(&self, first: u64, at: PageAddress) -> Option<(Range<u64>, Loss)> {
+        let (uncached, within, loss) = self.state.borrow_mut().lose_page(range_of(first), at)?;
         self.cache.subtract(uncached);
-        Some(loss)
+        Some((first + within.start..first + within.end, loss))
     }
 
     /// Abandons the history of the 256 blocks from `first` on, if their head page is lost. Release
@@ -153,8 +154,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 }
 
 impl State {
-    /// Returns the bytes that left the cache, and what the range has lost.
-    fn lose_page(&mut self, range: u32, at: PageAddress) -> Option<(usize, Loss)> {
+    /// Returns the bytes that left the cache, and which blocks of the range have lost what.
+    fn lose_page(&mut self, range: u32, at: PageAddress) -> Option<(usize, Range<u64>, Loss)> {
         let pages = self.directory.range(range)?;
         let is_it = |slot: &Slot| !slot.dirty && slot.at == at;
         let (nth, newest) = (pages.slots().iter().position(is_it)?, pages.newest);
@@ -167,14 +168,18 @@ impl State {
         self.usage.changed(range);
         let uncached = lost.page.map_or(0, |page| page.memory());
         self.clean_bytes -= uncached;
-        let (upto, before) = if lost.kind == PageKind::Chunk {
+        let (within, upto, before) = if lost.kind == PageKind::Chunk {
             let end = lost.label.highest().min(newest);
-            (end.saturating_sub(1), Some(Sequence(end)))
+            (
+                u64::from(lost.first)..u64::from(lost.last) + 1,
+                end.saturating_sub(1),
+                Some(Sequence(end)),
+            )
         } else {
             self.keep_trims(range);
-            (newest, None)
+            (0..RANGE_BLOCKS, newest, None)
         };
-        Some((uncached, Loss { upto: Sequence(upto), before, is_recent: false }))
+        Some((uncached, within, Loss { upto: Sequence(upto), before, is_recent: false }))
     }
 
     /// Returns the bytes that left the cache.

@@ -137,12 +137,12 @@ impl ReplicaInner {
         // The other kinds of pages are read only by a load.
         let PageSubject::Blocks(first) = what else { return };
         let lost = self.alive().is_ok().then(|| self.map().lose(first, at));
-        let Some(loss) = lost.flatten() else { return };
+        let Some((blocks, loss)) = lost.flatten() else { return };
         if !self.shared.salvages && !self.shared.streams.level().has(Feature::LostPages) {
             self.map().lose_history_without_head(first);
         }
         count(&self.shared.counters.damaged_pages, 1);
-        self.lose(first..first + RANGE_BLOCKS, loss);
+        self.lose(blocks, loss);
         tracing::error!(replica = %self.descriptor.replica, %error, ?loss,
             "part of the extent map is lost");
     }
@@ -202,19 +202,25 @@ impl ReplicaInner {
     }
 
     /// For each block of `range`, the loss that may have taken what the snapshot or pin at `at`
-    /// shows. A block has none if its version is newer than all that are lost.
+    /// shows. A block has none if its version is newer than all that are lost, or if the head,
+    /// which has lost nothing of it, still shows the same version.
     pub(crate) async fn unknown_in(
         &self,
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Option<Loss>>, MapError> {
         let sequences = self.map().sequences(at, range).await?;
+        // Last, so that the losses are judged by the head as it is now.
+        let newest = self.map().sequences(None, range).await?;
+        let is_unchanged = |nth: usize| newest[nth] != Sequence(0) && Some(newest[nth]) <= at;
         let trusts_any = self.shared.streams.env().is_planted(PlantedBug::OlderVersionForLost);
         let mut unknown = vec![None; sequences.len()];
         for (blocks, loss) in self.losses.of(at, range.start..range.end()) {
             let newest_lost = if trusts_any { Sequence(0) } else { loss.upto };
             for nth in blocks.map(|block| (block - range.start) as usize) {
-                unknown[nth] = (sequences[nth] <= newest_lost).then_some(loss);
+                let is_known =
+                    sequences[nth] > newest_lost || (!loss.concerns(None) && is_unchanged(nth));
+                unknown[nth] = (!is_known).then_some(loss);
             }
         }
         Ok(unknown)

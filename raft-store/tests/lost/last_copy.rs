@@ -163,6 +163,37 @@ fn whichever_page_is_damaged_an_export_gives_no_less_once_the_node_has_run() {
     });
 }
 
+/// A clone reads only some blocks of its base, and so may never have needed the damaged page.
+#[test]
+fn a_lost_page_of_history_takes_no_block_that_could_be_read_without_it() {
+    run(async {
+        let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
+        let later = [write(2, 10, blocks(1, 2)), write(3, 200, blocks(1, 3))];
+        for entries in [[write(0, 0, blocks(220, 1)), cut(1, 1)], later] {
+            entries.iter().for_each(|entry| expected.note(entry));
+            node.take(&entries).await;
+            node.pool.quiesce_maps().await.unwrap();
+        }
+        node.pool.checkpoint().await.unwrap();
+        node.pool.raise_level(Level::NEWEST).await.unwrap();
+        let mut image = node.env.image(&path());
+        for offset in pages_of(&image).await {
+            if image.block(offset / BLOCK_SIZE as u64)[4] == 3 {
+                rot(&mut image, offset);
+            }
+        }
+        let node = after_a_run(image).await.crash().await;
+        let exported = export_view(node.replica(), Some(snapshot(1))).await;
+        for (block, &right) in expected.ever[&snapshot(1)].iter().enumerate().take(256) {
+            let right = Some(right).filter(|_| ![10, 200].contains(&block));
+            let range = BlockRange::new(block as u64, 1);
+            let read = words(node.replica(), Some(snapshot(1)), range).await;
+            assert_eq!(read.ok().map(|words| words[0]), right, "block {block}");
+            assert_eq!(exported[block], (right, right.is_some()), "block {block}");
+        }
+    });
+}
+
 /// Its blocks have the headers of moves, for which a map searches that has lost a page of changes.
 #[test]
 fn a_full_copy_that_breaks_off_takes_no_block_of_a_damaged_map_with_it() {
