@@ -330,7 +330,7 @@ fn check_pools(key: &'static str, pools: Vec<PathBuf>) -> Result<Vec<PathBuf>, C
 }
 
 /// The canonical form of a path, as far as the path exists.
-pub fn real_path(path: &Path) -> PathBuf {
+fn real_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     path.canonicalize().unwrap_or_else(|_| {
         let folder = path.parent().and_then(|folder| folder.canonicalize().ok());

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use ballast_env::linux::LinuxShard;
@@ -13,7 +13,7 @@ use ballast_node::wipe::Holds;
 
 use super::disks::{is_attached, obstacle, sysfs_folder};
 use crate::error::DaemonError;
-use crate::settings::{Settings, real_path};
+use crate::settings::Settings;
 use crate::wipe;
 
 /// Puts a disk in the place of each pattern, or notes why there is none.
@@ -26,8 +26,8 @@ pub(super) fn choose_disks(settings: &mut Settings) {
     for (shard, mut disks) in searches {
         let entries = settings.shards.iter().zip(&settings.new_pools);
         let placed = entries.filter(|(_, new)| new.unmatched.is_none());
-        let taken = BTreeSet::from_iter(placed.map(|(config, _)| real_path(&config.pool)));
-        disks.retain(|disk| !taken.contains(&real_path(disk)));
+        let taken = BTreeSet::from_iter(placed.map(|(config, _)| identity(&config.pool)));
+        disks.retain(|disk| !taken.contains(&identity(disk)));
         let chosen = choose(&settings.shards[shard], &disks);
         settings.new_pools[shard].unmatched = chosen.as_ref().err().cloned();
         if let Ok(disk) = chosen {
@@ -40,11 +40,17 @@ pub(super) fn choose_disks(settings: &mut Settings) {
 /// one could wait for this very node.
 fn disks_of(pattern: &Path) -> Vec<PathBuf> {
     let names = glob::glob(&pattern.to_string_lossy()).into_iter().flatten().flatten();
-    let is_disk = |name: &PathBuf| {
-        name.metadata().is_ok_and(|it| it.is_file() || it.file_type().is_block_device())
-    };
     let mut seen = BTreeSet::new();
-    names.filter(|it| is_disk(it) && !is_attached(it) && seen.insert(real_path(it))).collect()
+    names.filter(|it| identity(it).is_some_and(|id| seen.insert(id)) && !is_attached(it)).collect()
+}
+
+/// What all names of a disk or file have in common; `None` for anything else.
+fn identity(name: &Path) -> Option<(u64, Option<u64>)> {
+    let found = name.metadata().ok()?;
+    match found.file_type().is_block_device() {
+        true => Some((found.rdev(), None)),
+        false => found.is_file().then(|| (found.dev(), Some(found.ino()))),
+    }
 }
 
 fn choose(config: &NodeConfig, disks: &[PathBuf]) -> Result<PathBuf, String> {

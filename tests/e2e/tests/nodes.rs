@@ -218,14 +218,14 @@ mod long {
     fn a_pattern_finds_its_pool_under_any_name_and_beside_a_later_entry() {
         let mut plain = Plain::described("patterns-again", 0);
         let mut shell = shell(&plain, 1);
-        shell.run("truncate -s 128M disk-b && ln -s disk-b disk-same");
+        shell.run("truncate -s 128M disk-b && ln -s disk-b disk-same && ln disk-b disk-too");
         let file = with_patterns(&plain, &["../disk-*"]);
         start_with(&mut plain, 1, &file);
         until_it_says(&plain, 1, "ballastctl cluster create");
         plain.say(1, "cluster create");
         plain.create(1, "db", "1");
         plain.io(1, "db", "write -P 7 0 1M");
-        shell.run("rm disk-same && mv disk-b disk-z && truncate -s 128M disk-a disk-new");
+        shell.run("rm disk-same disk-too && mv disk-b disk-z && truncate -s 128M disk-a disk-new");
         let file = with_patterns(&plain, &["../disk-*", "../disk-n*"]);
         shell.run(&format!("ballastd {}", line(&plain, 1, "format --shard 1", &file)));
         for (change, pools) in [("true", "2 of 2 ok"), ("mv disk-new away", "1 of 2 ok")] {
