@@ -70,6 +70,10 @@ defaultStorageClass: ""
 # on Talos, and have the machine load at least one of them.
 loadModules: true
 
+# Whether an unprivileged ballastd gets CAP_SYS_RESOURCE (docs/guide/memory.md). Set false only where
+# no container may have it, and the pod fails with "unable to apply caps".
+sysResource: true
+
 # The kubelet's folder on the nodes (its --root-dir).
 kubeletDir: /var/lib/kubelet
 

@@ -62,8 +62,8 @@ pub enum Problem {
     )]
     FounderGone(String),
     #[error(
-        "the guards stay as they are, because the cluster's nodes can't be listed: {0}. If all its \
-         pools are gone, delete the ConfigMap {RECORD} and the ballastd pods to create a new one"
+        "the cluster does not answer, so its guards stay. Only if all its pools are gone, delete the \
+         ConfigMap {RECORD} and the ballastd pods for a new one. The last node said: {0}"
     )]
     MembersUnknown(String),
 }

@@ -45,6 +45,7 @@
 {{- $patch := (.root.Files.Get "copies/file-pools/ballastd.yaml" | replace "/var/lib/ballast" $folder | fromYaml).spec.template.spec -}}
 {{- $changed := first $patch.containers -}}
 {{- $_ := mergeOverwrite $container.securityContext $changed.securityContext -}}
+{{- if not (dig "sysResource" true .root.Values.AsMap) }}{{ $_ := unset $container.securityContext.capabilities "add" }}{{ end -}}
 {{- $mounts := dict "all" $container.volumeMounts "patch" $changed.volumeMounts "key" "mountPath" -}}
 {{- $_ := set $container "volumeMounts" (include "ballast.patched" $mounts | fromYamlArray) -}}
 {{- $volumes := dict "all" $pod.volumes "patch" $patch.volumes "key" "name" -}}

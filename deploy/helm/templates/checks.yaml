@@ -23,7 +23,12 @@
 {{- $remedy := "Restore the value. If no pool is formatted with it, delete the ConfigMap ballast instead" }}
 {{- with $record := (lookup "v1" "ConfigMap" .Release.Namespace "ballast-cluster").data }}
 {{- if and $.Values.cluster (eq (toString $record.stage) "running") (ne $record.cluster (lower $.Values.cluster)) }}
-{{- fail (printf "cluster: the installed cluster is %s, and its id never changes. If all its pools are gone, delete the ConfigMap ballast-cluster" $record.cluster) }}
+{{- fail (printf "cluster: the installed cluster is %s, and its id never changes. Correct the value, or leave it out. Only if all its pools are gone, delete the ConfigMap ballast-cluster" $record.cluster) }}
+{{- end }}
+{{- $shared := dig "data" "shared" "" (lookup "v1" "ConfigMap" $.Release.Namespace "ballast") }}
+{{- $line := "(?m)^directory = .*$" }}
+{{- if and $shared (eq (toString $record.stage) "running") (ne (regexFind $line $shared) (regexFind $line (include "ballast.shared" $))) }}
+{{- fail "directory: the nodes would not find their pools, so it can't be added, changed or taken out. Restore the value" }}
 {{- end }}
 {{- end }}
 {{- range $file, $text := (lookup "v1" "ConfigMap" .Release.Namespace "ballast").data }}

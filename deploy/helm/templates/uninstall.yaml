@@ -38,7 +38,7 @@ spec:
               fi
               case $leases in *'"host"'*)
                 ballastctl lease list
-                echo "These volumes are still attached. Stop their pods, or add --no-hooks."
+                echo "These volumes are still attached. Stop their pods and wait for the detachment, or add --no-hooks."
                 exit 1
               esac
           env:

@@ -132,6 +132,8 @@ pub fn update(space: &Space) {
     reader.run(&check);
     let other = format!("{upgrade} --set cluster=11111111-2222-3333-4444-555555555555");
     assert!(reader.run_failing(&other).contains("never changes"));
+    let moved = format!("{upgrade} --set directory=/srv,size=1GiB --set-json 'disks=[]'");
+    assert!(reader.run_failing(&moved).contains("would not find their pools"));
     reader
         .replace("TAG", NEW_TAG)
         .run(&format!("{upgrade} --set-string 'settings.keys=labels.row=\"7\"'"));
@@ -199,4 +201,22 @@ pub fn all_replaced(space: &Space) {
     // The worker's driver has run since before any of these nodes.
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on(WORKER, pod("late", "data"))]);
     space.ready("late");
+}
+
+/// A new cluster in files, once nothing is left of the old one but its disks.
+pub fn in_files(space: &Space) {
+    let cluster = space.cluster;
+    until_true("the end of all volumes", READY, || space.kubectl(&["get", "pv"]).is_empty());
+    cluster.uninstall_chart();
+    cluster.delete_namespace();
+    let ([_label, install, ..], mut reader) = (installation(), space.reader());
+    let (install, _disks) = install.split_once("--set 'disks").expect("they come last");
+    // Root may lack that capability on the test's machine.
+    let values = "directory=/var/lib/ballast,size=1GiB,sysResource=false";
+    reader.run(&format!("{install} --set {values}"));
+    space.apply(&[claim("data", "400Mi", "ReadWriteOnce"), pod("first", "data")]);
+    space.ready("first");
+    space.shell("first", "echo first >/data/file && sync /data/file");
+    let file = ["-n", SYSTEM, "exec", "ds/ballastd", "--", "stat", "-c%s", "/var/lib/ballast/pool"];
+    assert_eq!(cluster.kubectl(&file).trim(), (1 << 30).to_string());
 }

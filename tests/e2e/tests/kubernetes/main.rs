@@ -71,6 +71,7 @@ const LIFE: &[Test] = &[
     ("life-update", life::update),
     ("life-reinstalled", life::installed_again),
     ("life-all-replaced", life::all_replaced),
+    ("life-in-files", life::in_files),
 ];
 
 fn main() -> ExitCode {
