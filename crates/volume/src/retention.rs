@@ -2,7 +2,8 @@
 //!
 //! openraft counts entries, so its own snapshots and purges are off. A log over the bound is purged
 //! as far as the pool's last durable checkpoint covers it. Entries in flight to a follower delay
-//! the purge, so the network is notified and abandons requests to an unresponsive follower.
+//! the purge, so the network is notified and abandons requests to an unresponsive follower, and a
+//! request that waits for its retry is sent at once.
 
 use std::time::Duration;
 
@@ -55,9 +56,13 @@ impl Group {
             covered = covered => covered,
             () = self.env().sleep(SNAPSHOT_WAIT_MAX) => false,
         };
-        if covered {
-            self.inner.acks.want_gone(target.index);
+        if !covered {
+            return false;
         }
-        covered && raft.trigger().purge_log(target.index).await.is_ok()
+        self.inner.acks.want_gone(target.index);
+        // Entries for an unreachable follower count as in flight until their retry has failed. That
+        // may be the second retry from now, and each waits up to a second.
+        raft.trigger().purge_log(target.index).await.is_ok()
+            && raft.trigger().reset_backoff([]).await.is_ok()
     }
 }

@@ -33,6 +33,7 @@ mod oracle;
 mod planner;
 mod pools;
 mod program;
+mod purges;
 mod recovery;
 mod repairs;
 mod reports;

@@ -37,8 +37,8 @@ pub(super) struct Sent {
     pub asked: Asked,
     /// The size of its entries; 0 if it has none.
     pub bytes: usize,
-    /// The index of the first entry, if there is one.
-    pub first: Option<u64>,
+    /// The index of the entry before its own; 0 if there is none.
+    pub after: u64,
     /// See [`RaftClient::skip_damaged`].
     pub skips_damaged: bool,
 }
@@ -129,16 +129,19 @@ impl Sender {
         skips_damaged: bool,
     ) -> Result<(), PeerError> {
         let (body, payload) = codec::encode_append(request);
-        let first = request.entries.first().map(|entry| entry.log_id.index);
-        let bytes = first.map_or(0, |_| body.len() + payload.iter().map(Bytes::len).sum::<usize>());
+        let after = request.prev_log_id.map_or(0, |prev| prev.index);
+        let bytes = match request.entries.is_empty() {
+            true => 0,
+            false => body.len() + payload.iter().map(Bytes::len).sum::<usize>(),
+        };
         let asked = self.client.asked_by(request);
-        self.progress.push(Sent { asked, bytes, first, skips_damaged });
+        self.progress.push(Sent { asked, bytes, after, skips_damaged });
+        // The time limits run from here, because a hung follower's queue may never drain.
+        self.progress.changed.notify_one();
         // Wait on a full queue instead of restarting: a follower catches up only as fast as its
         // disk.
         let frame = Frame { payload, ..self.client.frame(Kind::Append, self.id, body) };
-        self.connection.send_in_turn(frame).await?;
-        self.progress.changed.notify_one();
-        Ok(())
+        self.connection.send_in_turn(frame).await
     }
 }
 
@@ -211,7 +214,7 @@ mod tests {
             [(5, 0, true), (6, PIPELINE_FRAME_BYTES, true), (7, 4096, false)]
         {
             let asked = Asked { term: 1, sent: Instant(at), acknowledged: None };
-            progress.push(Sent { asked, bytes, first: None, skips_damaged: false });
+            progress.push(Sent { asked, bytes, after: 0, skips_damaged: false });
             assert_eq!(progress.may_send(), may_send, "{bytes} bytes");
             assert_eq!(progress.since.get(), Instant(5), "the wait counts from the oldest frame");
         }

@@ -60,12 +60,12 @@ impl OpenStream {
         Self { client, connection, id, replies, progress, round_trip, failed: false, _sender }
     }
 
-    /// Whether entries up to `wanted_gone` have waited too long for their answer.
+    /// Whether entries up to `wanted_gone` have waited too long for an answer. That may be the
+    /// answer to a frame without entries, because openraft sends them only after it.
     fn holds_log(&self, wanted_gone: u64, now: Instant) -> bool {
         let unanswered = self.progress.unanswered.borrow();
-        let first = unanswered.iter().find(|sent| sent.first.is_some());
-        first.is_some_and(|sent| {
-            sent.first <= Some(wanted_gone) && now.since(sent.asked.sent) >= UNKEPT_WAIT_MAX
+        unanswered.front().is_some_and(|sent| {
+            sent.after < wanted_gone && now.since(sent.asked.sent) >= UNKEPT_WAIT_MAX
         })
     }
 

@@ -11,9 +11,9 @@ use nix::sys::signal::Signal;
 /// allocator overhead.
 const GROWTH: u64 = 256 * MIB;
 
-/// How far the retained log may exceed its limit while a purge is pending. A purge waits for the
-/// next checkpoint, and for the stream to the hung peer to be dropped, 0.5 s after the limit is
-/// passed. The test allows 1.5 s of writes, or this many bytes on a slow disk.
+/// How far the retained log may exceed its limit. A purge is requested once a second and after each
+/// checkpoint, and then waits about 0.25 s for the hung peer's stream or retry to fail. The test
+/// allows 1.5 s of writes, or this many bytes on a slow disk.
 const RETAINED_BEYOND: u64 = 96 * MIB;
 
 /// Size of the region that the load writes.
