@@ -215,7 +215,7 @@ mod long {
     fn a_lease_on_a_clock_that_stands_still_is_found() {
         is_found(
             "trusted-clock",
-            68,
+            89,
             "--readers=4 --steps=6000 --faults=stop,move-leaders --every=2000",
             &[STALE],
         );
