@@ -1,4 +1,5 @@
-//! A new cluster has all features at once, however its nodes are started.
+//! A new cluster has all features at once, however its nodes are started, and a node that has yet
+//! to join does not speak for it.
 
 use std::fmt::Write;
 use std::fs;
@@ -8,18 +9,15 @@ use ballast_block::Level;
 
 use crate::support::{Running, Scratch, ballastd, free_addresses, until};
 
-#[test]
-fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
-    let scratch = Scratch::new("founding");
-    let addresses: [String; 6] = free_addresses();
-    let (peers, grpc) = addresses.split_at(3);
+/// Writes the file of a cluster with these peer addresses, and returns what starts node `id` of it.
+fn cluster_of(scratch: &Scratch, peers: &[String], grpc: &[String]) -> impl Fn(usize) -> Running {
     let mut text = "cluster = \"0f2b5c3e-7a4d-4c1b-9e56-000000000001\"\nnode = 1\n".to_owned();
     for (id, peer) in (1..).zip(peers) {
         writeln!(text, "[[nodes]]\nid = {id}\nname = \"n{id}\"\npeer = \"{peer}\"").unwrap();
     }
     let config = scratch.file("config.toml");
     fs::write(&config, text + "[memory]\nlock = false\n").unwrap();
-    let start = |id: usize| {
+    move |id: usize| {
         let (node, pool) = (id.to_string(), scratch.file(&format!("pool-{id}")));
         let own =
             ["--config", &config, "--node", &node, "--pool", &pool, "--grpc-listen", &grpc[id - 1]];
@@ -29,7 +27,36 @@ fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
             );
         }
         Running::start(&scratch.0.join(format!("log-{id}")), &[&["run"], &own[..]].concat())
+    }
+}
+
+#[test]
+fn the_status_comes_from_a_node_that_has_joined_if_one_answers() {
+    let (waiting, serving) = (Scratch::new("unjoined"), Scratch::new("joined"));
+    let addresses: [String; 6] = free_addresses();
+    let (peers, grpc) = addresses.split_at(4);
+    let mut unjoined = cluster_of(&waiting, &peers[..3], grpc)(2);
+    let mut joined = cluster_of(&serving, &peers[3..], grpc)(1);
+    unjoined.wait_printed("node serves");
+    joined.wait_printed("node is part of the cluster");
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let nodes_up = |endpoints: &[String]| {
+        let ask =
+            async { Client::new(endpoints).unwrap().get_status(api::GetStatusRequest {}).await };
+        runtime.block_on(ask).unwrap().counts.unwrap().nodes_up
     };
+    until("the joined node counts itself", || (nodes_up(&grpc[..1]) == 1).then_some(()));
+    assert_eq!(nodes_up(&grpc[1..]), 0);
+    assert_eq!(nodes_up(&[grpc[1].clone(), grpc[0].clone()]), 1);
+}
+
+#[test]
+fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
+    let scratch = Scratch::new("founding");
+    let addresses: [String; 6] = free_addresses();
+    let (peers, grpc) = addresses.split_at(3);
+    let start = cluster_of(&scratch, peers, grpc);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = runtime.block_on(async { Client::new(grpc).unwrap() });
 
