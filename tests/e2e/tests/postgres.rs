@@ -1,4 +1,4 @@
-//! A database on a volume while the leader's node is killed.
+//! A database on a volume while the leader's node is killed, and through rollbacks.
 
 use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::commits::Commits;
@@ -44,4 +44,58 @@ fn every_commit_that_returned_is_there_after_the_leader_was_killed() {
     server.stop();
     mounted.unmount();
     device.detach();
+}
+
+mod long {
+    use super::*;
+    use crate::snapshots::ctl;
+
+    /// Runs `work` with a database on the volume, and then crashes that.
+    fn with_database<T>(cluster: &Cluster, home: &Scratch, work: impl FnOnce(&Postgres) -> T) -> T {
+        let device = BlockDevice::attach(&cluster.scratch, &cluster.uri(1));
+        let mounted = Mounted::mount(&device.path, home.path());
+        let server = Postgres::start(home.path(), &cluster.scratch.path().join("postgres.log"));
+        let result = work(&server);
+        server.crash();
+        mounted.unmount();
+        device.detach();
+        result
+    }
+
+    fn commit_some(cluster: &Cluster, server: &Postgres, name: &str, first: u64) -> Commits {
+        let mut commits = Commits::start(server, cluster.scratch.path(), name, first, 600);
+        until_true("transactions", 60, || commits.returned() > 200);
+        commits.end();
+        assert_eq!(commits.wait(60), 0, "pgbench: {}", commits.said());
+        commits
+    }
+
+    #[test]
+    fn a_database_is_rolled_back_to_a_snapshot_and_forward_again() {
+        const LATER: u64 = 100;
+        let cluster = Cluster::with("postgres-rollback", &Options::volume(512).large_pools());
+        let home = Scratch::public("postgres-rollback");
+        let device = BlockDevice::attach(&cluster.scratch, &cluster.uri(1));
+        run("mkfs.ext4", &["-q", "-F", &device.path]);
+        device.detach();
+        let (earlier, later) = with_database(&cluster, &home, |server| {
+            Commits::prepare(server, &[0, LATER]);
+            let earlier = commit_some(&cluster, server, "earlier", 0);
+            ctl(&cluster, "snapshot create good --volume demo");
+            (earlier, commit_some(&cluster, server, "later", LATER))
+        });
+
+        ctl(&cluster, "volume rollback demo --to good --force");
+        with_database(&cluster, &home, |server| {
+            earlier.assert_there(server);
+            let count = format!("select count(*) from committed where client >= {LATER}");
+            assert_eq!(server.query(&count).trim(), "0", "commits from after the snapshot");
+        });
+
+        ctl(&cluster, "volume rollback demo --to demo-before-rollback-1 --force");
+        with_database(&cluster, &home, |server| {
+            earlier.assert_there(server);
+            later.assert_there(server);
+        });
+    }
 }

@@ -45,7 +45,64 @@ fn a_flattened_clone_lets_its_source_go() {
 }
 
 mod long {
+    use std::ops::Range;
+
+    use ballast_e2e::cluster::Cluster;
+    use ballast_e2e::process::Running;
+
     use super::*;
+
+    /// Starts fio on these MiBs of a volume. Each block has, or gets, `stamp` and its own offset.
+    fn fio(cluster: &Cluster, volume: &str, mib: Range<u64>, stamp: &str, work: &str) -> Running {
+        let (uri, offset, size) = (cluster.uri_of(1, volume), mib.start, mib.end - mib.start);
+        let line = format!(
+            "fio --name=job --ioengine=nbd --uri={uri} --offset={offset}m --size={size}m --bs=4k \
+             --iodepth=8 --verify=pattern --verify_pattern=\"{stamp}\"%o --verify_fatal=1 \
+             --verify_state_save=0 --rw={work}"
+        );
+        let log = cluster.scratch.path().join("fio.log");
+        Running::start(&log, &Vec::from_iter(line.split(' ')), false)
+    }
+
+    #[track_caller]
+    fn assert_passes(mut fio: Running) {
+        assert_eq!(fio.wait(300), 0, "{}", fio.log());
+    }
+
+    #[test]
+    fn a_clone_is_flattened_under_fio_while_its_leader_dies_and_then_moves_alone() {
+        let mut cluster = start("flatten-fio", 4, 8);
+        ctl(&cluster, "volume delete demo --yes");
+        ctl(&cluster, "volume create source --size 64MiB --prefer 1,2,3 --wait");
+        cluster.wait_known("source");
+        assert_passes(fio(&cluster, "source", 0..64, "inherit.", "write"));
+        ctl(&cluster, "volume create copy --from-volume source --wait");
+        cluster.wait_known("copy");
+
+        let commands = || cluster.metric(1, "ballast_command_seconds_count");
+        let before = commands();
+        let load = fio(&cluster, "copy", 0..32, "written.", "randwrite --rate_iops=800");
+        wait::until_true("fio writes", 60, || commands() > before + 100);
+        cluster.move_leader("copy", 2);
+        ctl(&cluster, "volume flatten copy");
+        cluster.kill(2);
+        ctl(&cluster, "volume flatten copy --wait");
+        cluster.restart(2);
+        assert_passes(load);
+
+        ctl(&cluster, "volume delete source --yes");
+        let is_gone = || names(&cluster, "snapshot list --all", "snapshots").is_empty();
+        wait::until_true("nothing is kept for the clone", 60, is_gone);
+        wait_for_number(&cluster, "volume show copy", "/volume/used_bytes", 64 * MIB);
+        ctl(&cluster, "volume move copy --from 1 --to 4 --wait");
+        cluster.wait_in_sync("copy");
+        for node in [2, 3, 4] {
+            ctl(&cluster, &format!("volume move-leader copy --node {node} --stay"));
+            assert_passes(fio(&cluster, "copy", 0..32, "written.", "read"));
+            assert_passes(fio(&cluster, "copy", 32..64, "inherit.", "read"));
+            assert_eq!(cluster.leader("copy"), node);
+        }
+    }
 
     #[test]
     fn the_hundredth_restore_in_a_row_works_and_keeps_little() {
