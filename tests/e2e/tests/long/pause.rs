@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 const GROWTH: u64 = 256 * MIB;
 
 /// How far the retained log may exceed its limit. A purge is requested once a second and after each
-/// checkpoint, and then waits about 0.25 s for the hung peer's stream or retry to fail. The test
+/// checkpoint, and then waits up to 0.75 s for the hung peer's stream or retry to fail. The test
 /// allows 1.5 s of writes, or this many bytes on a slow disk.
 const RETAINED_BEYOND: u64 = 96 * MIB;
 
