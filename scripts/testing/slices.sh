@@ -4,18 +4,19 @@
 
 slices=(
     simulator processes kubernetes seeds faults conformance fuzz csi kubernetes-faults guest conformance-multi release
-    sources packages long-run volumes kubernetes-life
+    sources packages long-run volumes kubernetes-life kubernetes-turnover
 )
-of_kubernetes=(kubernetes kubernetes-faults kubernetes-life conformance conformance-multi)
+of_operator=(kubernetes-life kubernetes-turnover)
+of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conformance-multi)
 
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
     case $1 in
-        docs/guide/*) echo processes faults csi guest sources packages kubernetes kubernetes-faults kubernetes-life ;;
+        docs/guide/*) echo processes faults csi guest sources packages kubernetes kubernetes-faults "${of_operator[@]}" ;;
         *.md) ;;
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
         crates/attach/* | crates/kubernetes/* | csi-shim/*) echo csi guest "${of_kubernetes[@]}" ;;
-        crates/operator/* | scripts/image.sh) echo kubernetes-life kubernetes-faults ;;
+        crates/operator/* | scripts/image.sh) echo kubernetes-faults "${of_operator[@]}" ;;
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
         deploy/udev/*) echo guest ;;
         deploy/prometheus/*) echo simulator sources ;;
@@ -31,8 +32,8 @@ slices_for() {
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi ;;
         tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo "${of_kubernetes[@]}" ;;
-        scripts/helm.sh | scripts/chart.sh) echo kubernetes-faults kubernetes-life ;;
-        tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults kubernetes-life ;;
+        scripts/helm.sh | scripts/chart.sh) echo kubernetes-faults "${of_operator[@]}" ;;
+        tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults "${of_operator[@]}" ;;
         tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
         tests/e2e/tests/*csi*) echo csi ;;
         tests/e2e/tests/*chart* | tests/e2e/tests/deploy.rs) echo sources ;;
@@ -115,7 +116,11 @@ kubernetes_faults=(kubelet-gone all-killed installed-again power-loss)
 
 run_kubernetes() { on_kubernetes kubernetes kubernetes "${kubernetes_faults[@]/#/--skip=}" --skip=life-; }
 
-run_kubernetes_life() { on_kubernetes kubernetes-life kubernetes life-; }
+kubernetes_turnover=(life-reinstalled life-all-replaced life-in-files)
+
+run_kubernetes_life() { on_kubernetes kubernetes-life kubernetes life- "${kubernetes_turnover[@]/#/--skip=}"; }
+
+run_kubernetes_turnover() { on_kubernetes kubernetes-turnover kubernetes "${kubernetes_turnover[@]}"; }
 
 run_kubernetes_faults() { on_kubernetes kubernetes-faults kubernetes "${kubernetes_faults[@]}" nothing-left; }
 
