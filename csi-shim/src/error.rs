@@ -32,7 +32,7 @@ pub enum Refusal {
         max: usize,
     },
     /// A StorageClass parameter that this driver does not have.
-    #[error("parameter {0:?} is unknown: use replicas, placement or fsType")]
+    #[error("parameter {0:?} is unknown: use replicas, placement, disks or fsType")]
     ParameterUnknown(String),
     /// A VolumeSnapshotClass parameter.
     #[error("parameter {0:?} is unknown: remove it, a snapshot has no parameters")]

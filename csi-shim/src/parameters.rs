@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use ballast_block::DiskClass;
 use ballast_block::limits::VOLUME_BYTES_MIN;
 
 use crate::error::Refusal;
@@ -53,6 +54,8 @@ pub struct Parameters {
     pub replicas: u32,
     /// Where the first replica goes.
     pub placement: Placement,
+    /// The class of disks for all replicas; `None` = any.
+    pub disks: Option<DiskClass>,
     /// For volumes whose capability names no file system; empty if unspecified.
     pub fs_type: String,
 }
@@ -66,6 +69,7 @@ impl Parameters {
         let mut parameters = Parameters {
             replicas: DEFAULT_REPLICAS,
             placement: Placement::default(),
+            disks: None,
             fs_type: String::new(),
         };
         for (name, value) in given {
@@ -88,6 +92,10 @@ impl Parameters {
                         "local" => Placement::Local,
                         _ => return Err(invalid("placement", "spread or local")),
                     }
+                }
+                "disks" => {
+                    let class = value.parse().map_err(|_| invalid("disks", "nvme, ssd or hdd"))?;
+                    parameters.disks = Some(class);
                 }
                 FS_TYPE | KUBERNETES_FS_TYPE => {
                     if modes::check_fs_type(value).is_err() {
@@ -184,6 +192,7 @@ mod tests {
             ("replicas", "2"),
             ("replicas", ""),
             ("placement", "near"),
+            ("disks", "gp3"),
             ("fsType", "btrfs"),
         ] {
             let text = parse(&[(name, value)]).unwrap_err();

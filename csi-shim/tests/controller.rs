@@ -1,6 +1,7 @@
 //! The controller against a cluster in memory: codes, idempotence, and a call behind every
 //! capability.
 
+mod disks;
 mod fake;
 mod snapshots;
 mod topology;

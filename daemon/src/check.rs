@@ -140,10 +140,10 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
         )),
         Holds::Pool { cluster, node, .. } if (cluster, node) == (config.cluster, config.node) => {
             match LinuxShard::run(async |env| try_start(&env, config, shard).await) {
-                Ok(Ok(Trial::Opens { unused: 0 })) => Found::Good(what),
-                Ok(Ok(Trial::Opens { unused })) => Found::Note(format!(
-                    "{what}; its disk has grown by {}, but a pool keeps its size (docs/guide/pools.md)",
-                    show_size(unused)
+                Ok(Ok(Trial::Opens { gains: 0 })) => Found::Good(what),
+                Ok(Ok(Trial::Opens { gains })) => Found::Note(format!(
+                    "{what}; its disk has grown by {}, which the pool takes at its next start",
+                    show_size(gains)
                 )),
                 Ok(Ok(Trial::InUse)) => {
                     *runs = true;

@@ -44,6 +44,8 @@ pub struct ConfigFile {
     pub labels: BTreeMap<String, String>,
     /// The highest feature level that the cluster may rise to.
     pub level_max: Option<u32>,
+    /// The class of this node's disks, in place of what Linux says.
+    pub disk_class: Option<String>,
     /// Where to listen.
     #[serde(default)]
     pub listen: Listen,
@@ -118,6 +120,8 @@ pub struct DiskEntry {
     /// Whether a node that joins formats it, if it is empty.
     #[serde(default)]
     pub format: bool,
+    /// The class of this disk, in place of `disk_class`.
+    pub class: Option<String>,
 }
 
 /// Where to listen.

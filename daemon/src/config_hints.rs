@@ -4,8 +4,8 @@
 const SHOWN_CHARS: usize = 300;
 
 /// The keys that belong to no table.
-const TOP_KEYS: [&str; 8] =
-    ["cluster", "join", "name", "address", "node", "pool", "pools", "level_max"];
+const TOP_KEYS: [&str; 9] =
+    ["cluster", "join", "name", "address", "node", "pool", "pools", "level_max", "disk_class"];
 
 /// The parser's message, with the hint in the place of its own advice.
 pub fn advised(error: &toml::de::Error, hint: Option<&str>) -> String {

@@ -1,5 +1,5 @@
-//! What the operating system says about a pool's disk or file: its size, and what it lies on.
-//! Only looks.
+//! What the operating system says about a pool's disk or file: its size, its class, and what it
+//! lies on. Only looks.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
+use ballast_block::DiskClass;
 use ballast_node::admin::DiskNow;
 use nix::sys::stat::{major, minor};
 use nix::sys::statfs::statfs;
@@ -86,8 +87,36 @@ pub fn size(path: &Path) -> u64 {
     File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))).unwrap_or(0)
 }
 
-/// Keeps a shard informed about its disk, until it ends.
-pub async fn watch(shard: Shard, path: std::path::PathBuf) {
+/// The class of a disk, or of the one that a file lies on, if Linux can tell.
+fn class_of(path: &Path) -> Option<DiskClass> {
+    let found = fs::metadata(path).ok()?;
+    let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
+    class_in_sysfs(Path::new(&format!("/sys/dev/block/{}:{}", major(device), minor(device))))
+}
+
+/// A device that is made of others has the class of the slowest.
+fn class_in_sysfs(folder: &Path) -> Option<DiskClass> {
+    let folder = folder.canonicalize().ok()?;
+    if folder.join("partition").exists() {
+        return class_in_sysfs(folder.parent()?);
+    }
+    let slaves = fs::read_dir(folder.join("slaves")).into_iter().flatten().flatten();
+    let below: Vec<_> = slaves.map(|it| class_in_sysfs(&it.path())).collect::<Option<_>>()?;
+    let name = folder.file_name()?.to_str()?;
+    // Virtual disks say that they rotate, or that they don't, whatever is behind them.
+    let is_virtual =
+        ["vd", "xvd", "loop", "nbd", "ram", "zram"].iter().any(|it| name.starts_with(it));
+    match fs::read_to_string(folder.join("queue/rotational")).ok()?.trim() {
+        _ if !below.is_empty() => below.into_iter().max(),
+        _ if is_virtual => None,
+        "1" => Some(DiskClass::Hdd),
+        _ if name.starts_with("nvme") => Some(DiskClass::Nvme),
+        _ => Some(DiskClass::Ssd),
+    }
+}
+
+/// Keeps a shard informed about its disk, until it ends. `class` is the configured one.
+pub async fn watch(shard: Shard, path: std::path::PathBuf, class: Option<DiskClass>) {
     if !matches!(
         shard.wait_for(|it| !matches!(it, Condition::Starting)).await,
         Some(Condition::Serving)
@@ -102,7 +131,8 @@ pub async fn watch(shard: Shard, path: std::path::PathBuf) {
             tracing::warn!(?path, "the pool {warning}");
         }
         let is_in_memory = medium == Medium::Memory;
-        while tell.send(DiskNow { bytes: size(&path), is_in_memory }).is_ok() {
+        let class = class.or_else(|| class_of(&path));
+        while tell.send(DiskNow { bytes: size(&path), is_in_memory, class }).is_ok() {
             std::thread::sleep(POLL_INTERVAL);
         }
     });
@@ -117,6 +147,29 @@ pub async fn watch(shard: Shard, path: std::path::PathBuf) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_class_is_found_below_partitions_and_mappings() {
+        use DiskClass::{Hdd, Nvme, Ssd};
+        let root = std::env::temp_dir().join(format!("ballast-classes-{}", std::process::id()));
+        let disks = [("nvme0n1", 0), ("sda", 0), ("sdb", 1), ("vda", 1), ("md0", 0), ("dm-0", 0)];
+        for (name, rotational) in disks {
+            for folder in ["queue", "slaves"] {
+                fs::create_dir_all(root.join(name).join(folder)).unwrap();
+            }
+            fs::write(root.join(name).join("queue/rotational"), format!("{rotational}\n")).unwrap();
+        }
+        fs::create_dir_all(root.join("nvme0n1/p1/partition")).unwrap();
+        for (link, to) in
+            [("md0/slaves/a", "nvme0n1/p1"), ("md0/slaves/b", "sda"), ("dm-0/slaves/a", "vda")]
+        {
+            std::os::unix::fs::symlink(root.join(to), root.join(link)).unwrap();
+        }
+        let found = ["nvme0n1/p1", "sda", "sdb", "vda", "md0", "dm-0", "none"]
+            .map(|name| class_in_sysfs(&root.join(name)));
+        fs::remove_dir_all(&root).unwrap();
+        assert_eq!(found, [Some(Nvme), Some(Ssd), Some(Hdd), None, Some(Ssd), None, None]);
+    }
 
     #[test]
     fn a_file_system_other_than_ext4_and_xfs_gets_a_warning() {

@@ -50,6 +50,7 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
             tracing::error!(%error, "a shard has no disk");
         }
     }
+    disks::enlarge_files(&settings);
     serve(settings)
 }
 
@@ -130,6 +131,7 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     let (joining, not_joined) = Joining::start(&settings);
     let overcommit_percent = settings.overcommit_percent;
     let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
+    let classes = settings.classes.clone();
     let diagnostics = admin::Diagnostics::new(&settings, &metrics);
     let shards = start_shards(settings, &metrics, &joining)?;
     let first = shards.first().expect("a node has a shard").clone();
@@ -148,8 +150,8 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     if let Some(listener) = grpc {
         tokio::spawn(admin::serve(Gate::new(listener, shares.admin), access.clone(), diagnostics));
     }
-    for (shard, pool) in shards.iter().zip(pools) {
-        tokio::spawn(disk::watch(shard.clone(), pool));
+    for ((shard, pool), class) in shards.iter().zip(pools).zip(classes) {
+        tokio::spawn(disk::watch(shard.clone(), pool, class));
         tokio::spawn(tell(shard.clone(), access.clone()));
     }
     tokio::select! {

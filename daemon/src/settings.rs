@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ballast_block::limits::NODE_SHARDS_MAX;
-use ballast_block::{ClusterId, Level, NodeId};
+use ballast_block::{ClusterId, DiskClass, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::limits::{CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_LABELS_MAX};
 use ballast_node::cluster::{are_labels_in_bounds, is_node_name};
@@ -44,6 +44,8 @@ pub struct Settings {
     pub shards: Vec<NodeConfig>,
     /// How each shard's pool is made, if it is missing.
     pub new_pools: Vec<NewPool>,
+    /// The class of each shard's disk, if the file gives one.
+    pub classes: Vec<Option<DiskClass>>,
     /// Where to listen for administration.
     pub grpc: Option<Address>,
     /// Where to listen for metrics and health.
@@ -82,6 +84,7 @@ impl Settings {
             None => listed_node(&file)?,
         };
         let (pools, new_pools) = shared::disks(&file)?;
+        let classes = shared::classes(&file, pools.len())?;
         node.labels = labels(file.labels)?;
         crate::logging::check_level(&file.log.level)
             .map_err(|problem| ConfigError::Setting { setting: "log.level", problem })?;
@@ -120,7 +123,7 @@ impl Settings {
         let shards = pools.into_iter().map(shard).collect();
         let overcommit_percent = overcommit_percent(file.volumes.overcommit_percent)?;
         let (log, lock_memory) = (file.log, file.memory.lock);
-        Ok(Self { shards, new_pools, grpc, metrics, log, lock_memory, overcommit_percent })
+        Ok(Self { shards, new_pools, classes, grpc, metrics, log, lock_memory, overcommit_percent })
     }
 
     /// Checks what depends on the machine that the node runs on.

@@ -300,6 +300,20 @@ tests:
               summary: "Pool 0 of n1 is nearly full"
               description: "Once it is full, writes that add blocks wait, and fail for some NBD clients. Delete volumes or snapshots, or run fstrim."
               runbook: "docs/guide/trouble.md#pool-nearly-full-ballastpoolnearlyfull"
+  - name: a disk is marked as failing
+    interval: 1m
+    input_series:
+      - {series: 'ballast_pool_disk_failing{job="a", instance="n1", shard="1"}', values: '0 1'}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: BallastDiskFailing}
+      - eval_time: 1m
+        alertname: BallastDiskFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "1"}
+            exp_annotations:
+              summary: "The disk of pool 1 of n1 is failing"
+              description: "Its reads have failed in several places. Check it, and replace it."
+              runbook: "docs/guide/trouble.md#disk-failing-ballastdiskfailing"
   - name: a rebuild runs out of space again and again
     interval: 1m
     input_series:
@@ -312,7 +326,7 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n3, shard: "0", volume: db}
             exp_annotations:
               summary: "The replica of db on n3 has no space for its rebuild"
-              description: "Delete or trim volumes on its pool, or replace the pool by a larger one."
+              description: "Delete or trim volumes on its pool, or enlarge or replace the pool."
               runbook: "docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
   - name: writes are slow through one node, only reads through another
     interval: 1m

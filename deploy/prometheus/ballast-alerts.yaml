@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The replica of {{ $labels.volume }} on {{ $labels.instance }} has no space for its rebuild"
-          description: "Delete or trim volumes on its pool, or replace the pool by a larger one."
+          description: "Delete or trim volumes on its pool, or enlarge or replace the pool."
           runbook: "docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
       - alert: BallastReplicaLags
         expr: ballast_raft_follower_lag_entries > 10000 unless on (job, peer) ballast_peer_maintenance == 1
@@ -148,6 +148,13 @@ groups:
           summary: "Pool {{ $labels.shard }} of {{ $labels.instance }} was not scrubbed within its period"
           description: "Its disk is too slow or too busy for volumes.scrub_days, or part of a map is unreadable. See the node's log."
           runbook: "docs/guide/trouble.md#ballastpoolnotscrubbed"
+      - alert: BallastDiskFailing
+        expr: ballast_pool_disk_failing == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of pool {{ $labels.shard }} of {{ $labels.instance }} is failing"
+          description: "Its reads have failed in several places. Check it, and replace it."
+          runbook: "docs/guide/trouble.md#disk-failing-ballastdiskfailing"
       - alert: BallastPoolNearlyFull
         expr: ballast_pool_free_bytes / ballast_pool_capacity_bytes < 0.15
         for: 10m

@@ -65,6 +65,14 @@ pub const SEGMENT_BYTES_MAX: u64 = 32 << 20;
 /// Segments that a pool should have at least: cleaning works on a fine enough grain.
 pub const POOL_SEGMENTS_WANTED: u64 = 500;
 
+/// The fewest segments by which a pool grows. Its reserves rise in steps, so fewer could lower its
+/// capacity.
+pub const GROWTH_SEGMENTS_MIN: u32 = 16;
+
+/// The most segments to which a pool grows whose segments are under the largest size: as many as a
+/// new pool of 2 TiB has. The keeper's work and the table's memory grow with their number.
+pub const SMALL_SEGMENTS_MAX: u32 = 1 << 16;
+
 /// Free segments kept for votes, epochs and other control records.
 pub const RESERVE_CONTROL_SEGMENTS: u32 = 2;
 
@@ -245,3 +253,16 @@ pub const CACHE_REFUSALS_MAX: usize = 1 << 16;
 
 /// Changes of term that a replica remembers, in 1 KiB: more than a node misses in an outage.
 pub const TERM_EDGES_MAX: usize = 32;
+
+/// How long the times of writes are kept, in seconds: long enough that one stall does not show.
+pub const WRITE_TIMES_KEPT_SECONDS: u64 = 60;
+
+/// The fewest of those seconds that must have had a write, for their times to say anything.
+pub const WRITE_TIMES_BUSY_SECONDS_MIN: usize = 10;
+
+/// How long a failed read is held against its disk, in seconds. A sound disk loses a sector now and
+/// then.
+pub const READ_ERRORS_KEPT_SECONDS: u64 = 86_400;
+
+/// Segments with failed reads that are remembered: more than it takes to call a disk failing.
+pub const READ_ERRORS_KEPT_MAX: usize = 64;

@@ -164,12 +164,12 @@ impl Client {
     /// `CloneVolume`, so that a node without clones refuses it instead of making an empty volume.
     ///
     /// # Errors
-    /// As the other calls.
+    /// As the other calls; FAILED_PRECONDITION also if a node has ignored the class of disks.
     pub async fn create_volume(
         &self,
         request: v1::CreateVolumeRequest,
     ) -> Result<v1::CreateVolumeResponse, Status> {
-        let is_clone = request.source.is_some();
+        let (is_clone, disks) = (request.source.is_some(), request.disks.clone());
         let method = move |mut admin: AdminClient<Channel>, request| async move {
             if is_clone {
                 admin.clone_volume(request).await
@@ -177,7 +177,14 @@ impl Client {
                 admin.create_volume(request).await
             }
         };
-        self.call(request, method).await
+        let answer: v1::CreateVolumeResponse = self.call(request, method).await?;
+        match answer.volume.as_ref().filter(|it| !disks.is_empty() && it.disks.is_empty()) {
+            Some(v1::Volume { name, .. }) => Err(Status::failed_precondition(format!(
+                "volume {name:?} was made on any disks, because the node is too old to know their \
+                 classes: delete the volume, and update the nodes"
+            ))),
+            None => Ok(answer),
+        }
     }
 
     /// Makes a new cluster of the first endpoint's node. No other is tried: a request whose answer
@@ -337,6 +344,8 @@ calls! {
     set_maintenance(SetMaintenanceRequest) -> SetMaintenanceResponse;
     /// Has the planner move all replicas off a node, until it is cordoned or uncordoned.
     drain_node(DrainNodeRequest) -> DrainNodeResponse;
+    /// Has the planner move all replicas off a pool, or ends that.
+    retire_pool(RetirePoolRequest) -> RetirePoolResponse;
     /// The moves of replicas that are under way or planned.
     get_plan(GetPlanRequest) -> GetPlanResponse;
     /// Keeps the planner from beginning moves, or lets it again.

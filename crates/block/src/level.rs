@@ -46,6 +46,8 @@ pub enum Feature {
     Roster,
     /// Maintenance, leaders that return, the planner, placement by zones, and events.
     Upkeep,
+    /// Classes of disks, and pools that are slow, failing or retired.
+    Disks,
 }
 
 impl Feature {
@@ -65,7 +67,8 @@ impl Feature {
             | Feature::ReplayCopies
             | Feature::ReplicaChanges
             | Feature::Roster
-            | Feature::Upkeep => Level(6),
+            | Feature::Upkeep
+            | Feature::Disks => Level(6),
         }
     }
 }

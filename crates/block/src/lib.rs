@@ -5,6 +5,7 @@
 
 pub mod buffer;
 pub mod checksum;
+pub mod class;
 pub mod command;
 pub mod geometry;
 pub mod ids;
@@ -14,6 +15,7 @@ pub mod show;
 pub mod size;
 
 pub use buffer::{AlignedBuf, Payload};
+pub use class::DiskClass;
 pub use command::{IoCommand, IoError, IoReply};
 pub use geometry::{BLOCK_SIZE, BlockRange, ByteRange};
 pub use ids::{

@@ -21,6 +21,7 @@ use std::num::NonZeroU64;
 use ballast_block::ShardId;
 
 use crate::command::{NodeBooted, PoolStart};
+use crate::disks::Disk;
 use crate::error::Refusal;
 use crate::limits::NODE_POOLS_MAX;
 use crate::lineage::{Marks, Past};
@@ -124,8 +125,9 @@ impl ClusterState {
         };
         let state = PoolState::Ok;
         let mark = NonZeroU64::new(offered);
-        self.pools
-            .insert(id, Pool { id, node, shard, boot_counter, incarnation, mark, space, state });
+        let disk = Disk::default();
+        let pool = Pool { id, node, shard, boot_counter, incarnation, mark, space, state, disk };
+        self.pools.insert(id, pool);
         let record = self.nodes.get_mut(&node).expect("the caller found it");
         record.state = NodeState::Active;
         if replaces && shard == ShardId(0) {

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
+use crate::disks::wire::{DiskRecord, class, class_number};
 use crate::leases::are_sound;
 use crate::notices::wire::NoticesRecord;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
@@ -343,6 +344,7 @@ impl From<&Pool> for PoolRecord {
             space: Some(pool.space.into()),
             state: 0,
             mark: pool.mark.map_or(0, NonZeroU64::get),
+            disk: DiskRecord::of(&pool.disk),
         };
         record.set_state(pool.state.into());
         record
@@ -361,6 +363,7 @@ impl TryFrom<PoolRecord> for Pool {
             incarnation: record.incarnation,
             mark: NonZeroU64::new(record.mark),
             space: record.space.unwrap_or_default().into(),
+            disk: record.disk.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             state: record.state().try_into()?,
         })
     }
@@ -400,6 +403,7 @@ impl From<&Volume> for VolumeRecord {
             changes: ChangesRecord::of(&volume.changes),
             chosen_leader: volume.chosen_leader.map(|node| node.0),
             chosen_nodes: volume.chosen_nodes.iter().map(|node| node.0).collect(),
+            disks: volume.disks.map(class_number),
         };
         record.set_phase(volume.phase.into());
         record
@@ -438,6 +442,7 @@ impl TryFrom<VolumeRecord> for Volume {
             changes: (*record.changes.unwrap_or_default()).try_into()?,
             chosen_leader: record.chosen_leader.map(NodeId),
             chosen_nodes: record.chosen_nodes.into_iter().map(NodeId).collect(),
+            disks: record.disks.map(class).transpose()?,
         })
     }
 }

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{
-    Epoch, Feature, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
+    DiskClass, Epoch, Feature, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId,
+    VolumeId,
 };
 use prost::Message;
 use thiserror::Error;
 
 use crate::changes::ChangeReplicas;
+use crate::disks::DiskChange;
 use crate::notices::Notice;
 use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::roster::RosterCommand;
@@ -187,6 +189,8 @@ pub enum Command {
     Stop(StopCommand),
     /// Records an event, or mutes a reason.
     Notice(Notice),
+    /// Records something about a pool's disk.
+    Disk(PoolId, DiskChange),
 }
 
 /// See [`Command::RegisterNode`].
@@ -268,6 +272,8 @@ pub struct CreateVolume {
     /// Nodes that did not answer when the volume was asked for: they get a replica only where there
     /// are not enough others.
     pub absent: Vec<NodeId>,
+    /// The class of disks for its replicas; `None` = any.
+    pub disks: Option<DiskClass>,
 }
 
 /// See [`Command::AcquireLease`].
@@ -350,6 +356,7 @@ impl Command {
             Command::Roster(_) => "change-roster",
             Command::Stop(_) => "plan-stop",
             Command::Notice(_) => "notice",
+            Command::Disk(..) => "change-disk",
         }
     }
 
@@ -369,6 +376,11 @@ impl Command {
             Command::SnapshotsApplied(it) if it.rewrites.is_some() => own_writes,
             Command::SnapshotsApplied(it) if it.cuts.iter().any(|cut| cut.at_ms.is_some()) => {
                 Feature::CutTimes.since().reader_version()
+            }
+            Command::Disk(..)
+            | Command::CreateVolume(CreateVolume { disks: Some(_), .. })
+            | Command::CloneVolume(CloneVolume { disks: Some(_), .. }) => {
+                Feature::Disks.since().reader_version()
             }
             Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
             Command::Roster(_) => Feature::Roster.since().reader_version(),

@@ -10,6 +10,7 @@ use crate::codec::StateProblem;
 use crate::command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, RegisterNode,
 };
+use crate::disks::wire::{DiskCommand, class, class_number};
 use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::snapshots::wire as snapshots;
 use crate::wire::{self, CommandKind};
@@ -66,9 +67,8 @@ impl From<&Command> for CommandKind {
             Command::DeleteSnapshot { snapshot, force } => delete_snapshot_kind(snapshot, force),
             Command::SnapshotsApplied(it) => CommandKind::SnapshotsApplied(it.into()),
             Command::DoubtSnapshots { volume } => {
-                CommandKind::DoubtSnapshots(snapshots::DoubtSnapshots {
-                    volume: volume.as_bytes().into(),
-                })
+                let volume = volume.as_bytes().to_vec();
+                CommandKind::DoubtSnapshots(snapshots::DoubtSnapshots { volume })
             }
             Command::AcquireSnapshotLease { snapshot, host, at_ms, seen_revision } => {
                 acquire_reader_kind(snapshot, host, at_ms, seen_revision)
@@ -83,6 +83,7 @@ impl From<&Command> for CommandKind {
             Command::Roster(it) => CommandKind::Roster(it.into()),
             Command::Stop(it) => CommandKind::Stop(it.into()),
             Command::Notice(it) => CommandKind::Notice(it.into()),
+            Command::Disk(pool, change) => CommandKind::Disk(DiskCommand::of(pool, change)),
         }
     }
 }
@@ -185,6 +186,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::Roster(it) => Command::Roster(it.try_into()?),
             CommandKind::Stop(it) => Command::Stop(it.try_into()?),
             CommandKind::Notice(it) => Command::Notice(it.try_into()?),
+            CommandKind::Disk(it) => it.parts().map(|(pool, it)| Command::Disk(pool, it))?,
         })
     }
 }
@@ -296,6 +298,7 @@ impl From<CreateVolume> for wire::CreateVolume {
             created_at_ms: it.created_at_ms,
             preferred: it.preferred.into_iter().map(|node| node.0).collect(),
             absent: it.absent.into_iter().map(|node| node.0).collect(),
+            disks: it.disks.map(class_number),
         }
     }
 }
@@ -312,6 +315,7 @@ impl TryFrom<wire::CreateVolume> for CreateVolume {
             created_at_ms: it.created_at_ms,
             preferred: it.preferred.into_iter().map(NodeId).collect(),
             absent: it.absent.into_iter().map(NodeId).collect(),
+            disks: it.disks.map(class).transpose()?,
         })
     }
 }

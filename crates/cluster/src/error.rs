@@ -12,6 +12,7 @@ use ballast_block::{BLOCK_SIZE, GroupId, Level, NodeId, PoolId, ReplicaId, Shard
 use thiserror::Error;
 
 use crate::changes::ChangeRefusal;
+use crate::disks::DiskRefusal;
 use crate::limits::{
     LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, NODE_LABELS_MAX,
     NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
@@ -287,6 +288,9 @@ pub enum Refusal {
     /// See [`RosterRefusal`].
     #[error(transparent)]
     Roster(#[from] RosterRefusal),
+    /// See [`DiskRefusal`].
+    #[error(transparent)]
+    Disk(#[from] DiskRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -347,6 +351,7 @@ impl Refusal {
             Refusal::Snapshot(refusal) => refusal.code(),
             Refusal::Change(refusal) => refusal.code(),
             Refusal::Roster(refusal) => refusal.code(),
+            Refusal::Disk(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

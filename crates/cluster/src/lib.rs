@@ -16,6 +16,7 @@ pub mod changes;
 mod codec;
 mod command;
 mod command_codec;
+pub mod disks;
 pub mod domains;
 mod error;
 pub mod health;

@@ -70,3 +70,11 @@ pub const POOL_MOVES_MAX: u32 = 4;
 
 /// A move is small below this many bytes: its steps take longer than its copy.
 pub const SMALL_MOVE_BYTES: u64 = 64 << 20;
+
+/// A disk is never slow while its writes take at most this many microseconds: two turns of a
+/// rotating disk.
+pub const SLOW_WRITE_MICROS: u64 = 20_000;
+
+/// How many times as long as its partners' a slow disk's writes take. Models of one class differ by
+/// less.
+pub const SLOW_DISK_FACTOR: u64 = 5;

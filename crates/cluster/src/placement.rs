@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{Feature, NodeId, PoolId, ShardId};
 
-use crate::changes::offers_base;
+use crate::changes::{Obstacle, offers_base};
 use crate::command::CreateVolume;
+use crate::disks::{Condition, DiskRefusal};
 use crate::domains;
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, ReplicaState, Volume};
@@ -19,18 +20,25 @@ use crate::stops::in_maintenance;
 /// A pool's sort key; the lowest is best.
 pub type Rank = (Reverse<u64>, usize, NodeId, PoolId);
 
-/// A shard number's sort key; the lowest is best. In order: absent nodes used, preferred nodes left
-/// out (most preferred first), free space of the worst chosen pool, replicas already on the chosen
-/// pools, and the number itself.
-type ShardRank = (usize, Vec<bool>, Reverse<u64>, usize, ShardId);
+/// What speaks against a pool, the least first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Doubt {
+    Disk(Condition),
+    Absent,
+}
+
+/// A shard number's sort key; the lowest is best. In order: the doubts about the chosen pools (the
+/// worst first), preferred nodes left out (most preferred first), free space of the worst chosen
+/// pool, replicas already on the chosen pools, and the number itself.
+type ShardRank = (Vec<Doubt>, Vec<bool>, Reverse<u64>, usize, ShardId);
 
 /// For one shard number: the nodes with a working pool, each with its best pool that has space.
 type Candidates = BTreeMap<NodeId, Option<Rank>>;
 
 /// Chooses a shard number, and for each replica a pool of that shard on a different node. Among
-/// nodes with space, preferred ones come first and absent ones last. Pools rank by the spread
-/// over zones and racks, then most free space, then fewest replicas, then id. The shard number with
-/// the best pools wins.
+/// nodes with space, preferred ones come first, and absent ones or those with a slow or failing
+/// disk last. Pools rank by the spread over zones and racks, then most free space, then fewest
+/// replicas, then id. The shard number with the best pools wins.
 ///
 /// Volumes are thin, so a pool needs some free space, not the volume's size.
 pub fn choose(
@@ -51,12 +59,15 @@ pub fn choose(
         }
         .into());
     }
-    let shards = candidates(state, |pool| state.nodes[&pool.node].duty == Duty::Serving);
+    let shards = suitable(state, command)?;
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
     for (&shard, nodes) in &shards {
         let ranks: Vec<Rank> = nodes.values().copied().flatten().collect();
-        let is_absent = |rank: &Rank| absent.contains(&rank.2) || in_maintenance(state, rank.2);
-        let wish = |rank: &Rank| (is_absent(rank), place_among(preferred, rank.2));
+        let doubt = |&(.., node, pool): &Rank| match state.pools[&pool].disk.condition {
+            _ if absent.contains(&node) || in_maintenance(state, node) => Doubt::Absent,
+            condition => Doubt::Disk(condition),
+        };
+        let wish = |rank: &Rank| (doubt(rank), place_among(preferred, rank.2));
         let ranks = pick(state, ranks, *wanted as usize, Vec::new(), wish);
         if count(ranks.len()) < *wanted {
             continue;
@@ -65,14 +76,31 @@ pub fn choose(
         let left_out = |node: &NodeId| ranks.iter().all(|rank| rank.2 != *node);
         let left_out: Vec<bool> = preferred.iter().map(left_out).collect();
         let replicas = ranks.iter().map(|(_, replicas, ..)| replicas).sum();
-        let absent = ranks.iter().filter(|rank| is_absent(rank)).count();
-        let rank = (absent, left_out, worst, replicas, shard);
+        let mut doubts = Vec::from_iter(ranks.iter().map(doubt));
+        doubts.sort_unstable_by(|a, b| b.cmp(a));
+        let rank = (doubts, left_out, worst, replicas, shard);
         if best.as_ref().is_none_or(|(best, _)| rank < *best) {
             best = Some((rank, ranks));
         }
     }
     let Some(((.., shard), ranks)) = best else { return Err(shortage(&shards, name, *wanted)) };
     Ok((shard, ranks.into_iter().map(|(_, _, node, pool)| (node, pool)).collect()))
+}
+
+/// The pools that a new volume may use. Refuses it if only their disks make them too few.
+fn suitable(
+    state: &ClusterState,
+    command: &CreateVolume,
+) -> Result<BTreeMap<ShardId, Candidates>, DiskRefusal> {
+    let &CreateVolume { disks, replicas: wanted, .. } = command;
+    let serves = |pool: &Pool| state.nodes[&pool.node].duty == Duty::Serving;
+    let shards = candidates(state, |it| serves(it) && it.disk.is_of(disks) && !it.disk.is_retired);
+    let most = |shards: &BTreeMap<_, Candidates>| shards.values().map(|it| count(it.len())).max();
+    let found = most(&shards).unwrap_or(0);
+    if found < wanted && (disks.is_some() || most(&candidates(state, serves)) >= Some(wanted)) {
+        return Err(DiskRefusal::TooFew { volume: command.name.clone(), disks, wanted, found });
+    }
+    Ok(shards)
 }
 
 /// Takes up to `wanted` pools for a volume that has replicas on `nodes`: by `wish`, then far from
@@ -111,19 +139,30 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
     }
     let has_one = |node: &NodeId| state.all_replicas_of(volume.group_id).any(|it| it.node == *node);
     let suits =
-        |it: &Pool| is_open_for(state, it.node, volume) && offers_base(state, volume, it.id);
+        |it: &Pool| check_is_open(state, it, volume).is_ok() && offers_base(state, volume, it.id);
     let nodes = candidates(state, suits).remove(&volume.shard)?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
     let (.., node, pool) = free.filter_map(|(_, best)| best).min()?;
     Some((node, pool))
 }
 
-/// Whether the node's duty allows a new replica of `volume`. A clone can only go where its base is.
-pub fn is_open_for(state: &ClusterState, node: NodeId, volume: &Volume) -> bool {
-    match state.nodes[&node].duty {
-        Duty::Serving => true,
-        Duty::Cordoned | Duty::Draining => volume.held().is_some(),
-        Duty::Leaving => false,
+/// Whether a pool's disk and its node's duty allow a new replica of `volume`.
+pub fn check_is_open(state: &ClusterState, pool: &Pool, volume: &Volume) -> Result<(), Obstacle> {
+    match state.nodes[&pool.node].duty {
+        Duty::Leaving => Err(Obstacle::Cordoned),
+        // A clone can only go where its base is.
+        _ if volume.held().is_some() => Ok(()),
+        Duty::Cordoned | Duty::Draining => Err(Obstacle::Cordoned),
+        Duty::Serving => check_disk(pool, volume),
+    }
+}
+
+/// Whether a pool's disk allows a new replica of `volume`.
+pub fn check_disk(pool: &Pool, volume: &Volume) -> Result<(), Obstacle> {
+    match volume.disks {
+        Some(class) if !pool.disk.is_of(volume.disks) => Err(Obstacle::OtherClass(class)),
+        _ if pool.disk.is_leaving() => Err(Obstacle::Retired),
+        _ => Ok(()),
     }
 }
 

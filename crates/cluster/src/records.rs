@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use ballast_block::{
-    Epoch, GroupId, NodeId, PoolId, ReplicaId, Sequence, ShardId, SnapshotId, VolumeId,
+    DiskClass, Epoch, GroupId, NodeId, PoolId, ReplicaId, Sequence, ShardId, SnapshotId, VolumeId,
 };
 
 use crate::changes::Changes;
+use crate::disks::Disk;
 use crate::roster::Duty;
 use crate::snapshots::{Ancestry, Base, Rewrites, Snapshot, SnapshotPhase, Snapshots, Start};
 use crate::stops::Maintenance;
@@ -82,6 +83,8 @@ pub struct Pool {
     pub space: PoolSpace,
     /// Whether it may be used.
     pub state: PoolState,
+    /// What it lies on.
+    pub disk: Disk,
 }
 
 /// Approximate size and use of a pool: for placement and display, not for admission.
@@ -170,6 +173,8 @@ pub struct Volume {
     pub chosen_leader: Option<NodeId>,
     /// The nodes on which a user has put a replica. Spreading and balancing leave those alone.
     pub chosen_nodes: Vec<NodeId>,
+    /// The class of disks for its replicas; `None` = any. A clone has its source's.
+    pub disks: Option<DiskClass>,
 }
 
 impl Volume {

@@ -13,7 +13,7 @@ use crate::notices::Notices;
 use crate::records::{Node, Pool, Replica, Volume};
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
-use crate::{changes, roster, stops};
+use crate::{changes, disks, roster, stops};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -179,6 +179,7 @@ impl ClusterState {
             Command::ChangeReplicas(it) => changes::apply::apply(self, it),
             Command::Roster(it) => roster::apply::apply(self, it),
             Command::Stop(it) => stops::apply(self, it),
+            Command::Disk(pool, change) => disks::apply(self, pool, change),
             Command::Notice(it) => Ok(Outcome::done(self.notices.apply(it))),
         };
         match outcome {

@@ -1,9 +1,12 @@
 //! Commands about volumes and their replicas.
 
-use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId};
+use ballast_block::{
+    DiskClass, Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
+};
 
 use crate::changes::{self, Changes};
 use crate::command::CreateVolume;
+use crate::disks::DiskRefusal;
 use crate::error::{Leased, Refusal};
 use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
@@ -16,7 +19,7 @@ impl ClusterState {
         check_create_volume(&command)?;
         if let Some(volume) = self.volume_by_name(&command.name) {
             check_source(volume, None)?;
-            return existing_volume(volume, command.size_bytes, command.replicas);
+            return existing_volume(volume, command.size_bytes, command.replicas, command.disks);
         }
         self.check_id_is_free(command.volume)?;
         let (shard, places) = placement::choose(self, &command)?;
@@ -67,6 +70,7 @@ impl ClusterState {
             changes: Changes::default(),
             chosen_leader: None,
             chosen_nodes,
+            disks: command.disks,
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);
@@ -258,7 +262,12 @@ pub(crate) fn existing_volume(
     volume: &Volume,
     asked_bytes: u64,
     asked_replicas: u32,
+    asked_disks: Option<DiskClass>,
 ) -> Result<Outcome, Refusal> {
+    if let Some(asked) = asked_disks.filter(|&it| volume.disks != Some(it)) {
+        let (volume, has) = (volume.name.clone(), volume.disks);
+        return Err(DiskRefusal::Differs { volume, has, asked }.into());
+    }
     if volume.size_bytes == asked_bytes && volume.replica_count == asked_replicas {
         return Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: false });
     }

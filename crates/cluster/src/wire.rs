@@ -10,6 +10,7 @@ use prost::{Message, Oneof};
 
 pub use self::numbers::*;
 use crate::changes::wire::{ChangeCommand, ChangesRecord};
+use crate::disks::wire::{DiskCommand, DiskRecord};
 use crate::notices::wire::{NoticeRecord, NoticesRecord};
 use crate::records;
 use crate::roster::wire::{JoinedReply, RosterRecord};
@@ -22,7 +23,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -87,6 +88,8 @@ pub enum CommandKind {
     Stop(StopRecord),
     #[prost(message, tag = "44")]
     Notice(NoticeRecord),
+    #[prost(message, tag = "45")]
+    Disk(DiskCommand),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -189,6 +192,8 @@ pub struct CreateVolume {
     pub preferred: Vec<u32>,
     #[prost(uint32, repeated, tag = "7")]
     pub absent: Vec<u32>,
+    #[prost(enumeration = "ClassNumber", optional, tag = "8")]
+    pub disks: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -355,6 +360,8 @@ pub struct PoolRecord {
     pub mark: u64,
     #[prost(uint32, tag = "8")]
     pub shard: u32,
+    #[prost(message, optional, tag = "9")]
+    pub disk: Option<DiskRecord>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -413,6 +420,8 @@ pub struct VolumeRecord {
     pub chosen_leader: Option<u32>,
     #[prost(uint32, repeated, tag = "22")]
     pub chosen_nodes: Vec<u32>,
+    #[prost(enumeration = "ClassNumber", optional, tag = "23")]
+    pub disks: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, Message)]

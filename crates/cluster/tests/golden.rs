@@ -12,9 +12,11 @@ use crate::common::{
     acquire, booted, booted_with, cluster_of, cluster_of_shards, create, forced, of_volume,
     on_shard, pool_id, preferring, ready_volume, register, release, report, seen, volume_id,
 };
+use crate::disks::{FAILING, SLOW, on};
 use ballast_block::checksum::crc32;
-use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{DiskClass, Epoch, GroupId, Level, NodeId, ReplicaId, Sequence, SnapshotId};
 use ballast_cluster::changes::{Motive, Step};
+use ballast_cluster::disks::DiskChange;
 use ballast_cluster::notices::{Event, Notice};
 use ballast_cluster::roster::RosterCommand;
 use ballast_cluster::stops::StopCommand;
@@ -46,6 +48,7 @@ const STATE_6: &str = include_str!("golden/state-v6.txt");
 const CHANGES_11: &str = include_str!("golden/changes-v11.txt");
 const ROSTER_11: &str = include_str!("golden/roster-v11.txt");
 const UPKEEP_11: &str = include_str!("golden/upkeep-v11.txt");
+const DISKS_11: &str = include_str!("golden/disks-v11.txt");
 const PLANNER_11: &str = include_str!("golden/planner-v11.txt");
 const STATE_7: &str = include_str!("golden/state-v7.txt");
 const STATE_10: &str = include_str!("golden/state-v10.txt");
@@ -414,6 +417,28 @@ fn planner_v11() {
     ];
     commands.iter().for_each(|command| _ = state.apply(command.clone()));
     compare_both(PLANNER_11, commands, state);
+}
+
+#[test]
+fn disks_v11() {
+    let mut state = with_rewrites(3);
+    let [nvme, ssd, hdd] = [DiskClass::Nvme, DiskClass::Ssd, DiskClass::Hdd].map(DiskChange::Class);
+    let changes = [
+        (1, nvme),
+        (2, ssd),
+        (3, hdd),
+        (1, DiskChange::Keep),
+        (2, SLOW),
+        (3, FAILING),
+        (3, DiskChange::Retire),
+    ];
+    let mut commands = Vec::from_iter(changes.map(|(pool, it)| Command::Disk(pool_id(pool), it)));
+    commands.push(on(DiskClass::Nvme, create("fast", 2, 1)));
+    let clone = clone_of(Source::Volume(volume_id(2)), 3);
+    commands.push(Command::CloneVolume(CloneVolume { disks: Some(DiskClass::Nvme), ..clone }));
+    assert!(commands.iter().all(|command| command.min_reader() == 11));
+    commands.iter().for_each(|command| _ = state.apply(command.clone()));
+    compare_both(DISKS_11, commands, state);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 mod changes;
 mod clones;
 mod common;
+mod disks;
 mod golden;
 mod leases;
 mod level;

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ballast_block::DiskClass::{Hdd, Ssd};
 use ballast_block::{Level, NodeId, ShardId};
 use ballast_cluster::changes::{Cause, Motive, Step};
+use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
 use ballast_cluster::planner::{Hold, Move, Patience, Turn, plan};
 use ballast_cluster::roster::RosterCommand;
@@ -12,8 +14,9 @@ use ballast_cluster::{ClusterState, Command, NodeBooted, PoolState, Replica};
 use proptest::prelude::*;
 
 use crate::changes::{begin, nodes, open, switch, to};
-use crate::common::snapshots::{rise, volume};
-use crate::common::{MIB, booted, cluster_of, ready_volume, report};
+use crate::common::snapshots::{form, rise, volume};
+use crate::common::{MIB, booted, cluster_of, create, ready_volume, report};
+use crate::disks::{FAILING, SLOW, change, on};
 use crate::roster::cordon;
 use crate::stops::{is_granted, label};
 
@@ -53,8 +56,9 @@ impl Model {
     fn report(&self, replica: &Replica) -> ReplicaReportV1 {
         let up = self.state.replicas_of(replica.group_id).filter(|it| self.answers(it.node));
         let up = Vec::from_iter(up.map(|it| it.id.0));
+        let all = self.state.replicas_of(replica.group_id).count();
         let role =
-            if up.len() > 1 && up[0] == replica.id.0 { Role::Leader } else { Role::Follower };
+            if up.len() * 2 > all && up[0] == replica.id.0 { Role::Leader } else { Role::Follower };
         ReplicaReportV1 {
             group_id: replica.group_id.0,
             replica: replica.id.0,
@@ -216,6 +220,82 @@ fn space_is_balanced_from_ten_points_down_to_five_and_never_moved_back() {
     model.settle();
     let counts = BTreeSet::from_iter((1..=4).map(|id| model.state.replicas_on(NodeId(id)).count()));
     assert!(counts.last().unwrap() - counts.first().unwrap() <= 5, "{counts:?}");
+}
+
+#[test]
+fn a_retired_or_failing_pool_is_drained_until_it_is_kept() {
+    for mark in [DiskChange::Retire, FAILING] {
+        let mut model = Model::new("a a a a a a", &[1]);
+        for (pool, mark) in [(3, mark), (4, mark), (5, SLOW)] {
+            change(&mut model.state, pool, mark);
+        }
+        let Move { to, motive, turn: Turn::Due(command), .. } = model.plan().remove(0) else {
+            panic!("{:?}", model.plan())
+        };
+        assert_eq!((to, motive), (Some(NodeId(6)), Motive::Drain));
+        change(&mut model.state, 6, mark);
+        assert_eq!(model.plan()[0].to, Some(NodeId(5)), "a slow disk is better than none");
+        change(&mut model.state, 6, DiskChange::Keep);
+        open(&mut model.state, command);
+        assert_eq!(model.turn(), Turn::Runs);
+        change(&mut model.state, 3, DiskChange::Keep);
+        let cancel = volume(&model.state, 1).change_command(Step::Cancel(Cause::NotNeeded));
+        assert_eq!(model.turn(), Turn::Due(cancel));
+    }
+}
+
+#[test]
+fn an_only_replica_leaves_a_failing_disk_only_when_that_is_retired() {
+    let mut model = Model::new("a a a", &[]);
+    model.sizes.push(1);
+    ready_volume(&mut model.state, "only", 1, 1);
+    change(&mut model.state, 1, FAILING);
+    assert_eq!(model.turn(), Turn::Held(Hold::LastCopy));
+    change(&mut model.state, 1, DiskChange::Retire);
+    assert!(matches!(model.turn(), Turn::Due(_)));
+}
+
+#[test]
+fn an_only_replica_is_not_moved_to_balance_space() {
+    let mut model = Model::new("a a a", &[]);
+    for id in 1..=4 {
+        model.state.apply(create(&format!("v{id}"), id, 1));
+        form(&mut model.state, id);
+    }
+    model.sizes = vec![200, 0, 0, 200];
+    assert_eq!(nodes(&model.state, 1), nodes(&model.state, 4));
+    assert_eq!(model.plan(), []);
+}
+
+#[test]
+fn a_drain_keeps_to_the_class_that_a_volume_asks_for_and_else_prefers_the_one_it_has() {
+    let mut model = Model::new("a a a a a", &[1]);
+    for (pool, class) in (1..).zip([Ssd, Ssd, Ssd, Hdd, Hdd]) {
+        change(&mut model.state, pool, DiskChange::Class(class));
+    }
+    model.sizes.push(1);
+    model.state.apply(on(Ssd, create("fast", 2, 3)));
+    form(&mut model.state, 2);
+    model.drain(3);
+    let places = |model: &Model| Vec::from_iter(model.plan().iter().map(|it| Some(it.to?.0)));
+    assert_eq!(places(&model), [Some(4), None]);
+    change(&mut model.state, 5, DiskChange::Class(Ssd));
+    assert_eq!(places(&model), [Some(5), Some(5)]);
+}
+
+#[test]
+fn nothing_is_spread_or_balanced_to_a_slow_disk_or_another_class() {
+    for labels in ["a a a a", "a a a b"] {
+        assert_ne!(Model::new(labels, &[10; 30]).plan(), []);
+        for mark in [SLOW, DiskChange::Class(Hdd)] {
+            let mut model = Model::new(labels, &[10; 30]);
+            change(&mut model.state, 4, mark);
+            assert_eq!(model.plan(), [], "{labels} with {mark:?}");
+        }
+    }
+    let mut model = Model::new("a a a b a", &[10; 30]);
+    change(&mut model.state, 4, DiskChange::Class(Hdd));
+    assert_eq!(model.plan()[0].to, Some(NodeId(5)), "the next best place is taken");
 }
 
 proptest! {

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
+use ballast_block::show::show_size;
 use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use ballast_cluster::Marks;
 use ballast_cluster::limits::CLUSTER_NODES_MAX;
@@ -53,6 +54,12 @@ impl ShardContext {
         let opened_in = env.now().since(begun);
         tracing::info!(node = %config.node, %shard, pool = %pool.id(), boot = pool.boot_counter(),
             ?recovery, ?opened_in, "pool is open");
+        if recovery.grown_bytes > 0 {
+            tracing::info!(
+                by = show_size(recovery.grown_bytes),
+                "the pool has grown with its disk"
+            );
+        }
         let (config, buffers) = (Rc::new(config), BufferPool::default());
         let stopping = watch::Sender::new(false);
         // A version without marks settles none, so its pools are told by their volumes.

@@ -6,6 +6,14 @@ use ballast_raft_store::limits::APPEND_BYTES_MAX;
 /// other (hazard **election-storm**).
 pub const HAND_OVERS_MAX: usize = 16;
 
+/// Segments with failed reads within a day that mark a disk as failing. One or two may be a single
+/// bad spot.
+pub const FAILING_SEGMENTS_MIN: usize = 3;
+
+/// How long a disk counts as slow after it last was, in seconds. Without its leaders it may look
+/// better than it is.
+pub const SLOW_DISK_SECONDS: u64 = 3600;
+
 /// Default for what moves copy into a pool and out of it, in bytes a second: a sixth of a 10 Gbit/s
 /// link.
 pub const MOVE_RATE: u64 = 200 << 20;

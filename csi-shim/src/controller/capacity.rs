@@ -7,7 +7,7 @@
 //! Kubernetes asks once for every node and class, and rewrites an object whenever the reply
 //! differs. So the figures are rounded, and a slow answer of the cluster serves several calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -68,7 +68,11 @@ impl ControllerService {
         let Survey { pools, nodes, .. } = &*survey;
         let least = parameters.bytes_min(&uses);
         let replicas = parameters.replicas as usize;
-        if nodes.len() < replicas {
+        let is_of_class =
+            |it: &&api::Pool| parameters.disks.is_none_or(|class| class.name() == it.class);
+        let pools = &Vec::from_iter(pools.iter().filter(is_of_class).cloned());
+        let holders = BTreeSet::from_iter(pools.iter().map(|it| it.node));
+        if nodes.len() < replicas || parameters.disks.is_some() && holders.len() < replicas {
             return Ok(answer(VOLUME_BYTES_MAX, VOLUME_BYTES_MAX, least));
         }
         let mut free = free_by_shard(pools, nodes, false);
@@ -115,7 +119,7 @@ fn free_by_shard(
     };
     let mut best: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     for pool in pools {
-        if pool.state() == api::PoolState::Ok && !is_closed(pool.node) {
+        if pool.state() == api::PoolState::Ok && !pool.retired && !is_closed(pool.node) {
             let free = pool.capacity_bytes.saturating_sub(pool.used_bytes);
             let of_node = best.entry((pool.shard, pool.node)).or_default();
             *of_node = (*of_node).max(free);
@@ -211,6 +215,8 @@ mod tests {
         let free = |with_absent| free_by_shard(&pools, &nodes, with_absent);
         assert_eq!(free(false), BTreeMap::from([(0, vec![90, 0])]));
         assert_eq!(free(true), BTreeMap::from([(0, vec![90, 0, 90])]));
+        let retired = pools.clone().map(|it| api::Pool { retired: it.node == 1, ..it });
+        assert_eq!(free_by_shard(&retired, &nodes, true), BTreeMap::from([(0, vec![0, 90])]));
         let cordoned = nodes.map(|it| api::Node { cordoned: it.id == 1, ..it });
         assert_eq!(free_by_shard(&pools, &cordoned, true), BTreeMap::from([(0, vec![0, 90])]));
     }

@@ -43,6 +43,7 @@ impl ControllerService {
                     size_bytes,
                     replicas: parameters.replicas,
                     preferred_nodes,
+                    disks: parameters.disks.map(|it| it.to_string()).unwrap_or_default(),
                     source: source.map(Source::into_api),
                 };
                 let create = |client: Client| {
@@ -121,7 +122,9 @@ fn same(
     let replicas = (volume.replicas != parameters.replicas).then(|| {
         format!("it has {} replicas, and {} are wanted", volume.replicas, parameters.replicas)
     });
-    match source.or(wanted.problem_with(volume.size_bytes)).or(replicas) {
+    let disks = parameters.disks.filter(|it| it.name() != volume.disks);
+    let disks = disks.map(|class| format!("it does not ask for {class} disks, which are wanted"));
+    match source.or(wanted.problem_with(volume.size_bytes)).or(replicas).or(disks) {
         None => Ok(volume),
         Some(difference) => Err(Refusal::VolumeDiffers { name: volume.name, difference }),
     }

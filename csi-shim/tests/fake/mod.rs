@@ -194,6 +194,8 @@ impl Admin for Fake {
             name: request.name.clone(),
             size_bytes: request.size_bytes,
             replicas: request.replicas,
+            // As a node that is too old, for one name.
+            disks: if request.name == "ignored" { String::new() } else { request.disks.clone() },
             phase: api::VolumePhase::Creating as i32,
             lease_revision: Some(0),
             ..Default::default()
@@ -335,6 +337,7 @@ impl Admin for Fake {
             state: api::PoolState::Ok as i32,
             capacity_bytes: FREE + 4096,
             used_bytes: 4096,
+            class: if node == 1 { "ssd" } else { "hdd" }.to_owned(),
             ..Default::default()
         };
         Ok(Response::new(api::ListPoolsResponse { pools: (1..=3).map(pool).collect() }))

@@ -52,7 +52,7 @@ pub fn to_replace(
 ) -> Result<Asked, Status> {
     let api::ReplacePoolRequest { node, pool_id, force, reason } = request;
     let node = find_node(status_report, node)?;
-    let id = pool_to_replace(&status_report.state, node, pool_id)?;
+    let id = find(&status_report.state, node, pool_id)?;
     let pool = *status_report.state.pool(id).expect("it was found there");
     if *force && reason.is_empty() {
         return Err(Status::invalid_argument("force needs a reason: say why the loss is taken"));
@@ -71,7 +71,7 @@ pub fn to_replace(
 /// the second after a node has died.
 pub fn waits_for_election(status_report: &StatusReport, request: &api::ReplacePoolRequest) -> bool {
     let node = find_node(status_report, &request.node);
-    let id = node.and_then(|node| pool_to_replace(&status_report.state, node, &request.pool_id));
+    let id = node.and_then(|node| find(&status_report.state, node, &request.pool_id));
     let objection = id.ok().and_then(|id| status_report.check_abandon(id, request.force).err());
     matches!(objection, Some(Objection::NotKnown { .. }))
 }
@@ -94,7 +94,7 @@ pub async fn replace(
 }
 
 /// The named pool of a node, or its only pool if none is named.
-fn pool_to_replace(state: &ClusterState, of: NodeId, named: &str) -> Result<PoolId, Status> {
+pub fn find(state: &ClusterState, of: NodeId, named: &str) -> Result<PoolId, Status> {
     if !named.is_empty() {
         let pool = state.pools_on(of).find(|pool| pool.id.to_string() == named);
         let unknown = || format!("{of} has no pool {named}: see `ballastctl pool list`");

@@ -432,6 +432,13 @@ impl Admin for Service {
         moves::drain(self, request).await.map(Response::new)
     }
 
+    async fn retire_pool(
+        &self,
+        request: Request<api::RetirePoolRequest>,
+    ) -> Result<Response<api::RetirePoolResponse>, Status> {
+        moves::retire(self, request).await.map(Response::new)
+    }
+
     async fn get_plan(
         &self,
         request: Request<api::GetPlanRequest>,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
+use ballast_node::cluster::disks;
 use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
 use ballast_node::cluster::planner::Patience;
 use ballast_node::cluster::roster::Duty;
@@ -174,6 +175,7 @@ impl StatusReport {
             progress: self.leader(volume.group_id).and_then(|(_, it)| api_progress(volume, it)),
             change: self.change(volume),
             change_cancelled: volume.changes.cancelled.map(|it| it.to_string()).unwrap_or_default(),
+            disks: volume.disks.map(|it| it.to_string()).unwrap_or_default(),
         }
     }
 
@@ -319,6 +321,11 @@ impl StatusReport {
             PoolState::Failed => api::PoolState::Failed,
             PoolState::Lost => api::PoolState::Lost,
         };
+        let condition = match pool.disk.condition {
+            disks::Condition::Sound => api::DiskCondition::Sound,
+            disks::Condition::Slow => api::DiskCondition::Slow,
+            disks::Condition::Failing => api::DiskCondition::Failing,
+        };
         api::Pool {
             id: pool.id.to_string(),
             node: pool.node.0,
@@ -329,6 +336,9 @@ impl StatusReport {
             boot_counter: pool.boot_counter,
             shard: pool.shard.0,
             path: self.live_pool(pool).map(|it| it.pool_path.clone()).unwrap_or_default(),
+            class: pool.disk.class.map(|it| it.to_string()).unwrap_or_default(),
+            condition: condition.into(),
+            retired: pool.disk.is_retired,
         }
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_api::v1::volume_source::Source;
-use ballast_block::{NodeId, VolumeId};
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX, RollbackAsk};
+use ballast_block::{DiskClass, NodeId, VolumeId};
+use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, READY_MAX, RollbackAsk};
 use ballast_node::cluster::health::{check_growth, check_new};
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
@@ -42,7 +42,10 @@ pub async fn create(
     let (admin, name, source) = (node.admin(), &request.name, source(&request)?);
     let size_bytes = Some(request.size_bytes).filter(|&bytes| bytes != 0);
     let replicas = Some(request.replicas).filter(|&count| count != 0);
+    let disks = (!request.disks.is_empty()).then(|| request.disks.parse::<DiskClass>()).transpose();
+    let disks = disks.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let preferred = surely(&node, |state| preferred(state, &request.preferred_nodes)).await?;
+    let placing = Placing { preferred, disks };
     let may = |state: &ClusterState| {
         let default = match &source {
             None => (0, REPLICAS_DEFAULT),
@@ -56,12 +59,12 @@ pub async fn create(
     surely(&node, may).await?;
     let created = match source {
         Some(source) => {
-            let ask = CloneAsk { name: name.clone(), source, size_bytes, replicas, preferred };
+            let ask = CloneAsk { name: name.clone(), source, size_bytes, replicas, placing };
             admin.clone_volume(ask, ready_max(timeout)).await
         }
         None => {
             let (bytes, replicas) = (request.size_bytes, replicas.unwrap_or(REPLICAS_DEFAULT));
-            admin.create_volume_near(name, bytes, replicas, preferred, ready_max(timeout)).await
+            admin.create_volume_near(name, bytes, replicas, placing, ready_max(timeout)).await
         }
     };
     match created {
@@ -316,6 +319,7 @@ pub(super) mod tests {
                 created_at_ms: 0,
                 preferred: Vec::new(),
                 absent: Vec::new(),
+                disks: None,
             })) else {
                 panic!("not a volume")
             };

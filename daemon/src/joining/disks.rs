@@ -1,5 +1,5 @@
-//! What the disks of a node with `join` hold, and formatting those that are empty (guarantee
-//! **never-format-data**).
+//! What the disks of a node with `join` hold, formatting those that are empty (guarantee
+//! **never-format-data**), and enlarging the files that were made for it.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -12,6 +12,7 @@ use ballast_node::config::NodeConfig;
 use ballast_node::offline::format::{check_format, is_empty};
 use ballast_node::offline::join::Grant;
 use ballast_node::wipe::Holds;
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{major, minor};
 use nix::sys::statvfs::statvfs;
 
@@ -66,6 +67,30 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
     }
     let checked = LinuxShard::run(async |env| check_format(&env, config, create, false).await);
     Ok(checked.map_err(DaemonError::system("start a shard"))??)
+}
+
+/// Enlarges the pool files that are under their entries' `size`. One that can't be keeps serving.
+pub fn enlarge_files(settings: &Settings) {
+    for (config, new) in settings.shards.iter().zip(&settings.new_pools) {
+        let is_due = |&bytes: &u64| disk::size(&config.pool) < bytes && owner(config).is_some();
+        if let Some(Err(error)) = new.create.filter(is_due).map(|it| enlarge(&config.pool, it)) {
+            tracing::warn!(path = ?config.pool, %error,
+                "the pool's file is not enlarged: free space in its directory, or lower `size`");
+        }
+    }
+}
+
+fn enlarge(path: &Path, bytes: u64) -> std::io::Result<()> {
+    let file = fs::File::options().write(true).open(path)?;
+    let (has, found) = (file.metadata()?.len(), statvfs(path)?);
+    let more = bytes.saturating_sub(has);
+    // An allocation that fails keeps what it got, and would leave the file system full.
+    if found.blocks_available() * found.fragment_size() < more {
+        return Err(std::io::ErrorKind::StorageFull.into());
+    }
+    let [offset, length] = [has, more].map(|it| i64::try_from(it).unwrap_or(i64::MAX));
+    fallocate(&file, FallocateFlags::empty(), offset, length)?;
+    file.sync_all()
 }
 
 /// Why an existing disk or file is not formatted.

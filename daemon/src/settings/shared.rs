@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
 
-use ballast_block::{Feature, Level, NodeId};
+use ballast_block::{DiskClass, Feature, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::is_node_name;
 use ballast_node::config::{Contact, NodeConfig};
@@ -96,6 +96,20 @@ pub(super) fn disks(file: &ConfigFile) -> Result<(Vec<PathBuf>, Vec<NewPool>), C
     Ok((check_pools("disks", paths)?, new))
 }
 
+/// The class that the file gives each of `pools` pools.
+pub(super) fn classes(
+    file: &ConfigFile,
+    pools: usize,
+) -> Result<Vec<Option<DiskClass>>, ConfigError> {
+    let parse = |key, word: Option<&String>| {
+        let class = word.map(|it| it.parse::<DiskClass>()).transpose();
+        class.or_else(|error| setting(key, format!("is wrong: {error}")))
+    };
+    let of_all = parse("disk_class", file.disk_class.as_ref())?;
+    let own = |shard: usize| file.disks.get(shard)?.class.as_ref();
+    (0..pools).map(|shard| Ok(parse("disks.class", own(shard))?.or(of_all))).collect()
+}
+
 fn disk(entry: &DiskEntry) -> Result<(PathBuf, NewPool), ConfigError> {
     let new = NewPool { by_itself: entry.format, ..NewPool::default() };
     match (&entry.path, &entry.pattern, &entry.directory, entry.size) {
@@ -140,6 +154,13 @@ mod tests {
     }
 
     #[test]
+    fn a_disks_own_class_comes_before_the_nodes() {
+        let first = "disk_class = \"HDD\"\n[[disks]]\npath = \"/a\"\nclass = \"ssd\"\n[[disks]]";
+        let classes = check("[[disks]]", first).unwrap().classes;
+        assert_eq!(format!("{classes:?}"), "[Some(Ssd), Some(Hdd)]");
+    }
+
+    #[test]
     fn what_does_not_go_with_join_is_refused_by_name() {
         for (from, to, words) in [
             ("name", "node = 1\nname", "takes the place of `node`"),
@@ -149,6 +170,7 @@ mod tests {
             ("\"a\"", "\"A_1\"", "lowercase"),
             ("\"127.0.0.1:7430\"", "", "must have addresses"),
             ("size = \"1GiB\"", "", "`directory` and `size`"),
+            ("size =", "class = \"flash\"\nsize =", "use nvme, ssd or hdd"),
             ("size = \"1GiB\"", "match = \"/dev/sd*\"", "`directory` and `size`"),
             ("directory = \"/data\"\nsize = \"1GiB\"", "match = \"/dev/[a\"", "has the pattern"),
         ] {

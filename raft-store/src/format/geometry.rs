@@ -6,7 +6,9 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{POOL_REPLICAS_MAX, POOL_SEGMENTS_MIN, SEGMENT_BYTES_MIN};
 use ballast_extent_map::{PLACE_BITS, Place};
 
-use crate::limits::{POOL_SEGMENTS_WANTED, SEGMENT_BYTES_MAX};
+use crate::limits::{
+    GROWTH_SEGMENTS_MIN, POOL_SEGMENTS_WANTED, SEGMENT_BYTES_MAX, SMALL_SEGMENTS_MAX,
+};
 
 /// Where the two superblocks start, in bytes.
 pub const SUPERBLOCK_OFFSETS: [u64; 2] = [0, 64 << 10];
@@ -32,7 +34,7 @@ impl fmt::Display for SegmentNumber {
     }
 }
 
-/// Sizes of a pool; fixed when it is made.
+/// Sizes of a pool. That of a segment is fixed when the pool is made; their number may grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolGeometry {
     /// Blocks of one segment, its header block included.
@@ -73,10 +75,27 @@ impl PoolGeometry {
                 .is_some_and(|all| all <= bytes.min(BLOCK_SIZE_U64 << PLACE_BITS))
     }
 
-    /// Bytes of additional segments that would fit in a file or device of `bytes`.
-    pub fn unused_of(&self, bytes: u64) -> u64 {
+    /// The geometry that this pool takes when it is opened on a file or device of `bytes`.
+    pub fn grown_to(&self, bytes: u64) -> Self {
+        let available = bytes.min(BLOCK_SIZE_U64 << PLACE_BITS).saturating_sub(SEGMENTS_OFFSET);
+        let is_small = self.segment_bytes() < SEGMENT_BYTES_MAX;
+        let most = if is_small { SMALL_SEGMENTS_MAX } else { u32::MAX };
+        let segments = (available / self.segment_bytes()).min(most.into()) as u32;
+        match segments.saturating_sub(self.segments) >= GROWTH_SEGMENTS_MIN {
+            true => Self { segments, ..*self },
+            false => *self,
+        }
+    }
+
+    /// Bytes that [`Self::grown_to`] adds.
+    pub fn growth_to(&self, bytes: u64) -> u64 {
+        u64::from(self.grown_to(bytes).segments - self.segments) * self.segment_bytes()
+    }
+
+    /// Whether a file or device of `bytes` is too large for the size of these segments.
+    pub fn is_outgrown_by(&self, bytes: u64) -> bool {
         let segments = bytes.saturating_sub(SEGMENTS_OFFSET) / self.segment_bytes();
-        segments.saturating_sub(self.segments.into()) * self.segment_bytes()
+        self.segment_bytes() < SEGMENT_BYTES_MAX && segments > SMALL_SEGMENTS_MAX.into()
     }
 
     /// Length of a segment in bytes.
@@ -117,6 +136,18 @@ mod tests {
             assert!(geometry.fits(4 << 40));
             assert!(!geometry.fits(PoolGeometry::BYTES_MIN - 1));
         }
+    }
+
+    #[test]
+    fn a_pool_grows_by_whole_segments_between_its_limits() {
+        let small = PoolGeometry::for_size(96 << 20).unwrap();
+        for (mib, added) in [(0, 0), (96, 0), (127, 0), (129, 32), (1 << 20, (128 << 10) - 64)] {
+            assert_eq!(small.growth_to(mib << 20), added << 20, "{mib} MiB");
+            assert_eq!(small.is_outgrown_by(mib << 20), mib == 1 << 20);
+        }
+        let large = PoolGeometry::for_size(20 << 30).unwrap();
+        assert_eq!(large.grown_to(64 << 40), PoolGeometry::for_size(64 << 40).unwrap());
+        assert!(large.grown_to(u64::MAX).fits(u64::MAX) && !large.is_outgrown_by(64 << 40));
     }
 
     #[test]

@@ -128,6 +128,7 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::{GROWTH_SEGMENTS_MIN, SMALL_SEGMENTS_MAX};
 
     /// The table of docs/internals/disk-format.md.
     #[test]
@@ -146,9 +147,22 @@ mod tests {
         }
     }
 
+    /// A full pool must still be within its capacity afterwards.
+    #[test]
+    fn growth_raises_the_capacity() {
+        let capacity =
+            |segments| Budget::new(PoolGeometry { segment_blocks: 512, segments }).capacity_blocks;
+        for segments in 32..SMALL_SEGMENTS_MAX {
+            // Any greater growth is a sum of these.
+            for more in GROWTH_SEGMENTS_MIN..2 * GROWTH_SEGMENTS_MIN {
+                assert!(capacity(segments + more) > capacity(segments), "{segments} + {more}");
+            }
+        }
+    }
+
     #[test]
     fn everything_fits_every_pool() {
-        for segments in 32..2000 {
+        for segments in 32..=SMALL_SEGMENTS_MAX {
             let geometry = PoolGeometry { segment_blocks: 512, segments };
             let budget = Budget::new(geometry);
             let reserves = Reserves::new(segments).kept_from(SpaceClass::Normal);

@@ -53,7 +53,7 @@ use crate::replica::core::ReplicaInner;
 use crate::replica::record::DescriptorV1;
 use crate::replica::{Health, Replica};
 use crate::segment::SegmentTable;
-use crate::stream::{PoolFailed, RecordKind, SpaceClass, StreamId};
+use crate::stream::{PoolFailed, RecordKind, SpaceClass, StreamId, Symptoms};
 use shared::Shared;
 use unused_maps::Owns;
 
@@ -385,6 +385,16 @@ impl Pool {
     /// The table of segments, for tools and tests: to look at, not to change.
     pub fn segments(&self) -> &Rc<SegmentTable> {
         self.shared().streams.segments()
+    }
+
+    /// What recent reads and writes say about the disk.
+    pub fn symptoms(&self) -> Symptoms {
+        self.shared().streams.symptoms()
+    }
+
+    /// Forgets the failed reads among its symptoms, once they have been acted on.
+    pub fn forget_read_errors(&self) {
+        self.shared().streams.forget_read_errors();
     }
 
     /// Counters and gauges, now.

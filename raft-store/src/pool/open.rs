@@ -33,6 +33,7 @@ pub(super) async fn open(
     expect: PoolExpectation,
 ) -> Result<(Rc<Shared>, RecoveryReport), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
+    let grown_bytes = opened.grown_bytes;
     let (shared, Recovered { replicas, replay, findings, bytes_read }) =
         load_and_replay(opened, false).await?;
     let suspects = || replicas.values().filter(|one| one.is_suspect());
@@ -57,6 +58,7 @@ pub(super) async fn open(
         torn_tail: findings.iter().any(Finding::is_torn),
         suspects: suspects().map(|one| one.replica.descriptor.replica).collect(),
         damaged_entries,
+        grown_bytes,
     };
     // No peer can catch up a sole copy, so its log stays as it is pending a decision.
     let is_undecided = suspects().any(|one| one.is_alone());
@@ -113,7 +115,7 @@ async fn load_and_replay(
     opened: Opened,
     salvages: bool,
 ) -> Result<(Rc<Shared>, Recovered), OpenPoolError> {
-    let Opened { streams, checkpoint_body, replay, findings, bytes_read } = opened;
+    let Opened { streams, checkpoint_body, replay, findings, bytes_read, .. } = opened;
     let shared = Rc::new(Shared::new(streams, salvages));
     let outcome = recover(&shared, checkpoint_body, &replay, &findings).await;
     let replicas = outcome.inspect_err(|_| shared.stop())?;

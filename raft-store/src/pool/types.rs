@@ -23,6 +23,8 @@ pub struct RecoveryReport {
     pub suspects: Vec<ReplicaId>,
     /// Log entries that are known but whose payload is damaged on this disk, all replicas.
     pub damaged_entries: u64,
+    /// Bytes by which the pool has grown, because its disk had.
+    pub grown_bytes: u64,
 }
 
 /// What identifies a replica and what the layer above wants kept with it.

@@ -13,6 +13,7 @@ mod record;
 mod scan;
 mod set;
 mod superblocks;
+mod symptoms;
 mod verdict;
 mod votes;
 
@@ -24,6 +25,7 @@ pub use record::{
 };
 pub use scan::ScanError;
 pub use set::{ReadError, StreamSet};
+pub use symptoms::Symptoms;
 pub use verdict::{Finding, Suspicion, suspects};
 
 pub use crate::format::record::{RecordHead, RecordKind, StreamId};

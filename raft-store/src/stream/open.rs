@@ -7,7 +7,6 @@ use std::path::Path;
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::show::show_size;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, NodeId, PoolId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
@@ -58,6 +57,8 @@ pub struct Opened {
     pub findings: Vec<Finding>,
     /// Bytes of the hot stream that were read.
     pub bytes_read: u64,
+    /// Bytes by which it has just grown, because its disk had.
+    pub grown_bytes: u64,
 }
 
 /// Opening a pool was refused or failed. The pool is unchanged, except possibly after `Io`.
@@ -117,10 +118,15 @@ pub enum OpenStoreError {
         expected: PoolId,
     },
     /// The file or device is smaller than it was.
-    #[error("pool has {size} bytes, fewer than its superblock says: part of the disk is missing")]
+    #[error(
+        "pool has {size} bytes, and its superblock says {needs}: part of the disk is missing. Give \
+         it its size back; if what was there is gone, replace the pool (docs/guide/pools.md)"
+    )]
     Shrunk {
         /// Its size now, in bytes.
         size: u64,
+        /// The end of its last segment, in bytes.
+        needs: u64,
     },
     /// The body of the checkpoint can't be read or its checksum fails.
     #[error(
@@ -148,7 +154,8 @@ pub enum OpenStoreError {
     Stream(#[from] ScanError),
 }
 
-/// Opens a pool, locks it, recovers its streams and raises its boot counter.
+/// Opens a pool, locks it, lets it grow with its disk, recovers its streams and raises its boot
+/// counter.
 ///
 /// # Errors
 /// [`OpenStoreError`]; a pool that can't be fully understood is refused, never re-made.
@@ -159,13 +166,11 @@ pub async fn open(
 ) -> Result<Opened, OpenStoreError> {
     let file = env.open(path, OpenMode::Exclusive).await?;
     let (copies, findings) = read_superblocks(&file).await?;
-    let superblock = newest(&copies);
+    let mut superblock = newest(&copies);
     check_expected(&superblock, &expect, file.size())?;
-    if let unused @ 1.. = superblock.geometry.unused_of(file.size()) {
-        tracing::warn!(path = %path.display(), unused = show_size(unused),
-            "the disk has grown, but a pool keeps its size; to use all of it, make a new pool with \
-             `ballastctl pool replace`");
-    }
+    // Both superblocks have the new size before any stream may use a new segment.
+    let grown_bytes = superblock.geometry.growth_to(file.size());
+    superblock.geometry = superblock.geometry.grown_to(file.size());
     let recovered = recover(&file, superblock, findings).await?;
     let Recovered { mut superblock, table, body, scan, replay, findings } = recovered;
     raise_boot_counter(&file, &mut superblock, &copies, env.random_u64()).await?;
@@ -174,7 +179,7 @@ pub async fn open(
     let starts = queue_starts(&superblock, &scan);
     let bytes_read = scan.blocks_read * BLOCK_SIZE_U64;
     let streams = StreamSet::start(env, file, info, table, superblock, starts);
-    Ok(Opened { streams, checkpoint_body: body, replay, findings, bytes_read })
+    Ok(Opened { streams, checkpoint_body: body, replay, findings, bytes_read, grown_bytes })
 }
 
 /// Reads a pool's identity, so that the caller can open it without knowing that beforehand.

@@ -27,6 +27,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::open::PoolInfo;
 use super::queue::{DiskWrite, DurableCallback, Queue, QueueStart, StreamStats};
 use super::record::{AppendError, Appended, PoolFailed, StreamPosition};
+use super::symptoms::{SymptomLog, Symptoms};
 use super::votes::VoteWriter;
 use crate::format::SegmentNumber;
 use crate::format::record::{RecordHead, StreamId};
@@ -81,6 +82,7 @@ pub(super) struct Shared {
     /// A checkpoint is being written.
     pub(super) committing: Cell<bool>,
     pub(super) votes: VoteWriter,
+    symptoms: RefCell<SymptomLog>,
 }
 
 struct Stream {
@@ -117,6 +119,7 @@ impl StreamSet {
             superblock_writes: tokio::sync::Mutex::new(()),
             committing: Cell::new(false),
             votes: VoteWriter::default(),
+            symptoms: RefCell::default(),
         });
         let writers = StreamId::ALL.map(|id| OwnedTask(env.spawn(write_all(shared.clone(), id))));
         Self { shared, _writers: Rc::new(writers.into()) }
@@ -261,7 +264,7 @@ impl StreamSet {
                 count: on_disk,
                 problem: error.to_string(),
             };
-            result.map_err(problem)?;
+            result.map_err(problem).inspect_err(|_| self.shared.note_read_error(place))?;
         }
         for (offset, bytes) in pending {
             let start = offset as usize * BLOCK_SIZE;
@@ -304,6 +307,16 @@ impl StreamSet {
     /// Turns `Some` when the pool fails.
     pub fn failure(&self) -> watch::Receiver<Option<PoolFailed>> {
         self.shared.failed.subscribe()
+    }
+
+    /// What recent reads and writes say about the disk.
+    pub fn symptoms(&self) -> Symptoms {
+        self.shared.symptoms.borrow_mut().at(self.shared.env.now())
+    }
+
+    /// Forgets the failed reads, once they have been acted on.
+    pub fn forget_read_errors(&self) {
+        self.shared.symptoms.borrow_mut().forget_read_errors();
     }
 
     /// Counters of a stream since the pool was opened.
@@ -351,6 +364,12 @@ impl Shared {
     fn pending(&self, place: Place, count: u32, mut found: impl FnMut(u32, Bytes)) {
         for stream in &self.streams {
             stream.queue.borrow().pending(&self.table, place, count, &mut found);
+        }
+    }
+
+    fn note_read_error(&self, place: Place) {
+        if let Some((segment, _)) = self.info.geometry.locate(place) {
+            self.symptoms.borrow_mut().note_read_error(self.env.now(), segment);
         }
     }
 
@@ -452,7 +471,9 @@ async fn write_all(shared: Rc<Shared>, id: StreamId) {
             return;
         }
         if let Some(took) = &took {
-            took.record(shared.env.now().since(start).as_secs_f64());
+            let now = shared.env.now();
+            took.record(now.since(start).as_secs_f64());
+            shared.symptoms.borrow_mut().note_write(now, now.since(start));
         }
         unproven = id == StreamId::Hot && !is_seal;
         let callbacks = stream.queue.borrow_mut().written(last);

@@ -10,7 +10,7 @@ use ballast_env::disk::File;
 use super::open::OpenStoreError;
 use super::verdict::Finding;
 use crate::format::create::encoded;
-use crate::format::geometry::SUPERBLOCK_OFFSETS;
+use crate::format::geometry::{SEGMENTS_OFFSET, SUPERBLOCK_OFFSETS};
 use crate::format::superblock::{
     DecodeSuperblockError, Features, INCOMPAT_KNOWN, INCOMPAT_LINEAGE, Lineage, RO_COMPAT_KNOWN,
     Superblock,
@@ -83,7 +83,9 @@ pub(super) fn check_usable(superblock: &Superblock, size: u64) -> Result<(), Ope
         return Err(OpenStoreError::NewerProgram(text));
     }
     if !superblock.geometry.fits(size) {
-        return Err(OpenStoreError::Shrunk { size });
+        let geometry = superblock.geometry;
+        let needs = SEGMENTS_OFFSET + u64::from(geometry.segments) * geometry.segment_bytes();
+        return Err(OpenStoreError::Shrunk { size, needs });
     }
     Ok(())
 }

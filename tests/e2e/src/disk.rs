@@ -1,4 +1,5 @@
-//! A disk that fails on demand: a file served through nbdkit's error filter and mounted by nbdfuse.
+//! A disk that is slow, or fails on demand: a file served through nbdkit's filters and mounted by
+//! nbdfuse.
 
 use std::path::{Path, PathBuf};
 
@@ -25,14 +26,23 @@ impl FailingDisk {
     /// When nbdkit or FUSE is unavailable.
     #[track_caller]
     pub fn over(scratch: &Scratch, behind: &Path) -> FailingDisk {
+        Self::filtered(scratch, behind, &["error-rate=100%"])
+    }
+
+    /// Like [`FailingDisk::over`], with these parameters of nbdkit's error and delay filters.
+    ///
+    /// # Panics
+    /// When nbdkit or FUSE is unavailable.
+    #[track_caller]
+    pub fn filtered(scratch: &Scratch, behind: &Path, parameters: &[&str]) -> FailingDisk {
         let folder = scratch.path().join("failing-disk");
         std::fs::create_dir_all(&folder).expect("a folder can be made");
         let (path, trigger) = (folder.join("disk"), scratch.path().join("disk-fails"));
         std::fs::write(&path, "").expect("a file can be made");
         let (behind, file) = (behind.display().to_string(), path.display().to_string());
         let errors = format!("error-file={}", trigger.display());
-        let plugin = ["--filter=error", "file", &behind, "error=EIO", "error-rate=100%", &errors];
-        let server = nbdkit(scratch, free_port(), &plugin);
+        let plugin = ["--filter=error", "--filter=delay", "file", &behind, "error=EIO", &errors];
+        let server = nbdkit(scratch, free_port(), &[&plugin, parameters].concat());
         let log = scratch.path().join("nbdfuse.log");
         let mut fuse = Running::start(&log, &["nbdfuse", &file, &server.uri], false);
         wait::until_true("the file of nbdfuse", 20, || {
@@ -42,7 +52,7 @@ impl FailingDisk {
         FailingDisk { path, folder, trigger, _fuse: fuse, _server: server }
     }
 
-    /// Makes every later request fail with EIO.
+    /// Makes later requests fail with EIO, at the filter's rates.
     ///
     /// # Panics
     /// When the trigger file cannot be created.

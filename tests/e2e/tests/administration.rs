@@ -211,7 +211,7 @@ mod long {
             (200..220).contains(&log.matches("did not send a peer's handshake").count()),
             "{log}"
         );
-        assert_has(&log, &["the disk has grown", "1 GiB"]);
+        assert_has(&log, &["the pool has grown with its disk", "1 GiB"]);
         plain.wait_well(1, 1);
     }
 

@@ -19,6 +19,7 @@ mod demo;
 mod deploy;
 mod dev;
 mod discard;
+mod disks;
 mod export;
 mod failover;
 mod grow;

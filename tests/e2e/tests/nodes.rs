@@ -10,7 +10,7 @@ use ballast_e2e::verify::Verify;
 use ballast_e2e::wait::until_true;
 
 /// The guide's file, with the first three nodes in `join`.
-fn shared_file(plain: &Plain) -> String {
+pub fn shared_file(plain: &Plain) -> String {
     let page = fs::read_to_string(ballast_e2e::repository().join("docs/guide/nodes.md")).unwrap();
     let mut text = page.split("```").nth(1).unwrap().trim_start_matches("toml").to_owned();
     for node in 1..=3 {
@@ -32,7 +32,7 @@ fn line(plain: &Plain, node: usize, command: &str, file: &str) -> String {
     format!("{command} --config {folder}/ballastd.toml --name host-{node} {flags}")
 }
 
-fn start_with(plain: &mut Plain, node: usize, file: &str) {
+pub fn start_with(plain: &mut Plain, node: usize, file: &str) {
     let line = format!("{} {}", ballastd(), line(plain, node, "run", file));
     let log = plain.scratch.path().join(format!("log-{node}"));
     plain.adopt(node, Running::start(&log, &Vec::from_iter(line.split(' ')), false));
@@ -59,7 +59,7 @@ fn until_voters(plain: &Plain, node: usize, count: usize) {
     until_true("the voters", 60, || plain.say(node, "node list").matches("voter").count() == count);
 }
 
-fn created(test: &str, nodes: usize) -> Plain {
+pub fn created(test: &str, nodes: usize) -> Plain {
     let mut plain = Plain::described(test, 0);
     (1..=nodes).for_each(|node| start(&mut plain, node));
     until_it_says(&plain, 1, "ballastctl cluster create");

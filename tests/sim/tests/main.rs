@@ -9,6 +9,7 @@ mod clones;
 mod conformance;
 mod copies;
 mod cuts;
+mod disks;
 mod diverged;
 mod env;
 mod forgotten;

@@ -2,7 +2,7 @@
 
 use ballast_block::{BlockRange, GroupId, NodeId};
 use ballast_env::knobs::Knob;
-use ballast_node::admin::READY_MAX;
+use ballast_node::admin::{Placing, READY_MAX};
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -41,7 +41,8 @@ async fn many_volumes(scene: &Scene) {
     let create = scene.ask(N1, async |node| {
         for number in 1..VOLUMES {
             let name = format!("more-{number}");
-            node.admin().create_volume_near(&name, 1 << 20, 3, vec![N1], READY_MAX).await.unwrap();
+            let placing = Placing { preferred: vec![N1], disks: None };
+            node.admin().create_volume_near(&name, 1 << 20, 3, placing, READY_MAX).await.unwrap();
         }
     });
     create.await;

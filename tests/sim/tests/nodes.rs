@@ -8,6 +8,7 @@ use ballast_block::{NodeId, ShardId};
 use ballast_cluster::ClusterState;
 use ballast_cluster::changes::Wish;
 use ballast_env::planted::PlantedBug;
+use ballast_node::admin::Placing;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
@@ -255,7 +256,8 @@ fn a_dead_node_stays_until_a_volume_that_was_being_created_on_it_is_deleted() {
         let (asked, dead) = (NodeId(1), NodeId(4));
         cut_power(&scene, &[dead]);
         let create = async move |it: Node| {
-            it.admin().create_volume_near("new", 1 << 20, 1, vec![dead], Duration::ZERO).await
+            let placing = Placing { preferred: vec![dead], disks: None };
+            it.admin().create_volume_near("new", 1 << 20, 1, placing, Duration::ZERO).await
         };
         scene.ask(asked, create).await.expect_err("its only node is down");
         scene.world.sleep_ms(5_000).await;

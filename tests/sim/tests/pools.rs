@@ -125,7 +125,7 @@ fn a_checkpoint_that_fails_stops_the_pool() {
 const LARGE: u32 = 256;
 
 /// Fills all pools until a write is held. Returns the number of blocks written, and the held write.
-async fn fill(scene: &Scene, writer: &ScriptHost) -> (u64, Asked<Outcome>) {
+pub async fn fill(scene: &Scene, writer: &ScriptHost) -> (u64, Asked<Outcome>) {
     let mut end = 0;
     loop {
         let write = writer.write(BlockRange::new(end, LARGE));

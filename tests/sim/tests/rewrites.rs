@@ -149,8 +149,8 @@ fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
             let member = scene.member(id);
             scene.ask(id, |_| async move { member.stop().await }).await;
         }
-        let (name, preferred) = ("copy".to_owned(), Vec::new());
-        let ask = CloneAsk { name, source, size_bytes: None, replicas: None, preferred };
+        let (name, placing) = ("copy".to_owned(), Default::default());
+        let ask = CloneAsk { name, source, size_bytes: None, replicas: None, placing };
         let patience = Duration::from_secs(1);
         let made =
             scene.ask(N1, |node| async move { node.admin().clone_volume(ask, patience).await });

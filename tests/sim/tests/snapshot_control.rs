@@ -7,7 +7,7 @@ use std::time::Duration;
 use ballast_block::{BlockRange, Level, NodeId, ShardId};
 use ballast_cluster::health::Role;
 use ballast_cluster::{Snapshot, SnapshotPhase, Volume};
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX};
+use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, READY_MAX};
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
@@ -78,7 +78,8 @@ fn phase(scene: &Scene, id: NodeId, name: &str) -> Option<SnapshotPhase> {
 async fn volume_on(scene: &Scene, name: &'static str, nodes: [u32; 3]) -> Volume {
     let made = scene.ask(N1, |node| async move {
         let admin = node.admin();
-        let made = admin.create_volume_near(name, 1 << 20, 3, nodes.map(NodeId).into(), READY_MAX);
+        let placing = Placing { preferred: nodes.map(NodeId).into(), disks: None };
+        let made = admin.create_volume_near(name, 1 << 20, 3, placing, READY_MAX);
         let made = made.await?;
         admin.move_leader(name, N1).await.map(|()| made)
     });
@@ -170,8 +171,8 @@ fn a_leader_that_is_cut_off_from_the_cluster_hands_over_for_a_snapshot() {
 }
 
 async fn clone(scene: &Scene, name: &str, source: CloneSource) -> Result<Volume, AdminError> {
-    let (name, preferred) = (name.to_owned(), Vec::new());
-    let ask = CloneAsk { name, source, size_bytes: None, replicas: None, preferred };
+    let (name, placing) = (name.to_owned(), Default::default());
+    let ask = CloneAsk { name, source, size_bytes: None, replicas: None, placing };
     scene.ask(N2, |node| async move { node.admin().clone_volume(ask, READY_MAX).await }).await
 }
 

@@ -271,6 +271,8 @@ impl World {
             boot_counter: pool.boot_counter,
             shard: pool.shard.0,
             path: "/dev/nvme0n1".to_owned(),
+            class: "nvme".to_owned(),
+            condition: v1::DiskCondition::Sound.into(),
             ..Default::default()
         };
         shown.set_state(match pool.state {
@@ -357,6 +359,7 @@ impl Admin for Fixture {
             created_at_ms: 1_700_000_000_000,
             preferred: Vec::new(),
             absent: Vec::new(),
+            disks: None,
         }))?;
         let Reply::Volume(volume) = reply else { panic!("not a volume") };
         let volume = Some(world.volume(&volume));

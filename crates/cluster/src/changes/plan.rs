@@ -178,7 +178,11 @@ fn surplus(
     if in_sync < count as usize {
         return Err(ChangeRefusal::TooFewInSync { volume: volume.name.clone(), count, in_sync });
     }
-    all.sort_by_key(|replica| placement::place_among(&fit, replica.node));
+    all.sort_by_key(|it| {
+        let disk = state.pools[&it.pool].disk;
+        let place = placement::place_among(&fit, it.node);
+        (place == fit.len(), disk.is_leaving(), disk.condition, place)
+    });
     Ok(all[count as usize..].iter().map(|replica| replica.id).collect())
 }
 
@@ -215,7 +219,8 @@ fn choose(
     }
     let staying =
         state.replicas_of(volume.group_id).map(|it| it.node).filter(|&it| Some(it) != from);
-    let best = placement::pick(state, ranks, wanted, staying.collect(), |_| ());
+    let is_slow = |(.., pool): &placement::Rank| !state.pools[pool].disk.is_sound();
+    let best = placement::pick(state, ranks, wanted, staying.collect(), is_slow);
     Ok(best.into_iter().map(|(.., pool)| pool).collect())
 }
 
@@ -229,8 +234,10 @@ pub(crate) fn check_places(
 ) -> Result<(), ChangeRefusal> {
     let beside = offered(state, source);
     let (mut found, mut obstacles) = (0, Vec::new());
+    let suits =
+        |pool: &Pool| placement::check_disk(pool, source).and(check_room(state, pool, bytes));
     for node in state.nodes().filter(|node| beside.iter().all(|it| it.node != node.id)) {
-        match working_pool(state, node.id, source).and_then(|pool| check_room(state, pool, bytes)) {
+        match working_pool(state, node.id, source).and_then(suits) {
             _ if clone.absent.contains(&node.id) => {
                 obstacles.push((node.name.clone(), Obstacle::Absent));
             }
@@ -288,9 +295,7 @@ fn check_pool(
     if pool.state != PoolState::Ok || pool.shard != volume.shard {
         return Err(Obstacle::NoPool(volume.shard));
     }
-    if !placement::is_open_for(state, pool.node, volume) {
-        return Err(Obstacle::Cordoned);
-    }
+    placement::check_is_open(state, pool, volume)?;
     if in_maintenance(state, pool.node) {
         return Err(Obstacle::InMaintenance);
     }

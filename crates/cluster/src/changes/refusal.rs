@@ -2,7 +2,7 @@
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::show::show_size;
-use ballast_block::{PoolId, ShardId};
+use ballast_block::{DiskClass, PoolId, ShardId};
 use thiserror::Error;
 
 use crate::error::RefusalCode;
@@ -98,6 +98,10 @@ pub enum Obstacle {
     Crowded,
     #[error("is cordoned, draining or leaving (`ballastctl node list`)")]
     Cordoned,
+    #[error("has a disk there that is not of the volume's class, {0} (`ballastctl pool list`)")]
+    OtherClass(DiskClass),
+    #[error("has a disk there that is failing or retired (`ballastctl pool list`)")]
+    Retired,
     #[error("is in maintenance")]
     InMaintenance,
     #[error("has no replica of its source {0:?}")]

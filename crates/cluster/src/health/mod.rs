@@ -8,6 +8,7 @@ mod guards;
 mod pools;
 mod provisioning;
 mod reports;
+mod slow;
 mod stops;
 
 use std::collections::BTreeMap;

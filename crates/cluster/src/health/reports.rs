@@ -251,7 +251,7 @@ pub struct NodeReportV1 {
     /// The pool is a file in memory, and is gone after the machine's next start.
     #[prost(bool, tag = "40")]
     pub pool_in_memory: bool,
-    /// Bytes by which the disk has outgrown the pool.
+    /// Bytes that the pool gains at its next start, because its disk has grown.
     #[prost(uint64, tag = "41")]
     pub pool_unused: u64,
     /// Its software version.
@@ -278,6 +278,12 @@ pub struct NodeReportV1 {
     /// From feature level 6 on: what it has seen over time.
     #[prost(message, optional, tag = "42")]
     pub watch: Option<WatchV1>,
+    /// How long a write to the pool's log typically took in the last minute, if there were enough.
+    #[prost(uint64, optional, tag = "43")]
+    pub write_micros: Option<u64>,
+    /// The disk is larger than its pool can grow.
+    #[prost(bool, tag = "44")]
+    pub pool_outgrown: bool,
 }
 
 /// What a shard has seen over time. The planner has no memory of its own.

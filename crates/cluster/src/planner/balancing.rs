@@ -1,7 +1,8 @@
 //! The moves that nothing forces: over more zones and racks, and off pools that are fuller.
 //!
 //! Both come to an end. A move that spreads lowers the number of replicas that share a domain. One
-//! that balances never raises it, and leaves the new pool no fuller than the old one.
+//! that balances never raises it, and leaves the new pool no fuller than the old one. Neither
+//! takes a replica to a slow disk, or to one of another class.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(super) fn spread(board: &mut Board<'_>) {
         let is_better = |to| crowding(state, to, &others) < now;
         if now > [0, 0]
             && !board.has_move(tree.volume)
-            && board.best_place(&tree).is_some_and(is_better)
+            && board.best_place(&tree, Motive::Spread).is_some_and(is_better)
         {
             board.add(&tree, Motive::Spread, hold.clone());
         }
@@ -48,7 +49,7 @@ pub(super) fn balance(board: &mut Board<'_>) {
         };
         if bytes > 0
             && !board.has_move(tree.volume)
-            && board.best_place(&tree).is_some_and(is_better)
+            && board.best_place(&tree, Motive::Balance).is_some_and(is_better)
         {
             board.add(&tree, Motive::Balance, hold.clone());
         }
@@ -56,7 +57,8 @@ pub(super) fn balance(board: &mut Board<'_>) {
 }
 
 /// The trees that may move, the large ones of full pools first. None while a node is away or more
-/// urgent moves run: the result would not last.
+/// urgent moves run: the result would not last. Never an only replica, whose move could lose a
+/// block that the disk fails to read just then.
 fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
     let mut active = board.moves().iter().filter(|it| !matches!(it.turn, Turn::Held(_)));
     let mut replicas = board.volumes().flat_map(|it| board.seen.counted(it));
@@ -70,6 +72,7 @@ fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
     trees.retain(|it| {
         !it.is_wanted_there
             && !it.has_diverged
+            && !it.has_last_copy
             && board.fill(it.replica.node, 0).is_some()
             && board.seen.health(it.volume) == VolumeHealth::Ok
     });

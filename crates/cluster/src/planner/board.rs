@@ -8,6 +8,7 @@ use ballast_block::{GroupId, NodeId, ShardId};
 
 use super::{Hold, Move, Patience, Turn};
 use crate::changes::{self, Motive, Observed, Wish, offers_base, source_of};
+use crate::disks::Condition;
 use crate::health::{Observation, Reports};
 use crate::limits::{MOVE_POOL_PERCENT_MAX, POOL_MOVES_MAX, SMALL_MOVE_BYTES};
 use crate::roster::Duty;
@@ -26,6 +27,8 @@ pub(super) struct Tree<'a> {
     /// A user has put one of them there, or a host uses it there.
     pub(super) is_wanted_there: bool,
     pub(super) has_diverged: bool,
+    /// One of them is the only replica of its volume.
+    pub(super) has_last_copy: bool,
 }
 
 /// A node's pool.
@@ -87,6 +90,7 @@ impl<'a> Board<'a> {
             let node = &seen.state.nodes[&pool.node];
             (pool.shard, pool.state, node.duty) == (shard, PoolState::Ok, Duty::Serving)
                 && node.maintenance.is_none()
+                && !pool.disk.is_leaving()
                 && reports.get(&pool.node).is_some_and(|it| it.pool_failure.is_empty())
         };
         let open = seen.state.pools().filter(is_open).map(|it| (it.node, it)).collect();
@@ -108,13 +112,15 @@ impl<'a> Board<'a> {
         };
         let root = std::iter::successors(Some((own, replica)), below).last();
         let (volume, replica) = root.expect("it begins with one");
-        let (bytes, replicas, is_wanted_there) = Default::default();
-        let new = Tree { volume, replica, bytes, replicas, is_wanted_there, has_diverged };
+        let (bytes, replicas, is_wanted_there, has_last_copy) = Default::default();
+        let new =
+            Tree { volume, replica, bytes, replicas, is_wanted_there, has_diverged, has_last_copy };
         let bytes =
             seen.measured_by(own).map_or(0, |it| it.used_bytes.unwrap_or(0) + it.history_bytes);
         let tree = self.trees.entry((volume.group_id, node)).or_insert(new);
         (tree.bytes, tree.replicas) = (tree.bytes + bytes, tree.replicas + 1);
         tree.has_diverged |= has_diverged;
+        tree.has_last_copy |= own.replicas.len() == 1;
         tree.is_wanted_there |= own.chosen_nodes.contains(&node)
             || own.chosen_leader == Some(node)
             || stops::is_used_on(&seen.state, own, node);
@@ -165,8 +171,15 @@ impl<'a> Board<'a> {
         nodes
     }
 
-    /// The best other node: far from the other replicas, then empty, then with few replicas.
-    pub(super) fn best_place(&self, tree: &Tree<'_>) -> Option<NodeId> {
+    /// Whether the node's disk is sound, and of the class that the tree lies on now.
+    fn is_as_good(&self, tree: &Tree<'_>, node: NodeId) -> bool {
+        let class = self.seen.state.pools[&tree.replica.pool].disk.class;
+        self.open.get(&node).is_some_and(|it| it.disk.is_sound() && it.disk.class == class)
+    }
+
+    /// The best other node: not slow, then far from the other replicas, then with a disk of the
+    /// same class, then empty, then with few replicas.
+    pub(super) fn best_place(&self, tree: &Tree<'_>, motive: Motive) -> Option<NodeId> {
         let (state, others) = (&self.seen.state, self.others(tree));
         let mut taken =
             Vec::from_iter(state.all_replicas_of(tree.volume.group_id).map(|it| it.node));
@@ -179,10 +192,14 @@ impl<'a> Board<'a> {
                 && used + tree.bytes <= pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX
                 && load.replicas + tree.replicas <= POOL_REPLICAS_MAX
                 && offers_base(state, tree.volume, pool.id)
+                && pool.disk.is_of(tree.volume.disks)
+                && (motive <= Motive::Drain || self.is_as_good(tree, pool.node))
         };
         self.open.values().filter(fits).map(|pool| pool.node).min_by_key(|&node| {
             let fill = self.fill(node, tree.bytes as i64);
-            (domains::crowding(state, node, &others), fill, self.loads[&node].replicas)
+            let (is_slow, crowding) =
+                (!self.open[&node].disk.is_sound(), domains::crowding(state, node, &others));
+            (is_slow, crowding, !self.is_as_good(tree, node), fill, self.loads[&node].replicas)
         })
     }
 
@@ -216,9 +233,14 @@ impl<'a> Board<'a> {
     /// Plans to move a tree to its best place, and begins that unless something holds it.
     pub(super) fn add(&mut self, tree: &Tree<'_>, motive: Motive, hold: Option<Hold>) {
         let (&Tree { volume, bytes, .. }, from, to) =
-            (tree, tree.replica.node, self.best_place(tree));
+            (tree, tree.replica.node, self.best_place(tree, motive));
         let leader =
             self.seen.leader(volume.group_id).filter(|_| volume.phase == VolumePhase::Ready);
+        // A block that the disk fails to read travels as damaged, and is then gone for good.
+        let disk = self.seen.state.pools[&tree.replica.pool].disk;
+        let may_lose =
+            tree.has_last_copy && disk.condition == Condition::Failing && !disk.is_retired;
+        let hold = may_lose.then_some(Hold::LastCopy).or(hold);
         let hold = hold.or(self.seen.state.is_planner_paused.then_some(Hold::Paused));
         let turn = match (leader, to, hold) {
             (None, ..) => Turn::Held(Hold::NoLeader),

@@ -1,4 +1,5 @@
-//! The moves off nodes that are gone or being drained, and when an open move is given up.
+//! The moves off nodes that are gone or being drained and off disks that are failing or retired,
+//! and when an open move is cancelled.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::{Hold, Turn};
 use crate::changes::{Cause, Motive, Step, check_cancel};
 use crate::roster::Duty;
 use crate::stops::in_maintenance;
-use crate::{Node, PoolState, Replica, ReplicaState, Volume, domains};
+use crate::{ClusterState, Node, PoolState, Replica, ReplicaState, Volume, domains};
 
 pub(super) fn open_changes(board: &mut Board<'_>) {
     for volume in board.volumes().filter(|it| it.change().is_some()) {
@@ -21,11 +22,22 @@ pub(super) fn open_changes(board: &mut Board<'_>) {
     }
 }
 
+/// The duty of a replica's node. A pool that is to be emptied counts as a node that is drained,
+/// until it is lost: then its successor gets the replica, or a repair does.
+fn duty(state: &ClusterState, replica: &Replica) -> Duty {
+    let pool = &state.pools[&replica.pool];
+    match state.nodes[&replica.node].duty {
+        Duty::Leaving => Duty::Leaving,
+        _ if pool.disk.is_leaving() && pool.state != PoolState::Lost => Duty::Draining,
+        duty => duty,
+    }
+}
+
 fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     let state = &board.seen.state;
     let old = state.replica(*volume.leaving().first()?)?;
     let new = state.replica(*volume.joining().first()?)?;
-    let stays = |node| matches!(state.nodes[&node].duty, Duty::Serving | Duty::Cordoned);
+    let stays = |it: &Replica| matches!(duty(state, it), Duty::Serving | Duty::Cordoned);
     // Without the leader's word, the fault may be the planner's own.
     board.seen.leader(volume.group_id)?;
     let is_silent = |node| silence(board, volume, node) >= Some(board.patience.brief());
@@ -33,13 +45,13 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
         |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it.node));
     match volume.change()?.motive {
         Motive::Asked => None,
-        Motive::Repair if stays(old.node) && board.seen.is_good(old) => Some(Cause::NotNeeded),
-        Motive::Drain if stays(old.node) => Some(Cause::NotNeeded),
+        Motive::Repair if stays(old) && board.seen.is_good(old) => Some(Cause::NotNeeded),
+        Motive::Drain if stays(old) => Some(Cause::NotNeeded),
         // A volume has one change at a time, and its repair comes first.
         Motive::Spread | Motive::Balance if board.seen.counted(volume).any(is_gone) => {
             Some(Cause::NotNeeded)
         }
-        _ if !stays(new.node) => Some(Cause::NotNeeded),
+        _ if !stays(new) => Some(Cause::NotNeeded),
         _ => is_silent(new.node).then_some(Cause::Silent),
     }
 }
@@ -62,7 +74,7 @@ pub(super) fn repairs(board: &mut Board<'_>) {
     waiting
         .sort_by_cached_key(|(_, it)| good(it.volume).saturating_sub(it.volume.replicas.len() / 2));
     for (wait, tree) in waiting {
-        let hold = match seen.state.nodes[&tree.replica.node].duty {
+        let hold = match duty(&seen.state, tree.replica) {
             Duty::Leaving | Duty::Draining => None,
             _ if is_network_in_doubt => Some(Hold::ManySilent),
             _ => (!wait.is_zero()).then_some(Hold::Early(wait)),
@@ -74,7 +86,7 @@ pub(super) fn repairs(board: &mut Board<'_>) {
 /// `None` if the tree needs no repair.
 fn time_to_repair(board: &Board<'_>, tree: &Tree<'_>) -> Option<Duration> {
     let (state, node) = (&board.seen.state, tree.replica.node);
-    let patience = match (state.nodes[&node].duty, state.pools[&tree.replica.pool].state) {
+    let patience = match (duty(state, tree.replica), state.pools[&tree.replica.pool].state) {
         (Duty::Leaving, _) => return Some(Duration::ZERO),
         _ if in_maintenance(state, node) => None,
         (Duty::Draining, _) => {
@@ -111,7 +123,7 @@ fn are_many_silent(board: &Board<'_>) -> bool {
 
 pub(super) fn drains(board: &mut Board<'_>) {
     let mut trees = board.trees();
-    trees.retain(|it| board.seen.state.nodes[&it.replica.node].duty == Duty::Draining);
+    trees.retain(|it| duty(&board.seen.state, it.replica) == Duty::Draining);
     // Small ones still fit where large ones no longer do.
     trees.sort_by_key(|it| std::cmp::Reverse(it.bytes));
     trees.iter().for_each(|tree| board.add(tree, Motive::Drain, None));

@@ -18,7 +18,7 @@ use self::board::Board;
 use crate::changes::Motive;
 use crate::health::Observation;
 use crate::limits::MOVE_POOL_PERCENT_MAX;
-use crate::{ClusterState, Command, Refusal};
+use crate::{ClusterState, Command, Pool, Refusal};
 
 /// How long the planner waits before it acts unasked. `None` means for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +76,12 @@ impl Move {
         let mut replicas = change.into_iter().flat_map(|it| it.add.iter().chain(&it.drop));
         self.from == Some(node) || replicas.any(|id| state.replicas[id].node == node)
     }
+
+    /// The same for one pool.
+    pub fn concerns_pool(&self, state: &ClusterState, pool: &Pool) -> bool {
+        state.volume(self.volume).is_some_and(|it| it.shard == pool.shard)
+            && self.concerns(state, pool.node)
+    }
 }
 
 /// What becomes of a move now.
@@ -109,8 +115,13 @@ pub enum Hold {
     #[error("the replica has diverged: export what you need of it, then move it by hand")]
     Diverged,
     #[error(
-        "no other node answers, takes replicas, and stays under {MOVE_POOL_PERCENT_MAX}% with it: \
-         add a node, start or uncordon one, or free space"
+        "it, or a clone of it, has its only replica on a failing disk, and a move loses what can't \
+         be read: save a copy (docs/guide/last-copy.md), then run `ballastctl pool retire`"
+    )]
+    LastCopy,
+    #[error(
+        "no node is left that lacks the volume, answers, has a usable disk of its class, and stays \
+         under {MOVE_POOL_PERCENT_MAX}% with it: add a node, start or uncordon one, or free space"
     )]
     NoPlace,
     #[error(transparent)]

@@ -12,6 +12,7 @@ use crate::command::RegisterNode;
 use crate::error::Refusal;
 use crate::health::handle;
 use crate::limits::{CLUSTER_NODES_MAX, NODE_ID_PERIOD};
+use crate::placement::check_disk;
 use crate::records::{Node, Pool, PoolState, Replica, Volume};
 use crate::state::{ClusterState, Outcome, Reply};
 
@@ -118,7 +119,11 @@ fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Outcome, 
         }
         let has_place = |volume: &Volume| {
             let is_free = |id| state.replicas_of(volume.group_id).all(|it| it.node != id);
-            state.nodes().any(|it| it.duty == Duty::Serving && is_free(it.id))
+            let has_disk = |id| {
+                let mut pools = state.pools_of(id, volume.shard);
+                pools.any(|it| it.state != PoolState::Lost && check_disk(it, volume).is_ok())
+            };
+            state.nodes().any(|it| it.duty == Duty::Serving && is_free(it.id) && has_disk(it.id))
         };
         if let Some(wide) = held.iter().find(|it| !has_place(it)) {
             return Err(RosterRefusal::NoSuccessor { name, volume: handle(wide) }.into());

@@ -34,7 +34,8 @@ pub enum RosterRefusal {
     HasReplicas { name: String, count: usize, volume: String },
     #[error(
         "node {name} can't be removed: no other node could take its replica of volume {volume}. Add \
-         a node first, or uncordon one; for a new machine of the same name, use `ballastctl pool replace` instead"
+         a node first, or uncordon one, with a disk of the volume's class that is not retired; \
+         for a new machine of the same name, use `ballastctl pool replace` instead"
     )]
     NoSuccessor { name: String, volume: String },
     #[error(

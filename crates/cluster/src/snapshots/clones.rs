@@ -15,6 +15,7 @@ use super::{
 };
 use crate::changes::{check_places, offered, width};
 use crate::command::CreateVolume;
+use crate::disks::DiskRefusal;
 use crate::error::Refusal;
 use crate::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
 use crate::placement;
@@ -130,6 +131,7 @@ impl ClusterState {
             let is_full = self.level.has(Feature::OwnWrites) && fill(replica).is_err();
             (
                 (is_lost, check(replica).is_err(), is_away, is_full),
+                pool.disk.is_retired || !pool.disk.is_sound(),
                 replica.state != ReplicaState::Ready,
                 placement::place_among(&create.preferred, replica.node),
                 Reverse(placement::free_step(pool.space.free_bytes())),
@@ -231,8 +233,20 @@ fn as_creation(
         let asked_bytes = size_bytes;
         return Err(SnapshotRefusal::CloneTooSmall { name, asked_bytes, source_bytes }.into());
     }
-    let create =
-        CreateVolume { volume, name, size_bytes, replicas, created_at_ms, preferred, absent };
+    let disks = parent.disks;
+    if let Some(asked) = command.disks.filter(|&it| disks != Some(it)) {
+        return Err(DiskRefusal::NotTheSources { volume: name, asked, source_has: disks }.into());
+    }
+    let create = CreateVolume {
+        volume,
+        name,
+        size_bytes,
+        replicas,
+        created_at_ms,
+        preferred,
+        absent,
+        disks,
+    };
     check_create_volume(&create)?;
     Ok(create)
 }
@@ -242,7 +256,7 @@ fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Outcome, Ref
     let first = volume.ancestry.as_ref().map(|ancestry| ancestry.asked_bytes);
     let size_bytes = command.size_bytes.filter(|&asked| Some(asked) != first);
     let replicas = command.replicas.unwrap_or(volume.replica_count);
-    existing_volume(volume, size_bytes.unwrap_or(volume.size_bytes), replicas)
+    existing_volume(volume, size_bytes.unwrap_or(volume.size_bytes), replicas, command.disks)
 }
 
 /// Refuses unless an existing volume was made from `source`.

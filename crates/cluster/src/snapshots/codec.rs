@@ -9,6 +9,7 @@ use super::{
     SnapshotsApplied, Source, Start, wire,
 };
 use crate::codec::{StateProblem, id_bytes};
+use crate::disks::wire::{class, class_number};
 use crate::wire::{ListingNumber, RollbackPhaseNumber, SnapshotPhaseNumber};
 
 /// What a snapshot adds to its volume's record: a tag of one byte, a length, and its own record.
@@ -208,6 +209,7 @@ impl From<CloneVolume> for wire::CloneVolume {
             created_at_ms: it.created_at_ms,
             preferred: it.preferred.into_iter().map(|node| node.0).collect(),
             absent: it.absent.into_iter().map(|node| node.0).collect(),
+            disks: it.disks.map(class_number),
         }
     }
 }
@@ -226,6 +228,7 @@ impl TryFrom<wire::CloneVolume> for CloneVolume {
             created_at_ms: it.created_at_ms,
             preferred: it.preferred.into_iter().map(NodeId).collect(),
             absent: it.absent.into_iter().map(NodeId).collect(),
+            disks: it.disks.map(class).transpose()?,
         })
     }
 }

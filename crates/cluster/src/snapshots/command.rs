@@ -1,6 +1,6 @@
 //! The arguments of the commands about snapshots and clones.
 
-use ballast_block::{NodeId, Sequence, SnapshotId, VolumeId};
+use ballast_block::{DiskClass, NodeId, Sequence, SnapshotId, VolumeId};
 
 use super::records::{SnapshotContent, Source};
 
@@ -42,6 +42,8 @@ pub struct CloneVolume {
     pub preferred: Vec<NodeId>,
     /// See [`crate::CreateVolume::absent`] and [`CreateSnapshot::absent`].
     pub absent: Vec<NodeId>,
+    /// The class of disks that the source must have; `None` = whichever it has.
+    pub disks: Option<DiskClass>,
 }
 
 /// See [`crate::Command::RollbackVolume`].

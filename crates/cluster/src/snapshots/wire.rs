@@ -192,6 +192,8 @@ pub struct CloneVolume {
     pub preferred: Vec<u32>,
     #[prost(uint32, repeated, tag = "9")]
     pub absent: Vec<u32>,
+    #[prost(enumeration = "crate::wire::ClassNumber", optional, tag = "10")]
+    pub disks: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, Message)]

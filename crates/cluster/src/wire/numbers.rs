@@ -71,3 +71,5 @@ numbers!(MotiveNumber for crate::changes::Motive {
     Asked = 1, Repair = 2, Drain = 3, Spread = 4, Balance = 5,
 });
 numbers!(ListingNumber for crate::snapshots::Listing { Listed = 1, Hidden = 2, Deleted = 3 });
+numbers!(ClassNumber for ballast_block::DiskClass { Nvme = 1, Ssd = 2, Hdd = 3 });
+numbers!(ConditionNumber for crate::disks::Condition { Sound = 1, Slow = 2, Failing = 3 });

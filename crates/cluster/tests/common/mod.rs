@@ -94,6 +94,7 @@ pub fn create_sized(name: &str, id: u8, replicas: u32, size_bytes: u64) -> Comma
         created_at_ms: CREATED_AT_MS,
         preferred: Vec::new(),
         absent: Vec::new(),
+        disks: None,
     })
 }
 

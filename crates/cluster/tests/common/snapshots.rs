@@ -135,6 +135,7 @@ pub fn clone_of(source: Source, id: u8) -> CloneVolume {
         created_at_ms: CREATED_AT_MS,
         preferred: Vec::new(),
         absent: Vec::new(),
+        disks: None,
     }
 }
 

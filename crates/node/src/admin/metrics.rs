@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_cluster::disks::Condition;
 use ballast_raft_store::replica::Health;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
@@ -61,7 +62,7 @@ const COUNTERS: [(&str, &str); 28] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 65] = [
+const GAUGES: [(&str, &str); 67] = [
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
     ("ballast_volume_snapshots", "The volume's snapshots, without deleted ones."),
@@ -85,6 +86,8 @@ const GAUGES: [(&str, &str); 65] = [
     ("ballast_node_ready", "Whether the cluster has accepted this start of the node."),
     ("ballast_pool_refused", "Whether the cluster calls the pool lost: the node takes no part."),
     ("ballast_pool_failed", "Whether the pool stopped: the node then ends."),
+    ("ballast_pool_disk_slow", "Whether the pool's disk is marked as slow."),
+    ("ballast_pool_disk_failing", "Whether the pool's disk is marked as failing."),
     ("ballast_pool_size_bytes", "All segments of the pool."),
     ("ballast_pool_capacity_bytes", "What may live on the pool, data and map."),
     ("ballast_pool_used_bytes", "Capacity that something lives in."),
@@ -253,6 +256,7 @@ fn pool(admin: &Admin) {
     let stats = admin.pool.stats();
     let space = stats.space;
     let report = admin.pool.space_report();
+    let condition = admin.cluster.state().pool(admin.pool.id()).map(|it| it.disk.condition);
     for (name, value) in [
         ("ballast_pool_capacity_bytes", space.capacity),
         ("ballast_pool_size_bytes", space.total),
@@ -267,6 +271,8 @@ fn pool(admin: &Admin) {
         ("ballast_retention_limit_bytes", stats.retention_limit),
         ("ballast_pool_refused", u64::from(admin.groups.refusal().is_some())),
         ("ballast_pool_failed", u64::from(admin.pool.failure().borrow().is_some())),
+        ("ballast_pool_disk_slow", u64::from(condition == Some(Condition::Slow))),
+        ("ballast_pool_disk_failing", u64::from(condition == Some(Condition::Failing))),
         ("ballast_pool_segments", stats.segments),
         ("ballast_pool_free_segments", stats.segments_free),
         ("ballast_checkpoint_log_bytes", stats.log_since_checkpoint),

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{DiskClass, Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::health::{Observation, WatchV1};
 use ballast_cluster::{ClusterState, Command, PoolState, Reply};
 use ballast_env::Env;
@@ -42,7 +42,7 @@ pub use self::level::LevelNow;
 pub use self::metrics::describe_metrics;
 pub use self::rewrites::RollbackAsk;
 pub use self::snapshots::{CloneAsk, CloneSource};
-pub use self::volumes::READY_MAX;
+pub use self::volumes::{Placing, READY_MAX};
 
 /// Longest that a node with a failed disk keeps running in order to report the failure.
 const FAILURE_REPORT_MAX: Duration = Duration::from_secs(2);
@@ -65,6 +65,8 @@ pub struct DiskNow {
     pub bytes: u64,
     /// It is a file in memory.
     pub is_in_memory: bool,
+    /// Its class, if that is configured or can be told.
+    pub class: Option<DiskClass>,
 }
 
 /// The administrative operations of one shard. It delegates to the modules below.
@@ -237,7 +239,12 @@ impl Admin {
         report.watch = self.watch.borrow().clone();
         let disk = self.disk.get();
         report.pool_in_memory = disk.is_in_memory;
-        report.pool_unused = self.pool.segments().geometry().unused_of(disk.bytes);
+        let geometry = self.pool.segments().geometry();
+        report.pool_unused = geometry.growth_to(disk.bytes);
+        if self.cluster_state().level().has(Feature::Disks) {
+            report.pool_outgrown = geometry.is_outgrown_by(disk.bytes);
+            report.write_micros = self.pool.symptoms().write_time.map(|it| it.as_micros() as u64);
+        }
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal().address;
         report
@@ -246,6 +253,11 @@ impl Admin {
     /// Takes what the program has learnt about the pool's disk, for the reports.
     pub fn note_disk(&self, disk: DiskNow) {
         self.disk.set(disk);
+    }
+
+    /// What was last noted of the pool's disk.
+    pub(crate) fn disk(&self) -> DiskNow {
+        self.disk.get()
     }
 
     /// Takes what the shard's upkeep has seen, for the reports.

@@ -1,10 +1,11 @@
-//! Cordons and drains nodes, grants their maintenance, and begins their removal, which the cluster
-//! group's leader completes.
+//! Cordons and drains nodes, retires their pools, grants their maintenance, and begins their
+//! removal, which the cluster group's leader completes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId};
+use ballast_block::{Feature, NodeId, PoolId};
+use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::Observation;
 use ballast_cluster::roster::{self, RosterCommand};
 use ballast_cluster::stops::{self, StopCommand};
@@ -27,6 +28,17 @@ impl Admin {
     /// [`AdminError`].
     pub async fn drain(&self, node: NodeId) -> Result<(), AdminError> {
         self.change_roster(RosterCommand::Drain(node)).await
+    }
+
+    /// Has the planner move all replicas off a pool. Without `on`, ends that, also for a disk that
+    /// is failing.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn retire_pool(&self, pool: PoolId, on: bool) -> Result<(), AdminError> {
+        self.need(Feature::Disks, "retired pools").await?;
+        self.decide(Command::Disk(pool, if on { DiskChange::Retire } else { DiskChange::Keep }))
+            .await
     }
 
     /// Keeps the planner from beginning moves, or lets it again.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::{Epoch, Feature, NodeId, SnapshotId, VolumeId};
+use ballast_block::{Epoch, Feature, SnapshotId, VolumeId};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CreateSnapshot, RefusalCode, Reply, Snapshot,
     SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume,
@@ -16,7 +16,7 @@ use ballast_cluster::{
 
 use super::Admin;
 use super::error::AdminError;
-use super::volumes::check_state_size;
+use super::volumes::{Placing, check_state_size};
 
 /// Longest wait for a volume's group to delete a snapshot. Timing out is safe: the request
 /// stays in the cluster's state.
@@ -46,8 +46,8 @@ pub struct CloneAsk {
     pub size_bytes: Option<u64>,
     /// How many replicas it has, at most as many as the source; `None` = as many.
     pub replicas: Option<u32>,
-    /// Nodes that should get its replicas, as far as they have the source.
-    pub preferred: Vec<NodeId>,
+    /// Where its replicas should go, as far as the source is there.
+    pub placing: Placing,
 }
 
 impl Admin {
@@ -207,7 +207,9 @@ impl Admin {
     ) -> Result<Volume, AdminError> {
         let end = self.env.now().after(ready_max);
         self.need(Feature::Clones, "clones").await?;
-        let CloneAsk { name, source, size_bytes, replicas, preferred } = ask;
+        let CloneAsk { name, source, size_bytes, replicas, placing } = ask;
+        let Placing { preferred, disks } = placing;
+        self.need_classes(disks).await?;
         let source = self.surely(|state| source_to_clone(state, &source, &name)).await?;
         let mut absent = self.absent();
         if self.cluster_state().volume_by_name(&name).is_none() {
@@ -226,6 +228,7 @@ impl Admin {
             created_at_ms: self.env.wall_ms(),
             preferred,
             absent,
+            disks,
         });
         let clone = self.propose_about_volume(&command).await?;
         let awaited = clone.held().filter(|_| clone.awaits_cut());

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
-use ballast_block::{Feature, NodeId, VolumeId};
+use ballast_block::{DiskClass, Feature, NodeId, VolumeId};
+use ballast_cluster::disks;
 use ballast_cluster::health::Role;
 use ballast_cluster::stops::{self, StopCommand};
 use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
@@ -24,6 +25,15 @@ const MOVED_MAX: Duration = Duration::from_secs(5);
 const CALL_MAX: Duration = Duration::from_secs(3);
 
 const POLL: Duration = Duration::from_millis(20);
+
+/// Where the replicas of a new volume are to go.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Placing {
+    /// Nodes that get one if they can, the most preferred first.
+    pub preferred: Vec<NodeId>,
+    /// The class of their disks; `None` = any, or for a clone its source's.
+    pub disks: Option<DiskClass>,
+}
 
 /// Refuses a new record once the cluster state is as large as members can transfer to each other. A
 /// request for an existing one is a retry, and must not be checked.
@@ -46,11 +56,11 @@ impl Admin {
         size_bytes: u64,
         replicas: u32,
     ) -> Result<Volume, AdminError> {
-        self.create_volume_near(name, size_bytes, replicas, Vec::new(), READY_MAX).await
+        self.create_volume_near(name, size_bytes, replicas, Placing::default(), READY_MAX).await
     }
 
-    /// Like [`Admin::create_volume`], but places replicas on the preferred nodes if they have
-    /// space. Returns [`AdminError::NotReady`] if the volume is not usable within `ready_max`.
+    /// Like [`Admin::create_volume`], but with a say in where the replicas go. Returns
+    /// [`AdminError::NotReady`] if the volume is not usable within `ready_max`.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -59,9 +69,10 @@ impl Admin {
         name: &str,
         size_bytes: u64,
         replicas: u32,
-        preferred: Vec<NodeId>,
+        Placing { preferred, disks }: Placing,
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
+        self.need_classes(disks).await?;
         if self.cluster_state().volume_by_name(name).is_none() {
             check_state_size(&self.cluster_state())?;
         }
@@ -75,9 +86,17 @@ impl Admin {
             created_at_ms: env.wall_ms(),
             preferred,
             absent: self.absent(),
+            disks,
         });
         let volume = self.propose_about_volume(&command).await?;
         self.until_ready(&volume, end).await
+    }
+
+    pub(super) async fn need_classes(&self, disks: Option<DiskClass>) -> Result<(), AdminError> {
+        match disks {
+            Some(_) => self.need(Feature::Disks, "classes of disks").await,
+            None => Ok(()),
+        }
     }
 
     /// Waits until a new volume can be used, or until `end`.
@@ -221,6 +240,10 @@ impl Admin {
         }
         if stops::in_maintenance(&self.cluster_state(), node) {
             let reason = "it is in maintenance".to_owned();
+            return Err(AdminError::CantMove { volume: volume.name, node, reason });
+        }
+        if disks::is_troubled(&self.cluster_state(), node, volume.shard) {
+            let reason = "its disk is slow or failing; see `ballastctl status`".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
         let ask = MoveLeaderV1::new(node, None);

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
-use ballast_cluster::stops;
+use ballast_cluster::{disks, stops};
 use ballast_volume::command::{self, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 
@@ -142,7 +142,8 @@ async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: Node
         let state = groups.cluster.state();
         let volume = state.volume_of_group(member.group().replica().group_id());
         let chosen = volume.and_then(|it| stops::chosen_leader(&state, it));
-        chosen.is_none_or(|it| it == node) && !stops::in_maintenance(&state, node)
+        let is_troubled = volume.is_some_and(|it| disks::is_troubled(&state, node, it.shard));
+        chosen.is_none_or(|it| it == node) && !stops::in_maintenance(&state, node) && !is_troubled
     };
     if is_wanted && groups.config.leader_follows_writer && node != groups.config.node {
         let _ = hand_over(member.group(), node).await;

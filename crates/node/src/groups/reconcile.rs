@@ -436,6 +436,7 @@ mod tests {
             created_at_ms: 0,
             preferred: Vec::new(),
             absent: Vec::new(),
+            disks: None,
         };
         state.apply(Command::CreateVolume(create));
         let wanted = on_pool(&state, 1);

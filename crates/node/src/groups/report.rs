@@ -77,6 +77,8 @@ impl Groups {
             nbd_addresses: Vec::new(),
             nvme_address: String::new(),
             watch: None,
+            write_micros: None,
+            pool_outgrown: false,
             leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
             not_accepted: self.not_accepted.borrow().clone().unwrap_or_default(),
         }

@@ -2,7 +2,7 @@
 
 use ballast_block::ShardId;
 use ballast_env::Env;
-use ballast_env::disk::{File, OpenMode};
+use ballast_env::disk::OpenMode;
 use ballast_env::overlay::Overlay;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::stream::OpenStoreError;
@@ -17,8 +17,8 @@ use crate::error::StartNodeError;
 pub enum Trial {
     /// The pool opens.
     Opens {
-        /// Bytes by which its disk has outgrown it.
-        unused: u64,
+        /// Bytes that it gains, because its disk has grown.
+        gains: u64,
     },
     /// Another process has it open, so it was not tried.
     InUse,
@@ -35,8 +35,8 @@ pub async fn try_start(
 ) -> Result<Trial, StartNodeError> {
     check(config)?;
     // The overlay only reads, so it would not notice a disk that takes no writes.
-    let bytes = match env.open(&config.pool, OpenMode::Exclusive).await {
-        Ok(file) => file.size(),
+    match env.open(&config.pool, OpenMode::Exclusive).await {
+        Ok(_) => {}
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(Trial::InUse),
         Err(error) => {
             let problem = OpenPoolError::Store(OpenStoreError::Io(error));
@@ -45,10 +45,10 @@ pub async fn try_start(
                 problem,
             });
         }
-    };
-    let (pool, _) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;
+    }
+    let (pool, recovery) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;
     if let Some(member) = member_on(config, &pool, shard)? {
         ClusterFoundingV1::of(&member).check(config, pool.level())?;
     }
-    Ok(Trial::Opens { unused: pool.segments().geometry().unused_of(bytes) })
+    Ok(Trial::Opens { gains: recovery.grown_bytes })
 }

@@ -171,8 +171,7 @@ impl Refills {
             let is_full = matches!(refill(&shared, &group).await, Err(ResyncError::Full(_)));
             if is_full && shared.pool.reclaim().await.unwrap_or(0) == 0 {
                 tracing::error!(replica = %id, "no space for what the map has lost: delete or trim \
-                    volumes that are on this pool, or replace it by a larger one (`ballastctl pool \
-                    replace`)");
+                    volumes that are on this pool, or enlarge or replace it (docs/guide/pools.md)");
                 shared.env.sleep(FULL_PAUSE).await;
             }
             ended.set(false);

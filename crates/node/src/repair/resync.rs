@@ -222,8 +222,8 @@ pub(crate) fn drop_stale(repair: &Repair) {
 async fn not_taken(repair: &Repair, replica: &Replica, error: ResyncError) -> PeerError {
     match &error {
         ResyncError::Full(_) => tracing::error!(replica = %replica.id(), %error,
-            "replica can't catch up; if this repeats, delete or trim volumes that are on this pool, or replace it by \
-            a larger one (`ballastctl pool replace`)"),
+            "replica can't catch up; if this repeats, delete or trim volumes that are on this pool, or enlarge or \
+            replace it (docs/guide/pools.md)"),
         error => tracing::warn!(replica = %replica.id(), %error, "can't complete the resync"),
     }
     repair.env.sleep(FULL_PAUSE).await;

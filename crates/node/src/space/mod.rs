@@ -125,7 +125,7 @@ impl Space {
             match (std::mem::replace(&mut was_full, report.full), report.full) {
                 (false, true) => tracing::warn!(
                     "the pool is full: writes that add blocks are held; \
-                    delete volumes, or trim the file systems on them"
+                    delete volumes, trim the file systems on them, or enlarge the pool"
                 ),
                 (true, false) => tracing::info!("the pool has space again: writes continue"),
                 _ => {}

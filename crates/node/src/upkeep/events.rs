@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_cluster::disks::Condition;
 use ballast_cluster::roster::{self, Duty};
 use ballast_cluster::{Node, NodeState, PoolState};
 use ballast_env::clock::Instant;
@@ -63,7 +64,11 @@ impl Upkeep {
             all.insert(format!("node {}", node.name), self.condition(node));
             for pool in state.pools_on(node.id) {
                 let condition = match pool.state {
-                    PoolState::Ok => continue,
+                    PoolState::Ok => match pool.disk.condition {
+                        Condition::Sound => continue,
+                        Condition::Slow => "has a slow disk",
+                        Condition::Failing => "has a failing disk",
+                    },
                     PoolState::Failed => "has failed",
                     PoolState::Lost => "is lost",
                 };

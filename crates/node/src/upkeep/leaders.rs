@@ -1,4 +1,5 @@
-//! Hands leaderships over before a node stops, and gives them back when it has returned.
+//! Hands leaderships over before a node stops or when its disk is slow or failing, and gives them
+//! back when it has returned.
 //!
 //! Only a return makes a leader give way. A standing preference would fight the rules that move a
 //! leader away from a bad link or a damaged replica (docs/decisions/0028-stops.md).
@@ -8,8 +9,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId};
-use ballast_cluster::{Pool, PoolState, stops};
-use ballast_env::clock::timeout;
+use ballast_cluster::{Pool, PoolState, disks, stops};
+use ballast_env::clock::{Instant, timeout};
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::StreamExt;
@@ -27,24 +28,48 @@ const POLL: Duration = Duration::from_millis(10);
 /// Longest pass over the leaderships, which a hung disk would never end.
 const PASS_MAX: Duration = Duration::from_secs(10);
 
+/// How long a lead stays with a slow or failing disk if it comes back there. It may have come for a
+/// reason that weighs more, such as a bad link.
+const SHED_PAUSE: Duration = Duration::from_secs(60);
+
 impl Upkeep {
     /// Gives each leadership to a member that is in sync, so that no host waits for an election
     /// when the shard stops. Best effort.
     pub async fn hand_over_all(&self) {
+        self.hand_over_each(&self.led(), |group| self.heir(group)).await;
+    }
+
+    /// The groups that are led here, those in use first.
+    fn led(&self) -> Vec<Group> {
         let mut led = self.groups.all();
         led.retain(|it| it.leading_term().is_some());
         led.sort_by_key(Group::is_asleep);
-        let all = futures_util::stream::iter(&led);
+        led
+    }
+
+    async fn hand_over_each(&self, led: &[Group], heir: impl Fn(&Group) -> Option<NodeId>) {
+        let all = futures_util::stream::iter(led);
         let handed = all.for_each_concurrent(HAND_OVERS_MAX, async |group| {
-            if let Some(heir) = self.heir(group) {
+            if let Some(heir) = heir(group) {
                 self.hand_to(group, heir).await;
             }
         });
         timeout(&self.env, PASS_MAX, handed).await;
     }
 
+    /// Gives leaderships to members on sound disks. `shed` has when each was last given away.
+    async fn shed_leads(&self, shed: &mut BTreeMap<GroupId, Instant>) {
+        shed.retain(|_, at| self.env.now().since(*at) < SHED_PAUSE);
+        let mut led = self.led();
+        led.retain(|it| !shed.contains_key(&it.replica().group_id()));
+        self.hand_over_each(&led, |it| self.heir(it).filter(|&node| self.should_lead(node))).await;
+        let given = led.iter().filter(|it| it.leading_term().is_none());
+        shed.extend(given.map(|it| (it.replica().group_id(), self.env.now())));
+    }
+
     pub(crate) async fn run_leaders(self: Rc<Self>) {
-        let (mut returns, mut owed) = (Returns::default(), BTreeMap::new());
+        let (mut returns, mut owed, mut shed) =
+            (Returns::default(), BTreeMap::new(), BTreeMap::new());
         loop {
             self.env.sleep(ROUND).await;
             if !self.may_act() {
@@ -55,17 +80,24 @@ impl Upkeep {
                 let theirs = all.filter(|member| self.owes(member, node));
                 owed.extend(theirs.map(|it| (it.group().replica().group_id(), node)));
             }
-            if self.may_lead(self.config.node) {
+            if self.should_lead(self.config.node) {
                 self.give_back_some(&mut owed).await;
-            } else {
-                self.hand_over_all().await;
-                self.move_paths_away().await;
+                continue;
             }
+            match self.may_lead(self.config.node) {
+                true => self.shed_leads(&mut shed).await,
+                false => self.hand_over_all().await,
+            }
+            self.move_paths_away().await;
         }
     }
 
     fn may_lead(&self, node: NodeId) -> bool {
         self.admin.is_linked(node) && !stops::in_maintenance(&self.cluster.state(), node)
+    }
+
+    fn should_lead(&self, node: NodeId) -> bool {
+        self.may_lead(node) && !disks::is_troubled(&self.cluster.state(), node, self.shard)
     }
 
     fn presences(&self) -> Vec<(NodeId, Presence)> {
@@ -77,7 +109,7 @@ impl Upkeep {
         let of = |pool: &Pool| Presence {
             incarnation: pool.incarnation,
             may_have_restarted: pool.boot_counter > first_boot,
-            may_lead: self.may_lead(pool.node),
+            may_lead: self.should_lead(pool.node),
         };
         pools.map(|it| (it.node, of(it))).collect()
     }
@@ -91,8 +123,11 @@ impl Upkeep {
     }
 
     fn heir(&self, group: &Group) -> Option<NodeId> {
-        let (heirs, member) =
+        let (mut heirs, member) =
             (self.heirs(group), self.groups.volume_group(group.replica().group_id()));
+        if heirs.iter().any(|&node| self.should_lead(node)) {
+            heirs.retain(|&node| self.should_lead(node));
+        }
         let wanted = member.iter().flat_map(|it| [self.followed_writer(it), self.preferred(it)]);
         let any = self.env.random_u64().checked_rem(heirs.len() as u64)?;
         wanted.flatten().find(|node| heirs.contains(node)).or(Some(heirs[any as usize]))
@@ -128,7 +163,7 @@ impl Upkeep {
                 return true;
             }
             let member = self.groups.volume_group(id).filter(|it| self.owes(it, node));
-            let Some(member) = member.filter(|_| self.may_lead(node)) else { return false };
+            let Some(member) = member.filter(|_| self.should_lead(node)) else { return false };
             let is_behind = !self.heirs(member.group()).contains(&node);
             if !is_behind {
                 cost += if member.state().writer().is_some() { HAND_OVERS_MAX } else { 1 };
@@ -166,7 +201,9 @@ impl Upkeep {
         let all = futures_util::stream::iter(self.hosts.volumes_written_by_nvme());
         let moved = all.for_each_concurrent(HAND_OVERS_MAX, async |id| {
             let leader = self.groups.group(id).and_then(|group| group.leader_node());
-            if let Some(leader) = leader.filter(|&node| self.may_lead(node)) {
+            if let Some(leader) =
+                leader.filter(|&node| node != self.config.node && self.may_lead(node))
+            {
                 self.hosts.move_paths(id, leader).await;
             }
         });

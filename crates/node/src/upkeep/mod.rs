@@ -3,6 +3,7 @@
 //! Owns what it has seen of its peers over time, and whether it has caught up since its start. No
 //! guarantee rests on it: it only moves leaders, and proposes what an administrator could.
 
+mod disk;
 mod events;
 mod leaders;
 mod maintenance;
@@ -18,6 +19,7 @@ use ballast_cluster::health::Observation;
 use ballast_cluster::planner::Patience;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_raft_store::pool::Pool;
 
 pub use self::readiness::NotInSync;
 use self::readiness::Readiness;
@@ -25,7 +27,7 @@ use crate::admin::Admin;
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
-use crate::groups::Groups;
+use crate::groups::{Cover, Groups};
 use crate::hosts::Hosts;
 use crate::peers::links::Links;
 
@@ -34,6 +36,7 @@ pub struct Upkeep {
     env: Env,
     config: Rc<NodeConfig>,
     shard: ShardId,
+    pool: Pool,
     /// When the shard began to serve.
     opened: Instant,
     links: Rc<Links>,
@@ -57,6 +60,7 @@ impl Upkeep {
             env: context.env.clone(),
             config: context.config.clone(),
             shard: context.shard,
+            pool: context.pool.clone(),
             opened: context.env.now(),
             links: links.clone(),
             cluster: cluster.clone(),
@@ -80,9 +84,9 @@ impl Upkeep {
         self.cluster.group().is_some_and(|it| self.groups.is_followed(it))
     }
 
-    /// The state, with all reports of this shard's number.
-    async fn observe(&self) -> Observation {
-        let reports = self.admin.reports().await;
+    /// The state, with the reports of this shard's number.
+    async fn observe(&self, cover: Cover) -> Observation {
+        let reports = self.admin.reports_on(cover).await;
         let mut seen = self.admin.observation();
         seen.add(self.shard, reports);
         seen

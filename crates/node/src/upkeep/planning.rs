@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::{NodeId, PoolId};
 use ballast_cluster::changes::Motive;
 use ballast_cluster::health::{WatchV1, handle};
 use ballast_cluster::planner::{self, Move, Turn};
@@ -15,6 +15,7 @@ use ballast_cluster::{ClusterState, PoolState};
 use super::Upkeep;
 use super::events::Recorder;
 use super::watch::Watch;
+use crate::groups::Cover;
 
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -53,10 +54,12 @@ impl Upkeep {
         }
     }
 
-    /// What administrators have asked of the planner.
-    fn goals(&self) -> (bool, Vec<Duty>) {
+    /// What administrators and failing disks have asked of the planner.
+    fn goals(&self) -> (bool, Vec<Duty>, Vec<PoolId>) {
         let state = self.cluster.state();
-        (state.is_planner_paused(), state.nodes().map(|it| it.duty).collect())
+        let leaving = state.pools().filter(|it| it.shard == self.shard && it.disk.is_leaving());
+        let duties = state.nodes().map(|it| it.duty).collect();
+        (state.is_planner_paused(), duties, leaving.map(|it| it.id).collect())
     }
 
     /// How many nodes with a lower id could plan for this shard.
@@ -77,7 +80,9 @@ impl Upkeep {
         let going = state
             .nodes()
             .filter(|it| matches!(it.duty, Duty::Draining | Duty::Leaving) || is_lost(it.id));
-        let (going, nodes) = (BTreeSet::from_iter(going.map(|it| it.id)), state.nodes().count());
+        let leaving = state.pools().filter(|it| it.shard == self.shard && it.disk.is_leaving());
+        let going = BTreeSet::from_iter(going.map(|it| it.id).chain(leaving.map(|it| it.node)));
+        let nodes = state.nodes().count();
         let mut movable =
             state.volumes().filter(|it| it.shard == self.shard && it.replicas.len() < nodes);
         movable.any(|volume| {
@@ -88,7 +93,7 @@ impl Upkeep {
     }
 
     async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {
-        let seen = self.observe().await;
+        let seen = self.observe(Cover::All).await;
         let moves = planner::plan(&seen, self.shard, self.config.patience);
         for one in &moves {
             let Turn::Due(command) = &one.turn else { continue };

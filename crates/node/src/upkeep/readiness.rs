@@ -14,6 +14,7 @@ use ballast_env::planted::PlantedBug;
 use thiserror::Error;
 
 use super::Upkeep;
+use crate::groups::Cover;
 
 /// After this long without a leader, a volume is not waited for. It would otherwise block the
 /// update that repairs it.
@@ -58,7 +59,7 @@ impl Upkeep {
             return Err(NotInSync::Pool(self.shard));
         }
         if !self.env.is_planted(PlantedBug::ReadyBeforeInSync) {
-            self.check_members(&self.observe().await)?;
+            self.check_members(&self.observe(Cover::All).await)?;
             self.check_paths()?;
         }
         self.readiness.is_reached.set(true);

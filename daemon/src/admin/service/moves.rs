@@ -1,7 +1,8 @@
-//! Drains nodes, pauses the planner, and shows its plan.
+//! Drains nodes, retires pools, pauses the planner, and shows its plan.
 
 use ballast_api::v1 as api;
 use ballast_node::cluster::changes::source_of;
+use ballast_node::cluster::disks::DiskChange;
 use ballast_node::cluster::health::Objection;
 use ballast_node::cluster::roster::RosterCommand;
 use ballast_node::cluster::{Command, Reply};
@@ -10,8 +11,8 @@ use tonic::{Request, Status};
 
 use super::Service;
 use crate::admin::errors::{status, volume_unknown};
-use crate::admin::nodes;
 use crate::admin::status_report::{StatusReport, find_node};
+use crate::admin::{nodes, pools};
 
 pub(super) async fn drain(
     service: &Service,
@@ -23,6 +24,22 @@ pub(super) async fn drain(
         node.admin().drain(nodes::find(&node, &name).await?).await.map_err(status)
     };
     change.came_to(service.ask(drain).await.flatten()).map(|()| api::DrainNodeResponse {})
+}
+
+pub(super) async fn retire(
+    service: &Service,
+    request: Request<api::RetirePoolRequest>,
+) -> Result<api::RetirePoolResponse, Status> {
+    let api::RetirePoolRequest { node: name, pool_id, retired } = request.get_ref().clone();
+    let what = if retired { "retire pool" } else { "keep pool" };
+    let change = service.event(&request, what, format!("{pool_id} of {name}").trim());
+    let retire = async move |node: Node| {
+        let of = nodes::find(&node, &name).await?;
+        let pool = pools::find(&node.admin().cluster_state(), of, &pool_id)?;
+        node.admin().retire_pool(pool, retired).await.map_err(status)?;
+        Ok(api::RetirePoolResponse { pool_id: pool.to_string() })
+    };
+    change.came_to(service.ask(retire).await.flatten())
 }
 
 pub(super) async fn pause(
@@ -58,14 +75,24 @@ fn wanted(
     }
     let drained =
         (!request.drain_of.is_empty()).then(|| find_node(&seen, &request.drain_of)).transpose()?;
-    if let Some(drain) = drained.map(|node| Command::Roster(RosterCommand::Drain(node))) {
-        seen.state.check_level(&drain).map_err(|refusal| status(refusal.into()))?;
+    let retired = drained.zip(request.pool_id.as_ref());
+    let retired = retired.map(|(node, id)| pools::find(&seen.state, node, id)).transpose()?;
+    let retire = retired.map(|pool| Command::Disk(pool, DiskChange::Retire));
+    if let Some(drain) = retire.or(drained.map(|node| Command::Roster(RosterCommand::Drain(node))))
+    {
+        seen.state.check_level(&drain).map_err(|_| {
+            Status::failed_precondition(
+                "moves need feature level 6: see `ballastctl cluster level`",
+            )
+        })?;
         if let Reply::Refused(refusal) = seen.state.apply(drain) {
             return Err(status(refusal.into()));
         }
     }
     let mut moves = seen.moves();
     moves.retain(|it| drained.is_none_or(|node| it.concerns(&seen.state, node)));
+    let pool = retired.and_then(|id| seen.state.pool(id));
+    moves.retain(|it| pool.is_none_or(|pool| it.concerns_pool(&seen.state, pool)));
     if !request.volume.is_empty() {
         let own = seen
             .state

@@ -1,5 +1,6 @@
 //! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
+mod disks;
 mod moves;
 mod nodes;
 mod notes;
@@ -48,7 +49,7 @@ impl Watcher {
 
 /// The cluster's health at one moment.
 pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
-    let mut reasons = Vec::new();
+    let (mut reasons, (failing, of_disks)) = (Vec::new(), disks::all(status_report));
     nodes::own_shards(status_report, &mut reasons);
     // A refused node gets no reports, so it can't judge the other nodes.
     if !status_report.refused.contains_key(&ShardId(0)) {
@@ -60,6 +61,7 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
         for pool in status_report.state.pools() {
             pools::pool(status_report, pool, &mut reasons);
         }
+        reasons.extend(failing);
         pools::provisioned(status_report, &mut reasons);
         snapshots::all(status_report, &mut reasons);
         volumes::all(status_report, &mut reasons);
@@ -76,7 +78,7 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
         revision: status_report.state.revision(),
         answering_node: status_report.own.0,
         counts: Some(counts(status_report)),
-        notes: notes::all(status_report),
+        notes: [of_disks, notes::all(status_report)].concat(),
     }
 }
 

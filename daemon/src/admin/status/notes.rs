@@ -40,7 +40,6 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
     super::moves::notes(status_report, &mut notes);
     notes.extend(level(status_report));
     notes.extend(status_report.state.volumes().filter_map(|it| creation_waits(status_report, it)));
-    disks(status_report, &mut notes);
     let now = Provisioning::of(&status_report.state);
     let is_fault = status_report.overcommit_percent.is_some_and(|percent| now.is_beyond(percent));
     if now.is_beyond(100) && !is_fault {
@@ -119,31 +118,4 @@ fn level(status_report: &StatusReport) -> Option<api::HealthReason> {
         lacking.join(", ")
     );
     Some(reason(api::ClusterHealth::Ok, "level-behind", "", message))
-}
-
-/// Notes pools that lie in memory, or on a disk that has grown.
-fn disks(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
-    for pool in status_report.state.pools() {
-        let Some(live) = status_report.live_pool(pool) else { continue };
-        let (path, on) = (&live.pool_path, status_report.name_of(pool.node));
-        let mut add = |code, message| {
-            let note = reason(api::ClusterHealth::Ok, code, &pool.id.to_string(), message);
-            notes.push(api::HealthReason { node: pool.node.0, ..note });
-        };
-        if live.pool_in_memory {
-            let message = format!(
-                "pool {path} of {on} lies in memory: all that it acknowledges is gone when its machine \
-                 restarts; except for tests, replace it by a disk"
-            );
-            add("pool-in-memory", message);
-        }
-        if live.pool_unused > 0 {
-            let message = format!(
-                "the disk {path} of {on} has grown by {}, but a pool keeps its size: to use all of it, \
-                 replace the pool (docs/guide/pools.md)",
-                show_size(live.pool_unused)
-            );
-            add("disk-grown", message);
-        }
-    }
 }

@@ -125,7 +125,9 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
     if free == 0 {
         add(
             "pool-full",
-            format!("{name} is full: writes that add blocks wait; delete or trim{held}"),
+            format!(
+                "{name} is full: writes that add blocks wait; delete or trim, or enlarge it{held}"
+            ),
         );
     } else if free < pool.space.capacity_bytes / 100 * NEARLY_FULL_PERCENT {
         let (free, remedy) = (show_size(free), "delete or trim (USED in `ballastctl volume list`)");
@@ -144,8 +146,8 @@ pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
     (needs > holds && replicas.any(is_unfilled)).then(|| {
         let disk = disk_for(needs.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT));
         format!(
-            "holds {} and its replicas need {}, so they can't be rebuilt: stop the node, and replace the pool \
-             by a disk of at least {} (`ballastctl pool replace`)",
+            "holds {} and its replicas need {}, so they can't be rebuilt: stop the node, and enlarge its disk to \
+             at least {}, or replace it (`ballastctl pool replace`)",
             show_size(holds),
             show_size(needs),
             show_size(disk)

@@ -208,6 +208,7 @@ mod tests {
             created_at_ms: 0,
             preferred: Vec::new(),
             absent: Vec::new(),
+            disks: None,
         })) else {
             panic!("not a volume")
         };

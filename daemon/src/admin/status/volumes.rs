@@ -194,7 +194,7 @@ fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
     let still = status_report.standing_still.get(&replica.id);
     let still = still.map(|lasts| format!("no progress for {}", show_seconds(lasts.as_secs())));
     let what = stall.map(|stall| stall.to_string()).or(still);
-    let space = "its pool has no space for it: delete or trim volumes there, or replace the pool by a larger one";
+    let space = "its pool has no space for it: delete or trim volumes there, or enlarge or replace the pool";
     match (what, live.cramped) {
         _ if live.diverged => Some(DIVERGED.to_owned()),
         (_, true) => Some(space.to_owned()),

@@ -206,6 +206,13 @@ impl DiskState {
         }
     }
 
+    /// Adds `bytes` to the end of a file. No process may have it open.
+    pub fn enlarge(&self, path: &Path, bytes: u64) {
+        let mut image = self.image();
+        image.0.get_mut(path).expect("the file is there").0 += bytes;
+        self.restore_file(path, Some(&image));
+    }
+
     /// Restores one file from `image`, or removes it. No process may have it open.
     pub fn restore_file(&self, path: &Path, image: Option<&DiskImage>) {
         let mut files = self.files.borrow_mut();

@@ -78,7 +78,7 @@ impl History {
                 },
                 size_bytes: (more > 0).then_some(source.bytes + more),
                 replicas,
-                preferred: Vec::new(),
+                placing: Default::default(),
             };
             async move { node.admin().clone_volume(ask, READY_MAX).await }
         };

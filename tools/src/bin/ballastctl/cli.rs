@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_block::DiskClass;
 use ballast_cluster::limits::LEASE_REASON_BYTES_MAX;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -91,8 +92,8 @@ pub enum Command {
     /// List and show nodes, prepare their stops, cordon, drain and remove them
     #[command(subcommand)]
     Node(crate::nodes::NodeCommand),
-    /// List pools, and replace lost ones
-    #[command(subcommand)]
+    /// List pools with their disks, retire and replace them
+    #[command(subcommand, visible_alias = "disk")]
     Pool(PoolCommand),
     /// What concerns the whole cluster
     #[command(subcommand)]
@@ -373,6 +374,9 @@ pub struct CreateVolume {
     /// Nodes, by name or number, that are to have a copy if there is space there
     #[arg(long, value_name = "NODE[,NODE...]", value_delimiter = ',')]
     pub prefer: Vec<String>,
+    /// The class of disks for all copies: nvme, ssd or hdd [default: any; a clone has its source's]
+    #[arg(long, value_name = "CLASS")]
+    pub disks: Option<DiskClass>,
     /// Wait until it can be used
     #[arg(long)]
     pub wait: bool,
@@ -388,6 +392,8 @@ pub enum PoolCommand {
         #[arg(long)]
         node: Option<String>,
     },
+    /// Move all replicas off a pool, and keep new ones away
+    Retire(crate::plan::Retire),
     /// Give a node's pool up for ever, so that a new one can take its place
     #[command(after_help = "For a pool that is lost, rolled back or damaged beyond repair. Its \
         replicas come back from the other nodes, under new ids, once the new pool is there. Refused \

@@ -84,6 +84,7 @@ fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
         size_bytes: size.unwrap_or_default(),
         replicas: replicas.unwrap_or_default(),
         preferred_nodes: prefer.clone(),
+        disks: create.disks.map(|it| it.to_string()).unwrap_or_default(),
         source: source.map(|source| v1::VolumeSource { source: Some(source) }),
     })
 }

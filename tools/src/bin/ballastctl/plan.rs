@@ -1,4 +1,5 @@
-//! `ballastctl plan` and `node drain`. The cluster does the work; this only shows it and waits.
+//! `ballastctl plan`, `node drain` and `pool retire`. The cluster does the work; this only shows it
+//! and waits.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use crate::cli::Cli;
 use crate::line::Line;
 use crate::names::node_name;
 use crate::render::{Answer, or_dash};
-use crate::run::{Failure, afresh, show_named};
+use crate::run::{Failure, afresh, show, show_named};
 use crate::table::table;
 
 /// The pause between two looks at a drain. Each has all nodes report on all replicas.
@@ -32,12 +33,46 @@ pub enum PlanCommand {
 pub struct Drain {
     /// Name or number
     node: String,
+    #[command(flatten)]
+    how: How,
+}
+
+/// `ballastctl pool retire ...`
+#[derive(Debug, Args)]
+pub struct Retire {
+    /// The node's name or number
+    #[arg(long)]
+    node: String,
+    /// The pool's id, where the node has several
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pool: String,
+    /// Use the pool again, also if its disk was found slow or failing
+    #[arg(long, conflicts_with_all = ["dry_run", "wait"])]
+    cancel: bool,
+    #[command(flatten)]
+    how: How,
+}
+
+#[derive(Debug, Args)]
+struct How {
     /// Only show what would move where
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     /// Wait until it is empty, or all that is left has been blocked for --timeout
     #[arg(long)]
     wait: bool,
+}
+
+/// A pool that is no longer retired.
+#[derive(Serialize)]
+struct Kept {
+    kept: String,
+}
+
+impl Answer for Kept {
+    fn text(&self) -> String {
+        format!("pool {} is not retired, and its disk counts as sound\n", self.kept)
+    }
 }
 
 /// The moves that are under way or planned.
@@ -113,14 +148,39 @@ pub async fn run(
 }
 
 pub async fn drain(cli: &Cli, client: &Client, it: &Drain) -> Result<String, Failure> {
-    if !it.dry_run {
+    if !it.how.dry_run {
         client.drain_node(v1::DrainNodeRequest { node: it.node.clone() }).await?;
     }
+    let emptied = v1::GetPlanRequest { drain_of: it.node.clone(), ..Default::default() };
+    follow(cli, client, &emptied, it.how.wait).await
+}
+
+pub async fn retire(cli: &Cli, client: &Client, it: &Retire) -> Result<String, Failure> {
+    let (node, mut pool_id) = (it.node.clone(), it.pool.clone());
+    if !it.how.dry_run {
+        let request = v1::RetirePoolRequest { node: node.clone(), pool_id, retired: !it.cancel };
+        pool_id = client.retire_pool(request).await?.pool_id;
+    }
+    if it.cancel {
+        return Ok(show(cli, &Kept { kept: pool_id }));
+    }
+    let emptied =
+        v1::GetPlanRequest { drain_of: node, pool_id: Some(pool_id), ..Default::default() };
+    follow(cli, client, &emptied, it.how.wait).await
+}
+
+/// Shows the moves off a node or pool, or waits until there are none.
+async fn follow(
+    cli: &Cli,
+    client: &Client,
+    emptied: &v1::GetPlanRequest,
+    wait: bool,
+) -> Result<String, Failure> {
     let (line, mut moved_at) = (Line::new(), Instant::now());
     loop {
         let (client, is_patient) = (afresh(cli, client), moved_at.elapsed() < cli.timeout);
-        match look(&client, it).await {
-            Ok(plan) if plan.moves.is_empty() || !it.wait => {
+        match look(&client, emptied, wait).await {
+            Ok(plan) if plan.moves.is_empty() || !wait => {
                 drop(line);
                 return Ok(show_named(cli, &client, &Plan::from(plan)).await);
             }
@@ -132,25 +192,36 @@ pub async fn drain(cli: &Cli, client: &Client, it: &Drain) -> Result<String, Fai
                 match is_stuck {
                     false => moved_at = Instant::now(),
                     true if is_patient => {}
-                    true => return Err(Failure::NotDrained(it.node.clone(), plan.to_string())),
+                    true => return Err(not_empty(emptied, plan.to_string())),
                 }
             }
-            Err(Failure::Refused(no))
-                if no.code() == Code::Unavailable && it.wait && is_patient => {}
+            Err(Failure::Refused(no)) if no.code() == Code::Unavailable && wait && is_patient => {}
             Err(failure) => return Err(failure),
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-async fn look(client: &Client, it: &Drain) -> Result<v1::GetPlanResponse, Failure> {
-    let request = v1::GetPlanRequest { drain_of: it.node.clone(), ..Default::default() };
-    let plan = client.get_plan(request).await?;
-    if it.wait {
-        let node = client.get_node(v1::GetNodeRequest { node: it.node.clone() }).await?.node;
-        if node.is_some_and(|node| !node.draining) {
-            return Err(Failure::NotDrained(it.node.clone(), "the drain was ended".to_owned()));
+async fn look(
+    client: &Client,
+    emptied: &v1::GetPlanRequest,
+    wait: bool,
+) -> Result<v1::GetPlanResponse, Failure> {
+    let plan = client.get_plan(emptied.clone()).await?;
+    if wait {
+        let found = client.get_node(v1::GetNodeRequest { node: emptied.drain_of.clone() }).await?;
+        let is_ended = match &emptied.pool_id {
+            Some(id) => found.pools.iter().any(|pool| pool.id == *id && !pool.retired),
+            None => found.node.is_some_and(|node| !node.draining),
+        };
+        if is_ended {
+            return Err(not_empty(emptied, "the drain was ended".to_owned()));
         }
     }
     Ok(plan)
+}
+
+fn not_empty(emptied: &v1::GetPlanRequest, why: String) -> Failure {
+    let pool = emptied.pool_id.as_ref().map(|id| format!("pool {id} of ")).unwrap_or_default();
+    Failure::NotDrained(format!("{pool}node {}", emptied.drain_of), why)
 }

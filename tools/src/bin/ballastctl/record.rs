@@ -41,6 +41,8 @@ pub struct Volume {
     pub change: Option<Change>,
     /// Why that change, or else the last one, was cancelled.
     pub change_cancelled: Option<String>,
+    /// The class of disks that it asks for.
+    pub disks: Option<String>,
 }
 
 /// What a clone was made from. The snapshot is `null` if a volume was named.
@@ -127,6 +129,10 @@ pub struct Pool {
     pub replicas: u32,
     pub boot_counter: u64,
     pub path: Option<String>,
+    /// Of its disk.
+    pub class: Option<String>,
+    pub condition: &'static str,
+    pub retired: bool,
 }
 
 /// The cluster.
@@ -309,6 +315,7 @@ impl From<v1::Volume> for Volume {
             source: it.origin.map(Source::from),
             rollback: it.rollback.map(LastRollback::from),
             flattening: it.flattening,
+            disks: known(it.disks),
             progress: it.progress.map(Progress::from),
             change: it.change.map(Change::from),
             change_cancelled: known(it.change_cancelled),
@@ -436,8 +443,17 @@ impl From<v1::Pool> for Pool {
             v1::PoolState::Failed => "failed",
             v1::PoolState::Lost => "lost",
         };
+        let condition = match it.condition() {
+            v1::DiskCondition::Unspecified => "unknown",
+            v1::DiskCondition::Sound => "sound",
+            v1::DiskCondition::Slow => "slow",
+            v1::DiskCondition::Failing => "failing",
+        };
         Self {
             state,
+            condition,
+            class: known(it.class),
+            retired: it.retired,
             id: it.id,
             node: it.node,
             shard: it.shard,

@@ -347,6 +347,7 @@ fn volume_fields(volume: &Volume) -> String {
         ("Shard", volume.shard.to_string()),
         ("Created", show_time(volume.created_at_ms)),
     ];
+    shown.extend(volume.disks.clone().map(|class| ("Disks", class)));
     if has_history(volume) {
         shown.push(("Snapshots", volume.snapshots.to_string()));
         shown.push(("Held", or_dash(volume.snapshot_bytes.map(show_size))));
@@ -406,12 +407,25 @@ fn pool_table(pools: &[Pool]) -> String {
             it.replicas.to_string(),
             it.boot_counter.to_string(),
             or_dash(it.path.as_ref()),
+            or_dash(it.class.as_ref()),
+            disk_of(it),
         ]
     };
     let header = [
         "POOL", "NODE", "SHARD", "STATE", "USED", "CAPACITY", "USE", "REPLICAS", "COUNTER", "PATH",
+        "CLASS", "DISK",
     ];
     table(header, &pools.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Nothing is known of the disk of a pool that does not serve.
+fn disk_of(pool: &Pool) -> String {
+    match (pool.condition, pool.retired) {
+        ("sound", true) => "retired".to_owned(),
+        (condition, true) => format!("{condition},retired"),
+        ("sound", false) if pool.state != "ok" => "-".to_owned(),
+        (condition, false) => condition.to_owned(),
+    }
 }
 
 fn volume_counts(status: &Status) -> String {

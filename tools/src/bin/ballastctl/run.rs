@@ -87,8 +87,8 @@ pub enum Failure {
     /// Maintenance was granted, and stopping would still be noticed.
     #[error("maintenance is granted, but do not stop yet: {0}; the same command waits again")]
     NotIdle(String),
-    /// The wait for a drain has ended before the drain.
-    #[error("node {0} is not empty (see `ballastctl plan`): {1}")]
+    /// The wait for a node or pool to be emptied has ended before that.
+    #[error("{0} is not empty (see `ballastctl plan`): {1}")]
     NotDrained(String, String),
     /// Forcing a lease needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not taken by force: there is no terminal to ask on; give --yes")]
@@ -199,6 +199,7 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
             let pools = client.list_pools(v1::ListPoolsRequest { node }).await?.pools;
             Ok(show_named(cli, client, &record::Pools { pools: all(pools) }).await)
         }
+        Command::Pool(PoolCommand::Retire(it)) => plan::retire(cli, client, it).await,
         Command::Pool(PoolCommand::Replace { node, pool, force, reason, .. }) => {
             let request = v1::ReplacePoolRequest {
                 node: node.clone(),

@@ -62,6 +62,7 @@ fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
         created_at_ms: 0,
         preferred: vec![NodeId(1)],
         absent: Vec::new(),
+        disks: None,
     })) else {
         panic!("not a volume")
     };
@@ -266,6 +267,8 @@ fn a_low_level_a_pool_in_memory_and_a_grown_disk_are_notes() {
     let mut report = well(3);
     node(&mut report, 2).pool_in_memory = true;
     node(&mut report, 3).pool_unused = 1 << 30;
+    node(&mut report, 1).pool_outgrown = true;
+    assert_says(&report, &["of n1 is larger than its pool can grow"], &[]);
     assert_says(
         &report,
         &["no snapshots, clones", "of n2 lies in memory", "of n3 has grown by 1 GiB"],

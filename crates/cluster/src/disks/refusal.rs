@@ -1,0 +1,41 @@
+//! Why a volume does not get the disks that it asks for.
+
+use ballast_block::DiskClass;
+use thiserror::Error;
+
+use crate::error::RefusalCode;
+
+/// Why a volume was refused because of disks: the thing, the problem, the remedy.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
+pub enum DiskRefusal {
+    #[error(
+        "volume {volume:?} needs {wanted} of the nodes to have {} that are not retired, at the same \
+         place in their lists, and {found} do: see `ballastctl pool list`; add disks, ask for \
+         others, or run `ballastctl pool retire --cancel`",
+        in_words(*disks)
+    )]
+    TooFew { volume: String, disks: Option<DiskClass>, wanted: u32, found: u32 },
+    #[error("volume {volume:?} exists and is different: it asks for {}, not for {asked} disks", in_words(*has))]
+    Differs { volume: String, has: Option<DiskClass>, asked: DiskClass },
+    #[error(
+        "clone {volume:?} can't ask for {asked} disks: it begins on the pools of its source, which \
+         asks for {}; ask for the same or for no class, or copy the data to a new volume",
+        in_words(*source_has)
+    )]
+    NotTheSources { volume: String, asked: DiskClass, source_has: Option<DiskClass> },
+}
+
+impl DiskRefusal {
+    pub(crate) fn code(&self) -> RefusalCode {
+        match self {
+            Self::TooFew { .. } => RefusalCode::FailedPrecondition,
+            Self::Differs { .. } => RefusalCode::AlreadyExists,
+            Self::NotTheSources { .. } => RefusalCode::InvalidArgument,
+        }
+    }
+}
+
+fn in_words(disks: Option<DiskClass>) -> String {
+    disks.map_or_else(|| "disks of any class".to_owned(), |class| format!("{class} disks"))
+}

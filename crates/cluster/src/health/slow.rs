@@ -1,0 +1,26 @@
+//! Whether a pool's disk is slow. Only its partners are a fair measure: they share its volumes.
+
+use std::collections::BTreeSet;
+
+use super::Observation;
+use crate::Pool;
+use crate::limits::{SLOW_DISK_FACTOR, SLOW_WRITE_MICROS};
+
+impl Observation {
+    /// Whether a pool's writes take long, and several times as long as the median of the pools that
+    /// share a volume and its class.
+    pub fn is_slow(&self, pool: &Pool) -> bool {
+        let micros = |pool: &Pool| self.live_pool(pool)?.write_micros;
+        let Some(own) = micros(pool).filter(|&it| it > SLOW_WRITE_MICROS) else { return false };
+        let here = self.state.replicas_on(pool.node).filter(|it| it.pool == pool.id);
+        let shared = here.flat_map(|it| self.state.replicas_of(it.group_id));
+        let partners = BTreeSet::from_iter(shared.map(|it| it.pool).filter(|&id| id != pool.id));
+        let partners = partners.iter().filter_map(|&id| self.state.pool(id));
+        let alike = partners.filter(|it| it.disk.class == pool.disk.class);
+        let mut theirs = Vec::from_iter(alike.filter_map(micros));
+        theirs.sort_unstable();
+        // Of two, the faster one counts: the other may be slow as well.
+        let median = theirs.get(theirs.len().saturating_sub(1) / 2);
+        median.is_some_and(|it| own > it.saturating_mul(SLOW_DISK_FACTOR))
+    }
+}

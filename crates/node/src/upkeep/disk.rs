@@ -1,0 +1,64 @@
+//! Tells the cluster the class of this shard's disk, and when it is slow or failing.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::Feature;
+use ballast_cluster::disks::{Condition, DiskChange};
+use ballast_cluster::limits::SLOW_WRITE_MICROS;
+use ballast_cluster::{Command, Pool};
+
+use super::Upkeep;
+use crate::groups::Cover;
+use crate::limits::{FAILING_SEGMENTS_MIN, SLOW_DISK_SECONDS};
+
+const ROUND: Duration = Duration::from_secs(1);
+
+/// Rounds between two comparisons with the partners. Each asks all nodes for a short report.
+const COMPARISON_ROUNDS: u64 = 5;
+
+impl Upkeep {
+    pub(crate) async fn run_disk(self: Rc<Self>) {
+        // A restart proves nothing about the disk, so it counts as the last time that it was slow.
+        let mut slow_at = self.env.now();
+        for round in 0_u64.. {
+            self.env.sleep(ROUND).await;
+            let Some(pool) = self.own_pool() else { continue };
+            let is_slow = round.is_multiple_of(COMPARISON_ROUNDS) && self.is_slow(&pool).await;
+            if is_slow {
+                slow_at = self.env.now();
+            }
+            let is_failing = self.pool.symptoms().unreadable_segments >= FAILING_SEGMENTS_MIN;
+            let has_recovered = self.env.now().since(slow_at).as_secs() >= SLOW_DISK_SECONDS;
+            let found = match pool.disk.condition {
+                Condition::Failing => {
+                    // If an administrator keeps the disk, only new errors count against it.
+                    self.pool.forget_read_errors();
+                    None
+                }
+                _ if is_failing => Some(Condition::Failing),
+                Condition::Sound => is_slow.then_some(Condition::Slow),
+                Condition::Slow => has_recovered.then_some(Condition::Sound),
+            };
+            let class = self.admin.disk().class.filter(|&it| pool.disk.class != Some(it));
+            if let Some(change) = class.map(DiskChange::Class).or(found.map(DiskChange::Condition))
+            {
+                // A later round tries again.
+                let _ = self.cluster.propose(&Command::Disk(pool.id, change)).await;
+            }
+        }
+    }
+
+    /// The cluster's record of this shard's pool, once that can hold anything about its disk.
+    fn own_pool(&self) -> Option<Pool> {
+        let state = self.cluster.state();
+        let may_tell = self.admin.is_ready() && state.level().has(Feature::Disks);
+        state.pool(self.pool.id()).copied().filter(|_| may_tell)
+    }
+
+    async fn is_slow(&self, pool: &Pool) -> bool {
+        let may_be =
+            self.pool.symptoms().write_time > Some(Duration::from_micros(SLOW_WRITE_MICROS));
+        may_be && self.observe(Cover::NODE).await.is_slow(pool)
+    }
+}
