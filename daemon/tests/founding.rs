@@ -66,6 +66,8 @@ fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
     assert!(status.reasons[0].message.contains("waits for n1"), "{status:?}");
     let listed = runtime.block_on(client.all_volumes()).unwrap_err();
     assert!(listed.message().contains("has not joined"), "{listed}");
+    let listed = runtime.block_on(client.list_pools(Default::default())).unwrap_err();
+    assert!(listed.message().contains("has not joined"), "{listed}");
 
     let _first = start(1);
     second.wait_printed("node is part of the cluster");

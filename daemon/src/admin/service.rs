@@ -498,7 +498,7 @@ impl Admin for Service {
         &self,
         request: Request<api::ListPoolsRequest>,
     ) -> Result<Response<api::ListPoolsResponse>, Status> {
-        self.check_is_not_refused().await?;
+        self.check_has_joined().await?;
         pools::list(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 

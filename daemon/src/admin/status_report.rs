@@ -41,7 +41,7 @@ pub struct StatusReport {
     pub patience: Patience,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
-    /// Why the cluster permanently refuses pools of this node, by shard.
+    /// Why the cluster refuses pools of this node, by shard. Shard 0's only if that is for good.
     pub refused: BTreeMap<ShardId, String>,
 }
 
@@ -67,7 +67,11 @@ impl StatusReport {
     pub async fn take(access: &Access, cover: Cover) -> Result<Self, ShardEnded> {
         let (first, further) = access.shards.split_first().expect("a node has a shard");
         let heard = async move |node: node::Node| {
-            (node.admin().refused(), node.admin().reports_on(cover).await)
+            let reports = node.admin().reports_on(cover).await;
+            // Shard 0 has a reason of its own for this, which other nodes show too.
+            let own = reports.get(&node.identity().node).filter(|_| node.shard() != ShardId(0));
+            let waits = own.map(|it| it.not_accepted.clone()).filter(|why| !why.is_empty());
+            (node.admin().refused().or(waits), reports)
         };
         let of_first = first.ask(async move |node: node::Node| {
             let (refused, reports) = heard(node.clone()).await;

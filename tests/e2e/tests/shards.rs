@@ -323,6 +323,21 @@ mod long {
     }
 
     #[test]
+    fn a_second_pool_that_is_not_accepted_does_not_blame_the_other_nodes() {
+        let (mut cluster, _) = start("shard-unexpected", 3, 2);
+        stop(&mut cluster, 2);
+        std::fs::remove_file(pool_file(&cluster, 2, 1)).expect("the pool file is there");
+        let program = scratch::program("ballastd").display().to_string();
+        let config = config_file(&cluster, 2).display().to_string();
+        run(&program, &["format", "--config", &config, "--create", POOL_SIZE, "--shard", "1"]);
+        cluster.restart(2);
+        let status = || cluster.ballastctl(2, &["status"]);
+        wait::until_true("the refusal shows", 30, || status().contains("shard-refused"));
+        let said = status();
+        assert!(said.contains("pool replace") && !said.contains("pool-failed"), "{said}");
+    }
+
+    #[test]
     fn pools_in_another_order_are_refused_and_nothing_is_lost() {
         let (mut cluster, volumes) = start("shard-order", 1, 3);
         for (shard, volume) in &volumes {
