@@ -161,15 +161,21 @@ mod long {
         let kept = scratch::root().with_file_name("install").display().to_string();
         let (source, build) = (format!("{kept}/source"), format!("{kept}/build"));
         committed_copy(&source);
+        // Cargo takes sources from git for unchanged, and would install the last run's programs.
+        let manifest = format!("--manifest-path={source}/Cargo.toml");
+        run("cargo", &["clean", "--workspace", &manifest, "--target-dir", &build]);
         let (url, root) = (format!("file://{source}"), scratch.file("root"));
         let mut words: Vec<&str> =
             command.split(' ').map(|it| if it == "URL" { &url } else { it }).collect();
         words.extend(["--debug", "--root", &root, "--target-dir", &build]);
         let mut cargo = Running::start(&scratch.path().join("cargo.log"), &words, false);
         assert_eq!(cargo.wait(1800), 0, "{}", cargo.log());
+        let commit = run("git", &["-C", &source, "rev-parse", "HEAD"]);
         for program in ["ballastd", "ballastctl", "ballast-inspect"] {
             let help = run(&format!("{root}/bin/{program}"), &["--help"]);
             assert!(help.contains(program), "{help}");
+            let version = run(&format!("{root}/bin/{program}"), &["--version"]);
+            assert!(version.contains(&commit[..7]), "{version} is not built from {commit}");
         }
     }
 }
