@@ -32,8 +32,8 @@ pub enum Command {
     /// is lost.
     #[command(after_help = WIPE_HELP)]
     Wipe(WipeArguments),
-    /// Takes the cluster up again from the disks that are left, when most are lost for good. Says
-    /// what it would do; does it with --yes only (docs/guide/recover.md).
+    /// Recovers the cluster from the disks that are left, when most are lost for good. Says what
+    /// it would do; does it with --yes only (docs/guide/recover.md).
     Recover(RecoverArguments),
     /// Runs a whole cluster on this machine for development: one process per node.
     #[command(after_help = DEV_HELP)]

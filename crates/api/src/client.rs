@@ -368,7 +368,7 @@ calls! {
     health(HealthRequest) -> HealthResponse;
 }
 
-/// Whoever writes the file may be about to mend it.
+/// Whoever writes the file may be about to correct it.
 fn unusable(error: EndpointError) -> Status {
     Status::unavailable(error.to_string())
 }

@@ -149,8 +149,8 @@ impl ClusterState {
     fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
         let Some(volume) = self.volume_of_group(old.group_id) else { return false };
         // An approval names the voters. And the change of a lost replica that joins is cancelled.
-        let is_given_up = old.state == ReplicaState::Lost && volume.joining().contains(&old.id);
-        if volume.is_switching() || is_given_up || !self.has_base_on(volume, pool) {
+        let is_abandoned = old.state == ReplicaState::Lost && volume.joining().contains(&old.id);
+        if volume.is_switching() || is_abandoned || !self.has_base_on(volume, pool) {
             return false;
         }
         let others = self.replicas_of(old.group_id).filter(|it| it.id != old.id);

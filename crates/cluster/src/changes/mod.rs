@@ -115,7 +115,7 @@ pub enum Cause {
     NoSpace,
     /// What made the planner begin it is over.
     NotNeeded,
-    /// The planner has given up waiting for the new replica's node.
+    /// The planner has stopped waiting for the new replica's node.
     Silent,
 }
 

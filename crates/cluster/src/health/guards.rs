@@ -56,7 +56,7 @@ pub enum Objection {
     /// It serves a volume's only good replica. Even with force that must be a mistake.
     #[error(
         "pool {pool} of {node} serves, and no other replica of volume {volume:?} is known to have \
-         its data: it is not given up before its node is stopped"
+         its data: stop its node before you abandon it"
     )]
     LastCopy {
         /// The pool.

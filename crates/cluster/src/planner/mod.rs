@@ -106,7 +106,7 @@ pub enum Hold {
     #[error("the planner is paused: `ballastctl plan resume`")]
     Paused,
     #[error(
-        "so many nodes are silent that the network may be at fault: start them, or give them up \
+        "so many nodes are silent that the network may be at fault: start them, or abandon them \
          with `ballastctl node remove --dead`"
     )]
     ManySilent,

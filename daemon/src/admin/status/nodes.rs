@@ -135,7 +135,7 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
             (None, None) if node.state == NodeState::Registered => (
                 "node-down",
                 format!(
-                    "has begun to join, and does not answer at {address}: see its log, or give it up with `ballastctl node remove {name}`"
+                    "has begun to join, and does not answer at {address}: see its log, or abandon it with `ballastctl node remove {name}`"
                 ),
             ),
             (None, None) if node.maintenance.is_some() => {

@@ -394,7 +394,7 @@ pub enum PoolCommand {
     },
     /// Move all replicas off a pool, and keep new ones away
     Retire(crate::plan::Retire),
-    /// Give a node's pool up for ever, so that a new one can take its place
+    /// Abandon a node's pool for ever, so that a new one can take its place
     #[command(after_help = "For a pool that is lost, rolled back or damaged beyond repair. Its \
         replicas come back from the other nodes, under new ids, once the new pool is there. Refused \
         while the pool serves, and when a volume has no majority in sync without it: --force takes \

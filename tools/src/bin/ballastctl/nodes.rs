@@ -81,7 +81,7 @@ impl Answer for Done {
             }
             Self::Cordoned { node, cordoned: false } => format!("node {node} takes new replicas\n"),
             Self::Rebuilding { leaving, waits_for } => {
-                format!("node {leaving} is given up, and its removal waits for {waits_for}\n")
+                format!("node {leaving} is abandoned, and its removal waits for {waits_for}\n")
             }
             Self::Removed { removed } => format!(
                 "removed node {removed}: stop it, and take it out of `join` and all endpoints\n"

@@ -158,7 +158,7 @@ impl Answer for PoolReplaced {
             )
         });
         format!(
-            "pool {pool} is given up. On {node}, with the disk that is to take its place:\n  \
+            "pool {pool} is abandoned. On {node}, with the disk that is to take its place:\n  \
              ballastd format --config FILE{number}\n\
              (with --create SIZE, too, where the pool is a file); then restart the node; its replicas are brought back from the other nodes.\n{least}"
         )
@@ -246,6 +246,7 @@ impl Answer for Status {
             ("Volumes", volume_counts(self)),
             ("Replicas", counts.replicas.to_string()),
             ("Used", use_of(counts.used_bytes, counts.capacity_bytes)),
+            // The provisioned bytes. Scripts may look for the released label.
             ("Promised", use_of(counts.promised_bytes, counts.capacity_bytes)),
         ]);
         if counts.nodes_up == 0 {

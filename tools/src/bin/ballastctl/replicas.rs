@@ -285,7 +285,7 @@ pub fn field_of(volume: &Volume) -> Option<(&'static str, String)> {
 impl Answer for Changed {
     fn text(&self) -> String {
         let VolumeDetail { volume, replicas, .. } = &self.0;
-        // A deleted source has given up its name.
+        // A deleted source no longer has its name.
         let name = if volume.phase == "deleting" { &volume.id } else { &volume.name };
         let mut nodes: Vec<u32> = replicas.iter().map(|replica| replica.node).collect();
         nodes.sort_unstable();

@@ -152,6 +152,7 @@ impl Answer for Verified {
             ("Size", show_size(self.size_bytes)),
             ("Read", format!("{} on all nodes", show_size(self.read_bytes))),
             ("Damaged", damaged),
+            // The blocks that are not repaired. Scripts may look for the released label.
             ("Not mended", self.unmended.len().to_string()),
             ("Differing", self.differing.len().to_string()),
         ]);
