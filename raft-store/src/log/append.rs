@@ -71,7 +71,7 @@ impl ReplicaInner {
             match self.try_append_entry(&entry) {
                 Ok((slot, at)) => {
                     self.retain(&slot);
-                    self.log.borrow_mut().push(slot);
+                    self.log_mut().push(slot);
                     return Ok(at);
                 }
                 Err(AppendError::PoolFailed(failed)) => return Err(failed.into()),
@@ -124,7 +124,7 @@ impl ReplicaInner {
     /// Whether the last vote went to another replica. A follower sends its entries to nobody, so it
     /// caches none, and the next frame lands in a buffer that the processor still has at hand.
     fn follows_another(&self) -> bool {
-        let vote = self.log.borrow().vote;
+        let vote = self.log().vote();
         vote.is_some_and(|vote| vote.leader_id.voted_for != self.descriptor.replica.0)
     }
 
@@ -134,7 +134,7 @@ impl ReplicaInner {
         if !self.records.has_unsaved_hint() {
             return;
         }
-        let body = LogPointV1::of(self.log.borrow().committed).encode_to_vec();
+        let body = LogPointV1::of(self.log().committed()).encode_to_vec();
         let kind = RecordKind::Committed;
         if self.append(SpaceClass::Normal, kind, &body, None, &[]).is_ok() {
             self.records.note_hint_saved();
@@ -144,16 +144,16 @@ impl ReplicaInner {
     /// Records that the replica is no longer suspect. Running out of space is harmless here: the
     /// next checkpoint records it too.
     pub fn append_cleared(&self) {
-        let point = LogPointV1::of(self.log.borrow().committed);
+        let point = LogPointV1::of(self.log().committed());
         let body = LogPointV1 { cleared: true, ..point }.encode_to_vec();
         let _ = self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]);
     }
 
     /// The log up to `last` is durable, unless it was truncated since.
     pub fn note_durable(&self, last: LogId) {
-        let log = self.log.borrow();
+        let log = self.log();
         let still_there = log.get(last.index).is_some_and(|slot| slot.entry.log_id == last);
-        if still_there || log.purged >= Some(last) {
+        if still_there || log.purged() >= Some(last) {
             self.records.note_durable(Some(last));
             self.check();
         }
@@ -162,13 +162,13 @@ impl ReplicaInner {
     /// Persists both copies of the vote.
     pub async fn save_vote(&self, vote: &Vote) -> Result<(), PoolFailure> {
         self.alive()?;
-        let before = self.log.borrow().vote.map(|before| before.leader_id.term);
+        let before = self.log().vote().map(|before| before.leader_id.term);
         assert!(before <= Some(vote.leader_id.term), "the term goes back from {before:?}: {vote}");
         let body = VoteV1::from(vote).encode_to_vec();
         let kind = RecordKind::Vote;
         let appended = self.append_or_wait(SpaceClass::Control, kind, &body, None, &[]).await?;
         let op = self.records.last_op();
-        self.log.borrow_mut().vote = Some(*vote);
+        self.log_mut().set_vote(*vote);
         let streams = &self.shared.streams;
         let record = streams.durable(StreamId::Hot, appended.at);
         let slot =
@@ -189,8 +189,8 @@ impl ReplicaInner {
         self.alive()?;
         let streams = &self.shared.streams;
         streams.durable(StreamId::Hot, streams.position(StreamId::Hot)).await?;
-        let log = self.log.borrow();
-        Ok(log.last().is_some() || log.purged.is_some())
+        let log = self.log();
+        Ok(log.last().is_some() || log.purged().is_some())
     }
 
     /// Voids the entries after `last`.
@@ -205,7 +205,7 @@ impl ReplicaInner {
 
     /// The in-memory part of a truncation.
     pub fn truncate_index(&self, last: Option<LogId>) {
-        let removed = self.log.borrow_mut().truncate_after(last);
+        let removed = self.log_mut().truncate_after(last);
         self.records.note_truncated(last);
         self.release(&removed, true);
     }
@@ -217,7 +217,7 @@ impl ReplicaInner {
     /// crash would lose them.
     pub async fn purge(&self, upto: LogId) -> Result<(), PurgeError> {
         self.alive()?;
-        let applied = self.applied.borrow().id;
+        let applied = self.applied.id();
         if self.checkpointed.applied() < applied.min(Some(upto)) {
             self.shared.checkpoint().await?;
         }
@@ -231,8 +231,8 @@ impl ReplicaInner {
     /// The in-memory part of a purge. Also frees the payload of entries that were never applied
     /// because an installed state covers them.
     pub fn purge_index(&self, upto: LogId) {
-        let removed = self.log.borrow_mut().purge(upto);
-        let applied = self.applied.borrow().id;
+        let removed = self.log_mut().purge(upto);
+        let applied = self.applied.id();
         let applied_ones = removed.partition_point(|slot| Some(slot.entry.log_id) <= applied);
         self.release(&removed[..applied_ones], false);
         self.release(&removed[applied_ones..], true);
@@ -241,7 +241,7 @@ impl ReplicaInner {
     /// Whether the log may be written.
     pub fn alive(&self) -> Result<(), PoolFailure> {
         self.shared.check()?;
-        match self.dropped.get() {
+        match self.is_dropped() {
             true => Err(PoolFailure::ReplicaDropped(self.descriptor.replica)),
             false => Ok(()),
         }

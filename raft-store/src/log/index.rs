@@ -60,15 +60,48 @@ impl Slot {
 pub(crate) struct LogIndex {
     slots: VecDeque<Slot>,
     bytes: u64,
-    /// The last entry purged.
-    pub purged: Option<LogId>,
-    /// A hint: known to be committed.
-    pub committed: Option<LogId>,
-    /// The vote.
-    pub vote: Option<Vote>,
+    purged: Option<LogId>,
+    committed: Option<LogId>,
+    vote: Option<Vote>,
 }
 
 impl LogIndex {
+    /// Restores what a checkpoint kept beside the entries.
+    pub fn recall(&mut self, vote: Option<Vote>, purged: Option<LogId>, committed: Option<LogId>) {
+        (self.vote, self.purged, self.committed) = (vote, purged, committed);
+    }
+
+    pub fn vote(&self) -> Option<Vote> {
+        self.vote
+    }
+
+    /// The term of the vote; 0 before the first.
+    pub fn term(&self) -> u64 {
+        self.vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
+    pub fn set_vote(&mut self, vote: Vote) {
+        self.vote = Some(vote);
+    }
+
+    /// The last entry purged.
+    pub fn purged(&self) -> Option<LogId> {
+        self.purged
+    }
+
+    /// A hint: known to be committed.
+    pub fn committed(&self) -> Option<LogId> {
+        self.committed
+    }
+
+    pub fn set_committed(&mut self, committed: Option<LogId>) {
+        self.committed = committed;
+    }
+
+    pub fn raise_committed(&mut self, committed: LogId) {
+        self.committed = self.committed.max(Some(committed));
+    }
+
     /// The last entry, or where the log was purged up to.
     pub fn last(&self) -> Option<LogId> {
         self.slots.back().map(|slot| slot.entry.log_id).or(self.purged)

@@ -69,7 +69,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.replica.inner.log.borrow().vote)
+        Ok(self.replica.inner.log().vote())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -77,7 +77,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
-        Ok(self.replica.inner.log.borrow().key_log_ids(range))
+        Ok(self.replica.inner.log().key_log_ids(range))
     }
 }
 
@@ -85,8 +85,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let log = self.replica.inner.log.borrow();
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
+        let log = self.replica.inner.log();
+        Ok(LogState { last_purged_log_id: log.purged(), last_log_id: log.last() })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -101,13 +101,13 @@ impl RaftLogStorage<TypeConfig> for Log {
     /// a lone client.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let inner = &self.replica.inner;
-        inner.log.borrow_mut().committed = committed;
+        inner.log_mut().set_committed(committed);
         inner.records.note_hint_changed();
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.replica.inner.log.borrow().committed)
+        Ok(self.replica.inner.log().committed())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>

@@ -22,7 +22,7 @@ impl ReplicaInner {
     /// The retained entries in `start..end`, without payload.
     pub fn entries(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.alive().map_err(io::Error::other)?;
-        Ok(self.log.borrow().range(start, end).map(|slot| slot.entry.clone()).collect())
+        Ok(self.log().range(start, end).map(|slot| slot.entry.clone()).collect())
     }
 
     /// The first entries in `start..end`, with payload, as many as fit one message to a peer. Stops
@@ -33,7 +33,7 @@ impl ReplicaInner {
         let mut slots: Vec<Slot> = Vec::new();
         let most = self.shared.streams.env().knob(Knob::AppendBytes, APPEND_BYTES_MAX);
         let mut bytes = 0;
-        for slot in self.log.borrow().range(start, end) {
+        for slot in self.log().range(start, end) {
             bytes += slot.blocks as usize * BLOCK_SIZE;
             if slot.damaged || (bytes > most && !slots.is_empty()) {
                 break;
@@ -68,7 +68,7 @@ impl ReplicaInner {
                 count(&self.shared.counters.damaged_blocks, bad.len() as u64);
                 let id = slot.entry.log_id;
                 tracing::error!(replica = %self.descriptor.replica, %id, "log entry is damaged");
-                let mut log = self.log.borrow_mut();
+                let mut log = self.log_mut();
                 if let Some(now) = log.get_mut(id.index).filter(|now| now.entry.log_id == id) {
                     now.damaged = now.place == slot.place;
                 }

@@ -116,54 +116,47 @@ impl Shared {
 impl ReplicaInner {
     /// Captures everything a checkpoint keeps of the replica. No await, no I/O.
     fn freeze(self: Rc<Self>) -> Frozen {
-        let log = self.log.borrow();
-        let applied = self.applied.borrow();
-        let state = self.applied_state();
+        let log = self.log();
+        let (covered, membership) = (self.applied.id(), self.applied.membership());
+        let state = self.applied.state();
         let mut entries = Vec::new();
         log.slots().for_each(|slot| pack(slot, &mut entries));
-        let suspect = SuspectV1::of(&self.health.borrow());
+        let suspect = SuspectV1::of(&self.health.get());
         let resync = self.resync.current();
         let snapshots = self.snapshots.all();
         let mut saved = ReplicaV1 {
             descriptor: Some(DescriptorV1::new(&self.descriptor, self.vote_slot)),
             op: self.records.last_op(),
-            vote: log.vote.as_ref().map(Into::into),
-            purged: log.purged.map(Into::into),
-            committed: log.committed.map(Into::into),
-            applied: applied.id.map(Into::into),
-            membership: Some(MembershipV1::new(&applied.membership)),
+            vote: log.vote().as_ref().map(Into::into),
+            purged: log.purged().map(Into::into),
+            committed: log.committed().map(Into::into),
+            applied: covered.map(Into::into),
+            membership: Some(MembershipV1::new(&membership)),
             state,
-            sequence: applied.sequence.0,
+            sequence: self.applied.sequence().0,
             suspect,
             entries: entries.into(),
             map: Bytes::new(),
-            resync: resync.as_ref().map(|resync| ResyncV1 {
-                id: resync.id,
-                since: resync.since.0,
-                installed: resync.installed.get(),
-                map: Bytes::new(),
-                from_empty: resync.from_empty,
-                hidden: resync.hidden.borrow().encode(),
-                moved: match self.shared.streams.env().is_planted(PlantedBug::InstallAnew) {
-                    true => Some(0),
-                    false => Some(resync.moved.get()),
-                },
+            resync: resync.as_ref().map(|resync| {
+                match self.shared.streams.env().is_planted(PlantedBug::InstallAnew) {
+                    true => ResyncV1 { moved: Some(0), ..resync.saved() },
+                    false => resync.saved(),
+                }
             }),
             resyncs: self.resync.begun(),
             resynced_upto: self.resync.in_place_upto().map_or(0, |upto| upto.0),
             doubtful: self.damage.doubtful_since().map(Into::into),
             snapshots: SnapshotV1::list(&snapshots),
-            flattened: self.flattened.get().map(|from| from.0),
+            flattened: self.inherited.flattened().map(|from| from.0),
             map_is_stale: self.map().is_stale(),
-            hidden: self.hidden.borrow().encode(),
+            hidden: self.inherited.hidden().encode(),
             ..ReplicaV1::default()
         };
         saved.set_lost(&self.losses.all(), self.shared.streams.level());
         let map = self.map();
         let frozen = map.freeze();
         let resync = resync.map(|resync| (resync.map.clone(), resync.map.freeze()));
-        let (covered, membership) = (applied.id, applied.membership.clone());
-        drop((log, applied));
+        drop(log);
         Frozen {
             replica: self,
             applied: covered,

@@ -27,7 +27,7 @@ use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::DamagedBlock;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::record::{MovedEntryV1, MovedV1};
-use crate::replica::resync::ResyncState;
+use crate::replica::staged::ResyncState;
 use crate::segment::Victim;
 use crate::stream::{AppendError, RecordKind, SpaceClass};
 use crate::types::EntryPayload;
@@ -395,7 +395,7 @@ impl ReplicaInner {
         if resync.is_some_and(|resync| Rc::ptr_eq(&resync.map, &own)) {
             return Some(own);
         }
-        match resync.filter(|resync| block >= resync.moved.get()) {
+        match resync.filter(|resync| block >= resync.moved()) {
             Some(resync) => self.resync.is(resync).then(|| resync.map.clone()),
             None => Rc::ptr_eq(&owner.map, &own).then_some(own),
         }

@@ -259,8 +259,8 @@ impl Shared {
     /// map was merged.
     pub(crate) async fn merge_some(&self) -> bool {
         let mut replicas = self.all();
-        replicas.retain(|one| one.unmerged.bytes.get() > 0 || one.unmerged.blocks.get() > 0);
-        replicas.sort_by_key(|one| std::cmp::Reverse(one.unmerged.bytes.get()));
+        replicas.retain(|one| !one.unmerged.is_empty());
+        replicas.sort_by_key(|one| std::cmp::Reverse(one.unmerged.bytes()));
         for replica in replicas {
             match replica.merge(|bytes| bytes / 2).await {
                 Ok(()) => return true,

@@ -1,6 +1,5 @@
 //! The first step of opening a pool: loads its replicas from the last checkpoint.
 
-use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
@@ -14,11 +13,11 @@ use crate::pool::OpenPoolError;
 use crate::pool::recovering::{Recoveries, Recovering};
 use crate::pool::shared::{Shared, count};
 use crate::replica::Hidden;
-use crate::replica::core::{Applied, ReplicaInner};
+use crate::replica::core::ReplicaInner;
 use crate::replica::lost::load_map;
 use crate::replica::record::{DescriptorV1, SnapshotV1};
-use crate::replica::resync::ResyncState;
 use crate::replica::saved::{Packed, PoolV1, ReplicaV1, ResyncV1, unpack};
+use crate::replica::staged::ResyncState;
 use crate::stream::StreamPosition;
 use crate::types::LogId;
 
@@ -59,7 +58,7 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     let replica = Rc::new(ReplicaInner::with_map(shared.clone(), descriptor, slot, map));
     let mut one = Recovering::new(replica.clone());
     replica.recall_lost(&lost);
-    replica.hidden.replace(Rc::new(Hidden::decode(&saved.hidden)));
+    replica.inherited.recall(Hidden::decode(&saved.hidden), saved.flattened.map(Sequence));
 
     replica.records.note_op(saved.op);
     replica.resync.recall(saved.resyncs, Some(Sequence(saved.resynced_upto)).filter(|it| it.0 > 0));
@@ -71,24 +70,13 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     replica.snapshots.change(|all| *all = snapshots);
     let applied = saved.applied.map(Into::into);
     replica.checkpointed.set(applied, membership.clone(), replica.snapshots.all());
-    *replica.applied.borrow_mut() = Applied {
-        id: applied,
-        membership,
-        sequence: Sequence(saved.sequence),
-        term_edges: Vec::new(),
-    };
-    replica.restored.borrow_mut().state = saved.state;
-    replica.flattened.set(saved.flattened.map(Sequence));
+    replica.applied.restore(applied, Sequence(saved.sequence), membership, saved.state);
     replica.drop_unnamed();
     if let Some(resync) = saved.resync {
         replica.resync.begin(Rc::new(load_resync(shared, &replica, resync).await));
     }
-    {
-        let mut log = replica.log.borrow_mut();
-        log.vote = saved.vote.map(Into::into);
-        log.purged = saved.purged.map(Into::into);
-        log.committed = saved.committed.map(Into::into);
-    }
+    let (purged, committed) = (saved.purged.map(Into::into), saved.committed.map(Into::into));
+    replica.log_mut().recall(saved.vote.map(Into::into), purged, committed);
     let last = load_log(shared, &mut one, saved.entries).await?;
     // Any batch lost since comes after this position.
     let known = saved.suspect.and_then(|suspect| suspect.end).map(LogId::from);
@@ -97,29 +85,16 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
 }
 
 async fn load_resync(shared: &Shared, replica: &ReplicaInner, saved: ResyncV1) -> ResyncState {
-    let ResyncV1 { id, since, installed, map, from_empty, moved, hidden } = saved;
     let io = shared.map_io.clone();
-    let map = ExtentMap::load(&map, io.clone(), &shared.pages).await;
-    if let Err(error) = &map {
+    let map = ExtentMap::load(&saved.map, io.clone(), &shared.pages).await;
+    map.map(|map| ResyncState::recall(&saved, map)).unwrap_or_else(|error| {
         tracing::error!(replica = %replica.descriptor.replica, %error,
             "changes of a resync are lost");
         count(&shared.counters.damaged_pages, 1);
-    }
-    ResyncState {
-        id,
-        since: Sequence(since),
-        from_empty,
-        // Only needed while changes arrive; those received so far are in the map.
-        in_place: Cell::new(None),
-        trims: RefCell::default(),
-        hidden: RefCell::new(Hidden::decode(&hidden)),
-        losses: 0,
-        damaged: Cell::new(map.is_err()),
-        map: Rc::new(map.unwrap_or_else(|_| ExtentMap::new(io, &shared.pages))),
-        installed: installed.into(),
-        moved: moved.unwrap_or(0).into(),
-        moved_is_unknown: installed && moved.is_none(),
-    }
+        let resync = ResyncState::recall(&saved, ExtentMap::new(io, &shared.pages));
+        resync.note_damaged();
+        resync
+    })
 }
 
 /// Loads a checkpoint's retained entries. Returns the id of the last one, even if it is unreadable.
@@ -130,7 +105,7 @@ async fn load_log(
 ) -> Result<Option<LogId>, String> {
     let replica = one.replica.clone();
     let own = replica.descriptor.replica;
-    let mut last = replica.log.borrow().last();
+    let mut last = replica.log().last();
     let mut saved = unpack(entries).map_err(|error| error.to_string())?.into_iter();
     for packed in saved.by_ref() {
         let id = packed.id().map_err(|error| error.to_string())?;
@@ -139,10 +114,10 @@ async fn load_log(
             Ok(slot) => {
                 one.note_read(&slot.entry);
                 replica.retain(&slot);
-                replica.log.borrow_mut().push(slot);
+                replica.log_mut().push(slot);
             }
             // The entry's effect is already in the checkpoint's state.
-            Err(Unread::Payload(problem)) if Some(id) <= replica.applied.borrow().id => {
+            Err(Unread::Payload(problem)) if Some(id) <= replica.applied.id() => {
                 tracing::warn!(replica = %own, %id, problem,
                     "an applied log entry is damaged; purging the log up to it");
                 replica.purge_index(id);

@@ -49,9 +49,9 @@ pub use crate::stream::PoolExpectation;
 use crate::format::vote_slot::SlotNumber;
 use crate::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_ONE_IN};
 use crate::log::cache::PayloadCache;
+use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::DescriptorV1;
-use crate::replica::{Health, Replica};
 use crate::segment::SegmentTable;
 use crate::stream::{PoolFailed, RecordKind, SpaceClass, StreamId, Symptoms};
 use shared::Shared;
@@ -403,8 +403,7 @@ impl Pool {
         let counts = shared.streams.segments().counts();
         let written = shared.streams.stats(StreamId::Hot);
         let replicas = shared.all();
-        let is_whole =
-            |one: &ReplicaInner| *one.health.borrow() == Health::Good && one.losses.is_empty();
+        let is_whole = |one: &ReplicaInner| !one.health.is_suspect() && one.losses.is_empty();
         let suspects = replicas.iter().filter(|one| !is_whole(one)).count();
         let counters = &shared.counters;
         PoolStats {
@@ -478,19 +477,18 @@ impl Shared {
         let id = replica.descriptor.replica;
         self.replicas.borrow_mut().remove(&id);
         self.dropped.add(id);
-        replica.dropped.set(true);
+        replica.note_dropped();
         // Applied payload belongs to the map and is freed only with it: a pin may keep the map for
         // a long time, and its space must not be reused meanwhile.
-        let applied = replica.applied.borrow().id;
-        if let Some(applied) = applied {
+        if let Some(applied) = replica.applied.id() {
             replica.purge_index(applied);
         }
-        let purged = replica.log.borrow().purged;
+        let purged = replica.log().purged();
         replica.truncate_index(purged);
         replica.abandon_resync();
-        self.delta_bytes.set(self.delta_bytes.get() - replica.unmerged.bytes.replace(0));
-        let unmerged = self.unmerged_blocks.get() - replica.unmerged.blocks.replace(0);
-        self.unmerged_blocks.set(unmerged);
+        let (bytes, blocks) = replica.unmerged.take();
+        self.delta_bytes.set(self.delta_bytes.get() - bytes);
+        self.unmerged_blocks.set(self.unmerged_blocks.get() - blocks);
         self.unused_maps.add(id, replica.map(), Owns::All);
         // Wake tasks waiting for map memory: either some is free now, or their replica is gone.
         self.merged.notify_waiters();

@@ -21,8 +21,8 @@ use crate::pool::replay::replay_one;
 use crate::pool::requests::Reason;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
+use crate::replica::ResyncError;
 use crate::replica::record::{VoteV1, later_vote};
-use crate::replica::{Health, ResyncError};
 use crate::stream::{Finding, Opened, Replayed, Suspicion, suspects};
 use crate::types::Vote;
 
@@ -161,7 +161,7 @@ async fn recover(
 /// Completes the resyncs that were installed before the stop, and abandons the others.
 async fn finish_resyncs(shared: &Shared) -> Result<(), OpenPoolError> {
     for replica in shared.all() {
-        let installed = replica.resync.current().map(|resync| resync.installed.get());
+        let installed = replica.resync.current().map(|resync| resync.is_installed());
         match installed {
             None => {}
             // The resync's changes since the checkpoint are lost.
@@ -209,16 +209,14 @@ async fn read_votes(shared: &Rc<Shared>, suspects: &BTreeMap<ReplicaId, Suspicio
             tracing::error!(replica = %id, "the second copy of a vote is damaged");
             count(&shared.counters.damaged_votes, 1);
         }
-        let mut log = replica.log.borrow_mut();
-        log.vote = later_vote(log.vote, second);
-        let term = log.vote.map_or(0, |vote| vote.leader_id.term);
+        let mut log = replica.log_mut();
+        if let Some(vote) = later_vote(log.vote(), second) {
+            log.set_vote(vote);
+        }
         let last_term = log.last().map_or(0, |last| crate::types::term_of(&last));
-        let mut health = replica.health.borrow_mut();
-        if suspects.contains_key(&id) && !health.has_diverged() {
-            let before = matches!(*health, Health::Suspect { vote_lost: true, .. });
-            let vote_lost = before || *slot == SlotState::Damaged;
-            *health = Health::Suspect { vote_lost, term: term.max(last_term), end: None };
-        } else if let (SlotState::Damaged, Some(vote)) = (slot, log.vote) {
+        if suspects.contains_key(&id) && !replica.health.has_diverged() {
+            replica.health.start_again(*slot == SlotState::Damaged, log.term().max(last_term));
+        } else if let (SlotState::Damaged, Some(vote)) = (slot, log.vote()) {
             let body = VoteV1::from(&vote).encode_to_vec().into();
             rewrite.push((replica.vote_slot, id, replica.records.last_op(), body));
         }

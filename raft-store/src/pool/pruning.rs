@@ -40,20 +40,19 @@ impl Shared {
 
 impl ReplicaInner {
     pub(crate) fn needs_pruning(&self) -> bool {
-        self.map.borrow().needs_pruning()
-            || self.resync.current().is_some_and(|it| !it.damaged.get() && it.map.needs_pruning())
+        self.map().needs_pruning()
+            || self.resync.current().is_some_and(|it| !it.is_damaged() && it.map.needs_pruning())
     }
 
     /// Whether the map has snapshots and unmerged changes, and nothing was written for a while.
     fn rests_unmerged(&self) -> bool {
-        let map = self.map.borrow();
+        let map = self.map();
         if map.delta_bytes() == 0 || !map.has_snapshots() {
             return false;
         }
-        let (sequence, now) = (self.applied.borrow().sequence, self.shared.streams.env().now());
-        let seen = self.seen_at.get().filter(|(seen, _)| *seen == sequence);
-        self.seen_at.set(seen.or(Some((sequence, now))));
-        seen.is_some_and(|(_, at)| now.since(at) >= Duration::from_millis(KEEPER_PERIOD_MS))
+        let now = self.shared.streams.env().now();
+        self.unmerged.idle_time(self.applied.sequence(), now)
+            >= Some(Duration::from_millis(KEEPER_PERIOD_MS))
     }
 
     async fn merge_at_rest(&self) -> Result<(), CheckpointError> {
@@ -74,7 +73,7 @@ impl ReplicaInner {
             self.note_map_damage(error);
         }
         let resync = self.resync.current();
-        if let Some(resync) = resync.filter(|it| !it.damaged.get()) {
+        if let Some(resync) = resync.filter(|it| !it.is_damaged()) {
             let aside = resync.map.prune(PRUNE_RANGES, dirty).await;
             pruned = pruned.and(aside.inspect_err(|it| self.note_resync_damage(&resync, it)));
         }

@@ -152,7 +152,7 @@ pub(crate) async fn pass(
         unapplied.for_each(|(place, count)| unheld.remove(place, count));
     }
     for replica in replicas {
-        while !replica.dropped.get() && !strike_off_maps(&replica, &mut unheld).await {
+        while !replica.is_dropped() && !strike_off_maps(&replica, &mut unheld).await {
             shared.check()?;
             shared.streams.env().sleep(PERIOD).await;
         }
@@ -186,7 +186,7 @@ async fn strike_off_maps(replica: &ReplicaInner, unheld: &mut LiveSet) -> bool {
     let mut strike_off = |place| unheld.remove(place, 1);
     if let Some(resync) = replica.resync.current() {
         let is_usable =
-            || replica.resync.is(&resync) && !resync.installed.get() && !resync.damaged.get();
+            || replica.resync.is(&resync) && !resync.is_installed() && !resync.is_damaged();
         let note = |error: &MapError| replica.note_resync_damage(&resync, error);
         if !visit_places(&resync.map, is_usable, note, &mut strike_off).await {
             return false;

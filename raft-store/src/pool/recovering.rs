@@ -11,7 +11,6 @@ use ballast_block::ReplicaId;
 use prost::Message;
 
 use crate::pool::OpenPoolError;
-use crate::replica::Health;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::LogPointV1;
 use crate::replica::saved::SuspectV1;
@@ -50,26 +49,23 @@ impl Recovering {
     }
 
     pub fn is_suspect(&self) -> bool {
-        *self.replica.health.borrow() != Health::Good
+        self.replica.health.is_suspect()
     }
 
     /// Marks the replica as suspect: it may have lost something that it acknowledged.
     /// [`Self::derive_acknowledged_end`] later determines where its log ended.
     pub fn suspect(&self) {
-        let mut health = self.replica.health.borrow_mut();
-        if *health == Health::Good {
-            let log = self.replica.log.borrow();
-            let term = log.vote.map_or(0, |vote| vote.leader_id.term);
-            *health = Health::Suspect { vote_lost: false, term, end: log.last() };
+        if !self.is_suspect() {
+            let log = self.replica.log();
+            self.replica.health.add(false, log.term(), log.last());
         }
     }
 
     /// Whether the replica has been its group's only voter since the checkpoint, also judging by
     /// entries that were read but not kept.
     pub fn is_alone(&self) -> bool {
-        let applied = self.replica.applied.borrow();
-        !self.has_others
-            && applied.membership.membership().voter_ids().eq([self.replica.descriptor.replica.0])
+        let replica = &self.replica;
+        !self.has_others && replica.applied.only_voter() == Some(replica.descriptor.replica)
     }
 
     /// Notes that replay read an entry, whether it is kept or not.
@@ -100,21 +96,11 @@ impl Recovering {
 
     /// Merges an earlier, never cleared suspicion with the findings of this recovery.
     pub fn merge_recorded_suspicion(&self) {
-        if let Health::Suspect { term, .. } = &mut *self.replica.health.borrow_mut() {
-            // The suspicion may have been raised before the last vote was replayed.
-            let vote = self.replica.log.borrow().vote.map_or(0, |vote| vote.leader_id.term);
-            let read = self.highest.map_or(0, |id| term_of(&id));
-            *term = vote.max(read).max(*term);
-        }
-        let Some(SuspectV1 { vote_lost, term, .. }) = self.recorded_suspicion else { return };
-        let mut health = self.replica.health.borrow_mut();
-        match &mut *health {
-            // Everything acknowledged since, to leaders of newer terms, is present.
-            Health::Good => *health = Health::Suspect { vote_lost, term, end: None },
-            Health::Suspect { vote_lost: lost, term: known, .. } => {
-                *lost |= vote_lost;
-                *known = term.max(*known);
-            }
+        // The suspicion may have been raised before the last vote was replayed.
+        let read = self.highest.map_or(0, |id| term_of(&id));
+        self.replica.health.raise_term(self.replica.log().term().max(read));
+        if let Some(SuspectV1 { vote_lost, term, .. }) = self.recorded_suspicion {
+            self.replica.health.add_recorded(vote_lost, term);
         }
     }
 
@@ -142,9 +128,7 @@ impl Recovering {
             Some(before) if read.is_some_and(|read| term_of(&read) > before.term) => read,
             Some(before) => before.end.map(LogId::from).zip(read).map(|(a, b)| a.max(b)),
         };
-        if let Health::Suspect { end, .. } = &mut *self.replica.health.borrow_mut() {
-            *end = known;
-        }
+        self.replica.health.set_end(known);
     }
 
     /// If records were lost, records the log's new end and the suspicion. Otherwise the next
@@ -152,11 +136,11 @@ impl Recovering {
     /// If only the last records were lost, new ones reuse their numbers, so nothing else would
     /// reveal the loss. An unchanged suspicion is not recorded again.
     pub fn record_log_end(&self) -> Result<(), OpenPoolError> {
-        let suspect = SuspectV1::of(&self.replica.health.borrow()).filter(|_| !self.is_alone());
+        let suspect = SuspectV1::of(&self.replica.health.get()).filter(|_| !self.is_alone());
         if !self.log_gap && (suspect.is_none() || suspect == self.recorded_suspicion) {
             return Ok(());
         }
-        let end = LogPointV1::of(self.replica.log.borrow().last());
+        let end = LogPointV1::of(self.replica.log().last());
         let body = LogPointV1 { suspect, ..end }.encode_to_vec();
         let appended =
             self.replica.append(SpaceClass::Control, RecordKind::Truncate, &body, None, &[]);
@@ -167,14 +151,12 @@ impl Recovering {
 
     /// Finishes recovery: marks the log as durable and notes where apply resumes.
     pub fn set_log_positions(&self) {
-        let applied = self.replica.applied.borrow();
-        let mut log = self.replica.log.borrow_mut();
+        let (applied, mut log) = (self.replica.applied.id(), self.replica.log_mut());
         self.replica.records.note_durable(log.last());
         // The hint may be ahead of a suspect's log, or name an entry that replaced one in it.
-        let committed = log.committed.filter(|id| Some(*id) <= applied.id || log.holds(*id));
-        log.committed = committed.or(applied.id);
+        let committed = log.committed().filter(|id| Some(*id) <= applied || log.holds(*id));
+        log.set_committed(committed.or(applied));
         self.replica.records.note_hint_saved();
-        self.replica.restored.borrow_mut().sequence = applied.sequence;
     }
 }
 

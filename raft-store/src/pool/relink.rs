@@ -31,7 +31,7 @@ pub(super) async fn relink(shared: &Rc<Shared>) -> Result<(), CheckpointError> {
     }
     let segments = shared.streams.segments();
     for segment in (0..segments.geometry().segments).map(SegmentNumber) {
-        stale.retain(|replica| !replica.losses.is_empty() && !replica.dropped.get());
+        stale.retain(|replica| !replica.losses.is_empty() && !replica.is_dropped());
         if stale.is_empty() {
             break;
         }

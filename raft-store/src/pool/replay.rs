@@ -54,7 +54,7 @@ fn judge(log: &LogIndex, log_gap: bool, id: LogId) -> Verdict {
         return Verdict::Append;
     }
     let before = id.index.checked_sub(1).and_then(|index| log.get(index));
-    Verdict::ReplaceAfter(before.map(|slot| slot.entry.log_id).or(log.purged))
+    Verdict::ReplaceAfter(before.map(|slot| slot.entry.log_id).or(log.purged()))
 }
 
 /// Replays one record.
@@ -94,7 +94,7 @@ pub(super) async fn replay_one(
         RecordKind::Entry => one.replay_entry(record).await.map_err(problem)?,
         RecordKind::Vote => {
             let vote: Vote = decode::<VoteV1>(record).map_err(problem)?.into();
-            replica.log.borrow_mut().vote = Some(vote);
+            replica.log_mut().set_vote(vote);
         }
         kind @ (RecordKind::Truncate | RecordKind::Purge | RecordKind::Committed) => {
             let point: LogPointV1 = decode(record).map_err(problem)?;
@@ -143,13 +143,13 @@ impl Recovering {
     fn replay_point(&mut self, kind: RecordKind, id: Option<LogId>) {
         match kind {
             RecordKind::Truncate => {
-                if id.is_none_or(|id| self.replica.log.borrow().holds(id)) {
+                if id.is_none_or(|id| self.replica.log().holds(id)) {
                     self.log_gap = false;
                 }
                 self.replica.truncate_index(id);
             }
             RecordKind::Purge => {
-                let applied = self.replica.applied.borrow().id;
+                let applied = self.replica.applied.id();
                 if let Some(upto) = id
                     && (!self.log_gap || Some(upto) <= applied)
                 {
@@ -157,11 +157,11 @@ impl Recovering {
                 }
             }
             _ => {
-                let mut log = self.replica.log.borrow_mut();
+                let mut log = self.replica.log_mut();
                 // A hint for an entry that the log lacks proves nothing, even about earlier
                 // entries: they may be from another leader and have been replaced.
-                if id.is_some_and(|id| log.holds(id)) {
-                    log.committed = log.committed.max(id);
+                if let Some(id) = id.filter(|id| log.holds(*id)) {
+                    log.raise_committed(id);
                 }
             }
         }
@@ -184,7 +184,7 @@ impl Recovering {
         self.note_read(&slot.entry);
         let id = slot.entry.log_id;
         self.reached = Some((record.at, id));
-        let verdict = judge(&self.replica.log.borrow(), self.log_gap, id);
+        let verdict = judge(&self.replica.log(), self.log_gap, id);
         match verdict {
             Verdict::LeaveOut => {
                 self.suspect();
@@ -200,7 +200,7 @@ impl Recovering {
         }
         self.log_gap = false;
         self.replica.retain(&slot);
-        self.replica.log.borrow_mut().push(slot);
+        self.replica.log_mut().push(slot);
         if record.payload_state == PayloadState::Doubtful {
             self.replica.note_doubt(id);
         }

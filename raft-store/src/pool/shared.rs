@@ -217,7 +217,7 @@ impl Shared {
     }
 
     pub fn retained_bytes(&self) -> u64 {
-        self.replicas.borrow().values().map(|one| one.log.borrow().bytes()).sum()
+        self.replicas.borrow().values().map(|one| one.log().bytes()).sum()
     }
 
     /// Every replica, by id.
@@ -310,7 +310,7 @@ impl Shared {
         self.streams.close();
         let replicas = std::mem::take(&mut *self.replicas.borrow_mut());
         for replica in replicas.values() {
-            let source = replica.state_source.borrow_mut().take();
+            let source = replica.applied.replace_source(None);
             let resync = replica.resync.end();
             drop((source, resync));
         }

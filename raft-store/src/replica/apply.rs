@@ -6,7 +6,6 @@
 use std::pin::pin;
 
 use ballast_block::Sequence;
-use bytes::Bytes;
 
 use crate::entry::Body;
 use crate::log::index::Slot;
@@ -16,16 +15,8 @@ use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership};
 
 impl ReplicaInner {
-    /// The state of the layer above as of the last entry applied.
-    pub fn applied_state(&self) -> Bytes {
-        match (self.state_is_restored.get(), &*self.state_source.borrow()) {
-            (false, Some(source)) => source(),
-            _ => self.restored.borrow().state.clone(),
-        }
-    }
-
     pub fn apply_write(&self, id: LogId, sequence: Sequence) {
-        let log = self.log.borrow();
+        let log = self.log();
         let slot = log.get(id.index).filter(|slot| slot.entry.log_id == id);
         let Some(Slot { entry, place, damaged, .. }) = slot else {
             panic!("{}: apply of {id}, which the log does not hold", self.descriptor.replica)
@@ -38,7 +29,7 @@ impl ReplicaInner {
         };
         let is_live = self.shared.streams.segments().is_live(*place);
         assert!(is_live || *damaged || self.shared.salvages, "the payload of {id} was freed");
-        self.map.borrow().write(sequence, *range, *place, crcs);
+        self.map().write(sequence, *range, *place, crcs);
         if *damaged {
             self.note_torn(sequence, range.start, crcs);
         }
@@ -57,10 +48,10 @@ impl ReplicaInner {
 
     /// Trims the replica's own blocks, and those that a resync in place has yet to bring.
     pub(super) fn unmap(&self, sequence: Sequence, start: u64, count: u64) {
-        let waits = self.map.borrow().trim(sequence, start, count);
-        if let Some(resync) = self.resync.current().filter(|it| it.in_place.get().is_some()) {
+        let waits = self.map().trim(sequence, start, count);
+        if let Some(resync) = self.resync.current().filter(|it| it.in_place().is_some()) {
             let end = start.saturating_add(count);
-            resync.trims.borrow_mut().note(sequence, start, end);
+            resync.note_trim(sequence, start, end);
         }
         // Pruning takes its time, and no writer of the pool must wait for it.
         self.note_changed(if waits { 0 } else { count });
@@ -70,7 +61,7 @@ impl ReplicaInner {
     }
 
     pub fn apply_rejected(&self, id: LogId) {
-        let log = self.log.borrow();
+        let log = self.log();
         if let Some(slot) = log.get(id.index).filter(|slot| slot.entry.log_id == id)
             && slot.is_write()
         {
@@ -87,31 +78,13 @@ impl ReplicaInner {
         sequence: Option<Sequence>,
     ) {
         if let Some(membership) = membership {
-            self.applied.borrow_mut().membership = StoredMembership::new(Some(id), membership);
+            self.applied.note_membership(StoredMembership::new(Some(id), membership));
         }
         self.advance(id, sequence);
     }
 
     pub(super) fn advance(&self, id: LogId, sequence: Option<Sequence>) {
-        let mut applied = self.applied.borrow_mut();
-        assert!(
-            applied.id.is_none_or(|before| before.index < id.index),
-            "{}: apply of {id} after {:?}",
-            self.descriptor.replica,
-            applied.id,
-        );
-        assert!(
-            self.state_source.borrow().is_some(),
-            "{}: apply before set_state_source: a checkpoint could not say what state belongs to it",
-            self.descriptor.replica,
-        );
-        applied.advance_to(id);
-        self.state_is_restored.set(false);
-        if let Some(sequence) = sequence {
-            assert!(sequence >= applied.sequence, "sequence goes back to {sequence}");
-            applied.sequence = sequence;
-        }
-        drop(applied);
+        self.applied.advance(self.descriptor.replica, id, sequence);
         if sequence.is_some_and(|applied| self.snapshots.is_name_overdue(applied)) {
             self.drop_unnamed();
         }
@@ -146,7 +119,7 @@ impl ReplicaInner {
         let (mut next_turn, mut turn) = (pin!(shared.merge_turns.lock()), None);
         // A damaged resync map can't be merged, and holds its memory until the resync ends. Stop
         // waiting, so that the resync's caller sees the damage.
-        let is_broken = || self.resync.current().is_some_and(|it| it.damaged.get());
+        let is_broken = || self.resync.current().is_some_and(|it| it.is_damaged());
         while self.alive().is_ok() && (turn.is_none() || shared.delta_is_full()) && !is_broken() {
             let mut failure = shared.failure.clone();
             let merged = shared.merged.notified();

@@ -28,7 +28,7 @@ impl Replica {
     /// read no base. Call it once the map has that sequence. Calling it late is safe: they
     /// show the same through the base, and fail without it.
     pub fn set_flattened(&self, from: Option<Sequence>) {
-        self.inner.flattened.set(from);
+        self.inner.inherited.set_flattened(from);
     }
 
     /// The replica of this pool that a [`ReadError::Damaged`] of this one names: itself, or a base.
@@ -50,7 +50,7 @@ impl Shared {
         let own = replicas.values().filter(|it| it.descriptor.volume == base.volume);
         let holders = own.filter(|it| it.snapshot_at(base.snapshot).is_some());
         // The group of a diverged replica may have cut the snapshot again, at another entry.
-        let holders = holders.filter(|it| self.salvages || !it.health.borrow().has_diverged());
+        let holders = holders.filter(|it| self.salvages || !it.health.has_diverged());
         holders.max_by_key(|it| it.has_whole(base.snapshot)).cloned()
     }
 }
@@ -64,7 +64,7 @@ impl ReplicaInner {
     /// The blocks that a base may supply to the head, or to the snapshot at that sequence.
     pub(crate) fn base_blocks_at(&self, at: Option<Sequence>) -> u64 {
         let Some(base) = self.descriptor.base else { return 0 };
-        let Some(from) = self.flattened.get() else { return base.blocks };
+        let Some(from) = self.inherited.flattened() else { return base.blocks };
         let is_older = at.is_some_and(|at| at < from)
             && !self.shared.streams.env().is_planted(PlantedBug::OlderSnapshotsFlattened);
         if is_older { base.blocks } else { 0 }
@@ -80,15 +80,15 @@ impl ReplicaInner {
     /// The base, and the replica that has it.
     pub(crate) fn base(&self) -> Option<(Base, Rc<ReplicaInner>)> {
         let base = self.descriptor.base?;
-        let last = self.last_holder.borrow().upgrade().filter(|it| it.has_whole(base.snapshot));
+        let last = self.inherited.last_holder().filter(|it| it.has_whole(base.snapshot));
         let holder = last.or_else(|| self.shared.holder_of(&base))?;
-        *self.last_holder.borrow_mut() = Rc::downgrade(&holder);
+        self.inherited.note_holder(&holder);
         Some((base, holder))
     }
 
     /// Whether this replica has that snapshot, and has lost none of its blocks.
     fn has_whole(&self, snapshot: SnapshotId) -> bool {
-        (self.shared.salvages || !self.health.borrow().has_diverged())
+        (self.shared.salvages || !self.health.has_diverged())
             && self.snapshot_at(snapshot).is_some_and(|at| !self.losses.concern(Some(at)))
     }
 
@@ -137,16 +137,12 @@ impl ReplicaInner {
         runs.map_err(|error| self.base_error(&holder, error))
     }
 
-    fn is_only_copy(&self) -> bool {
-        self.applied.borrow().membership.voter_ids().count() == 1
-    }
-
     /// What an error of the base's replica means for the clone's.
     fn base_error(&self, holder: &Self, error: ReadError) -> ReadError {
         match error {
             ReadError::Damaged { .. } | ReadError::Disk { .. } | ReadError::Pool(_) => error,
             // No peer will bring it back, so the clone must not wait.
-            ReadError::MapLost(_) if holder.is_only_copy() => error,
+            ReadError::MapLost(_) if holder.applied.only_voter().is_some() => error,
             _ => ReadError::BaseMissing(self.descriptor.replica),
         }
     }
@@ -158,15 +154,10 @@ impl ReplicaInner {
         }
         let end = start.saturating_add(count).min(self.base_blocks());
         if self.lists_trim(start, end) {
-            let snapshots = self.map().snapshots();
-            return Rc::make_mut(&mut self.hidden.borrow_mut()).add(
-                start..end,
-                sequence,
-                &snapshots,
-            );
+            return self.inherited.hide(start..end, sequence, &self.map().snapshots());
         }
         for (start, end) in self.over_base(start, end) {
-            self.map.borrow().mark_hole(sequence, start, end - start);
+            self.map().mark_hole(sequence, start, end - start);
             // Each may need a page of its own, even if the trim itself is left to pruning.
             self.note_changed(1);
         }
@@ -174,7 +165,7 @@ impl ReplicaInner {
 
     /// Whether a trim of `start..end` goes into the list of hidden runs.
     fn lists_trim(&self, start: u64, end: u64) -> bool {
-        self.hidden.borrow().takes(end.min(self.base_blocks()).saturating_sub(start))
+        self.inherited.hidden().takes(end.min(self.base_blocks()).saturating_sub(start))
             && self.shared.streams.level().has(Feature::WideHoles)
     }
 
@@ -192,7 +183,7 @@ impl ReplicaInner {
         block < self.base_blocks_at(at)
             && self.base().is_none_or(|(base, holder)| {
                 !holder.has_whole(base.snapshot)
-                    || holder.map.borrow().may_have_versions(block)
+                    || holder.map().may_have_versions(block)
                     || holder.base_may_have(holder.snapshot_at(base.snapshot), block)
             })
     }

@@ -1,7 +1,7 @@
 //! What can be wrong with a replica, and the check that its parts agree.
 //!
-//! The log ([`Health`]) and the map ([`super::lost`]) are damaged and repaired independently, so
-//! every pair of their states exists. [`Condition`] names the worst of them:
+//! The log ([`super::health`]) and the map ([`super::lost`]) are damaged and repaired
+//! independently, so every pair of their states exists. [`Condition`] names the worst of them:
 //!
 //! | condition | votes and acknowledges | is handed the lead | map answers reads | ends by |
 //! |---|---|---|---|---|
@@ -12,7 +12,6 @@
 //! | `Suspect` | within limits ([`super::suspicion`]) | no | as above | catching up in a newer term |
 //! | `Dropped` | no | no | no | never |
 
-use super::Health;
 use super::core::ReplicaInner;
 use crate::types::LogId;
 
@@ -43,9 +42,9 @@ impl Condition {
 
 impl ReplicaInner {
     pub fn condition(&self) -> Condition {
-        if self.dropped.get() {
+        if self.is_dropped() {
             Condition::Dropped
-        } else if *self.health.borrow() != Health::Good {
+        } else if self.health.is_suspect() {
             Condition::Suspect
         } else if !self.losses.is_empty() {
             Condition::MapLost
@@ -60,7 +59,7 @@ impl ReplicaInner {
 
     /// Whether some blocks of the map are newer than the last applied entry.
     pub fn is_partly_resynced(&self) -> bool {
-        self.resync.in_place_upto() > Some(self.applied.borrow().sequence)
+        self.resync.in_place_upto() > Some(self.applied.sequence())
     }
 
     /// Asserts, in constant time, the invariants that hold after every append, truncation, purge,
@@ -70,15 +69,15 @@ impl ReplicaInner {
     /// short of the checkpoint, and openraft may purge for an install that is still under way.
     pub fn check(&self) {
         // A salvaged pool may be damaged in any way, and a dropped replica has no log.
-        if self.shared.salvages || self.dropped.get() {
+        if self.shared.salvages || self.is_dropped() {
             return;
         }
         let id = self.descriptor.replica;
         let index = |id: Option<LogId>| id.map(|id| id.index);
-        let (log, applied) = (self.log.borrow(), index(self.applied.borrow().id));
+        let (log, applied) = (self.log(), index(self.applied.id()));
         let (checkpointed, durable) =
             (index(self.checkpointed.applied()), index(self.records.durable()));
-        let (purged, last) = (index(log.purged), index(log.last()));
+        let (purged, last) = (index(log.purged()), index(log.last()));
         assert!(
             checkpointed <= applied,
             "{id}: checkpointed {checkpointed:?} > applied {applied:?}"

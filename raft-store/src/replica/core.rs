@@ -3,11 +3,9 @@
 //! In step 5 of a write, a record passes through here from `raft-store/src/log/append.rs` to
 //! `raft-store/src/stream/set.rs`.
 
-use std::cell::{Cell, RefCell};
-use std::rc::{Rc, Weak};
+use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::rc::Rc;
 
-use ballast_block::Sequence;
-use ballast_env::clock::Instant;
 use ballast_extent_map::{ExtentMap, Place};
 use bytes::Bytes;
 
@@ -16,61 +14,20 @@ use crate::log::index::{LogIndex, Slot};
 use crate::pool::map_io::MapIo;
 use crate::pool::shared::Shared;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
-use crate::replica::Health;
-use crate::replica::hidden::Hidden;
+use crate::replica::applied::Applied;
+use crate::replica::health::HealthState;
 use crate::replica::lost::Losses;
-use crate::replica::parts::{Checkpointed, Damage, IncomingResync, Records, SnapshotNames};
+use crate::replica::parts::{
+    Checkpointed, Damage, IncomingResync, Inherited, Records, SnapshotNames, Unmerged,
+};
 use crate::replica::read_ahead::Reader;
 use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
-use crate::types::{LogId, StoredMembership};
 
 /// The extent map of a replica.
 pub(crate) type Map = ExtentMap<MapIo>;
 
-/// What the checkpoint or the last install gave apply to resume from.
-#[derive(Default)]
-pub(crate) struct Restored {
-    /// The state of the layer above; empty if it never gave one.
-    pub state: Bytes,
-    /// The highest sequence that had been applied.
-    pub sequence: Sequence,
-}
-
-/// The point in the log that the map and the state of the layer above reflect.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Applied {
-    /// The last applied entry.
-    pub id: Option<LogId>,
-    /// The last applied membership.
-    pub membership: StoredMembership,
-    /// The highest sequence applied so far.
-    pub sequence: Sequence,
-    /// The last entry of a term and the first of the next, oldest first. Only in memory.
-    pub term_edges: Vec<[LogId; 2]>,
-}
-
-impl Applied {
-    pub fn advance_to(&mut self, id: LogId) {
-        if let Some(last) = self.id.replace(id).filter(|last| last.leader_id != id.leader_id) {
-            if self.term_edges.len() == crate::limits::TERM_EDGES_MAX {
-                self.term_edges.remove(0);
-            }
-            self.term_edges.push([last, id]);
-        }
-    }
-}
-
-/// A replica's share of the pool's unmerged map changes.
-#[derive(Default)]
-pub(crate) struct Unmerged {
-    /// This replica's part of [`Shared::delta_bytes`].
-    pub bytes: Cell<usize>,
-    /// This replica's part of [`Shared::unmerged_blocks`].
-    pub blocks: Cell<u64>,
-}
-
-/// State shared by all handles of a replica. No borrow is ever held across an await, and
-/// [`Self::check`] asserts that the parts agree.
+/// State shared by all handles of a replica. Each part changes only by its own methods. No borrow
+/// is ever held across an await, and [`Self::check`] asserts that the parts agree.
 pub(crate) struct ReplicaInner {
     // Fixed at creation.
     /// The state of the pool that holds this replica.
@@ -81,34 +38,17 @@ pub(crate) struct ReplicaInner {
     pub vote_slot: SlotNumber,
 
     // The log. Changed in `log/append.rs`.
-    /// The retained entries, with the vote, commit hint and purge point.
-    pub log: RefCell<LogIndex>,
+    log: RefCell<LogIndex>,
     pub records: Records,
 
     // What is applied. Changed in `apply.rs` and `install.rs`.
-    /// The extent map. A resync from empty replaces it.
-    pub map: RefCell<Rc<Map>>,
+    map: RefCell<Rc<Map>>,
     pub unmerged: Unmerged,
-    /// How far the log has been applied.
-    pub applied: RefCell<Applied>,
-    /// Supplies the state of the layer above to checkpoints. Set before the first apply.
-    pub state_source: RefCell<Option<StateSource>>,
-    /// The state loaded by recovery or by the last install. [`Self::applied_state`] chooses between
-    /// this and `state_source`.
-    pub restored: RefCell<Restored>,
-    /// Nothing was applied since `restored` was set, so checkpoints use it, not `state_source`.
-    pub state_is_restored: Cell<bool>,
+    pub applied: Applied,
 
     // Snapshots and the base. Changed in `snapshots.rs` and `base.rs`.
     pub snapshots: SnapshotNames,
-    /// What long trims have hidden of the base. Pins share it.
-    pub hidden: RefCell<Rc<Hidden>>,
-    /// The replica in which a clone found its base last.
-    pub last_holder: RefCell<Weak<Self>>,
-    /// See [`super::Replica::set_flattened`].
-    pub flattened: Cell<Option<Sequence>>,
-    /// The applied sequence that the keeper saw last, and since when.
-    pub seen_at: Cell<Option<(Sequence, Instant)>>,
+    pub inherited: Inherited,
 
     /// What is known of the volume's reader. Changed in `read_ahead.rs`.
     pub(super) reader: Reader,
@@ -117,19 +57,14 @@ pub(crate) struct ReplicaInner {
     pub checkpointed: Checkpointed,
 
     // What is wrong with the replica. `condition.rs` has the combinations.
-    /// Whether the log is suspect.
-    pub health: RefCell<Health>,
+    pub health: HealthState,
     pub losses: Losses,
-    /// The replica was removed from its pool; remaining handles return errors.
-    pub dropped: Cell<bool>,
+    is_dropped: Cell<bool>,
     pub damage: Damage,
 
     /// Changed in `resync.rs` and `install.rs`.
     pub resync: IncomingResync,
 }
-
-/// Returns the state of the layer above.
-pub(crate) type StateSource = Rc<dyn Fn() -> Bytes>;
 
 impl ReplicaInner {
     /// An empty replica.
@@ -153,18 +88,12 @@ impl ReplicaInner {
             log: RefCell::default(),
             records: Records::default(),
             map: RefCell::new(Rc::new(map)),
-            applied: RefCell::new(Applied { sequence, ..Applied::default() }),
-            state_source: RefCell::new(None),
-            restored: RefCell::new(Restored { sequence, ..Restored::default() }),
+            applied: Applied::new(sequence),
             snapshots: SnapshotNames::default(),
-            hidden: RefCell::default(),
-            last_holder: RefCell::default(),
-            flattened: Cell::new(None),
-            seen_at: Cell::new(None),
+            inherited: Inherited::default(),
             reader: Reader::default(),
-            state_is_restored: Cell::new(true),
-            health: RefCell::new(Health::Good),
-            dropped: Cell::new(false),
+            health: HealthState::default(),
+            is_dropped: Cell::new(false),
             losses: Losses::default(),
             checkpointed: Checkpointed::default(),
             resync: IncomingResync::default(),
@@ -175,14 +104,37 @@ impl ReplicaInner {
         replica
     }
 
+    /// The retained entries, with the vote, commit hint and purge point.
+    pub fn log(&self) -> Ref<'_, LogIndex> {
+        self.log.borrow()
+    }
+
+    pub fn log_mut(&self) -> RefMut<'_, LogIndex> {
+        self.log.borrow_mut()
+    }
+
     /// A handle to the map that may be held across an await.
     pub fn map(&self) -> Rc<Map> {
         self.map.borrow().clone()
     }
 
+    /// Puts the map of a resync from empty in place, and returns the old one.
+    pub fn replace_map(&self, map: Rc<Map>) -> Rc<Map> {
+        self.map.replace(map)
+    }
+
+    /// Whether the replica was removed from its pool; remaining handles return errors.
+    pub fn is_dropped(&self) -> bool {
+        self.is_dropped.get()
+    }
+
+    pub fn note_dropped(&self) {
+        self.is_dropped.set(true);
+    }
+
     /// The index after the last applied entry.
     pub fn progress(&self) -> u64 {
-        self.applied.borrow().id.map_or(0, |id| id.index + 1)
+        self.applied.id().map_or(0, |id| id.index + 1)
     }
 
     /// The payload that only the log holds: that of the writes which are not applied yet.
@@ -194,13 +146,13 @@ impl ReplicaInner {
 
     /// Updates the pool's total of unmerged changes. Call it after every change to the map.
     pub fn note_delta(&self) {
-        if self.dropped.get() {
+        if self.is_dropped() {
             return;
         }
         let resync = self.resync.current().map_or(0, |resync| resync.map.delta_bytes());
         let now = self.map.borrow().delta_bytes() + resync;
         let total = &self.shared.delta_bytes;
-        let before = self.unmerged.bytes.replace(now);
+        let before = self.unmerged.replace_bytes(now);
         total.set(total.get() + now - before);
         if now < before {
             self.shared.merged.notify_waiters();
@@ -215,14 +167,14 @@ impl ReplicaInner {
 
     /// Accounts for a change to `blocks` blocks of the map. Wakes the keeper if a merge is due.
     pub fn note_changed(&self, blocks: u64) {
-        if self.dropped.get() {
+        if self.is_dropped() {
             // Nothing would ever subtract these blocks from the pool's total.
             return;
         }
         self.note_delta();
         // A trim of the whole volume is one change: it should trigger a merge, not stall apply.
         let blocks = blocks.min(self.shared.budget.unmerged_blocks / 2 + 1);
-        self.unmerged.blocks.set(self.unmerged.blocks.get() + blocks);
+        self.unmerged.add_blocks(blocks);
         let total = &self.shared.unmerged_blocks;
         total.set(total.get() + blocks);
         if self.shared.wants_merge() {
@@ -234,12 +186,9 @@ impl ReplicaInner {
     pub fn note_merged(&self, before: usize) {
         self.note_delta();
         let left = self.map.borrow().mergeable_bytes() as u64;
-        let blocks = self.unmerged.blocks.get();
-        // Changes are not tracked by age, so reduce the blocks in proportion to the bytes.
-        let now = blocks * left.min(before as u64) / (before as u64).max(1);
-        self.unmerged.blocks.set(now);
+        let merged = self.unmerged.merge_blocks(before as u64, left);
         let total = &self.shared.unmerged_blocks;
-        total.set(total.get() - blocks + now);
+        total.set(total.get() - merged);
         // Notify after every merge: the keeper, woken by an apply, may find nothing left to merge.
         self.shared.merged.notify_waiters();
     }

@@ -27,8 +27,8 @@ impl ReplicaInner {
     /// The first entry in doubt. An entry known to be committed is not in doubt.
     pub fn doubtful(&self) -> Option<LogId> {
         let since = self.damage.doubtful_since()?;
-        let log = self.log.borrow();
-        let known = log.committed.max(self.applied.borrow().id).max(self.damage.confirmed());
+        let log = self.log();
+        let known = log.committed().max(self.applied.id()).max(self.damage.confirmed());
         let damaged = log.slots().filter(|slot| slot.damaged).map(|slot| slot.entry.log_id);
         let mut damaged = damaged.filter(|id| *id >= since).peekable();
         self.damage.set_doubtful_since(damaged.peek().copied());
@@ -40,7 +40,7 @@ impl ReplicaInner {
     pub fn damaged_for_certain(&self) -> u64 {
         self.doubtful();
         let since = self.damage.doubtful_since();
-        let log = self.log.borrow();
+        let log = self.log();
         let damaged = log.slots().filter(|slot| slot.damaged);
         damaged.filter(|slot| since.is_none_or(|since| slot.entry.log_id < since)).count() as u64
     }
@@ -49,7 +49,7 @@ impl ReplicaInner {
     pub fn record_doubt(&self) -> Result<(), AppendError> {
         self.doubtful();
         let Some(id) = self.damage.doubtful_since() else { return Ok(()) };
-        let point = LogPointV1::of(self.log.borrow().committed);
+        let point = LogPointV1::of(self.log().committed());
         let body = LogPointV1 { doubtful: Some(id.into()), ..point }.encode_to_vec();
         self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]).map(|_| ())
     }
@@ -76,16 +76,16 @@ impl Replica {
     /// [`PoolFailure`].
     pub async fn void_from(&self, id: LogId) -> Result<(), PoolFailure> {
         let before = {
-            let log = self.inner.log.borrow();
+            let log = self.inner.log();
             let before = id.index.checked_sub(1).and_then(|index| log.get(index));
-            before.map(|slot| slot.entry.log_id).or(log.purged)
+            before.map(|slot| slot.entry.log_id).or(log.purged())
         };
         self.inner.truncate_after(before).await
     }
 
     /// The group's latest membership, committed or not. Elections use this one.
     pub fn last_membership(&self) -> Membership {
-        let log = self.inner.log.borrow();
+        let log = self.inner.log();
         let in_log = log.slots().filter_map(|slot| match &slot.entry.payload {
             EntryPayload::Membership(membership) => Some(membership.clone()),
             _ => None,

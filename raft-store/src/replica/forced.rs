@@ -51,8 +51,8 @@ impl Replica {
             self.void_from(id).await?;
         }
         let (last, voted) = {
-            let log = self.inner.log.borrow();
-            (log.last().max(self.applied()), log.vote.map_or(0, |vote| vote.leader_id.term))
+            let log = self.inner.log();
+            (log.last().max(self.applied()), log.term())
         };
         let (before, first) = last.map_or((0, 0), |id| (term_of(&id), id.index + 1));
         let place = |nth| log_id(forced_term(before, decision, nth), first + nth as u64);
@@ -62,7 +62,7 @@ impl Replica {
         let entries = entries.map(|(nth, payload)| Entry { log_id: place(nth), payload });
         self.inner.clone().append_entries(entries, IOFlushed::noop()).await?;
         if self.health() != Health::Good {
-            self.inner.health.replace(Health::Good);
+            self.inner.health.clear();
             self.inner.append_cleared();
         }
         self.settle_log().await?;

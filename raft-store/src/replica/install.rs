@@ -14,16 +14,13 @@ use ballast_extent_map::MapError;
 use crate::entry::INLINE_BYTES_MAX;
 use crate::pool::PoolFailure;
 use crate::pool::unused_maps::Owns;
-use crate::replica::core::{ReplicaInner, Restored};
-use crate::replica::resync::ResyncState;
+use crate::replica::core::ReplicaInner;
+use crate::replica::staged::{ALL, ResyncState};
 use crate::replica::{InstallState, ResyncError, Snapshots};
 use crate::stream::{RecordKind, SpaceClass, StreamPosition};
 
 /// Blocks moved into the replica's map between two waits for map memory.
 const DRAIN_BLOCKS: usize = 4096;
-
-/// All changes have moved.
-const ALL: u64 = u64::MAX;
 
 impl ReplicaInner {
     /// Whether the encoded install fits in one record.
@@ -54,35 +51,24 @@ impl ReplicaInner {
 
     /// The switch itself: memory only, no await.
     pub fn switch(&self, state: &InstallState, snapshots: &Snapshots, resync: &ResyncState) {
-        resync.installed.set(true);
-        Rc::make_mut(&mut self.hidden.borrow_mut()).add_all(&resync.hidden.borrow());
+        resync.note_installed();
+        self.inherited.hide_all(&resync.hidden());
         self.switch_snapshots(snapshots, resync.from_empty.then_some(&*resync.map));
-        {
-            let mut applied = self.applied.borrow_mut();
-            applied.membership = state.membership.clone();
-        }
-        let held = self.log.borrow().get(state.applied.index).map(|slot| slot.entry.log_id);
+        let held = self.log().get(state.applied.index).map(|slot| slot.entry.log_id);
         if held != Some(state.applied) {
             // The log diverges or is too short, so drop all of it. Purge the applied entries
             // instead of voiding them: the map still uses their payload wherever the resync changed
             // nothing.
-            let applied = self.applied.borrow().id;
-            if let Some(applied) = applied {
+            if let Some(applied) = self.applied.id() {
                 self.purge_index(applied);
             }
-            let purged = self.log.borrow().purged;
+            let purged = self.log().purged();
             self.truncate_index(purged);
         }
         self.purge_index(state.applied);
-        let mut applied = self.applied.borrow_mut();
-        applied.id = Some(state.applied);
-        applied.sequence = state.sequence;
-        let mut log = self.log.borrow_mut();
-        log.committed = log.committed.max(Some(state.applied));
-        *self.restored.borrow_mut() =
-            Restored { state: state.state.clone(), sequence: state.sequence };
-        self.state_is_restored.set(true);
-        drop((applied, log));
+        let (id, membership) = (Some(state.applied), state.membership.clone());
+        self.applied.restore(id, state.sequence, membership, state.state.clone());
+        self.log_mut().raise_committed(state.applied);
         self.drop_unnamed();
         self.check();
     }
@@ -99,9 +85,9 @@ impl ReplicaInner {
 
     async fn drain_into_map(&self, in_turn: bool) -> Result<(), ResyncError> {
         let Some(resync) = self.resync.current() else { return Ok(()) };
-        assert!(resync.installed.get());
+        assert!(resync.is_installed());
         let damaged = ResyncError::Damaged(self.descriptor.replica);
-        if resync.damaged.get() {
+        if resync.is_damaged() {
             self.lose_resync();
             return Err(damaged);
         }
@@ -110,7 +96,7 @@ impl ReplicaInner {
             damaged.clone()
         };
         if resync.from_empty {
-            let old = self.map.replace(resync.map.clone());
+            let old = self.replace_map(resync.map.clone());
             self.resync.end();
             self.resync.note_map_replaced();
             self.losses.end(0..u64::MAX);
@@ -139,10 +125,10 @@ impl ReplicaInner {
         in_turn: bool,
     ) -> Result<(), ResyncError> {
         let mut blocks = 0;
-        while resync.moved.get() != ALL {
+        while resync.moved() != ALL {
             // Take one range at a time. Otherwise the cleaner could move its blocks while the next
             // range is read from disk, and the map would get their old places.
-            let step = resync.map.next_versions(resync.moved.get()).await.map_err(|error| {
+            let step = resync.map.next_versions(resync.moved()).await.map_err(|error| {
                 self.note_resync_damage(resync, &error);
                 ResyncError::Damaged(self.descriptor.replica)
             })?;
@@ -153,7 +139,7 @@ impl ReplicaInner {
             let (next, runs) = step.unwrap_or((ALL, Vec::new()));
             blocks += runs.iter().map(|run| run.count as usize).sum::<usize>();
             for run in runs {
-                let map = self.map.borrow();
+                let map = self.map();
                 match run.data {
                     None => map.mark_hole(run.sequence, run.start, run.count.into()),
                     Some(data) => {
@@ -163,7 +149,7 @@ impl ReplicaInner {
                 }
             }
             // Set together with the map changes, so that a checkpoint has both or neither.
-            resync.moved.set(next);
+            resync.note_moved(next);
             self.note_delta();
             // An install without changes never waits: the cluster group's must not be stuck behind
             // a map that can't be merged.
@@ -184,18 +170,10 @@ impl ReplicaInner {
     pub fn abandon_resync(&self) {
         let Some(resync) = self.resync.end() else { return };
         self.note_delta();
-        if resync.damaged.get() || resync.moved_is_unknown {
+        if resync.may_leak() {
             self.shared.leaks.suspect();
         }
-        // After an install, the replica's map owns the blocks that have moved, and the cleaner may
-        // have relocated them. If both maps freed them, the second could free reused space.
-        let owns = match resync.moved.get() {
-            _ if resync.moved_is_unknown => Owns::Nothing,
-            0 => Owns::All,
-            ALL => Owns::Nothing,
-            block => Owns::From(block),
-        };
-        self.shared.unused_maps.add(self.descriptor.replica, resync.map.clone(), owns);
+        self.shared.unused_maps.add(self.descriptor.replica, resync.map.clone(), resync.owns());
         // Other tasks may be waiting for the memory that these changes used.
         self.shared.merged.notify_waiters();
         self.shared.work.notify_one();

@@ -27,8 +27,8 @@ use crate::pool::shared::{Shared, count};
 use crate::pool::unused_maps::Owns;
 use crate::replica::Replica;
 use crate::replica::core::{Map, ReplicaInner};
-use crate::replica::resync::ResyncState;
 use crate::replica::saved::ReplicaV1;
+use crate::replica::staged::ResyncState;
 
 /// Every block of any volume.
 const ALL: Range<u64> = 0..u64::MAX;
@@ -151,15 +151,15 @@ impl ReplicaInner {
     /// already installed, the replica's own map is incomplete.
     pub(crate) fn note_resync_damage(&self, resync: &Rc<ResyncState>, error: &MapError) {
         let is_damage = matches!(error, MapError::DamagedPage { .. } | MapError::ReadPage { .. });
-        let is_known = resync.damaged.get() && !resync.installed.get();
+        let is_known = resync.is_damaged() && !resync.is_installed();
         if !is_damage || is_known || !self.resync.is(resync) || self.shared.check().is_err() {
             return;
         }
         count(&self.shared.counters.damaged_pages, 1);
         tracing::error!(replica = %self.descriptor.replica, %error, "changes of a resync are lost");
-        match resync.installed.get() {
+        match resync.is_installed() {
             true => self.lose_resync(),
-            false => resync.damaged.set(true),
+            false => resync.note_damaged(),
         }
     }
 
@@ -168,7 +168,7 @@ impl ReplicaInner {
     pub(crate) fn lose_resync(&self) {
         if let Some(resync) = self.resync.end() {
             // After an install, the replica's map may already own some of the blocks.
-            let owns = if resync.installed.get() { Owns::Nothing } else { Owns::All };
+            let owns = if resync.is_installed() { Owns::Nothing } else { Owns::All };
             self.shared.unused_maps.add(self.descriptor.replica, resync.map.clone(), owns);
         }
         let map = self.map();

@@ -9,6 +9,7 @@
 //! decides, then calls one `apply_*` per entry, in log order. Never talks to a peer: it reports
 //! damaged blocks, and repairs them with bytes that the caller fetched.
 
+mod applied;
 mod apply;
 mod base;
 mod condition;
@@ -16,6 +17,7 @@ pub(crate) mod core;
 mod doubt;
 mod find_lost;
 mod forced;
+mod health;
 mod hidden;
 mod install;
 pub(crate) mod lost;
@@ -24,12 +26,13 @@ mod read;
 mod read_ahead;
 pub(crate) mod record;
 mod repair;
-pub(crate) mod resync;
+mod resync;
 mod rewrite;
 mod salvage;
 pub(crate) mod saved;
 mod scrub;
 mod snapshots;
+pub(crate) mod staged;
 mod suspicion;
 mod torn;
 mod transfer;
@@ -101,7 +104,7 @@ impl Replica {
 
     /// Whether it may vote and have its acks counted.
     pub fn health(&self) -> Health {
-        self.inner.health.borrow().clone()
+        self.inner.health.get()
     }
 
     /// Whether an installed resync is still being moved into the map. Until that ends, the map lags
@@ -157,12 +160,12 @@ impl Replica {
 
     /// The last entry of its log, durable or not.
     pub fn last(&self) -> Option<LogId> {
-        self.inner.log.borrow().last()
+        self.inner.log().last()
     }
 
     /// Whether its log has exactly this entry.
     pub fn holds(&self, id: LogId) -> bool {
-        self.inner.log.borrow().holds(id)
+        self.inner.log().holds(id)
     }
 
     /// The last entry that is durable here.
@@ -214,13 +217,13 @@ impl Replica {
 
     /// The state of the layer above as of [`Self::applied`].
     pub fn applied_state(&self) -> Bytes {
-        self.inner.applied_state()
+        self.inner.applied.state()
     }
 
     /// Sets the callback from which a checkpoint gets the state of the layer above. It is called
     /// synchronously and returns the state as of the last `apply_*`. Set it before the first apply.
     pub fn set_state_source(&self, source: Rc<dyn Fn() -> Bytes>) {
-        *self.inner.state_source.borrow_mut() = Some(source);
+        self.inner.applied.replace_source(Some(source));
     }
 
     /// Applies the write at `id`: the map points at its payload, under `sequence`. Memory only.
@@ -254,17 +257,17 @@ impl Replica {
 
     /// The last entry applied.
     pub fn applied(&self) -> Option<LogId> {
-        self.inner.applied.borrow().id
+        self.inner.applied.id()
     }
 
     /// The highest sequence given to an `apply_*` so far.
     pub fn applied_sequence(&self) -> Sequence {
-        self.inner.applied.borrow().sequence
+        self.inner.applied.sequence()
     }
 
     /// The last membership applied.
     pub fn membership(&self) -> StoredMembership {
-        self.inner.applied.borrow().membership.clone()
+        self.inner.applied.membership()
     }
 
     /// Waits until the map has memory for the entry's changes (back-pressure). Call it before
@@ -363,7 +366,7 @@ impl Replica {
 
     /// Retained (unpurged) log entries, in bytes on disk: an upper bound.
     pub fn retained_bytes(&self) -> u64 {
-        self.inner.log.borrow().bytes()
+        self.inner.log().bytes()
     }
 
     /// The log id to purge up to so that at most `bytes` of applied entries stay retained; `None`
@@ -379,7 +382,7 @@ impl Replica {
     pub fn purge_target_among(&self, bytes: u64, all: u64) -> Option<LogId> {
         let (bytes, horizon) = self.inner.shared.retention(bytes, all);
         let covered = self.inner.checkpointed.applied().min(self.applied());
-        self.inner.log.borrow().purge_target(bytes, horizon, covered)
+        self.inner.log().purge_target(bytes, horizon, covered)
     }
 
     /// The last applied entry in the last durable checkpoint, and the membership as of that entry.
@@ -392,13 +395,13 @@ impl Replica {
     /// Ids of retained entries whose payload is damaged here: fetch them from a peer (hazard
     /// **damaged-log-entry**).
     pub fn damaged_entries(&self) -> Vec<LogId> {
-        let log = self.inner.log.borrow();
+        let log = self.inner.log();
         log.slots().filter(|slot| slot.damaged).map(|slot| slot.entry.log_id).collect()
     }
 
     /// The entry that follows `prev` in the log, if its payload is damaged here.
     pub fn damaged_entry_after(&self, prev: LogId) -> Option<LogId> {
-        let log = self.inner.log.borrow();
+        let log = self.inner.log();
         log.get(prev.index + 1).filter(|slot| slot.damaged).map(|slot| slot.entry.log_id)
     }
 

@@ -1,13 +1,17 @@
 //! The small parts of a replica's state. Each keeps its fields to itself, and none does I/O.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::ops::Range;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use ballast_block::{Sequence, SnapshotId};
+use ballast_env::clock::Instant;
 
 use crate::limits::{FOUND_BLOCKS_MAX, TORN_BLOCKS_MAX};
-use crate::replica::resync::ResyncState;
-use crate::replica::{DamagedBlock, Snapshots};
+use crate::replica::core::ReplicaInner;
+use crate::replica::staged::ResyncState;
+use crate::replica::{DamagedBlock, Hidden, Snapshots};
 use crate::types::{LogId, StoredMembership};
 
 /// How far the replica's records have got on their way to the disk.
@@ -52,6 +56,104 @@ impl Records {
 
     pub fn note_hint_saved(&self) {
         self.has_unsaved_hint.set(false);
+    }
+}
+
+/// A replica's share of the pool's unmerged map changes.
+#[derive(Default)]
+pub(crate) struct Unmerged {
+    bytes: Cell<usize>,
+    blocks: Cell<u64>,
+    /// The applied sequence that the keeper saw last, and since when.
+    seen_at: Cell<Option<(Sequence, Instant)>>,
+}
+
+impl Unmerged {
+    /// The memory that the changes take.
+    pub fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes.get() == 0 && self.blocks.get() == 0
+    }
+
+    /// Returns the bytes as they were.
+    pub fn replace_bytes(&self, bytes: usize) -> usize {
+        self.bytes.replace(bytes)
+    }
+
+    pub fn add_blocks(&self, blocks: u64) {
+        self.blocks.set(self.blocks.get() + blocks);
+    }
+
+    /// A merge has left `left` of `before` bytes. Returns the blocks that no longer count: changes
+    /// are not tracked by age, so they fall in proportion.
+    pub fn merge_blocks(&self, before: u64, left: u64) -> u64 {
+        let blocks = self.blocks.get();
+        self.blocks.set(blocks * left.min(before) / before.max(1));
+        blocks - self.blocks.get()
+    }
+
+    /// Ends the share. Returns its bytes and blocks.
+    pub fn take(&self) -> (usize, u64) {
+        (self.bytes.take(), self.blocks.take())
+    }
+
+    /// Notes the applied sequence. Returns since how long it is the same; `None` if it is new.
+    pub fn idle_time(&self, sequence: Sequence, now: Instant) -> Option<Duration> {
+        let seen = self.seen_at.get().filter(|(seen, _)| *seen == sequence);
+        self.seen_at.set(seen.or(Some((sequence, now))));
+        seen.map(|(_, at)| now.since(at))
+    }
+}
+
+/// What a clone still inherits of its base.
+#[derive(Default)]
+pub(crate) struct Inherited {
+    hidden: RefCell<Rc<Hidden>>,
+    flattened: Cell<Option<Sequence>>,
+    last_holder: RefCell<Weak<ReplicaInner>>,
+}
+
+impl Inherited {
+    /// Restores what a checkpoint kept.
+    pub fn recall(&self, hidden: Hidden, flattened: Option<Sequence>) {
+        self.hidden.replace(Rc::new(hidden));
+        self.flattened.set(flattened);
+    }
+
+    /// What long trims have hidden of the base so far. Later ones don't change the result.
+    pub fn hidden(&self) -> Rc<Hidden> {
+        self.hidden.borrow().clone()
+    }
+
+    /// Adds the trim that is being applied. `snapshots` is ascending.
+    pub fn hide(&self, blocks: Range<u64>, sequence: Sequence, snapshots: &[Sequence]) {
+        Rc::make_mut(&mut self.hidden.borrow_mut()).add(blocks, sequence, snapshots);
+    }
+
+    /// Adds what a peer hides.
+    pub fn hide_all(&self, hidden: &Hidden) {
+        Rc::make_mut(&mut self.hidden.borrow_mut()).add_all(hidden);
+    }
+
+    /// See [`super::Replica::set_flattened`].
+    pub fn flattened(&self) -> Option<Sequence> {
+        self.flattened.get()
+    }
+
+    pub fn set_flattened(&self, from: Option<Sequence>) {
+        self.flattened.set(from);
+    }
+
+    /// The replica in which the base was found last, if it still exists.
+    pub fn last_holder(&self) -> Option<Rc<ReplicaInner>> {
+        self.last_holder.borrow().upgrade()
+    }
+
+    pub fn note_holder(&self, holder: &Rc<ReplicaInner>) {
+        self.last_holder.replace(Rc::downgrade(holder));
     }
 }
 
@@ -142,7 +244,7 @@ impl IncomingResync {
 
     /// Whether an installed resync is still being moved into the replica's map.
     pub fn is_draining(&self) -> bool {
-        self.current.borrow().as_ref().is_some_and(|resync| resync.installed.get())
+        self.current.borrow().as_ref().is_some_and(|resync| resync.is_installed())
     }
 
     /// Resyncs begun so far. The next one has the next number.

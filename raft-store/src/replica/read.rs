@@ -161,7 +161,7 @@ impl ReplicaInner {
             };
         }
         let runs = map.lookup_over_base(at, range, base_blocks).await?;
-        Ok(self.hidden.borrow().apply(at.unwrap_or(self.applied.borrow().sequence), runs))
+        Ok(self.inherited.hidden().apply(at.unwrap_or(self.applied.sequence()), runs))
     }
 
     /// Fails unless every lost block of `range` was written again.
@@ -192,7 +192,7 @@ impl ReplicaInner {
         self.shared.check()?;
         let id = self.descriptor.replica;
         let is_lost = !self.losses.is_empty() && !self.losses.of(at, start..end).is_empty();
-        match (self.dropped.get(), is_lost) {
+        match (self.is_dropped(), is_lost) {
             (true, _) => Err(ReadError::Dropped(id)),
             (_, true) => Err(ReadError::MapLost(id)),
             _ => Ok(()),

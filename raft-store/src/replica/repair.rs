@@ -87,7 +87,7 @@ impl ReplicaInner {
 
     /// Marks the retained entry with payload at `place` for repair too: a follower may need it.
     fn note_damaged_entry(&self, place: Place) {
-        let mut log = self.log.borrow_mut();
+        let mut log = self.log_mut();
         let holds =
             |slot: &&Slot| slot.place <= place && place < slot.place.plus(slot.blocks.into());
         let index = log.slots().filter(|slot| slot.is_write()).find(holds);
@@ -100,7 +100,7 @@ impl ReplicaInner {
     /// Repairs a damaged retained entry by appending its payload to the hot stream again.
     pub async fn repair_entry(&self, id: LogId, payload: Payload) -> Result<(), RepairError> {
         let (block, crcs) = {
-            let log = self.log.borrow();
+            let log = self.log();
             match log.get(id.index).filter(|slot| slot.entry.log_id == id && slot.damaged) {
                 Some(slot) => slot.write().expect("only writes are found damaged"),
                 None => return Ok(()),
@@ -133,7 +133,7 @@ impl ReplicaInner {
     #[must_use]
     pub fn move_entry(&self, id: LogId, to: Place) -> bool {
         let segments = self.shared.streams.segments();
-        let mut log = self.log.borrow_mut();
+        let mut log = self.log_mut();
         let Some(slot) = log.get_mut(id.index).filter(|slot| slot.entry.log_id == id) else {
             return false;
         };
@@ -142,7 +142,7 @@ impl ReplicaInner {
         let blocks = slot.blocks;
         segments.release(from);
         segments.retain(to);
-        let applied = self.applied.borrow().id >= Some(id);
+        let applied = self.applied.id() >= Some(id);
         if !applied {
             segments.mark_dead(from, blocks);
             return true;

@@ -11,7 +11,7 @@
 //! nothing to move. A crash before it leaves the replica partly resynced, until the log or another
 //! resync completes it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
@@ -28,37 +28,11 @@ use crate::limits::KEEPER_PERIOD_MS;
 use crate::pool::PoolFailure;
 use crate::replica::core::Map;
 use crate::replica::record::{InstallV1, MembershipV1, MovedV1, SnapshotV1};
-use crate::replica::trims::Trims;
+use crate::replica::staged::ResyncState;
 use crate::replica::{
     DiffChange, DiffRecord, Hidden, InstallState, Replica, ResyncBase, ResyncError, Snapshots,
 };
 use crate::stream::{AppendError, Appended, SpaceClass, StreamId, StreamPosition};
-
-/// A resync's changes.
-pub(crate) struct ResyncState {
-    pub id: u64,
-    pub since: Sequence,
-    pub from_empty: bool,
-    /// For a resync in place, the highest sequence allowed. Changes then go straight into the
-    /// replica's map, and `map` stays empty.
-    pub in_place: Cell<Option<Sequence>>,
-    /// Trims applied from the log since a resync in place began.
-    pub trims: RefCell<Trims>,
-    /// What the sender's long trims have hidden of the base. The install adds it to the replica's.
-    pub hidden: RefCell<Hidden>,
-    /// How many times the replica's map had lost blocks when the resync began.
-    pub losses: u64,
-    pub map: Rc<Map>,
-    /// A page of `map` can't be read: the changes are not complete.
-    pub damaged: Cell<bool>,
-    /// The install record is appended.
-    pub installed: Cell<bool>,
-    /// Changes below this block have moved into the replica's map. From then on, only that map
-    /// tracks where the cleaner moves them.
-    pub moved: Cell<u64>,
-    /// The checkpoint did not say how far the changes had moved.
-    pub moved_is_unknown: bool,
-}
 
 /// An incoming resync: staged in a separate map, switched in by one record (hazard
 /// **incomplete-resync**). Dropping it without [`Resync::install`] leaves the replica unchanged or,
@@ -78,7 +52,7 @@ impl Resync {
 
     /// Whether changes overwrite the old data directly. If so, put trims first: they free space.
     pub fn is_in_place(&self) -> bool {
-        self.state.in_place.get().is_some()
+        self.state.in_place().is_some()
     }
 
     /// Declares that the next changes come from a state at sequence `upto` with these snapshots,
@@ -90,15 +64,15 @@ impl Resync {
         let (inner, mut expected) = (&self.replica.inner, self.expected.borrow_mut());
         let is_late = inner.shared.streams.env().is_planted(PlantedBug::SnapshotsAfterVersions);
         let mut snapshots = offered.clone();
-        self.state.hidden.borrow_mut().add_all(hidden);
+        self.state.hide_all(hidden);
         if self.is_in_place() {
-            self.state.in_place.set(Some(upto));
+            self.state.allow_in_place(upto);
             inner.expect_in_place(offered, upto);
             // A refill has no install, and may need these in place of tombstones that it lost.
             if hidden.within(0..u64::MAX).any(|(_, sequence)| sequence > self.since()) {
                 inner.resync.note_in_place(upto);
             }
-            Rc::make_mut(&mut inner.hidden.borrow_mut()).add_all(hidden);
+            inner.inherited.hide_all(hidden);
         } else if !is_late {
             // What an earlier offer brought lacks the versions of a snapshot that it did not have.
             let map = &self.state.map;
@@ -129,7 +103,7 @@ impl Resync {
     /// [`ResyncError`].
     pub async fn put(&self, records: Vec<DiffRecord>) -> Result<(), ResyncError> {
         let inner = &self.replica.inner;
-        if !inner.resync.is(&self.state) || self.state.damaged.get() {
+        if !inner.resync.is(&self.state) || self.state.is_damaged() {
             inner.alive()?;
             return Err(ResyncError::Damaged(self.replica.id()));
         }
@@ -159,7 +133,7 @@ impl Resync {
             durable.map_err(PoolFailure::from)?;
         }
         inner.wait_for_map_memory().await?;
-        match self.state.damaged.get() {
+        match self.state.is_damaged() {
             true => Err(ResyncError::Damaged(self.replica.id())),
             false => Ok(()),
         }
@@ -172,7 +146,7 @@ impl Resync {
     /// [`ResyncError`]; the replica is as before.
     pub async fn install(self, state: InstallState) -> Result<(), ResyncError> {
         let inner = &self.replica.inner;
-        if let Some(applied) = inner.applied.borrow().id
+        if let Some(applied) = inner.applied.id()
             && applied >= state.applied
         {
             let (install, applied) = (state.applied.index, applied.index);
@@ -224,7 +198,7 @@ impl Resync {
     /// For a resync in place: marks the replica as partly resynced before the first change. Flag
     /// and changes are both in memory, so no checkpoint has the changes without the flag.
     fn mix(&self, block: u64, sequence: Sequence) -> Result<(), ResyncError> {
-        let Some(upto) = self.state.in_place.get() else { return Ok(()) };
+        let Some(upto) = self.state.in_place() else { return Ok(()) };
         if sequence > upto {
             return Err(ResyncError::TooLate { block, sequence, upto });
         }
@@ -256,7 +230,7 @@ impl Resync {
         let Appended { place, at, .. } = self.append(&body, payload, crcs).await?;
         let map = self.map();
         map.write(sequence, range, place, crcs);
-        let trims = self.state.trims.borrow().after(sequence, range.start, range.end());
+        let trims = self.state.trims().after(sequence, range.start, range.end());
         for (sequence, start, end) in trims {
             map.trim(sequence, start, end - start);
         }
@@ -336,7 +310,7 @@ fn checked(start: u64, count: u64, change: DiffChange) -> Result<Option<Blocks>,
 impl Drop for Resync {
     fn drop(&mut self) {
         let inner = &self.replica.inner;
-        if !self.state.installed.get() && inner.resync.is(&self.state) {
+        if !self.state.is_installed() && inner.resync.is(&self.state) {
             inner.abandon_resync();
         }
     }
@@ -363,33 +337,17 @@ impl Replica {
         let id = inner.resync.begun() + 1;
         let (since, from_empty) = match base {
             ResyncBase::Applied | ResyncBase::InPlace(_) | ResyncBase::Lost => {
-                (inner.applied.borrow().sequence, false)
+                (inner.applied.sequence(), false)
             }
             ResyncBase::Empty => (Sequence(0), true),
         };
-        let in_place = match base {
-            ResyncBase::InPlace(upto) => Some(upto),
-            ResyncBase::Lost => Some(since),
-            ResyncBase::Applied | ResyncBase::Empty => None,
-        };
-        let shared = &inner.shared;
-        let map = Rc::new(ExtentMap::new(shared.map_io.clone(), &shared.pages));
-        let installed = Cell::new(false);
-        let state = ResyncState {
-            id,
-            since,
-            from_empty,
-            in_place: Cell::new(in_place),
-            trims: RefCell::default(),
-            losses: inner.losses.times(),
-            hidden: RefCell::default(),
-            map,
-            damaged: Cell::new(false),
-            installed,
-            moved: Cell::new(0),
-            moved_is_unknown: false,
-        };
-        let state = Rc::new(state);
+        let map = ExtentMap::new(inner.shared.map_io.clone(), &inner.shared.pages);
+        let state = Rc::new(ResyncState::new(id, since, from_empty, inner.losses.times(), map));
+        match base {
+            ResyncBase::InPlace(upto) => state.allow_in_place(upto),
+            ResyncBase::Lost => state.allow_in_place(since),
+            ResyncBase::Applied | ResyncBase::Empty => {}
+        }
         inner.resync.begin(state.clone());
         Ok(Resync { replica: self.clone(), state, expected: RefCell::default() })
     }

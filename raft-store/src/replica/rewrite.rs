@@ -97,7 +97,9 @@ fn next_changed(replica: &ReplicaInner, from: u64, since: Sequence) -> Option<u6
 fn next_no_longer_inherited(replica: &ReplicaInner, from: u64, since: Sequence) -> Option<u64> {
     let start = match replica.base_blocks() {
         0 => from,
-        end => replica.hidden.borrow().within(from.min(end)..end).find(|it| it.1 > since)?.0.start,
+        end => {
+            replica.inherited.hidden().within(from.min(end)..end).find(|it| it.1 > since)?.0.start
+        }
     };
     next_in_base(replica, Some(since), start)
 }

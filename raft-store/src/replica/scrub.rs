@@ -133,7 +133,7 @@ impl ReplicaInner {
         cut_runs(&mut runs, next);
         let installs = self.resync.is_draining();
         let is_whole = !self.is_partly_resynced() && !installs;
-        let applied = is_whole.then(|| self.applied.borrow().sequence);
+        let applied = is_whole.then(|| self.applied.sequence());
         let written = runs.iter().map(|&DiffRun { start, sequence, ref data, .. }| {
             let crcs = data.as_ref().expect("holes are left out").crcs.clone();
             Written { start, sequence, crcs }
@@ -232,7 +232,7 @@ impl ReplicaInner {
         let mut seen = ScrubbedLog { next, bytes: bytes_of(&chunks), damaged: 0 };
         let places: Vec<Place> = chunks.iter().map(|chunk| chunk.first).collect();
         let bad = self.damaged_on_disk(chunks, patience).await?;
-        let mut log = self.log.borrow_mut();
+        let mut log = self.log_mut();
         for number in bad.into_iter().map(|(number, _)| number) {
             let id = entries[number];
             let slot = log.get_mut(id.index).filter(|slot| slot.entry.log_id == id);
@@ -249,7 +249,7 @@ impl ReplicaInner {
     /// Collects one read's worth of writes from index `from` on, skipping those known to be
     /// damaged. Returns their ids, their places and the index to continue at.
     fn some_entries(&self, from: u64) -> (Vec<LogId>, Vec<Chunk>, Option<u64>) {
-        let log = self.log.borrow();
+        let log = self.log();
         let (mut entries, mut chunks, mut blocks) = (Vec::new(), Vec::new(), 0);
         for slot in log.range(from, u64::MAX) {
             if blocks >= READ_BLOCKS {

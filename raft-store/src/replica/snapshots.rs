@@ -113,18 +113,18 @@ impl ReplicaInner {
     pub(crate) fn snapshot_at(&self, id: SnapshotId) -> Option<Sequence> {
         let at = self.snapshots.sequence_of(id)?;
         // Until an installed resync has moved into the map, that has only the older versions.
-        let draining = self.resync.current().filter(|resync| resync.installed.get());
+        let draining = self.resync.current().filter(|resync| resync.is_installed());
         let is_there = draining.is_none_or(|resync| !resync.from_empty && at <= resync.since);
-        (is_there && !self.dropped.get()).then_some(at)
+        (is_there && !self.is_dropped()).then_some(at)
     }
 
     fn apply_snapshot_change(&self, id: LogId, change: &SnapshotChange) {
-        let (map, at) = (self.map(), self.applied.borrow().sequence);
+        let (map, at) = (self.map(), self.applied.sequence());
         if !change.cut.is_empty() && (map.has_snapshot(at) || Some(at) >= self.newest_in_place()) {
             map.add_snapshot(at);
             self.snapshots.change(|names| names.extend(change.cut.iter().map(|&id| (id, at))));
             if let Some(resync) = self.resync.current() {
-                resync.trims.borrow_mut().cut();
+                resync.note_snapshot_cut();
             }
         }
         if !change.delete.is_empty() {
@@ -139,13 +139,13 @@ impl ReplicaInner {
 
     /// The newest version that a resync in place has put into the map, or is about to.
     fn newest_in_place(&self) -> Option<Sequence> {
-        let coming = self.resync.current().and_then(|resync| resync.in_place.get());
+        let coming = self.resync.current().and_then(|resync| resync.in_place());
         coming.max(self.resync.in_place_upto())
     }
 
     /// Drops the map's snapshots that have no name and can't get one any more.
     pub(crate) fn drop_unnamed(&self) {
-        let (map, at) = (self.map(), self.applied.borrow().sequence);
+        let (map, at) = (self.map(), self.applied.sequence());
         let named: BTreeSet<Sequence> = self.snapshots.all().values().copied().collect();
         // The next entry may cut at `at`, and could not add that snapshot again below newer
         // versions.
@@ -180,7 +180,7 @@ impl ReplicaInner {
 
     /// The sequence of the newest version that the map may have.
     pub(crate) fn newest_in_map(&self) -> Sequence {
-        let applied = self.applied.borrow().sequence;
+        let applied = self.applied.sequence();
         self.resync.in_place_upto().map_or(applied, |upto| upto.max(applied))
     }
 

@@ -19,9 +19,6 @@ use crate::pool::PoolFailure;
 use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, log_id, term_of};
 
-/// The term of a suspect that has diverged: no leader has a newer one.
-const DIVERGED_TERM: u64 = u64::MAX;
-
 /// Whether one log can have both entries. Its terms never fall.
 fn fit_one_log(one: LogId, other: LogId) -> bool {
     let by_term = term_of(&one).cmp(&term_of(&other));
@@ -98,20 +95,18 @@ impl Replica {
         acknowledged: LogId,
     ) -> Result<(), PoolFailure> {
         let inner = &self.inner;
-        let vote = inner.log.borrow().vote.map_or(0, |vote| vote.leader_id.term);
+        let vote = inner.log().term();
         // Entries acknowledged to earlier leaders precede this leader's first entry. If the vote
         // shows a later leader, the replica may have acknowledged more, so the end is unknown.
         let end = (vote == term).then(|| acknowledged.max(log_id(term, 0)));
         // A replica saves a term's vote before it acknowledges anything in that term.
-        let found = Health::Suspect { vote_lost: vote < term, term: term.max(vote), end };
-        let both = found.and(&inner.health.borrow());
-        inner.health.replace(both);
+        inner.health.add(vote < term, term.max(vote), end);
         inner.keep_suspicion().await
     }
 
     /// Whether the replica has committed entries that its group has replaced by others.
     pub fn has_diverged(&self) -> bool {
-        self.inner.health.borrow().has_diverged()
+        self.inner.health.has_diverged()
     }
 
     /// The entries on both sides of the latest changes of term that this process has applied. They
@@ -120,16 +115,16 @@ impl Replica {
         if self.inner.shared.streams.env().is_planted(PlantedBug::OfferWithoutTerms) {
             return Vec::new();
         }
-        self.inner.applied.borrow().term_edges.iter().flatten().copied().collect()
+        self.inner.applied.term_edges()
     }
 
     /// Compares entries in the log of the leader of `term` with what is committed here. If that log
     /// can't have it, marks the replica as diverged, in memory, and returns true.
     pub fn diverges_from(&self, term: u64, mut entries: impl Iterator<Item = LogId>) -> bool {
-        let log = self.inner.log.borrow();
-        let Some(committed) = log.committed.max(self.applied()) else { return false };
+        let log = self.inner.log();
+        let Some(committed) = log.committed().max(self.applied()) else { return false };
         // A deposed leader need not have what was committed since. Only the vote tells one.
-        if log.vote.is_none_or(|vote| term < vote.leader_id.term)
+        if log.vote().is_none_or(|vote| term < vote.leader_id.term)
             || matches!(self.health(), Health::Suspect { vote_lost: true, .. })
             || self.inner.shared.streams.env().is_planted(PlantedBug::ForkUnnoticed)
         {
@@ -139,8 +134,7 @@ impl Replica {
         tracing::error!(replica = %self.id(), %committed, %entry,
             "this replica has committed entries that its leader lacks, so another disk has lost \
             them: it takes no part any more; see \"A replica has diverged\" in docs/guide/trouble.md");
-        let diverged = Health::Suspect { vote_lost: true, term: DIVERGED_TERM, end: None };
-        self.inner.health.replace(diverged);
+        self.inner.health.diverge();
         true
     }
 
@@ -161,16 +155,13 @@ impl Replica {
     /// [`PoolFailure`].
     pub async fn learn_end(&self, term: u64, last: LogId) -> Result<bool, PoolFailure> {
         let inner = &self.inner;
-        let vote = inner.log.borrow().vote.map_or(0, |vote| vote.leader_id.term);
-        match &mut *inner.health.borrow_mut() {
+        let vote = inner.log().term();
+        if inner.health.adopt_end(vote, term, last) {
+            tracing::warn!(replica = %self.id(), term, %last,
+                "suspect replica votes only for logs as long as its last leader's");
+        }
+        match self.health() {
             Health::Good => return Ok(true),
-            Health::Suspect { vote_lost: false, term: known, end: end @ None }
-                if term >= vote.max(*known) =>
-            {
-                tracing::warn!(replica = %self.id(), term, %last,
-                    "suspect replica votes only for logs as long as its last leader's");
-                *end = Some(last.max(log_id(term, 0)));
-            }
             Health::Suspect { vote_lost: false, end: Some(_), .. } => {}
             Health::Suspect { .. } => return Ok(false),
         }
@@ -186,8 +177,7 @@ impl Replica {
     /// # Errors
     /// [`ClearSuspectError`]; the replica stays suspect.
     pub fn clear_suspect(&self, term: u64, commit: LogId) -> Result<(), ClearSuspectError> {
-        let mut health = self.inner.health.borrow_mut();
-        let Health::Suspect { vote_lost, term: known, .. } = *health else { return Ok(()) };
+        let Health::Suspect { vote_lost, term: known, .. } = self.health() else { return Ok(()) };
         if vote_lost {
             return Err(ClearSuspectError::VoteLost(self.id()));
         }
@@ -202,25 +192,9 @@ impl Replica {
         if durable < Some(commit) {
             return Err(ClearSuspectError::Behind { durable, commit });
         }
-        *health = Health::Good;
+        self.inner.health.clear();
         self.inner.append_cleared();
         Ok(())
-    }
-}
-
-impl Health {
-    pub(crate) fn has_diverged(&self) -> bool {
-        matches!(self, Self::Suspect { term: DIVERGED_TERM, .. })
-    }
-
-    /// Combines two suspicions.
-    fn and(self, other: &Self) -> Self {
-        let Self::Suspect { vote_lost, term, end } = *other else { return self };
-        let Self::Suspect { vote_lost: lost, term: known, end: known_end } = self else {
-            return other.clone();
-        };
-        let end = end.zip(known_end).map(|(one, other)| one.max(other));
-        Self::Suspect { vote_lost: lost || vote_lost, term: known.max(term), end }
     }
 }
 
@@ -242,14 +216,10 @@ impl ReplicaInner {
     /// Appends the suspicion. Recovery takes its `end` to cover all earlier records, so `end` is
     /// first raised to include the entries acknowledged since the leader reported it.
     fn append_suspicion(&self) -> Result<Appended, AppendError> {
-        let log = self.log.borrow();
-        let last = log.last().max(self.applied.borrow().id);
-        let mut health = self.health.borrow_mut();
-        if let Health::Suspect { end: Some(end), .. } = &mut *health {
-            *end = last.map_or(*end, |last| last.max(*end));
-        }
-        let suspect = SuspectV1::of(&health);
-        let body = LogPointV1 { suspect, ..LogPointV1::of(log.committed) }.encode_to_vec();
+        let log = self.log();
+        self.health.raise_end(log.last().max(self.applied.id()));
+        let suspect = SuspectV1::of(&self.health.get());
+        let body = LogPointV1 { suspect, ..LogPointV1::of(log.committed()) }.encode_to_vec();
         self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[])
     }
 }

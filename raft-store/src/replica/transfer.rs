@@ -99,7 +99,7 @@ impl Drop for Pin {
         let inner = &self.replica.inner;
         inner.note_delta();
         // Without later writes or deletions the pin kept nothing alive.
-        if inner.applied.borrow().sequence > self.sequence || !self.snapshots.is_empty() {
+        if inner.applied.sequence() > self.sequence || !self.snapshots.is_empty() {
             inner.shared.unpruned.set(true);
             inner.shared.work.notify_one();
         }
@@ -109,10 +109,7 @@ impl Drop for Pin {
 impl Replica {
     /// Pins what is applied, for a resync of a peer.
     pub fn pin(&self) -> Pin {
-        let (applied, sequence) = {
-            let applied = self.inner.applied.borrow();
-            (applied.id, applied.sequence)
-        };
+        let (applied, sequence) = (self.applied(), self.applied_sequence());
         let map = self.inner.map();
         let (snapshots, env) = (self.inner.snapshots.all(), self.inner.shared.streams.env());
         let is_held = |_: &Sequence| !env.is_planted(PlantedBug::OnlyNewestVersions);
@@ -127,7 +124,7 @@ impl Replica {
             applied,
             sequence,
             snapshots,
-            hidden: self.inner.hidden.borrow().clone(),
+            hidden: self.inner.inherited.hidden(),
             whole,
             lost,
             losses,
@@ -245,7 +242,7 @@ impl ReplicaInner {
     fn planted_pin(&self, pin: &Pin) -> Option<PinId> {
         let env = self.shared.streams.env();
         if env.is_planted(PlantedBug::VersionsBeyondPin) {
-            let now = self.applied.borrow().sequence;
+            let now = self.applied.sequence();
             return Some(pin.map.pin_with(now, pin.snapshots.values().copied()));
         }
         let omits = env.is_planted(PlantedBug::PinWithoutSnapshots);

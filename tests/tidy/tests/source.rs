@@ -84,6 +84,26 @@ fn a_type_has_its_methods_in_few_files() {
 }
 
 #[test]
+fn the_parts_of_a_replica_keep_their_cells_private() {
+    let folders = ["raft-store/src/replica/", "raft-store/src/log/"];
+    let (mut open, mut seen) = (Vec::new(), 0);
+    for file in rust_files().iter().filter(|it| folders.iter().any(|at| it.path.starts_with(at))) {
+        for (number, line) in mask(&file.text).lines().enumerate() {
+            if line.contains("Cell<") && !line.contains("fn ") {
+                seen += 1;
+                // A tuple struct has its fields on the line of its name.
+                let fields = line.split_once("struct ").map_or(line, |(_, rest)| rest);
+                if words(fields, "pub").next().is_some() {
+                    open.push(format!("{}:{}", file.path, number + 1));
+                }
+            }
+        }
+    }
+    assert!(seen > 30, "only {seen} cells found: the search is broken");
+    assert_none("a part of a replica changes only by its own methods", open);
+}
+
+#[test]
 fn unsafe_stays_in_its_places() {
     let mut findings = Vec::new();
     for file in rust_files() {

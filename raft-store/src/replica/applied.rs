@@ -1,0 +1,162 @@
+//! How far a replica has applied its log, and the state of the layer above at that point. No I/O.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use ballast_block::{ReplicaId, Sequence};
+use bytes::Bytes;
+
+use crate::limits::TERM_EDGES_MAX;
+use crate::types::{LogId, StoredMembership};
+
+/// Returns the state of the layer above.
+pub(crate) type StateSource = Rc<dyn Fn() -> Bytes>;
+
+/// The point in the log that the map and the state of the layer above reflect.
+pub(crate) struct Applied {
+    id: Cell<Option<LogId>>,
+    sequence: Cell<Sequence>,
+    membership: RefCell<StoredMembership>,
+    /// The last entry of a term and the first of the next, oldest first. Only in memory.
+    term_edges: RefCell<Vec<[LogId; 2]>>,
+    source: RefCell<Option<StateSource>>,
+    /// The state from the checkpoint or the last install; empty if the layer above gave none.
+    restored: RefCell<Bytes>,
+    /// Nothing was applied since `restored` was set, so `source` may not have loaded it yet.
+    is_restored: Cell<bool>,
+}
+
+impl Applied {
+    /// Nothing is applied, and the volume begins at `sequence`.
+    pub fn new(sequence: Sequence) -> Self {
+        Self {
+            id: Cell::new(None),
+            sequence: Cell::new(sequence),
+            membership: RefCell::default(),
+            term_edges: RefCell::default(),
+            source: RefCell::new(None),
+            restored: RefCell::default(),
+            is_restored: Cell::new(true),
+        }
+    }
+
+    /// The last applied entry.
+    pub fn id(&self) -> Option<LogId> {
+        self.id.get()
+    }
+
+    /// The highest sequence applied so far.
+    pub fn sequence(&self) -> Sequence {
+        self.sequence.get()
+    }
+
+    /// The last applied membership.
+    pub fn membership(&self) -> StoredMembership {
+        self.membership.borrow().clone()
+    }
+
+    /// The voter of the last applied membership, if it has exactly one.
+    pub fn only_voter(&self) -> Option<ReplicaId> {
+        let membership = self.membership.borrow();
+        let mut voters = membership.voter_ids();
+        voters.next().filter(|_| voters.next().is_none()).map(ReplicaId)
+    }
+
+    /// The entries on both sides of the latest changes of term, oldest first.
+    pub fn term_edges(&self) -> Vec<LogId> {
+        self.term_edges.borrow().iter().flatten().copied().collect()
+    }
+
+    /// The state of the layer above as of [`Self::id`].
+    pub fn state(&self) -> Bytes {
+        match (self.is_restored.get(), &*self.source.borrow()) {
+            (false, Some(source)) => source(),
+            _ => self.restored.borrow().clone(),
+        }
+    }
+
+    /// Sets what supplies the state once an entry is applied, and returns what did so far.
+    pub fn replace_source(&self, source: Option<StateSource>) -> Option<StateSource> {
+        self.source.replace(source)
+    }
+
+    /// Jumps to the point of a checkpoint or an install.
+    pub fn restore(
+        &self,
+        id: Option<LogId>,
+        sequence: Sequence,
+        membership: StoredMembership,
+        state: Bytes,
+    ) {
+        self.id.set(id);
+        self.sequence.set(sequence);
+        self.membership.replace(membership);
+        self.restored.replace(state);
+        self.is_restored.set(true);
+    }
+
+    /// Notes the membership of the entry that is being applied.
+    pub fn note_membership(&self, membership: StoredMembership) {
+        self.membership.replace(membership);
+    }
+
+    /// Notes that `replica` has applied the entry `id`, which may have changed the sequence.
+    pub fn advance(&self, replica: ReplicaId, id: LogId, sequence: Option<Sequence>) {
+        let before = self.id.replace(Some(id));
+        assert!(
+            before.is_none_or(|before| before.index < id.index),
+            "{replica}: apply of {id} after {before:?}"
+        );
+        assert!(
+            self.source.borrow().is_some(),
+            "{replica}: apply before set_state_source: a checkpoint could not say what state \
+             belongs to it"
+        );
+        if let Some(last) = before.filter(|last| last.leader_id != id.leader_id) {
+            let mut edges = self.term_edges.borrow_mut();
+            if edges.len() == TERM_EDGES_MAX {
+                edges.remove(0);
+            }
+            edges.push([last, id]);
+        }
+        self.is_restored.set(false);
+        if let Some(sequence) = sequence {
+            assert!(sequence >= self.sequence.get(), "sequence goes back to {sequence}");
+            self.sequence.set(sequence);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+
+    fn with_source() -> Applied {
+        let applied = Applied::new(Sequence(0));
+        applied.replace_source(Some(Rc::new(|| Bytes::from("live"))));
+        applied
+    }
+
+    #[test]
+    fn a_restored_state_counts_until_the_next_entry() {
+        let applied = with_source();
+        applied.advance(ReplicaId(1), log_id(1, 0), Some(Sequence(1)));
+        let members = StoredMembership::default();
+        applied.restore(Some(log_id(2, 9)), Sequence(7), members, Bytes::from("installed"));
+        assert_eq!(applied.state(), "installed");
+        applied.advance(ReplicaId(1), log_id(2, 10), None);
+        assert_eq!((applied.state(), applied.sequence()), (Bytes::from("live"), Sequence(7)));
+    }
+
+    #[test]
+    fn only_the_latest_changes_of_term_are_kept() {
+        let (applied, terms) = (with_source(), TERM_EDGES_MAX as u64 + 2);
+        for index in 0..2 * terms {
+            applied.advance(ReplicaId(1), log_id(index / 2, index), None);
+        }
+        let edges = applied.term_edges();
+        assert_eq!(edges.len(), 2 * TERM_EDGES_MAX);
+        assert_eq!(edges[..2], [log_id(1, 3), log_id(2, 4)]);
+    }
+}
