@@ -12,7 +12,7 @@ of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conf
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
     case $1 in
-        docs/guide/*) echo processes faults csi guest sources packages kubernetes kubernetes-faults "${of_operator[@]}" ;;
+        docs/guide/*) slices_for_page "$(basename "$1" .md)" ;;
         *.md) ;;
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
         crates/attach/* | crates/kubernetes/* | csi-shim/*) echo csi guest "${of_kubernetes[@]}" ;;
@@ -43,12 +43,21 @@ slices_for() {
     esac
 }
 
+# slices_for_page NAME: the slices of the tests that read this page of the guide. `sources` takes its pages from a list.
+slices_for_page() {
+    local reader
+    echo sources
+    while IFS= read -r reader; do
+        slices_for "$reader"
+    done < <(grep -rlzsP --include='*.rs' "Section::\w+\(\s*\"\Q$1\E\"|\"docs/guide/\Q$1\E\.md" tests/e2e)
+}
+
 # slices_since COMMIT: for all files that differ from it, committed or not; one a line, in the order of `slices`.
 slices_since() {
     local base path wanted=' ' slice
     base=$(git merge-base "$1" HEAD 2>/dev/null) || return
     while IFS= read -r -d '' path; do
-        wanted+="$(slices_for "$path") "
+        wanted+="$(slices_for "$path" | tr '\n' ' ')"
     done < <(git diff -z --name-only --no-renames "$base" && git ls-files -z --others --exclude-standard)
     for slice in "${slices[@]}"; do [[ $wanted != *" $slice "* ]] || echo "$slice"; done
 }

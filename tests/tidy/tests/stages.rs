@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ballast_tidy::{root, table};
+use ballast_tidy::{root, rust_files, table};
 
 struct Copy(PathBuf);
 
@@ -111,6 +111,29 @@ fn passed_failed_and_skipped_tests_are_counted() {
 fn a_mistyped_name_is_an_error() {
     let (passed, output) = Copy::new("mistyped", "true").test("units");
     assert!(!passed && output.contains("there is no stage or slice units"), "{output}");
+}
+
+#[test]
+fn a_page_of_the_guide_calls_for_the_slices_that_read_it() {
+    let copy = Copy::new("page", "true");
+    copy.write("tests/e2e/tests/vm/boot.rs", "Section::of(\n    \"boot\", \"Units\")");
+    copy.write("tests/e2e/tests/package.rs", "read(\"docs/guide/boot.md\")");
+    copy.commit();
+    copy.write("docs/guide/unread.md", "");
+    assert_eq!(copy.list(&["changed", "HEAD"]), ["sources"]);
+    copy.write("docs/guide/boot.md", "");
+    assert_eq!(copy.list(&["changed", "HEAD"]), ["guest", "sources", "packages"]);
+}
+
+/// `scripts/testing/slices.sh` finds the readers of a page by its name.
+#[test]
+fn tests_name_their_pages_of_the_guide_literally() {
+    for file in rust_files().iter().filter(|file| file.path.starts_with("tests/e2e/")) {
+        for call in ["Section::of(", "Section::for_kubernetes("] {
+            let is_literal = |rest: &str| rest.trim_start().starts_with('"');
+            assert!(file.text.split(call).skip(1).all(is_literal), "{}: {call}", file.path);
+        }
+    }
 }
 
 #[test]
