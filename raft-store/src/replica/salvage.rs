@@ -64,8 +64,11 @@ impl Replica {
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Salvaged>, MapError> {
-        let (unknown, is_in_doubt) =
+        let (mut unknown, is_in_doubt) =
             (self.inner.unknown_in(at, range).await?, !self.tolerated().is_empty());
+        if unknown.iter().flatten().any(|loss| loss.before.is_some()) {
+            self.keep_replaced_later(at, range, &mut unknown).await?;
+        }
         let (mut parts, mut start) = (Vec::new(), range.start);
         for alike in unknown.chunk_by(|one, next| one == next) {
             let blocks = BlockRange::new(start, alike.len() as u32);
@@ -84,6 +87,30 @@ impl Replica {
             }
         }
         Ok(parts)
+    }
+
+    /// Marks as worth salvaging the versions that a snapshot may have shared with the head until
+    /// after its history was lost. The map keeps no proof of that, so they stay doubtful.
+    async fn keep_replaced_later(
+        &self,
+        at: Option<Sequence>,
+        range: BlockRange,
+        unknown: &mut [Option<Loss>],
+    ) -> Result<(), MapError> {
+        let shown = self.inner.map().sequences(at, range).await?;
+        let newest = self.inner.map().sequences(None, range).await?;
+        for run in self.inner.lookup_unchecked(None, range).await? {
+            // The sequence of a hole proves nothing: a merge drops a trim of a trimmed block.
+            let is_hole = !matches!(run.what, RunContent::Data { .. });
+            let first = (run.start - range.start) as usize;
+            for nth in (first..first + run.count as usize).filter(|&nth| shown[nth] != Sequence(0))
+            {
+                if let Some(loss) = &mut unknown[nth] {
+                    loss.is_recent |= loss.before.is_some_and(|end| is_hole || newest[nth] > end);
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn salvage_base(&self, range: BlockRange) -> Vec<Salvaged> {

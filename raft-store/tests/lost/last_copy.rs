@@ -194,6 +194,64 @@ fn a_lost_page_of_history_takes_no_block_that_could_be_read_without_it() {
     });
 }
 
+/// The lost page has the versions of blocks 10 and 200 that the second snapshot shows.
+#[test]
+fn an_export_keeps_a_snapshots_blocks_that_were_overwritten_after_its_history_was_damaged() {
+    run(async {
+        let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
+        let both = |at: u64| [write(at, 10, blocks(1, at)), write(at + 1, 200, blocks(1, at))];
+        let rounds =
+            [[write(0, 0, blocks(220, 1)), cut(1, 1)], both(2), [cut(4, 2), cut(5, 3)], both(6)];
+        for entries in rounds {
+            entries.iter().for_each(|entry| expected.note(entry));
+            node.take(&entries).await;
+            node.pool.quiesce_maps().await.unwrap();
+            node.pool.checkpoint().await.unwrap();
+        }
+        let node = Node::on(without_newest_history(&node).await).await;
+        node.take(&[write(8, 0, blocks(10, 8)), write(9, 11, blocks(189, 9))]).await;
+        let node = after_a_run(node.env.image(&path())).await;
+        let exported = export_view(node.replica(), Some(snapshot(2))).await;
+        for (block, &right) in expected.ever[&snapshot(2)].iter().enumerate().take(220) {
+            let wanted = match block {
+                // Not the older version that the first snapshot shows.
+                10 | 200 => (None, false),
+                _ => (Some(right), !(10..200).contains(&block)),
+            };
+            assert_eq!(exported[block], wanted, "block {block}");
+        }
+    });
+}
+
+/// The merge drops the second trim, so the block no longer looks replaced after the loss.
+#[test]
+fn a_merge_takes_no_trimmed_block_from_the_export_of_a_damaged_history() {
+    run(async {
+        let node = Node::new().await;
+        let around = [write(3, 0, blocks(1, 3)), write(4, 2, blocks(1, 4))];
+        for entries in [&[write(0, 0, blocks(3, 1)), cut(1, 1)][..], &[trim(2, 1, 1)], &around] {
+            node.take(entries).await;
+            node.pool.quiesce_maps().await.unwrap();
+            node.pool.checkpoint().await.unwrap();
+        }
+        node.take(&[trim(5, 1, 1)]).await;
+        let image = without_newest_history(&node).await;
+        let before = export(&image).await[1][1];
+        let after = export(&after_a_run(image).await.env.image(&path())).await[1][1];
+        assert_eq!([before, after], [(Some((1 << 16) + 1), false); 2]);
+    });
+}
+
+/// The node's pool at the newest level, with its newest page of history damaged.
+async fn without_newest_history(node: &Node) -> Image {
+    node.pool.raise_level(Level::NEWEST).await.unwrap();
+    let mut image = node.env.image(&path());
+    let is_history = |offset: &u64| image.block(offset / BLOCK_SIZE as u64)[4] == 3;
+    let newest = pages_of(&image).await.into_iter().rfind(is_history).unwrap();
+    rot(&mut image, newest);
+    image
+}
+
 /// Its blocks have the headers of moves, for which a map searches that has lost a page of changes.
 #[test]
 fn a_full_copy_that_breaks_off_takes_no_block_of_a_damaged_map_with_it() {
