@@ -25,10 +25,10 @@ use ballast_extent_map::{
 use crate::limits::LOST_TRIM_BLOCKS_MAX;
 use crate::pool::shared::{Shared, count};
 use crate::pool::unused_maps::Owns;
-use crate::replica::Replica;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::saved::ReplicaV1;
 use crate::replica::staged::ResyncState;
+use crate::replica::{ReadError, Replica};
 
 /// Every block of any volume.
 const ALL: Range<u64> = 0..u64::MAX;
@@ -102,6 +102,24 @@ impl Replica {
         let mut lost = self.inner.losses.all();
         lost.keep_those_of(None);
         Some(lost).filter(|lost| !lost.is_empty())
+    }
+
+    /// Checks that the snapshot at `at` has lost none of `blocks`.
+    ///
+    /// # Errors
+    /// [`ReadError::MapLost`], or as [`Self::read`].
+    pub async fn check_snapshot_map(
+        &self,
+        at: Sequence,
+        blocks: Range<u64>,
+    ) -> Result<(), ReadError> {
+        for (run, _) in self.inner.losses.of(Some(at), blocks) {
+            for start in run.clone().step_by(RANGE_BLOCKS as usize) {
+                let count = (run.end - start).min(RANGE_BLOCKS) as u32;
+                self.inner.check_rewritten(Some(at), BlockRange::new(start, count)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Ends the head's loss where hosts have rewritten all of it, from the start of each run on.

@@ -165,7 +165,7 @@ impl ReplicaInner {
     }
 
     /// Fails unless every lost block of `range` was written again.
-    async fn check_rewritten(
+    pub(super) async fn check_rewritten(
         &self,
         at: Option<Sequence>,
         range: BlockRange,

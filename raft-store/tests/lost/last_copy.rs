@@ -361,3 +361,21 @@ fn a_loss_ends_when_its_blocks_are_rewritten_and_the_snapshots_are_deleted() {
         assert_eq!(node.pool.count_live().await.unwrap(), Some((needed, needed)));
     });
 }
+
+/// The loss ends for the head only after the cut, and so still names the snapshot.
+#[test]
+fn a_snapshot_of_rewritten_blocks_has_a_whole_map() {
+    run(async {
+        let (node, _) = without_heads(&[1]).await;
+        let (replica, index) = (node.replica(), node.replica().applied().unwrap().index);
+        node.take(&[write(index + 1, 256, blocks(256, 98)), cut(index + 2, 4)]).await;
+        let at = replica.applied_sequence();
+        node.take(&[write(index + 3, 0, blocks(1, 99))]).await;
+        replica.end_rewritten_losses(BLOCKS).await;
+        assert!(replica.lost().unwrap().runs().all(|(_, loss)| loss.concerns(Some(at))));
+        replica.check_snapshot_map(at, 0..BLOCKS).await.unwrap();
+        let older = replica.snapshots()[&snapshot(3)];
+        let lost = replica.check_snapshot_map(older, 0..BLOCKS).await;
+        assert!(matches!(lost, Err(ReadError::MapLost(_))), "{lost:?}");
+    });
+}

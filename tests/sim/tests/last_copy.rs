@@ -199,18 +199,55 @@ fn no_flatten_cuts_off_the_base_under_blocks_that_an_only_copy_has_lost() {
     });
 }
 
+async fn snapshots_are_verified_without_a_page_of_history(scene: Scene) {
+    let writer = written(&scene).await;
+    let older = scene.snapshot().await.name.clone();
+    write_blocks(&writer, 0..64).await;
+    let newer = scene.snapshot().await.name.clone();
+    scene.level().await;
+    for id in scene.nodes() {
+        save(&scene, id).await;
+    }
+    purge_logs(&scene).await;
+    scene.nodes().into_iter().for_each(|id| damage(&scene, id, PageKind::History, |_| true));
+    scene.heal();
+    let all_serve = || scene.nodes().into_iter().all(|id| scene.is_ready(id));
+    scene.until("they serve", || all_serve() && scene.leader().is_some()).await;
+    let verify = async |name: &String| {
+        let name = name.clone();
+        scene.ask(N1, |node| async move { node.admin().verify_snapshot(&name, 0).await }).await
+    };
+    // The first run meets the page, and abandons it.
+    for _ in 0..2 {
+        let refusal = verify(&older).await.unwrap_err().to_string();
+        assert!(refusal.contains("lost"), "{refusal}");
+    }
+    verify(&newer).await.unwrap();
+}
+
+#[test]
+fn a_snapshot_that_has_lost_a_page_of_history_is_never_verified() {
+    for sizes in [only_copy(), sizes()] {
+        play(0, sizes, None, snapshots_are_verified_without_a_page_of_history);
+    }
+}
+
 /// Has every node lose the second page of its maps.
 async fn lose_one_page_everywhere(scene: &Scene) {
     scene.level().await;
-    for id in [N1, N2, N3] {
+    lose_second_page(scene, &[N1, N2, N3]).await;
+}
+
+pub async fn lose_second_page(scene: &Scene, nodes: &[NodeId]) {
+    for &id in nodes {
         save(scene, id).await;
     }
     purge_logs(scene).await;
-    for id in [N1, N2, N3] {
+    for &id in nodes {
         damage(scene, id, PageKind::Head, |number| number == 1);
     }
     scene.heal();
-    for id in [N1, N2, N3] {
+    for &id in nodes {
         meet_damage(scene, id).await;
     }
     scene.until("it serves", || scene.is_ready(N1) && scene.leader().is_some()).await;

@@ -53,6 +53,16 @@ pub(crate) struct StretchAskV1 {
     /// Whether the replica must also read the range from disk and repair any damage.
     #[prost(bool, tag = "4")]
     pub(crate) reads: bool,
+    /// The sequence of a snapshot whose map of the range must be whole. Older versions ignore it.
+    #[prost(uint64, optional, tag = "40")]
+    pub(crate) snapshot: Option<u64>,
+}
+
+impl StretchAskV1 {
+    /// Asks for the versions in `blocks`, and reads nothing.
+    pub(crate) fn of(blocks: Range<u64>) -> Self {
+        Self { from: blocks.start, end: blocks.end, ..Self::default() }
+    }
 }
 
 impl Call for StretchAskV1 {
@@ -130,6 +140,11 @@ impl Repair {
             }
             false => (replica.written(ask.from, ask.end).await.map_err(refused)?, None),
         };
+        if let Some(at) = ask.snapshot {
+            // A page of history that was abandoned earlier is not there to be read.
+            let checked = replica.check_snapshot_map(Sequence(at), ask.from..stretch.next);
+            checked.await.map_err(refused)?;
+        }
         let applied = stretch.applied.ok_or_else(|| refused(CompareError::Resyncing))?;
         let written = stretch.written.into_iter().map(|it| ChangeV1 {
             branch: ONLY_BRANCH,
@@ -245,23 +260,22 @@ pub(crate) struct Compared {
     pub(crate) unrepaired: Vec<(u64, Sequence)>,
 }
 
-/// Compares `before`, a sample of `mine` starting at block `from`, with another replica. With
-/// `reads`, that replica also reads the blocks from disk.
+/// Compares `before`, the reply of `mine` to `asked`, with another replica, which is asked the
+/// same.
 pub(crate) async fn with(
     repair: &Repair,
     group_id: GroupId,
-    (mine, from, before): (Member, u64, &Stretch),
+    (mine, asked, before): (Member, StretchAskV1, &Stretch),
     other: Member,
-    reads: bool,
 ) -> Result<Compared, CompareError> {
     let known = before.applied.ok_or(CompareError::Resyncing)?;
-    let (mut compared, mut at) = (Compared::default(), from);
+    let (mut compared, mut at) = (Compared::default(), asked.from);
     while at < before.next && compared.blocks.len() < SCRUB_FINDINGS_MAX {
-        let wanted = StretchAskV1 { from: at, end: before.next, applied: known.0, reads };
+        let wanted = StretchAskV1 { from: at, end: before.next, applied: known.0, ..asked };
         let said = ask(repair, group_id, other, wanted).await?;
         let (theirs, mut end) = (said.stretch(), said.next);
         if !differing(before, &theirs, before, &(at..end)).is_empty() {
-            let again = StretchAskV1 { from: at, end, applied: said.applied, reads: false };
+            let again = StretchAskV1 { applied: said.applied, ..StretchAskV1::of(at..end) };
             let after = ask(repair, group_id, mine, again).await?.stretch();
             end = end.min(after.next);
             compared.blocks.extend(differing(before, &theirs, &after, &(at..end)));
@@ -309,7 +323,7 @@ pub struct Difference {
 
 /// Collects every replica's version of a block, and logs them as an error.
 pub(crate) async fn evidence(repair: &Repair, group_id: GroupId, block: u64) -> Difference {
-    let wanted = StretchAskV1 { from: block, end: block + 1, applied: 0, reads: false };
+    let wanted = StretchAskV1::of(block..block + 1);
     let mut sides = Vec::new();
     for (node, replica) in members(repair, group_id) {
         let said = ask(repair, group_id, (node, replica), wanted).await;

@@ -19,7 +19,7 @@ use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{ReadError, Replica, Stretch};
 
 use super::Repair;
-use super::compare::{self, CompareError};
+use super::compare::{self, CompareError, StretchAskV1};
 use crate::counter::add;
 use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN, SCRUB_FINDINGS_MAX};
 
@@ -181,9 +181,9 @@ async fn compare_with_next(
     let Some((mine, others)) = members.split_first().filter(|_| own.is_some()) else {
         return Ok(None);
     };
-    let mut outcome = Ok(None);
+    let (asked, mut outcome) = (StretchAskV1::of(from..stretch.next), Ok(None));
     for &other in others {
-        match compare::with(repair, group_id, (*mine, from, stretch), other, false).await {
+        match compare::with(repair, group_id, (*mine, asked, stretch), other).await {
             Ok(compared) => return Ok(Some(compared.blocks)),
             Err(error) => outcome = Err(error),
         }

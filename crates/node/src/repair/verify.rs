@@ -108,8 +108,12 @@ impl Repair {
             let members = members_for(self, top, layer, &mut verified).await;
             let end = *end.get_or_insert_with(|| self.env.now().after(PIECE));
             let known = verified.unrepaired.clone();
+            // A clone may have overwritten what a base has lost, so those layers are read on.
+            let snapshot = layer.upto.filter(|_| first == 0).map(|at| at.0);
             while block < layer.blocks && !is_over(self, end, first + block > from, &verified) {
-                let Some(next) = stretch(self, layer, &members, block, &mut verified).await else {
+                let wanted =
+                    StretchAskV1 { reads: true, snapshot, ..StretchAskV1::of(block..layer.blocks) };
+                let Some(next) = stretch(self, layer, &members, wanted, &mut verified).await else {
                     return Err(verified.left_out.into_values().collect::<Vec<_>>().join("; "));
                 };
                 block = next;
@@ -187,7 +191,7 @@ async fn forget_replaced(
     for (node, block) in found {
         let members = compare::members(repair, top.group_id);
         let Some(&member) = members.iter().find(|it| it.0 == node) else { continue };
-        let wanted = StretchAskV1 { from: block, end: block + 1, applied: 0, reads: false };
+        let wanted = StretchAskV1::of(block..block + 1);
         let said = compare::ask(repair, top.group_id, member, wanted).await;
         let has = |it: &Written| (it.start..it.start + it.crcs.len() as u64).contains(&block);
         if said.is_ok_and(|said| said.stretch().written.iter().any(has)) {
@@ -232,11 +236,10 @@ async fn stretch(
     repair: &Repair,
     layer: &Layer,
     members: &[Member],
-    from: u64,
+    wanted: StretchAskV1,
     verified: &mut Verified,
 ) -> Option<u64> {
     let group_id = layer.group_id;
-    let wanted = StretchAskV1 { from, end: layer.blocks, applied: 0, reads: true };
     let mut others = members.iter().copied();
     let (mine, first) = loop {
         let member = others.next()?;
@@ -250,7 +253,7 @@ async fn stretch(
     let compared = others.map(|other| async move {
         let mut asks = 1;
         loop {
-            match compare::with(repair, group_id, (mine, from, before), other, true).await {
+            match compare::with(repair, group_id, (mine, wanted, before), other).await {
                 Err(error) if error.is_transient() && asks < ASKS => {
                     asks += 1;
                     repair.env.sleep(PAUSE).await;
