@@ -27,7 +27,8 @@ fn idle_connections_to_one_port_leave_health_and_administration_answered() {
     node.wait_printed("450 open files are allowed");
     let page = |name: &str| get(&format!("http://{metrics}/{name}")).map_or(0, |(code, _)| code);
     until("readiness", || (page("readyz") == 200).then_some(()));
-    for flooded in [grpc, metrics, nbd, nvme, peer] {
+    // The log limits repeated lines, so only the first listener is sure to have its warning.
+    for flooded in [metrics, grpc, nbd, nvme, peer] {
         let _idle: Vec<_> = (0..IDLE).map(|_| TcpStream::connect(flooded).unwrap()).collect();
         assert_eq!(page("healthz"), 200);
         let nodes = ask(format!("http://{grpc}"), async |mut admin| {
@@ -35,6 +36,9 @@ fn idle_connections_to_one_port_leave_health_and_administration_answered() {
         });
         assert_eq!(nodes[0].version, ballast_version::VERSION);
     }
+    // Otherwise health has waited until the idle connections timed out.
+    let made_room = |line: &str| line.contains("closing an idle one") && line.contains(metrics);
+    until("room is made", || node.printed().lines().any(made_room).then_some(()));
     assert!(!node.printed().contains("can't accept"), "{}", node.printed());
 
     let refusal = ask(format!("http://{grpc}"), async |mut admin| {

@@ -4,11 +4,13 @@ use std::path::Path;
 
 use crate::store::{self, Machine, append, blocks, descriptor, entry, read, write};
 use crate::support::{MemoryEnv, run};
-use ballast_block::{BLOCK_SIZE, ReplicaId};
+use ballast_block::{BLOCK_SIZE, Level, ReplicaId};
 use ballast_raft_store::entry::{Body, Command, Origin};
+use ballast_raft_store::limits::DROPPED_IDS_MAX;
 use ballast_raft_store::pool::{CreateReplicaError, Pool};
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{EntryPayload, Vote, log_id};
+use futures_util::future::join_all;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 const POOL: &str = "/pool";
@@ -178,5 +180,27 @@ fn a_pool_stops_with_its_last_handle_and_opens_again() {
         tokio::task::yield_now().await;
         let (pool, _) = store::open(&env, Path::new(POOL)).await.unwrap();
         assert_eq!(pool.replicas().len(), 1);
+    });
+}
+
+#[test]
+fn a_checkpoint_lists_a_bounded_number_of_dropped_ids_and_all_stay_refused() {
+    run(async {
+        let (env, pool, _machine) = fresh().await;
+        pool.raise_level(Level::NEWEST).await.unwrap();
+        for ids in Vec::from_iter(2..DROPPED_IDS_MAX as u64 + 66).chunks(32) {
+            let come_and_go = ids.iter().map(async |&id| {
+                pool.create_replica(descriptor(id)).await.unwrap();
+                pool.drop_replica(ReplicaId(id)).await.unwrap();
+            });
+            join_all(come_and_go).await;
+        }
+        pool.checkpoint().await.unwrap();
+        let path = Path::new(POOL);
+        let env = MemoryEnv::with_image(path, env.image(path));
+        let (pool, _) = store::open(&env, path).await.unwrap();
+        assert_eq!(pool.dropped().len(), DROPPED_IDS_MAX);
+        let oldest = pool.create_replica(descriptor(2)).await;
+        assert!(matches!(oldest, Err(CreateReplicaError::SeenBefore(_))));
     });
 }

@@ -6,8 +6,9 @@ use crate::store::{self, Machine, append, blocks, write};
 use crate::support::pool::path;
 use crate::support::{AsEnv, Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, BlockRange, Sequence};
+use ballast_env::entropy::Entropy;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
-use ballast_raft_store::salvage::SalvagedPool;
+use ballast_raft_store::salvage::{LogEnd, SalvagedPool};
 use ballast_raft_store::survey::{Kind, survey};
 use bytes::Bytes;
 use openraft::storage::RaftLogReader;
@@ -139,5 +140,33 @@ fn a_rotten_block_is_left_out_and_the_others_are_given() {
         let parts = seen(&salvaged(image).await[0]);
         assert_eq!((parts[2].0, &parts[2].1, parts[2].2), (1, &None, true));
         assert_eq!(parts[3].1, Some(blocks(4, 1).slice(3 * BLOCK_SIZE..)));
+    });
+}
+
+/// A new pool with so many writes, each in a batch of its own.
+async fn logged(env: MemoryEnv, writes: u64) -> Image {
+    store::format(&env, &path()).await;
+    let (pool, _) = store::open(&env, &path()).await.unwrap();
+    let replica = pool.create_replica(store::descriptor(1)).await.unwrap();
+    for index in 0..writes {
+        append(&replica, vec![write(index, 0, blocks(1, index))]).await.unwrap();
+    }
+    env.image(&path())
+}
+
+/// A wipe erases only the superblocks, and the new pool's log takes the same places.
+#[test]
+fn a_batch_of_an_earlier_pool_is_no_torn_end_of_the_log() {
+    run(async {
+        let other_id = MemoryEnv::default();
+        other_id.random_u64();
+        let (earlier, mut image) =
+            (logged(other_id, 3).await, logged(MemoryEnv::default(), 2).await);
+        let left: Vec<u64> = earlier.written_blocks().filter(|at| !image.is_written(*at)).collect();
+        assert_eq!(left.len(), 2, "a header and its payload");
+        left.into_iter().for_each(|at| image.set_block(at, &earlier.block(at)));
+        let env = MemoryEnv::with_image(&path(), image);
+        let pool = SalvagedPool::open(&env.as_env(), &path()).await.unwrap();
+        assert_eq!(pool.log_end(), LogEnd::Open);
     });
 }

@@ -179,6 +179,8 @@ fn a_deleted_volume_stays_headless_for_its_snapshots() {
     assert_eq!(asked(checked(&mut state, snapshot_of(headless.id, "s"))).phase, Ready);
 
     ready_volume(&mut state, "data", 2, 3);
+    let taken = refusal_of(&mut state, snapshot_of(volume_id(2), "s"));
+    assert!(taken.contains("an earlier, deleted "), "{taken}");
     checked(&mut state, delete(id));
     assert_eq!(volume(&state, 1).phase, VolumePhase::Deleting, "without a word from its group");
     remove(&mut state, 1);

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, Sequence, SnapshotId};
 use ballast_env::clock::Clock;
-use ballast_raft_store::replica::{ReadContent, ReadError, Replica, ResyncBase};
+use ballast_raft_store::replica::{InstallState, ReadContent, ReadError, Replica, ResyncBase};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::survey::{Kind, survey};
 use ballast_raft_store::types::Entry;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-use crate::store::node::{Node, trim};
+use crate::store::node::{Node, carry, trim};
 use crate::store::snapshots::{Expected, cut, delete, snapshot, words};
-use crate::store::{Machine, blocks, write};
+use crate::store::{self, Machine, append, blocks, descriptor, write};
 use crate::support::pool::path;
 use crate::support::{AsEnv, Image, MemoryEnv, run};
 
@@ -279,6 +279,82 @@ fn a_full_copy_that_breaks_off_takes_no_block_of_a_damaged_map_with_it() {
             }
             assert_eq!(live[0], live[1], "page at {offset}");
         }
+    });
+}
+
+#[test]
+fn a_damaged_install_record_leaves_the_old_map_to_an_export() {
+    run(async {
+        let (sender, node) = (Node::new().await, Node::new().await);
+        let entries = [write(0, 0, blocks(1, 1)), write(1, 1, blocks(1, 2))];
+        sender.take(&entries).await;
+        node.take(&entries[..1]).await;
+        node.pool.raise_level(Level::NEWEST).await.unwrap();
+        node.pool.checkpoint().await.unwrap();
+        let resync = node.replica().resync(ResyncBase::Empty).await.unwrap();
+        carry(&sender.replica().pin(), &resync).await;
+        let state = vec![7; 3 * BLOCK_SIZE].into();
+        resync.install(InstallState { state, ..sender.install_state() }).await.unwrap();
+        // A later batch proves that the record was once whole.
+        append(node.replica(), vec![write(2, 2, blocks(1, 3))]).await.unwrap();
+        let mut image = node.env.image(&path());
+        let of_state = |at: &u64| image.block(*at) == [7; BLOCK_SIZE];
+        let place = image.written_blocks().find(of_state).unwrap();
+        image.rot(place, 40);
+
+        let env = MemoryEnv::with_image(&path(), image);
+        let (pool, report) = store::open(&env, &path()).await.unwrap();
+        assert_eq!(report.suspects, [ReplicaId(1)]);
+        pool.checkpoint().await.unwrap();
+        pool.reclaim().await.unwrap();
+        let env = MemoryEnv::with_image(&path(), env.image(&path()));
+        let salvaged = SalvagedPool::open(&env.as_env(), &path()).await.unwrap();
+        let exported = export_view(&salvaged.replicas()[0], None).await;
+        assert_eq!(exported[0], (Some(1 << 16), false), "it is there, and in doubt");
+    });
+}
+
+/// Two replicas whose blocks were moved, and whose maps have lost those moves.
+async fn two_without_their_moves() -> Image {
+    let node = Node::new().await;
+    let second = node.pool.create_replica(descriptor(2)).await.unwrap();
+    let machines = [Machine::new(node.pool.clone(), second), node.machine.clone()];
+    for machine in &machines {
+        for entry in (0..6).map(|index| write(index, index * 256, blocks(200, index + 1))) {
+            append(&machine.replica, vec![entry.clone()]).await.unwrap();
+            machine.apply_one(entry);
+        }
+    }
+    node.pool.quiesce_maps().await.unwrap();
+    node.pool.checkpoint().await.unwrap();
+    for Machine { replica, .. } in &machines {
+        replica.log().purge(replica.applied().unwrap()).await.unwrap();
+    }
+    node.pool.clean().await.unwrap();
+    node.pool.checkpoint().await.unwrap();
+    node.pool.raise_level(Level::NEWEST).await.unwrap();
+    let mut image = node.env.image(&path());
+    for offset in pages_of(&image).await {
+        // docs/internals/extent-map.md, "Page header".
+        if image.block(offset / BLOCK_SIZE as u64)[4] == 5 {
+            rot(&mut image, offset);
+        }
+    }
+    image
+}
+
+#[test]
+fn a_replica_that_is_dropped_does_not_end_the_search_for_the_lost_moves_of_another() {
+    run(async {
+        let node = Node::on(two_without_their_moves().await).await;
+        assert!(node.pool.replicas().iter().all(|it| it.lost().is_some()));
+        node.env.disk.borrow_mut().read_stall = Some(Duration::from_secs(1));
+        node.env.sleep(Duration::from_millis(100)).await;
+        node.pool.drop_replica(ReplicaId(2)).await.unwrap();
+        node.env.disk.borrow_mut().read_stall = None;
+        node.env.sleep(Duration::from_secs(5)).await;
+        node.pool.reclaim().await.unwrap();
+        assert_eq!(node.pool.segments().live_payload(), 6 * 200, "moved blocks were freed");
     });
 }
 

@@ -106,6 +106,16 @@ mod long {
     }
 
     #[test]
+    fn the_pool_of_a_leader_that_has_just_died_is_replaced_without_force() {
+        let mut plain = Plain::running("replace-at-once", 3);
+        plain.create(1, "db", "3");
+        plain.say(1, "volume move-leader db --node host-3");
+        plain.wait_well(1, 3);
+        plain.kill(3);
+        assert!(!plain.json(1, "pool replace --node host-3 --yes")["replacement"].is_null());
+    }
+
+    #[test]
     fn status_leads_through_the_replacement_of_a_disk() {
         let mut plain = Plain::running("rebuild", 3);
         plain.create(1, "db", "3");

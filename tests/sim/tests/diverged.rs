@@ -7,8 +7,12 @@ use ballast_node::offline::recover::RecoverError;
 use ballast_sim::ballast::{Exported, POOL, Sizes};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
+use openraft::storage::RaftLogStorage;
 
 use crate::forgotten::{holds, writer_at_2};
+use crate::last_copy::lose_second_page;
+use crate::last_write::{LAST, tear_a_write};
+use crate::snapshots::write_blocks;
 use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
@@ -166,6 +170,46 @@ fn a_clone_is_served_without_its_diverged_base() {
         assert!(!scene.ask(N2, read).await, "node 2 reads through its diverged replica");
         scene.read_snapshot(&of_clone, N2).await;
         assert!(matches!(exported_from_2(&scene, BLOCKS).await, Exported::Doubtful(_)));
+    });
+}
+
+/// It gives its map to nobody, so a reader must not wait for it.
+#[test]
+fn a_page_that_only_a_diverged_replica_has_fails_reads() {
+    crate::snapshots::holds(async |scene| {
+        write_blocks(&writer_at_2(&scene).await, 256..512).await;
+        node_2_diverges(&scene, 0).await;
+        lose_second_page(&scene, &[N1, N3]).await;
+        let host = scene.host();
+        host.attach(N1).await;
+        let read = host.read(BlockRange::new(300, 1)).within(10_000).await;
+        assert_eq!(read, Some(None), "it must fail, not wait");
+    });
+}
+
+/// Node 2 has applied another entry at the index of the torn one, and purged it.
+#[test]
+fn a_diverged_replica_calls_no_torn_write_committed() {
+    holds(async |scene| {
+        let id = scene.replica(N2);
+        let (writer, _) = node_2_diverges(&scene, 0).await;
+        let purged = scene.ask(N2, move |node| async move {
+            let replica = node.pool().replica(id).expect("it is kept");
+            let applied = replica.applied().expect("it has applied writes");
+            node.pool().checkpoint().await.unwrap();
+            replica.log().purge(applied).await.unwrap();
+            applied.index
+        });
+        let purged = purged.await;
+        scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
+        scene.world.sleep_ms(300).await;
+        assert!(scene.last_index(N1) < purged);
+        tear_a_write(&scene, &writer, &[N1, N3]).await;
+        scene.start_node(N1);
+        scene.start_node(N3);
+        let host = scene.host();
+        host.attach(N1).await;
+        assert!(host.read(LAST).within(10_000).await.flatten().is_some());
     });
 }
 

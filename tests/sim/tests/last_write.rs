@@ -24,7 +24,7 @@ const SEEDS: u64 = 3;
 const BLOCK: usize = 4096;
 
 /// The range of the last write.
-const LAST: BlockRange = BlockRange { start: 100, count: 4 };
+pub const LAST: BlockRange = BlockRange { start: 100, count: 4 };
 const OTHER: BlockRange = BlockRange { start: 0, count: 4 };
 
 /// A writer at node 2, which leads.
@@ -133,27 +133,32 @@ fn a_replica_in_doubt_asks_the_members_that_came_while_it_was_away() {
     });
 }
 
-/// All nodes lose power during a write. Each keeps the header but not the payload.
-async fn torn_everywhere(scene: Scene, away: Option<NodeId>) {
-    let writer = writer_at_2(&scene).await;
-    let before = [N1, N2, N3].map(|id| (id, image(&scene, id)));
-    let (host, index) = (writer.id().0, scene.last_index(N2));
+/// The `nodes` lose power during a write through the leader. Each keeps the header but not the
+/// payload.
+pub async fn tear_a_write(scene: &Scene, writer: &ScriptHost, nodes: &[NodeId]) {
+    let leader = scene.leader().expect("it serves the writer");
+    let before = Vec::from_iter(nodes.iter().map(|&id| (id, image(scene, id))));
+    let (host, index) = (writer.id().0, scene.last_index(leader));
     let unanswered = writer.write(LAST);
-    scene.until("it is under way", || scene.last_index(N2) > index).await;
+    scene.until("it is under way", || scene.last_index(leader) > index).await;
     // The host never receives the acknowledgement, so the write may be lost.
-    scene.set_cut(&[(N2.0, host)], true);
+    scene.set_cut(&[(leader.0, host)], true);
     let everywhere = || {
         let mut nodes = before.iter();
-        nodes.all(|(id, before)| payload(&scene, *id, before).len() == LAST.count as usize)
+        nodes.all(|(id, before)| payload(scene, *id, before).len() == LAST.count as usize)
     };
     scene.until("all have it", everywhere).await;
     assert!(!unanswered.is_answered());
     // Kill the host, or the reply would arrive once the link is healed.
     scene.machine(writer.id()).crash(Crash::Kill);
-    lose_power(&scene, &[N1, N2, N3]);
+    lose_power(scene, nodes);
     for (id, before) in &before {
-        rot(&scene, *id, before);
+        rot(scene, *id, before);
     }
+}
+
+async fn torn_everywhere(scene: Scene, away: Option<NodeId>) {
+    tear_a_write(&scene, &writer_at_2(&scene).await, &[N1, N2, N3]).await;
     for id in [N1, N2, N3].into_iter().filter(|id| Some(*id) != away) {
         scene.start_node(id);
     }

@@ -153,7 +153,7 @@ fn newest(scene: &Scene, at: NodeId) -> Option<(Epoch, String)> {
 }
 
 /// The node that leads the cluster group.
-async fn cluster_leader(scene: &Scene) -> NodeId {
+pub async fn cluster_leader(scene: &Scene) -> NodeId {
     let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let leads = |one: &&NodeId| {
         let mut replicas = reports[*one].replicas.iter();

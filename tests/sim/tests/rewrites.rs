@@ -142,6 +142,22 @@ fn a_recovery_names_a_clone_that_missed_its_flatten_and_has_lost_its_base() {
 }
 
 #[test]
+fn the_plan_of_a_recovery_tells_a_deleted_volume_from_its_restore() {
+    holds(async |scene: Scene| {
+        write_blocks(&writer(&scene, N2).await, 0..8).await;
+        let base = scene.snapshot().await;
+        scene.clone_of(&base).await;
+        scene.delete_volume(&base.source).await;
+        let is_headless = |state: &ClusterState| state.volumes().any(|it| it.headless);
+        until_all(&scene, "all know", is_headless).await;
+        scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+        let plan = scene.recover(N1, &[N2, N3]).await.expect("it is left");
+        let marked = Vec::from_iter(plan.groups.iter().map(|it| it.name.ends_with(" (deleted)")));
+        assert_eq!(marked, [false, true, false]);
+    });
+}
+
+#[test]
 fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
     holds(async |scene: Scene| {
         let source = CloneSource::Volume(scene.source().id.to_string());
@@ -160,8 +176,10 @@ fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
 }
 
 mod long {
-    use ballast_cluster::Pool;
-    use ballast_node::admin::RollbackAsk;
+    use ballast_block::limits::CLONE_DEPTH_MAX;
+    use ballast_cluster::{LeaseMode, Pool};
+    use ballast_node::admin::{LeaseAsk, RollbackAsk};
+    use ballast_node::node::Node;
     use ballast_sim::ballast::{Exported, POOL, Sizes};
     use ballast_sim::scene::play;
 
@@ -406,6 +424,23 @@ mod long {
     }
 
     #[test]
+    fn the_last_report_of_a_dead_node_refuses_no_snapshot() {
+        play(0, small_pools().with_snapshots(true), None, async |scene: Scene| {
+            let writer = writer(&scene, N1).await;
+            let end = scene.node(N1).pool().space().capacity * 90 / 100 / 4096;
+            write_blocks(&writer, 0..end).await;
+            let is_tight = |it: &Pool| it.space.used_bytes > it.space.capacity_bytes * 86 / 100;
+            until_all(&scene, "the pools report", |state| state.pools().all(is_tight)).await;
+            scene.machine(N3).crash(Crash::PowerLoss);
+            must_trim(&writer, 0..end / 2).await;
+            let only_3 =
+                |state: &ClusterState| state.pools().all(|it| is_tight(it) == (it.node == N3));
+            until_all(&scene, "the living pools report", only_3).await;
+            scene.snapshot().await;
+        });
+    }
+
+    #[test]
     fn deleted_clones_and_their_source_leave_the_living_pools_while_a_node_is_dead() {
         holds(async |scene: Scene| {
             let (_, base) = written_clone(&scene).await;
@@ -419,6 +454,70 @@ mod long {
             until_all(&scene, "the living pools drop both", is_left).await;
             scene.start_node(N3);
             until_all(&scene, "all go", |state| state.volumes().count() == 0).await;
+        });
+    }
+
+    /// Whether a flatten of the current volume is asked for within many rounds.
+    async fn is_flattened_unasked(scene: &Scene) -> bool {
+        scene.world.sleep_ms(20_000).await;
+        let volume = scene.ballast.known_to(N1, scene.source().id).expect("it is not deleted");
+        volume.rewrites.flatten.is_some() || volume.rewrites.flattened.is_some()
+    }
+
+    /// A host mounts a file system with an open journal through such a copy.
+    #[test]
+    fn a_deep_copy_of_a_volume_that_is_only_read_is_not_flattened() {
+        play(0, crate::snapshots::sizes(), None, async |scene: Scene| {
+            write_blocks(&writer(&scene, N2).await, 0..8).await;
+            for _ in 1..CLONE_DEPTH_MAX {
+                scene.clone_of(&scene.snapshot().await).await;
+                // A clone without writes adds no depth.
+                write_blocks(&writer(&scene, N2).await, 0..1).await;
+            }
+            let (source, host) = (scene.source(), "reader");
+            let (id, mode) = (source.id, LeaseMode::Readers);
+            let (by_force, seen_revision) = (None, None);
+            let ask =
+                LeaseAsk { host: host.into(), mode, read_only: true, by_force, seen_revision };
+            let lease =
+                move |node: Node| async move { node.admin().acquire_lease_of(id, ask).await };
+            scene.ask(N1, lease).await.unwrap();
+            let copy =
+                scene.in_time("it is copied", scene.history().clone_volume(&source, 0)).await;
+            scene.use_volume(&copy.expect("nothing stands against a copy"));
+            assert!(!is_flattened_unasked(&scene).await);
+            let release = move |node: Node| async move {
+                node.admin().release_lease(&id.to_string(), host, None, None).await
+            };
+            assert_eq!(scene.ask(N1, release).await, Ok(true));
+            assert!(is_flattened_unasked(&scene).await);
+        });
+    }
+
+    /// The copy would take the pools from 77% to 91%, and the other clone keeps the base.
+    #[test]
+    fn only_the_last_clone_of_a_deleted_base_is_flattened_on_tight_pools() {
+        let sizes = Sizes { pool_bytes: 160 << 20, ..small_pools().with_snapshots(true) };
+        play(0, sizes, None, async |scene: Scene| {
+            let end = scene.node(N1).pool().space().capacity * 35 / 100 / 4096;
+            write_blocks(&writer(&scene, N1).await, 0..end).await;
+            let (base, mut clones) = (scene.snapshot().await, Vec::new());
+            for _ in 0..2 {
+                clones.push(scene.clone_of(&base).await);
+                write_blocks(&writer(&scene, N1).await, 0..end * 6 / 10).await;
+            }
+            let is_tight = |it: &Pool| it.space.used_bytes > it.space.capacity_bytes * 3 / 4;
+            until_all(&scene, "the pools report", |state| state.pools().all(is_tight)).await;
+            scene.delete_snapshot(&base).await;
+            scene.delete_volume(&base.source).await;
+            for clone in &clones {
+                scene.use_volume(clone);
+                assert!(!is_flattened_unasked(&scene).await);
+            }
+            scene.delete_volume(&clones[0]).await;
+            until_all(&scene, "the source goes", |state| state.volume(base.source.id).is_none())
+                .await;
+            scene.end().await;
         });
     }
 

@@ -9,9 +9,11 @@ use ballast_cluster::health::Role;
 use ballast_cluster::{Snapshot, SnapshotPhase, Volume};
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, READY_MAX};
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
+use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
 
+use crate::leases::cluster_leader;
 use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
@@ -125,10 +127,13 @@ async fn one_has_no_majority(scene: Scene) {
     snapshot_within(&scene, (N1, AT_ONCE), "well", "other").await.expect("it waits for nobody");
     delete(&scene, N1, "dropped").await;
     delete_volume(&scene, N1, "stuck").await;
+    let asked_at_ms = scene.node(N1).admin().find_snapshot("kept").unwrap().created_at_ms;
+    scene.world.sleep_ms(5_000).await;
 
     scene.heal();
     scene.until("it is cut", || phase(&scene, N1, "kept") == Some(SnapshotPhase::Ready)).await;
     let kept = snapshot_within(&scene, (N1, READY_MAX), "stuck", "kept").await.expect("a retry");
+    assert!(kept.created_at_ms >= asked_at_ms + 5_000, "it has the time of its request");
     let snapshots = || {
         scene.node(N1).volume_group(stuck.group_id).expect("it runs").state().snapshots().clone()
     };
@@ -271,4 +276,34 @@ async fn the_volume_goes_back(scene: Scene) {
 #[test]
 fn the_cluster_learns_the_snapshots_from_a_recovered_volume() {
     holds(Sizes { nodes: 5, ..Sizes::default() }, the_volume_goes_back);
+}
+
+/// The node that was asked for the lease is slow, and its caller has turned to another.
+#[test]
+fn a_late_request_does_not_bring_back_a_released_snapshot_lease() {
+    holds(Sizes::default(), async |scene: Scene| {
+        write(&scene).await;
+        snapshot(&scene, N1, "s").await;
+        let leader = cluster_leader(&scene).await;
+        let slow = if leader == N3 { N2 } else { N3 };
+        scene.until("it knows", || phase(&scene, slow, "s") == Some(SnapshotPhase::Ready)).await;
+        let link = Link { delay_min_ms: 500, delay_max_ms: 500, ..Link::default() };
+        scene.world.net().set_link(&scene.world, slow, leader, link);
+        let world = scene.world.clone();
+        let abandoned = scene.ask(slow, |node| async move {
+            tokio::select! {
+                biased;
+                _ = node.admin().acquire_snapshot_lease("s", "backup") => panic!("it is not late"),
+                () = world.sleep_ms(20) => {}
+            }
+        });
+        abandoned.await;
+        let released = scene.ask(leader, |node| async move {
+            node.admin().acquire_snapshot_lease("s", "backup").await?;
+            node.admin().release_snapshot_lease("s", "backup", None).await
+        });
+        assert_eq!(released.await, Ok(true));
+        scene.world.sleep_ms(2_000).await;
+        assert!(scene.node(leader).admin().find_snapshot("s").unwrap().leases.is_empty());
+    });
 }

@@ -4,8 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use ballast_api::v1::admin_server::Admin;
 use ballast_api::{Client, EndpointError, v1};
-use tonic::Code;
+use tonic::{Code, Request, Response, Status};
 
 use crate::ballastctl;
 use crate::fixture::Node;
@@ -178,4 +179,24 @@ fn endpoints() {
         assert_eq!(Client::new(["https://a:1"]).err(), Some(tls));
         assert_eq!(Client::new::<&str>([]).err(), Some(EndpointError::None));
     });
+}
+
+/// A node that has not joined yet.
+struct Joining;
+
+#[tonic::async_trait]
+impl Admin for Joining {
+    async fn get_status(
+        &self,
+        _: Request<v1::GetStatusRequest>,
+    ) -> Result<Response<v1::GetStatusResponse>, Status> {
+        let counts = Some(v1::Counts { nodes: 3, ..Default::default() });
+        Ok(Response::new(v1::GetStatusResponse { counts, ..Default::default() }))
+    }
+}
+
+#[test]
+fn the_status_of_a_joining_node_does_not_look_like_an_empty_cluster() {
+    let said = crate::done(&Node::serve(Joining), "status");
+    assert!(said.contains("this node has not joined yet") && !said.contains("0 of 3"), "{said}");
 }

@@ -284,3 +284,27 @@ fn a_node_without_clones_makes_no_empty_volume_instead() {
     assert!(refused.contains("ballastd is older than ballastctl"), "{refused}");
     assert_eq!(done(&node, "volume list").lines().count(), 1);
 }
+
+/// Has one volume for each phase of a rollback.
+struct RolledBack;
+
+#[tonic::async_trait]
+impl Admin for RolledBack {
+    async fn list_volumes(
+        &self,
+        _: Request<v1::ListVolumesRequest>,
+    ) -> Answer<v1::ListVolumesResponse> {
+        let volumes = [v1::RollbackPhase::Running, v1::RollbackPhase::Done].map(|phase| {
+            let rollback = Some(v1::Rollback { phase: phase.into(), ..Default::default() });
+            v1::Volume { rollback, ..db() }
+        });
+        Ok(Response::new(v1::ListVolumesResponse { volumes: volumes.into(), ..Default::default() }))
+    }
+}
+
+#[test]
+fn a_volume_is_not_listed_as_ready_while_it_is_rolled_back() {
+    let list = done(&Node::serve(RolledBack), "volume list");
+    let rows: Vec<&str> = list.lines().skip(1).collect();
+    assert!(rows[0].contains(" rolling-back ") && rows[1].contains(" ready "), "{list}");
+}

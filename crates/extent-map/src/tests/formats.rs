@@ -11,7 +11,7 @@ use super::random::run;
 use crate::page::{Page, PageKind};
 use crate::place::Place;
 use crate::version::{TOMBSTONE, UNKNOWN_BRANCH, Version};
-use crate::{ExtentMap, MapError, PageCache, PageSubject, RunContent, directory, root};
+use crate::{ExtentMap, MapError, PageCache, PageIo, PageSubject, RunContent, directory, root};
 
 fn version(block: u8, sequence: u64, place: u64, crc: u32) -> Version {
     Version { sequence, place, crc, block }
@@ -264,8 +264,8 @@ fn a_page_with_another_branch_is_refused() {
     assert_eq!(directory::decode_leaf(0, &wrong, crc, &mut ranges), Err(UNKNOWN_BRANCH));
 }
 
-#[test]
-fn leaves_are_split() {
+/// The ranges of a leaf, with so much history that it takes four pages.
+fn long_leaf() -> Vec<directory::Range> {
     let mut ranges = vec![directory::Range::default(); directory::LEAF_RANGES];
     for (i, range) in ranges.iter_mut().enumerate() {
         let page = || Page::chunk(i as u32, &[version(1, 2, 3, 4)]);
@@ -274,6 +274,35 @@ fn leaves_are_split() {
         );
         range.newest = i as u64;
     }
+    ranges
+}
+
+#[test]
+fn a_damaged_page_of_a_split_leaf_loses_only_its_own_ranges() {
+    run(async {
+        let (disk, cache) = (Rc::new(Disk::default()), PageCache::new(1 << 20));
+        let empty = ExtentMap::new(disk.clone(), &cache);
+        let mut root =
+            root::Root::decode(&empty.write_frozen(empty.freeze()).await.unwrap()).unwrap();
+        let at = crate::PageAddress { offset: 1 << 50, length: 51 };
+        let pages = directory::encode_leaf(0, &long_leaf(), 0, false, |_| at);
+        let crc = |page: &Bytes| u32::from_le_bytes(page[..4].try_into().unwrap());
+        let mut ranges = vec![directory::Range::default(); directory::LEAF_RANGES];
+        let listed = directory::decode_leaf(0, &pages[1], crc(&pages[1]), &mut ranges).unwrap();
+        let stored = pages.iter().map(|page| (disk.append_page(page.clone()).unwrap(), crc(page)));
+        root.leaves = vec![(0, stored.collect())];
+        disk.pages.borrow_mut().remove(&root.leaves[0].1[1].0.offset);
+
+        let loaded = ExtentMap::load_partly(&root.encode(), disk, &cache, Sequence(300)).await;
+        let lost = Vec::from_iter(loaded.unwrap().1.lost.runs().map(|(blocks, _)| blocks));
+        let own = u64::from(*listed.start()) * 256..(u64::from(*listed.end()) + 1) * 256;
+        assert_eq!(lost, [own]);
+    });
+}
+
+#[test]
+fn leaves_are_split() {
+    let ranges = long_leaf();
     let at = crate::PageAddress { offset: 1 << 50, length: 51 };
     let pages = directory::encode_leaf(9, &ranges, 0, false, |_| at);
     assert_eq!(pages.len(), 4);

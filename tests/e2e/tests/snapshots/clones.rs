@@ -62,6 +62,8 @@ fn a_deleted_source_is_gone_for_users_and_says_what_stays() {
     assert!(said.contains("snapshots stay") && said.contains("child"), "{said}");
     assert_eq!(names(&cluster, "volume list", "volumes"), ["child", "demo", "grandchild"]);
     assert_refused(&cluster, "volume show source", "there is no volume");
+    let child = ctl(&cluster, "volume show child");
+    assert!(child.contains("of volume source (deleted)"), "{child}");
     assert_eq!(json(&cluster, &format!("volume show {id}"))["volume"]["phase"], "deleting");
     ctl(&cluster, &format!("volume verify {id}"));
     assert_refused(&cluster, &format!("volume attach {id} --host late"), "there is no volume");

@@ -204,3 +204,34 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
     }
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use ballast_raft_store::types::log_id;
+
+    use super::*;
+
+    #[test]
+    fn remarks_on_the_end_of_the_log_are_left_out_for_a_snapshot() {
+        let text_of = |snapshot| {
+            let volume = OfflineVolume {
+                name: "db".to_owned(),
+                size: 1 << 20,
+                snapshots: Default::default(),
+                last: Some(log_id(2, 9)),
+                committed: Some(log_id(2, 7)),
+                voted: 3,
+                rolling_back_to: None,
+                stopped: None,
+            };
+            let [node, replica, id] = ["node", "replica", "id"].map(str::to_owned);
+            let (doubts, gaps) = (Vec::new(), Vec::new());
+            Report { node, replica, id, volume, snapshot, doubts, has_open_end: false, gaps }
+                .text(Path::new("db.raw"))
+        };
+        let (head, snapshot) = (text_of(None), text_of(Some(SnapshotId::from_bytes([1; 16]))));
+        for remark in ["the last 2 may never have been answered", "a vote in term 3"] {
+            assert!(head.contains(remark) && !snapshot.contains(remark), "{head}{snapshot}");
+        }
+    }
+}
