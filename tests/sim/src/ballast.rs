@@ -76,7 +76,7 @@ struct Inner {
     running: RefCell<BTreeMap<(NodeId, ShardId), Node>>,
     /// Shards other than 0 that have exited while their process keeps running.
     ended: RefCell<BTreeSet<(NodeId, ShardId)>>,
-    /// Pools that were refused at a start because their checkpoint is damaged.
+    /// Pools that were refused at a start for a damaged checkpoint or two damaged superblocks.
     unusable: RefCell<BTreeSet<(NodeId, ShardId)>>,
     /// Pools that have applied a write which a crash tore: a read may meet it before it is
     /// repaired.

@@ -174,6 +174,24 @@ fn a_pool_whose_checkpoint_is_damaged_is_replaced_and_counted() {
     }
 }
 
+#[test]
+fn a_pool_whose_superblocks_are_both_damaged_is_replaced() {
+    holds(async |scene: Scene| {
+        let host = writer(&scene, FURTHER, N2).await;
+        scene.machine(N1).crash(Crash::PowerLoss);
+        // docs/internals/disk-format.md has their places.
+        for offset in [0, 64 << 10] {
+            assert!(scene.world.disk(N1).rot(&pool_of(FURTHER), offset));
+        }
+        scene.start_node(N1);
+        goes_on(&host, "the other two replicas").await;
+        scene.until("its first pool serves", || scene.serves(N1, FIRST)).await;
+        assert!(scene.ballast.replace_unusable_pools(&scene.world, N1).await);
+        scene.until("the new pool serves", || scene.serves(N1, FURTHER)).await;
+        scene.end().await;
+    });
+}
+
 /// Shard 0's pool is rolled back, so the cluster refuses the node. Its other shards have intact
 /// pools but get no more cluster updates, so they must not serve either.
 async fn a_first_pool_goes_back(scene: Scene) {

@@ -56,7 +56,11 @@ impl Ballast {
         let mut unusable = self.0.unusable.borrow_mut();
         match &started {
             Err(StartNodeError::OpenPool {
-                problem: OpenPoolError::Store(OpenStoreError::CheckpointDamaged { .. }),
+                problem:
+                    OpenPoolError::Store(
+                        OpenStoreError::CheckpointDamaged { .. }
+                        | OpenStoreError::SuperblocksDamaged { .. },
+                    ),
                 ..
             }) => unusable.insert((id, shard)),
             _ => unusable.remove(&(id, shard)),

@@ -24,8 +24,8 @@ impl Ballast {
         self.replace(world, id, shard, node.identity().pool).await
     }
 
-    /// Replaces the node's pools whose checkpoint is damaged, as their error tells an administrator
-    /// to. Returns whether any was replaced.
+    /// Replaces the node's pools that are too damaged to open, as their error tells an
+    /// administrator to. Returns whether any was replaced.
     pub async fn replace_unusable_pools(&self, world: &World, id: NodeId) -> bool {
         let (unusable, mut is_replaced) = (self.0.unusable.borrow().clone(), false);
         for shard in self.shards().filter(|shard| unusable.contains(&(id, *shard))) {
