@@ -344,6 +344,8 @@ fn scrubbing_repairs_damage_in_unread_data() {
 }
 
 mod long {
+    use ballast_e2e::cluster::MIB;
+
     use super::*;
 
     #[test]
@@ -368,6 +370,46 @@ mod long {
                 "{said}"
             );
         }
+    }
+
+    /// A stopped node whose only copy of `demo` has lost the page with the first MiB of the
+    /// snapshot `old`. The volume and the snapshot `new` don't need that page.
+    fn without_history(test: &str) -> Cluster {
+        let mut cluster = Cluster::with(test, &Options { nodes: 1, ..Options::volume(8) });
+        for (write, snapshot) in [("write -P 1 0 1M", "old"), ("write -P 2 0 1M", "new")] {
+            run("qemu-io", &["-f", "raw", "-c", write, &cluster.uri(1)]);
+            cluster.ballastctl(1, &["snapshot", "create", snapshot, "--volume", "demo"]);
+        }
+        let is_merged = || cluster.metric(1, "ballast_snapshot_held_bytes") == MIB;
+        wait::until_true("the history has the first version", 60, is_merged);
+        stop(&mut cluster, 1);
+        let pool = std::fs::File::open(pool_file(&cluster, 1)).unwrap();
+        let is_history = |place: &&Value| {
+            let mut kind = [0];
+            pool.read_exact_at(&mut kind, place["offset"].as_u64().unwrap() + 4).unwrap();
+            place["kind"] == "map-page" && kind == [3]
+        };
+        let places = places(&inspect(&cluster, 1, &["--payload", "--places"]).1);
+        damage(&cluster, 1, places.iter().find(is_history).expect("a page of history"));
+        cluster
+    }
+
+    #[test]
+    fn inspect_says_what_it_has_not_read() {
+        let cluster = without_history("damage-inspect");
+        let program = scratch::program("ballast-inspect").display().to_string();
+        let pool = pool_file(&cluster, 1).display().to_string();
+        let said = |arguments: &[&str]| {
+            let done = output(&program, arguments);
+            String::from_utf8([done.stdout, done.stderr].concat()).unwrap()
+        };
+        let brief = said(&[&pool]);
+        assert!(brief.contains("add --payload") && brief.ends_with(" 0 damaged\n"), "{brief}");
+        let full = said(&["--payload", &pool]);
+        assert!(full.contains("rest of this map was not read"), "{full}");
+        assert!(full.ends_with(" 1 damaged\n") && !full.contains("add --payload"), "{full}");
+        let refused = said(&["export", &pool, "old", &cluster.scratch.file("old.raw")]);
+        assert!(refused.contains("add --snapshot old"), "{refused}");
     }
 
     #[test]

@@ -145,7 +145,11 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
         found.retain(has_it);
     }
     let [copy] = found[..] else {
+        let is_snapshot = |copy: &Copy| copy.select_snapshot(Some(wanted)).is_ok();
         let problem = match found.len() {
+            0 if copies.iter().any(is_snapshot) => {
+                format!("{wanted:?} is a snapshot: name its volume, and add --snapshot {wanted}")
+            }
             0 => format!("no volume {wanted:?} here; the pool has"),
             _ => format!("{wanted:?} is not clear; give the id or the replica of one of"),
         };

@@ -10,12 +10,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ballast_env::linux::LinuxShard;
-use ballast_raft_store::survey::{Located, Survey, survey};
+use ballast_raft_store::survey::{Kind, Located, Survey, survey};
 use clap::{Parser, Subcommand};
 use serde_json::{Value, json};
 
-/// Looks at a pool that no node uses now: superblocks, checkpoint, log, maps. Writes nothing.
-/// Ends with 0 if all is whole, 2 if something is damaged, 1 if the pool can't be opened at all.
+/// Looks at a pool that no node uses now: superblocks, checkpoint, log, and the directories of the
+/// maps. Writes nothing. Ends with 0 if that is whole, 2 if something is damaged, 1 if the pool
+/// can't be opened at all.
 #[derive(Debug, Parser)]
 #[command(
     name = "ballast-inspect",
@@ -43,7 +44,7 @@ struct Look {
     /// The pool: a file, partition or disk
     #[arg(required = true)]
     pool: Option<PathBuf>,
-    /// Read everything that the extent maps refer to, too
+    /// Also read all pages of the extent maps, and the data that they refer to
     #[arg(long)]
     payload: bool,
     /// List every place, not only what is damaged
@@ -125,16 +126,16 @@ fn print(out: &mut impl Write, cli: &Look, survey: &Survey) -> io::Result<()> {
     }
     for it in shown {
         let state = if it.whole { "whole" } else { "DAMAGED" };
-        writeln!(
-            out,
-            "{state:8} {:18} {} {} bytes at {} ({})",
-            it.kind.name(),
-            it.replica,
-            it.bytes,
-            it.offset,
-            it.detail
-        )?;
+        // A page that ends the walk through a map has its place only in the details.
+        let place = match (it.kind, it.bytes) {
+            (Kind::MapPage, 0) => "the rest of this map was not read".to_owned(),
+            (_, bytes) => format!("{bytes} bytes at {}", it.offset),
+        };
+        writeln!(out, "{state:8} {:18} {} {place} ({})", it.kind.name(), it.replica, it.detail)?;
     }
     let damaged = survey.places.iter().filter(|place| !place.whole).count();
+    if !cli.payload {
+        writeln!(out, "not read    the maps' other pages and the volumes' data: add --payload")?;
+    }
     writeln!(out, "{} places looked at, {damaged} damaged", survey.places.len())
 }
