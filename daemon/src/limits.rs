@@ -27,6 +27,10 @@ pub const FS_TYPE_BYTES_MAX: usize = 32;
 /// Lines that one log statement may emit in a burst: one per volume on most nodes.
 pub const LOG_BURST_LINES: u32 = 200;
 
+/// The same for the blocks that `--skip-damaged` replaces by zeroes, a line each. They are the only
+/// record of that, and so many still fit the 10 MiB of log that Kubernetes keeps in one file.
+pub const LOG_BURST_SKIPPED_BLOCKS: u32 = 40_000;
+
 /// Lines per minute that a log statement may emit after its burst: under 2 MB a day.
 pub const LOG_LINES_PER_MINUTE: u32 = 4;
 

@@ -11,7 +11,10 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 use crate::admin::CHANGES;
-use crate::limits::{LOG_BURST_LINES, LOG_LINES_PER_MINUTE};
+use crate::limits::{LOG_BURST_LINES, LOG_BURST_SKIPPED_BLOCKS, LOG_LINES_PER_MINUTE};
+
+/// The target of the lines that name the blocks which `--skip-damaged` replaces by zeroes.
+const SKIPPED_BLOCKS: &str = "ballast_volume::rewrite";
 
 /// A statement that logs: its target and its line.
 type Statement = (&'static str, Option<u32>);
@@ -29,7 +32,11 @@ struct Accounts(BTreeMap<Statement, Account>);
 impl Accounts {
     fn allows(&mut self, statement: Statement) -> bool {
         let account = self.0.entry(statement).or_default();
-        let is_allowed = account.used < LOG_BURST_LINES;
+        let burst = match statement {
+            (SKIPPED_BLOCKS, _) => LOG_BURST_SKIPPED_BLOCKS,
+            _ => LOG_BURST_LINES,
+        };
+        let is_allowed = account.used < burst;
         account.used += u32::from(is_allowed);
         account.left_out += u64::from(!is_allowed);
         is_allowed

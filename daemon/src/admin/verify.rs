@@ -51,8 +51,9 @@ pub fn lost_everywhere(status_report: &StatusReport, volume: &Volume) -> Option<
     all_maps_are_damaged(status_report, volume).then(|| {
         Status::failed_precondition(format!(
             "every replica of volume {} has lost a part of its extent map, or of its source's, so \
-             the check ends there: `ballast-inspect export` names the lost blocks \
-             (docs/guide/last-copy.md), and `ballastctl status` says what to do",
+             the check ends there. Each damaged page ends one check, so repeat it before you \
+             delete anything: if it passes, the loss is elsewhere. `ballast-inspect export` names \
+             the lost blocks (of a snapshot with --snapshot); see docs/guide/scrub.md",
             label(volume)
         ))
     })

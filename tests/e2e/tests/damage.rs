@@ -344,6 +344,8 @@ fn scrubbing_repairs_damage_in_unread_data() {
 }
 
 mod long {
+    use std::collections::BTreeSet;
+
     use ballast_e2e::cluster::MIB;
 
     use super::*;
@@ -392,6 +394,46 @@ mod long {
         let places = places(&inspect(&cluster, 1, &["--payload", "--places"]).1);
         damage(&cluster, 1, places.iter().find(is_history).expect("a page of history"));
         cluster
+    }
+
+    #[test]
+    fn the_messages_about_a_lost_page_of_history_lead_to_the_affected_snapshot() {
+        let mut cluster = without_history("damage-history");
+        // The background pass must not find the page first.
+        let config = std::fs::read_to_string(cluster.config(1)).unwrap();
+        let without_scrub = config.replace("[volumes]\n", "[volumes]\nscrub_days = 0\n");
+        assert_ne!(config, without_scrub);
+        std::fs::write(cluster.config(1), without_scrub).unwrap();
+        cluster.restart(1);
+        let program = scratch::program("ballastctl").display().to_string();
+        let ctl = |line: &str| {
+            let endpoint = cluster.node(1).grpc;
+            let words = ["--endpoint", &endpoint].into_iter().chain(line.split(' '));
+            let done = output(&program, &words.collect::<Vec<_>>());
+            (done.status.success(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+        };
+        let (passed, said) = ctl("snapshot verify new");
+        assert!(!passed && said.contains("repeat it before you delete anything"), "{said}");
+        let checks = ["snapshot verify new", "volume verify demo", "snapshot verify old"];
+        assert_eq!(checks.map(|check| ctl(check).0), [true, true, false]);
+        let (_, said) = ctl("status");
+        assert!(said.contains("`snapshot verify` tell what is affected"), "{said}");
+
+        let (passed, said) = ctl("volume rollback demo --to old");
+        assert!(!passed && said.contains("--skip-damaged") && !said.contains("clone"), "{said}");
+        let (passed, said) = ctl("volume rollback demo --to old --skip-damaged");
+        assert!(passed, "{said}");
+        run("qemu-io", &["-f", "raw", "-c", "read -P 0 0 1M", &cluster.uri(1)]);
+        // More lines than the log's limit lets other statements write at once.
+        wait::until_true("the log names all 256 blocks", 20, || {
+            let log = std::fs::read_to_string(cluster.scratch.file("node-1.log")).unwrap();
+            let skipped = log.lines().filter(|line| line.contains("is skipped"));
+            skipped.filter_map(|line| number_after(line, "offset=")).collect::<BTreeSet<_>>().len()
+                == 256
+        });
+
+        ctl("snapshot delete old --yes");
+        wait::until_true("the status is ok", 60, || ctl("status --exit-code").0);
     }
 
     #[test]

@@ -260,8 +260,9 @@ fn map_damaged(
     let nodes = |replicas: &[&Replica]| {
         replicas.iter().map(|it| status_report.name_of(it.node)).collect::<Vec<_>>().join(" and ")
     };
-    let lost = "write them anew and delete the snapshots from before, or restore the volume; \
-                `ballast-inspect export` names them and saves the rest (docs/guide/last-copy.md)";
+    let lost = "`ballastctl volume verify` and `snapshot verify` tell what is affected. Write the \
+                volume's lost blocks anew or restore it, and delete such snapshots; \
+                `ballast-inspect export` names the blocks and saves the rest (docs/guide/scrub.md)";
     let remedy = if others.iter().any(|it| status_report.in_sync(it)) {
         "they are fetched from another replica; check the disk".to_owned()
     } else if !others.is_empty() {

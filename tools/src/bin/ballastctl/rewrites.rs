@@ -42,6 +42,10 @@ clone has now keep the source in use until they are deleted.
 Example:
   ballastctl volume flatten db-test --wait";
 
+/// A flatten does not skip what the clone's own map has lost.
+const OWN_MAP: &str =
+    ". If `ballastctl status` says that the clone's own map is damaged, write those blocks anew";
+
 /// `ballastctl volume rollback ...`
 #[derive(Debug, Args)]
 #[command(after_help = ROLLBACK_HELP)]
@@ -58,7 +62,8 @@ pub struct Rollback {
     /// Keep no snapshot of what it holds now
     #[arg(long)]
     discard: bool,
-    /// Leave zeroes in place of blocks that no replica can read
+    /// Leave zeroes in place of blocks that no replica can read, even those that an export marks
+    /// "OLDER?"
     #[arg(long)]
     skip_damaged: bool,
     /// Return as soon as it has begun
@@ -95,14 +100,17 @@ pub enum RewriteFailure {
     /// It has met a block that it can't read.
     #[error(
         "the work on volume {volume:?} waits: no replica that answers can read the block at byte \
-         {offset}. Start the volume's other nodes, or repeat the command with --skip-damaged to leave zeroes there. \
-         If `ballastctl status` says that a clone's own map is damaged, write those blocks anew"
+         {offset}. Start the volume's other nodes, or repeat the command with --skip-damaged to leave \
+         zeroes there. An export may save more: see docs/guide/scrub.md{}",
+        if *.is_flatten { OWN_MAP } else { "" }
     )]
     Damaged {
         /// The volume.
         volume: String,
         /// Where the block is.
         offset: u64,
+        /// Whether the work is a flatten, not a rollback.
+        is_flatten: bool,
     },
     /// It has made no progress within the time-out.
     #[error(
@@ -250,7 +258,9 @@ async fn watch(
         };
         let progress = volume.progress.unwrap_or_default();
         if let Some(offset) = progress.damaged_offset {
-            return Err(RewriteFailure::Damaged { volume: volume.name, offset }.into());
+            let is_flatten =
+                volume.rollback.is_none_or(|last| last.phase() != v1::RollbackPhase::Running);
+            return Err(RewriteFailure::Damaged { volume: volume.name, offset, is_flatten }.into());
         }
         line.show(&Progress::from(progress).text());
         let now = (progress.written_bytes, progress.percent);

@@ -141,10 +141,14 @@ impl Answer for Verified {
             .iter()
             .map(|(node, count)| format!("{count} on {}", node_name(*node)))
             .collect();
-        let damaged = if damaged.is_empty() { "nothing".to_owned() } else { damaged.join(", ") };
+        let damaged = match damaged.is_empty() {
+            true if self.left_out.is_empty() => "nothing".to_owned(),
+            true => "not known for what was left out".to_owned(),
+            false => damaged.join(", "),
+        };
         let result = match self.unmended.is_empty() && self.differing.is_empty() {
             true if self.ok => "ok",
-            true => "incomplete: nothing is wrong with what was read",
+            true => "incomplete: a part was left out and may be damaged; see below",
             false => "not well",
         };
         let mut text = fields(&[
@@ -190,4 +194,17 @@ fn side(it: &Side) -> String {
         _ => "nothing".to_owned(),
     };
     format!("{}: {holds}", node_name(it.node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_that_left_a_replica_out_does_not_say_that_nothing_is_damaged() {
+        let left_out = [(1, "its extent map was damaged".to_owned())].into();
+        let text = Verified { left_out, ..Verified::default() }.text();
+        assert!(text.contains("may be damaged"), "{text}");
+        assert!(!text.contains("nothing"), "{text}");
+    }
 }
