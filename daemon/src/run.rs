@@ -176,7 +176,7 @@ fn start_shards(
     joining: &Joining,
 ) -> Result<Vec<Shard>, DaemonError> {
     let cluster = settings.first().cluster;
-    let wirings = wirings(cluster, settings.shards.len());
+    let wirings = wirings(cluster, (0..).map(ShardId).take(settings.shards.len()));
     let start = |(config, wiring): (_, ShardWiring)| {
         let recorder = metrics.of_shard(wiring.shard());
         shard::start(config, wiring, recorder, joining.clone())

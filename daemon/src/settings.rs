@@ -420,6 +420,7 @@ fn raft(times: &RaftTimes) -> Result<RaftSettings, ConfigError> {
     let default = RaftSettings::default();
     let or = |ms: Option<u64>, default| ms.map_or(default, Duration::from_millis);
     let raft = RaftSettings {
+        home: RaftSettings::default().home,
         heartbeat: or(times.heartbeat_ms, default.heartbeat),
         election_min: or(times.election_min_ms, default.election_min),
         election_max: or(times.election_max_ms, default.election_max),

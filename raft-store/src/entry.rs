@@ -11,7 +11,9 @@ use std::rc::Rc;
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::ENTRY_BLOCKS_MAX;
-use ballast_block::{AlignedBuf, AttachmentId, BlockRange, Epoch, Generation, NodeId, Payload};
+use ballast_block::{
+    AlignedBuf, AttachmentId, BlockRange, Epoch, Generation, NodeId, Payload, ShardId,
+};
 use ballast_extent_map::ONLY_BRANCH;
 use bytes::{Buf, BufMut, Bytes};
 use thiserror::Error;
@@ -393,6 +395,8 @@ struct MembershipV1 {
     configs: Vec<ConfigV1>,
     #[prost(btree_map = "uint64, uint32", tag = "2")]
     nodes: BTreeMap<u64, u32>,
+    #[prost(btree_map = "uint64, uint32", tag = "3")]
+    shards: BTreeMap<u64, u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -406,7 +410,8 @@ pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     let configs = membership.get_joint_config().iter();
     let configs = configs.map(|set| ConfigV1 { voters: set.iter().copied().collect() }).collect();
     let nodes = membership.nodes().map(|(&id, member)| (id, member.node.0)).collect();
-    prost::Message::encode_to_vec(&MembershipV1 { configs, nodes })
+    let shards = membership.nodes().filter_map(|(&id, it)| Some((id, it.shard?.0))).collect();
+    prost::Message::encode_to_vec(&MembershipV1 { configs, nodes, shards })
 }
 
 /// The reverse of [`encode_membership`].
@@ -419,8 +424,9 @@ pub fn decode_membership(bytes: Bytes) -> Result<Membership, DecodeEntryError> {
     let configs = message.configs.into_iter();
     let configs: Vec<BTreeSet<u64>> =
         configs.map(|config| config.voters.into_iter().collect()).collect();
-    let nodes: BTreeMap<u64, Member> =
-        message.nodes.into_iter().map(|(id, node)| (id, Member { node: NodeId(node) })).collect();
+    let shard = |id| message.shards.get(&id).copied().map(ShardId);
+    let member = |(id, node)| (id, Member { node: NodeId(node), shard: shard(id) });
+    let nodes: BTreeMap<u64, Member> = message.nodes.into_iter().map(member).collect();
     if configs.is_empty() {
         return Ok(Membership::default());
     }
@@ -478,8 +484,7 @@ mod tests {
         for len in [0, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1, 10_000] {
             round_trip(EntryPayload::Normal(Command::control(vec![7; len].into())));
         }
-        let members =
-            BTreeMap::from([(1001, Member { node: NodeId(1) }), (1002, Member::default())]);
+        let members = BTreeMap::from([(1001, Member::on(NodeId(1))), (1002, Member::default())]);
         let configs = vec![BTreeSet::from([1001, 1002]), BTreeSet::from([1001])];
         round_trip(EntryPayload::Membership(Membership::new(configs, members).unwrap()));
     }

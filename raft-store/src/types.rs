@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ballast_block::{NodeId, Sequence};
+use ballast_block::{NodeId, NodeShard, Sequence, ShardId};
 use bytes::Bytes;
 use openraft::impls::leader_id_std;
 
@@ -24,6 +24,25 @@ openraft::declare_raft_types!(
 pub struct Member {
     /// The node on which the replica lies.
     pub node: NodeId,
+    /// Its shard there, unless that has the group's *home* number. Below feature level 6 all have.
+    pub shard: Option<ShardId>,
+}
+
+impl Member {
+    /// A member on the node's shard with the group's home number.
+    pub fn on(node: NodeId) -> Self {
+        Self { node, shard: None }
+    }
+
+    /// A member on `place`, in a group with that home number.
+    pub fn new(place: NodeShard, home: ShardId) -> Self {
+        Self { node: place.node, shard: (place.shard != home).then_some(place.shard) }
+    }
+
+    /// The reverse of [`Self::new`].
+    pub fn place(self, home: ShardId) -> NodeShard {
+        self.node.at(self.shard.unwrap_or(home))
+    }
 }
 
 /// The result of applying an entry: the same on every replica.

@@ -109,10 +109,47 @@ impl fmt::Display for NodeId {
 }
 
 number_id!(
-    /// A shard of a node: the thread that has one of its pools, numbered from 0 in the order of the
-    /// node's pools. Replicas of a volume are all on shards of the same number.
+    /// A shard of a node: the thread that has one of its pools, numbered from 0.
     ShardId(u32), "shard-"
 );
+
+/// One shard of one node: where a replica runs, and what a link leads to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeShard {
+    /// The node.
+    pub node: NodeId,
+    /// Its shard.
+    pub shard: ShardId,
+}
+
+impl NodeId {
+    /// That shard of this node.
+    pub const fn at(self, shard: ShardId) -> NodeShard {
+        NodeShard { node: self, shard }
+    }
+
+    /// Its shard 0, which listens for the others and is its member of the cluster group.
+    pub const fn first_shard(self) -> NodeShard {
+        self.at(ShardId(0))
+    }
+}
+
+impl NodeShard {
+    /// Both numbers in one, for the wire. For shard 0 it is the node's.
+    pub fn number(self) -> u64 {
+        u64::from(self.shard.0) << 32 | u64::from(self.node.0)
+    }
+}
+
+impl fmt::Display for NodeShard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.shard {
+            ShardId(0) => self.node.fmt(f),
+            shard => write!(f, "{} ({shard})", self.node),
+        }
+    }
+}
+
 number_id!(
     /// The Raft group of a volume, with its snapshots. 0 is the cluster group.
     GroupId(u64), "family-"

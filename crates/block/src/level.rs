@@ -48,6 +48,10 @@ pub enum Feature {
     Upkeep,
     /// Classes of disks, and pools that are slow, failing or retired.
     Disks,
+    /// Replicas of a volume on shards of different numbers, and links between such shards.
+    AnyPool,
+    /// A cluster state that is larger than a peer frame.
+    StateInParts,
 }
 
 impl Feature {
@@ -68,7 +72,9 @@ impl Feature {
             | Feature::ReplicaChanges
             | Feature::Roster
             | Feature::Upkeep
-            | Feature::Disks => Level(6),
+            | Feature::Disks
+            | Feature::AnyPool
+            | Feature::StateInParts => Level(6),
         }
     }
 }

@@ -19,7 +19,7 @@ pub use class::DiskClass;
 pub use command::{IoCommand, IoError, IoReply};
 pub use geometry::{BLOCK_SIZE, BlockRange, ByteRange};
 pub use ids::{
-    AttachmentId, ClusterId, Epoch, Generation, GroupId, NodeId, PoolId, ReplicaId, Sequence,
-    ShardId, SnapshotId, VolumeId,
+    AttachmentId, ClusterId, Epoch, Generation, GroupId, NodeId, NodeShard, PoolId, ReplicaId,
+    Sequence, ShardId, SnapshotId, VolumeId,
 };
 pub use level::{Feature, Level};

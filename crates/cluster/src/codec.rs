@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use ballast_block::checksum::crc32;
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{
-    ClusterId, Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId,
+    ClusterId, Epoch, Feature, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId,
 };
 use prost::Message;
 use thiserror::Error;
@@ -80,11 +80,11 @@ pub enum StateProblem {
     /// A shard's number is over the limit.
     #[error("a shard's number is over the limit")]
     ShardInvalid,
-    /// A replica's pool is of another shard than its volume.
+    /// Below feature level 6, a replica's pool is of another shard than its volume.
     #[error("a replica is on another shard than its volume")]
     ShardMismatch,
-    /// Two replicas of one volume are on one node.
-    #[error("two replicas of one volume are on one node")]
+    /// Two replicas of one volume are on one shard of one node.
+    #[error("two replicas of one volume are on one shard of one node")]
     SharedNode,
     /// A replica is being removed that is neither dropped nor of a deleted volume, or the reverse.
     #[error("a replica is in a state that its volume's phase rules out")]
@@ -194,7 +194,7 @@ impl ClusterState {
         }
         for replica in record.replicas {
             let replica = Replica::try_from(replica)?;
-            once(state.replicas.insert(replica.id, replica))?;
+            once(state.replicas.insert(replica))?;
         }
         for volume in record.volumes {
             let volume = Volume::try_from(volume)?;
@@ -239,7 +239,8 @@ impl ClusterState {
     }
 
     fn check_volume(&self, volume: &Volume) -> Result<(), StateProblem> {
-        let mut nodes = Vec::with_capacity(volume.replicas.len());
+        let has_any_pool = self.level.has(Feature::AnyPool);
+        let mut places = Vec::with_capacity(volume.replicas.len());
         if !are_sound(volume) || Epoch::encode(volume.last_epoch) > self.revision {
             return Err(StateProblem::LeaseMismatch);
         }
@@ -258,7 +259,7 @@ impl ClusterState {
             if pool.node != replica.node {
                 return Err(StateProblem::PoolMismatch);
             }
-            if pool.shard != volume.shard {
+            if pool.shard != volume.shard && !has_any_pool {
                 return Err(StateProblem::ShardMismatch);
             }
             let removal = matches!(replica.state, ReplicaState::Removing | ReplicaState::Removed);
@@ -266,10 +267,10 @@ impl ClusterState {
             if removal != (is_dropped || volume.phase == VolumePhase::Deleting) {
                 return Err(StateProblem::PhaseMismatch);
             }
-            nodes.push(replica.node);
+            places.push(pool.place());
         }
-        nodes.sort();
-        if nodes.windows(2).any(|pair| pair[0] == pair[1]) {
+        places.sort();
+        if places.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(StateProblem::SharedNode);
         }
         Ok(())

@@ -30,6 +30,7 @@ mod placement;
 pub mod planner;
 mod records;
 mod recovery;
+mod replica_table;
 mod reply_codec;
 pub mod roster;
 mod shared_map;

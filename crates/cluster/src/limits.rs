@@ -22,6 +22,10 @@ pub const MOVE_POOL_PERCENT_MAX: u64 = SNAPSHOT_POOL_PERCENT_MAX;
 /// small ones, and few enough to leave the new pool to its hosts.
 pub const CLONES_MOVING_MAX: usize = 4;
 
+/// Pools that a pool shares volumes with, before placement avoids new ones. That bounds its links.
+/// And when 3 of 100 nodes die at once, few volumes have all their replicas on exactly those.
+pub const POOL_PARTNERS_MAX: usize = 12;
+
 /// Nodes of a cluster. Each has links to all others, and a member that the cluster group's leader
 /// sends to.
 pub const CLUSTER_NODES_MAX: usize = 100;

@@ -208,11 +208,14 @@ impl ClusterState {
         }
         pool.state = PoolState::Lost;
         let mut removed: Vec<GroupId> = Vec::new();
-        for replica in self.replicas.values_mut().filter(|replica| replica.pool == id) {
+        let on_pool = self.replicas.values().filter(|replica| replica.pool == id);
+        for replica in on_pool.copied().collect::<Vec<_>>() {
             match replica.state {
-                ReplicaState::Creating | ReplicaState::Ready => replica.state = ReplicaState::Lost,
+                ReplicaState::Creating | ReplicaState::Ready => {
+                    self.replicas.set_state(replica.id, ReplicaState::Lost)
+                }
                 ReplicaState::Removing => {
-                    replica.state = ReplicaState::Removed;
+                    self.replicas.set_state(replica.id, ReplicaState::Removed);
                     removed.push(replica.group_id);
                 }
                 ReplicaState::Lost | ReplicaState::Removed => {}

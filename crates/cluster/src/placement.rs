@@ -1,5 +1,5 @@
-//! Where the replicas of a new volume go: on different nodes, on pools of one shard number, the
-//! same choice on every replica of the cluster group.
+//! Where the replicas of a new volume go: on different nodes, the same choice on every replica of
+//! the cluster group. Below feature level 6, their pools are of one shard number.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,8 @@ use crate::command::CreateVolume;
 use crate::disks::{Condition, DiskRefusal};
 use crate::domains;
 use crate::error::Refusal;
-use crate::records::{Pool, PoolState, ReplicaState, Volume};
+use crate::limits::{MOVE_POOL_PERCENT_MAX, POOL_PARTNERS_MAX};
+use crate::records::{Pool, PoolState, Volume};
 use crate::roster::{Duty, RosterRefusal};
 use crate::state::ClusterState;
 use crate::stops::in_maintenance;
@@ -32,13 +33,13 @@ enum Doubt {
 /// pool, replicas already on the chosen pools, and the number itself.
 type ShardRank = (Vec<Doubt>, Vec<bool>, Reverse<u64>, usize, ShardId);
 
-/// For one shard number: the nodes with a working pool, each with its best pool that has space.
-type Candidates = BTreeMap<NodeId, Option<Rank>>;
+/// For one shard number: the nodes with a working pool, each with those that have space.
+type Candidates = BTreeMap<NodeId, Vec<Rank>>;
 
-/// Chooses a shard number, and for each replica a pool of that shard on a different node. Among
-/// nodes with space, preferred ones come first, and absent ones or those with a slow or failing
-/// disk last. Pools rank by the spread over zones and racks, then most free space, then fewest
-/// replicas, then id. The shard number with the best pools wins.
+/// Chooses a pool on a different node for each replica, and returns the volume's home with them.
+/// Among nodes with space, preferred ones come first, and absent ones or those with a slow or
+/// failing disk last. [`pick`] ranks the rest. Where the pools must be of one shard number, that
+/// with the best pools wins.
 ///
 /// Volumes are thin, so a pool needs some free space, not the volume's size.
 pub fn choose(
@@ -62,7 +63,7 @@ pub fn choose(
     let shards = suitable(state, command)?;
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
     for (&shard, nodes) in &shards {
-        let ranks: Vec<Rank> = nodes.values().copied().flatten().collect();
+        let ranks: Vec<Rank> = nodes.values().flatten().copied().collect();
         let doubt = |&(.., node, pool): &Rank| match state.pools[&pool].disk.condition {
             _ if absent.contains(&node) || in_maintenance(state, node) => Doubt::Absent,
             condition => Doubt::Disk(condition),
@@ -83,8 +84,11 @@ pub fn choose(
             best = Some((rank, ranks));
         }
     }
-    let Some(((.., shard), ranks)) = best else { return Err(shortage(&shards, name, *wanted)) };
-    Ok((shard, ranks.into_iter().map(|(_, _, node, pool)| (node, pool)).collect()))
+    let Some((_, ranks)) = best else { return Err(shortage(&shards, name, *wanted)) };
+    Ok((
+        state.pools[&ranks[0].3].shard,
+        ranks.into_iter().map(|(_, _, node, pool)| (node, pool)).collect(),
+    ))
 }
 
 /// The pools that a new volume may use. Refuses it if only their disks make them too few.
@@ -103,26 +107,44 @@ fn suitable(
     Ok(shards)
 }
 
-/// Takes up to `wanted` pools for a volume that has replicas on `nodes`: by `wish`, then far from
-/// each other, then by rank.
+/// Takes up to `wanted` pools of different nodes for a volume that has replicas on `pools`: by
+/// `wish`, then far from each other, then with few new partners, then by most free space, fewest
+/// replicas, and id.
 pub fn pick<K: Ord>(
     state: &ClusterState,
     mut left: Vec<Rank>,
     wanted: usize,
-    mut nodes: Vec<NodeId>,
+    mut pools: Vec<PoolId>,
     wish: impl Fn(&Rank) -> K,
 ) -> Vec<Rank> {
-    // Older programs apply the same log, and ignore labels.
+    // Older programs apply the same log, and ignore labels and partners.
     let spreads = state.level().has(Feature::Upkeep);
     let next = || {
-        let key =
-            |it: &Rank| (wish(it), spreads.then(|| domains::crowding(state, it.2, &nodes)), *it);
+        let nodes = Vec::from_iter(pools.iter().map(|id| state.pools[id].node));
+        let spread = |&(.., node, pool): &Rank| {
+            (domains::crowding(state, node, &nodes), excess_partners(state, pool, &pools))
+        };
+        // Among equal pools, a volume keeps to one shard number.
+        let key = |it @ &(free, replicas, node, pool): &Rank| {
+            let rank = (free, replicas, node, state.pools[&pool].shard, pool);
+            (wish(it), spreads.then(|| spread(it)), rank)
+        };
         let best = left.iter().copied().min_by_key(key)?;
-        left.retain(|it| *it != best);
-        nodes.push(best.2);
+        left.retain(|it| it.2 != best.2);
+        pools.push(best.3);
         Some(best)
     };
     std::iter::from_fn(next).take(wanted).collect()
+}
+
+/// How many of `others` would become partners of `pool` although one of the two has enough. A pool
+/// that is nearly full gains nothing by being a partner already.
+pub fn excess_partners(state: &ClusterState, pool: PoolId, others: &[PoolId]) -> usize {
+    let has_enough = |id| state.replicas.partners_of(id).len() >= POOL_PARTNERS_MAX;
+    let space = state.pools[&pool].space;
+    let has_room = space.used_bytes < space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX;
+    let is_partner = |id| has_room && state.replicas.partners_of(pool).any(|it| it == id);
+    others.iter().filter(|&&id| (has_enough(pool) || has_enough(id)) && !is_partner(id)).count()
 }
 
 /// Chooses a pool for one more replica of a volume, by the same ranking. `None` if the volume has
@@ -140,9 +162,9 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
     let has_one = |node: &NodeId| state.all_replicas_of(volume.group_id).any(|it| it.node == *node);
     let suits =
         |it: &Pool| check_is_open(state, it, volume).is_ok() && offers_base(state, volume, it.id);
-    let nodes = candidates(state, suits).remove(&volume.shard)?;
+    let nodes = candidates(state, suits).remove(&group_of(state, volume.shard))?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
-    let (.., node, pool) = free.filter_map(|(_, best)| best).min()?;
+    let (.., node, pool) = free.flat_map(|(_, ranks)| ranks).min()?;
     Some((node, pool))
 }
 
@@ -171,18 +193,19 @@ pub fn place_among(preferred: &[NodeId], node: NodeId) -> usize {
     preferred.iter().position(|it| *it == node).unwrap_or(preferred.len())
 }
 
+/// Pools can share a volume if this is the same for their shards.
+fn group_of(state: &ClusterState, shard: ShardId) -> ShardId {
+    if state.level().has(Feature::AnyPool) { ShardId(0) } else { shard }
+}
+
 fn candidates(
     state: &ClusterState,
     suits: impl Fn(&Pool) -> bool,
 ) -> BTreeMap<ShardId, Candidates> {
-    let replicas = replicas_per_pool(state);
     let mut shards: BTreeMap<ShardId, Candidates> = BTreeMap::new();
     for pool in state.pools().filter(|pool| pool.state == PoolState::Ok && suits(pool)) {
-        let best = shards.entry(pool.shard).or_default().entry(pool.node).or_default();
-        let Some(rank) = rank(pool, replicas.get(&pool.id).copied().unwrap_or(0)) else { continue };
-        if best.is_none_or(|best| rank < best) {
-            *best = Some(rank);
-        }
+        let nodes = shards.entry(group_of(state, pool.shard)).or_default();
+        nodes.entry(pool.node).or_default().extend(rank(state, pool));
     }
     shards
 }
@@ -190,11 +213,11 @@ fn candidates(
 /// Explains why placement failed: too few pools overall, or too few with the same shard number.
 fn shortage(shards: &BTreeMap<ShardId, Candidates>, name: &str, wanted: u32) -> Refusal {
     let name = name.to_owned();
-    let nodes = |counts: &dyn Fn(&Option<Rank>) -> bool| -> (u32, BTreeMap<ShardId, u32>) {
+    let nodes = |counts: &dyn Fn(&[Rank]) -> bool| -> (u32, BTreeMap<ShardId, u32>) {
         let mut all = BTreeSet::new();
         let mut each = BTreeMap::new();
         for (&shard, candidates) in shards {
-            let counted = candidates.iter().filter(|(_, best)| counts(best));
+            let counted = candidates.iter().filter(|(_, ranks)| counts(ranks));
             let counted: Vec<NodeId> = counted.map(|(&node, _)| node).collect();
             each.insert(shard, count(counted.len()));
             all.extend(counted);
@@ -208,15 +231,15 @@ fn shortage(shards: &BTreeMap<ShardId, Candidates>, name: &str, wanted: u32) -> 
     if working_each.values().all(|&nodes| nodes < wanted) {
         return Refusal::TooFewUsableNodesOnOneShard { name, wanted, usable: working_each };
     }
-    let (spacious, spacious_each) = nodes(&|best| best.is_some());
+    let (spacious, spacious_each) = nodes(&|ranks| !ranks.is_empty());
     if spacious < wanted {
         return Refusal::NoSpace { name, wanted, usable: spacious };
     }
     Refusal::NoSpaceOnOneShard { name, wanted, usable: spacious_each }
 }
 
-pub fn rank(pool: &Pool, replicas: usize) -> Option<Rank> {
-    let free = pool.space.free_bytes();
+pub fn rank(state: &ClusterState, pool: &Pool) -> Option<Rank> {
+    let (free, replicas) = (pool.space.free_bytes(), state.replica_count_of(pool.id));
     let usable = free > 0 && replicas < POOL_REPLICAS_MAX;
     usable.then(|| (Reverse(free_step(free)), replicas, pool.node, pool.id))
 }
@@ -226,18 +249,6 @@ pub fn rank(pool: &Pool, replicas: usize) -> Option<Rank> {
 pub fn free_step(free: u64) -> u64 {
     let drop_bits = (u64::BITS - free.leading_zeros()).saturating_sub(4);
     free >> drop_bits << drop_bits
-}
-
-pub fn replicas_per_pool(state: &ClusterState) -> BTreeMap<PoolId, usize> {
-    // Pools are few, and this runs for every replica whenever a volume is placed.
-    let mut counts: Vec<(PoolId, usize)> = Vec::new();
-    for replica in state.replicas().filter(|replica| replica.state != ReplicaState::Removed) {
-        match counts.iter_mut().find(|(pool, _)| *pool == replica.pool) {
-            Some((_, count)) => *count += 1,
-            None => counts.push((replica.pool, 1)),
-        }
-    }
-    counts.into_iter().collect()
 }
 
 fn count(items: usize) -> u32 {

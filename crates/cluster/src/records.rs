@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use ballast_block::{
-    DiskClass, Epoch, GroupId, NodeId, PoolId, ReplicaId, Sequence, ShardId, SnapshotId, VolumeId,
+    DiskClass, Epoch, GroupId, NodeId, NodeShard, PoolId, ReplicaId, Sequence, ShardId, SnapshotId,
+    VolumeId,
 };
 
 use crate::changes::Changes;
@@ -87,6 +88,13 @@ pub struct Pool {
     pub disk: Disk,
 }
 
+impl Pool {
+    /// The shard that serves it.
+    pub fn place(&self) -> NodeShard {
+        self.node.at(self.shard)
+    }
+}
+
 /// Approximate size and use of a pool: for placement and display, not for admission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolSpace {
@@ -136,7 +144,8 @@ pub struct Volume {
     pub founded_bytes: u64,
     /// The Raft group that replicates it.
     pub group_id: GroupId,
-    /// The shard, on every node, that its replicas' pools belong to. Never changes.
+    /// Its *home*: the shard number of its first replica, and below feature level 6 of all. Its
+    /// log names only the members' shards that differ from this, so it never changes.
     pub shard: ShardId,
     /// How many replicas it is to have.
     pub replica_count: u32,

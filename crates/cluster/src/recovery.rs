@@ -103,9 +103,8 @@ impl ClusterState {
     pub fn is_left_behind(&self, id: ReplicaId) -> bool {
         let lost = self.replicas.get(&id).filter(|it| it.state == ReplicaState::Lost);
         lost.is_some_and(|replica| {
-            let shard = self.volume_of_group(replica.group_id).map(|volume| volume.shard);
-            let mut pools = self.pools_on(replica.node);
-            pools.any(|pool| pool.state == PoolState::Ok && Some(pool.shard) == shard)
+            let mut pools = self.pools_of(replica.node, self.place_of(replica).shard);
+            pools.any(|pool| pool.state == PoolState::Ok)
         })
     }
 

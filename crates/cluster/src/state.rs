@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{
-    ClusterId, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
+    ClusterId, Feature, GroupId, Level, NodeId, NodeShard, PoolId, ReplicaId, ShardId, SnapshotId,
+    VolumeId,
 };
 
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::leases::are_sound;
 use crate::notices::Notices;
-use crate::records::{Node, Pool, Replica, Volume};
+use crate::records::{Node, Pool, PoolState, Replica, Volume};
+use crate::replica_table::ReplicaTable;
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
 use crate::{changes, disks, roster, stops};
@@ -40,7 +42,7 @@ pub struct ClusterState {
     pub(crate) is_planner_paused: bool,
     pub(crate) pools: BTreeMap<PoolId, Pool>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
-    pub(crate) replicas: SharedMap<ReplicaId, Replica>,
+    pub(crate) replicas: ReplicaTable,
     /// Derived from `volumes`: the names in use.
     pub(crate) names: SharedMap<String, VolumeId>,
     /// Derived from `volumes`.
@@ -128,7 +130,7 @@ impl ClusterState {
             is_planner_paused: false,
             pools: BTreeMap::new(),
             volumes: SharedMap::default(),
-            replicas: SharedMap::default(),
+            replicas: ReplicaTable::default(),
             names: SharedMap::default(),
             volume_groups: SharedMap::default(),
             snapshot_volumes: SharedMap::default(),
@@ -332,6 +334,32 @@ impl ClusterState {
     pub fn all_replicas_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
         let ids = self.volume_of_group(group_id).into_iter().flat_map(Volume::all_replicas);
         ids.map(|id| &self.replicas[&id])
+    }
+
+    /// The shard that runs a replica.
+    pub fn place_of(&self, replica: &Replica) -> NodeShard {
+        self.pools[&replica.pool].place()
+    }
+
+    /// How many replicas a pool has that are not removed.
+    pub fn replica_count_of(&self, pool: PoolId) -> usize {
+        self.replicas.count_on(pool)
+    }
+
+    /// The pools that share a volume with `pool`.
+    pub fn partners_of(&self, pool: PoolId) -> impl Iterator<Item = &Pool> {
+        self.replicas.partners_of(pool).map(|id| &self.pools[&id])
+    }
+
+    /// The shard of `node` that is best placed to serve a volume: that of its replica there. Below
+    /// [`Feature::AnyPool`] no other number reaches the volume.
+    pub fn shard_for(&self, node: NodeId, volume: &Volume) -> ShardId {
+        if !self.level.has(Feature::AnyPool) {
+            return volume.shard;
+        }
+        let here = self.members_of(volume.group_id).filter(|it| it.node == node);
+        let mut pools = here.map(|it| &self.pools[&it.pool]);
+        pools.find(|it| it.state == PoolState::Ok).map_or(ShardId(0), |it| it.shard)
     }
 
     /// The replicas on a node, by id. The node reconciles its pools with this list.

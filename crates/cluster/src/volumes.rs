@@ -85,15 +85,15 @@ impl ClusterState {
         // Only a clone is ever placed on a lost pool.
         let is_lost = self.pools[&pool].state == PoolState::Lost;
         let state = if is_lost { ReplicaState::Lost } else { ReplicaState::Creating };
-        self.replicas.insert(id, Replica { id, group_id, node, pool, state });
+        self.replicas.insert(Replica { id, group_id, node, pool, state });
         id
     }
 
     pub(crate) fn replica_ready(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
-        let replica = self.replicas.get_mut(&id).ok_or(Refusal::UnknownReplica { replica: id })?;
+        let replica = self.replicas.get(&id).ok_or(Refusal::UnknownReplica { replica: id })?;
         match replica.state {
             ReplicaState::Creating => {
-                replica.state = ReplicaState::Ready;
+                self.replicas.set_state(id, ReplicaState::Ready);
                 Ok(Outcome::done(true))
             }
             ReplicaState::Ready => Ok(Outcome::done(false)),
@@ -197,12 +197,12 @@ impl ClusterState {
         volume.rewrites.abandon();
         changes::apply::note_deleted(volume);
         for replica in &volume.replicas {
-            let replica = self.replicas.get_mut(replica).expect("volumes and replicas agree");
-            replica.state = match replica.state {
+            let state = match self.replicas[replica].state {
                 ReplicaState::Creating | ReplicaState::Ready => ReplicaState::Removing,
                 ReplicaState::Lost => ReplicaState::Removed,
-                ReplicaState::Removing | ReplicaState::Removed => replica.state,
+                going @ (ReplicaState::Removing | ReplicaState::Removed) => going,
             };
+            self.replicas.set_state(*replica, state);
         }
         let group_id = volume.group_id;
         if self.level.has(Feature::OwnWrites) {
@@ -222,13 +222,12 @@ impl ClusterState {
     }
 
     pub(crate) fn replica_removed(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
-        let Some(replica) = self.replicas.get_mut(&id) else { return Ok(Outcome::done(false)) };
+        let Some(&replica) = self.replicas.get(&id) else { return Ok(Outcome::done(false)) };
         match replica.state {
             ReplicaState::Removed => Ok(Outcome::done(false)),
             ReplicaState::Removing => {
-                replica.state = ReplicaState::Removed;
-                let group_id = replica.group_id;
-                self.drop_if_removed(group_id);
+                self.replicas.set_state(id, ReplicaState::Removed);
+                self.drop_if_removed(replica.group_id);
                 Ok(Outcome::done(true))
             }
             ReplicaState::Creating | ReplicaState::Ready | ReplicaState::Lost => {

@@ -167,7 +167,7 @@ fn a_node_that_has_missed_a_move_does_not_call_the_new_pool_dispensable() {
         };
         let mut seen = Observation::new(NodeId(1), 5, state.clone());
         let report = NodeReportV1 { replicas: vec![leader], ..Default::default() };
-        seen.add(ShardId(0), [(NodeId(1), report)].into());
+        seen.add([(NodeId(1).first_shard(), report)].into());
         // On another shard the cluster group has no say.
         seen.check_can_be_missed(&Pool { shard: ShardId(1), ..*state.pool(pool_id(4)).unwrap() })
     };

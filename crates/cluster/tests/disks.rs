@@ -161,7 +161,7 @@ fn a_disk_is_slow_only_beside_partners_of_its_class() {
             write_micros: (ms > 0).then_some(ms * 1000),
             ..Default::default()
         };
-        seen.add(ShardId(0), (1..).map(NodeId).zip(millis.map(report)).collect());
+        seen.add((1..).map(|id| NodeId(id).first_shard()).zip(millis.map(report)).collect());
         assert_eq!(seen.is_slow(seen.state.pool(pool_id(1)).unwrap()), is_slow, "{millis:?}");
     }
 }

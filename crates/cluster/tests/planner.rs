@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_block::DiskClass::{Hdd, Ssd};
-use ballast_block::{Level, NodeId, ShardId};
+use ballast_block::{Level, NodeId, NodeShard};
 use ballast_cluster::changes::{Cause, Motive, Step};
 use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
@@ -19,6 +19,10 @@ use crate::common::{MIB, booted, cluster_of, create, ready_volume, report};
 use crate::disks::{FAILING, SLOW, change, on};
 use crate::roster::cordon;
 use crate::stops::{is_granted, label};
+
+fn first(node: u32) -> NodeShard {
+    NodeId(node).first_shard()
+}
 
 struct Model {
     state: ClusterState,
@@ -50,7 +54,7 @@ impl Model {
     }
 
     fn answers(&self, node: NodeId) -> bool {
-        !self.watch.silent_seconds.contains_key(&node.0)
+        !self.watch.silent_seconds.contains_key(&node.0.into())
     }
 
     fn report(&self, replica: &Replica) -> ReplicaReportV1 {
@@ -75,13 +79,13 @@ impl Model {
         let reports = self.state.nodes().filter(|it| self.answers(it.id)).map(|node| {
             let replicas = self.state.replicas_on(node.id).map(|it| self.report(it)).collect();
             (
-                node.id,
+                node.id.first_shard(),
                 NodeReportV1 { replicas, watch: Some(self.watch.clone()), ..Default::default() },
             )
         });
         let mut seen = Observation::new(NodeId(1), 0, self.state.clone());
-        seen.add(ShardId(0), reports.collect());
-        plan(&seen, ShardId(0), Patience::default())
+        seen.add(reports.collect());
+        plan(&seen, Patience::default())
     }
 
     fn turn(&self) -> Turn {
@@ -125,7 +129,7 @@ fn a_repair_waits_half_an_hour_for_a_node_and_ten_minutes_for_a_failed_pool() {
     assert!(matches!(model.turn(), Turn::Due(_)));
     model.state.apply(Command::Roster(RosterCommand::PausePlanner(true)));
     assert_eq!(model.turn(), Turn::Held(Hold::Paused));
-    assert_eq!(model.plan()[0].to, Some(NodeId(4)));
+    assert_eq!(model.plan()[0].to, Some(first(4)));
     assert!(is_granted(&mut model.state, &[3]));
     assert_eq!(model.plan(), []);
 }
@@ -232,9 +236,9 @@ fn a_retired_or_failing_pool_is_drained_until_it_is_kept() {
         let Move { to, motive, turn: Turn::Due(command), .. } = model.plan().remove(0) else {
             panic!("{:?}", model.plan())
         };
-        assert_eq!((to, motive), (Some(NodeId(6)), Motive::Drain));
+        assert_eq!((to, motive), (Some(first(6)), Motive::Drain));
         change(&mut model.state, 6, mark);
-        assert_eq!(model.plan()[0].to, Some(NodeId(5)), "a slow disk is better than none");
+        assert_eq!(model.plan()[0].to, Some(first(5)), "a slow disk is better than none");
         change(&mut model.state, 6, DiskChange::Keep);
         open(&mut model.state, command);
         assert_eq!(model.turn(), Turn::Runs);
@@ -277,7 +281,7 @@ fn a_drain_keeps_to_the_class_that_a_volume_asks_for_and_else_prefers_the_one_it
     model.state.apply(on(Ssd, create("fast", 2, 3)));
     form(&mut model.state, 2);
     model.drain(3);
-    let places = |model: &Model| Vec::from_iter(model.plan().iter().map(|it| Some(it.to?.0)));
+    let places = |model: &Model| Vec::from_iter(model.plan().iter().map(|it| Some(it.to?.node.0)));
     assert_eq!(places(&model), [Some(4), None]);
     change(&mut model.state, 5, DiskChange::Class(Ssd));
     assert_eq!(places(&model), [Some(5), Some(5)]);
@@ -295,7 +299,7 @@ fn nothing_is_spread_or_balanced_to_a_slow_disk_or_another_class() {
     }
     let mut model = Model::new("a a a b a", &[10; 30]);
     change(&mut model.state, 4, DiskChange::Class(Hdd));
-    assert_eq!(model.plan()[0].to, Some(NodeId(5)), "the next best place is taken");
+    assert_eq!(model.plan()[0].to, Some(first(5)), "the next best place is taken");
 }
 
 proptest! {

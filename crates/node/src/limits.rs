@@ -161,6 +161,10 @@ pub const SHARD_PROPOSALS_MAX: usize = 64;
 /// Covers the burst when a peer or a host comes back.
 pub const SHARD_HAND_OVERS_MAX: usize = 256;
 
+/// Calls queued to one shard from the others of its node; further callers wait. It starts each at
+/// once.
+pub const SHARD_CALLS_MAX: usize = 64;
+
 /// The fraction of its time that a shard spends counting its volumes' used space, disk waits
 /// included. That covers thousands of MiB a second if the map is in memory, and a read or two on a
 /// spinning disk.

@@ -24,7 +24,7 @@ use crate::modules::Modules;
 use crate::peers::identity::Identity;
 use crate::peers::inbound;
 use crate::peers::links::Handler;
-use crate::server::Server;
+use crate::server::{self, Server};
 use crate::shards::{self, HandOver, ShardRole, ShardWiring};
 use crate::upkeep::Upkeep;
 
@@ -47,7 +47,7 @@ impl Node {
     /// # Errors
     /// [`StartNodeError`].
     pub async fn start(env: Env, config: NodeConfig) -> Result<Self, StartNodeError> {
-        let only = shards::wirings(config.cluster, 1).pop().expect("one was asked for");
+        let only = shards::wirings(config.cluster, [ShardId(0)]).pop().expect("one was asked for");
         Self::start_at(env, config, only).await
     }
 
@@ -72,12 +72,13 @@ impl Node {
         wiring: ShardWiring,
     ) -> Result<Self, StartNodeError> {
         let own = check(&config)?.clone();
-        let ShardWiring { shard, channels, hand_overs, role, levels, creation } = wiring;
+        let ShardWiring { shard, channels, hand_overs, calls, role, levels, creation } = wiring;
         let context = ShardContext::open(env, config, shard).await?;
         let channels = Rc::new(channels);
         let modules = Rc::new(Modules::build(context, &channels, &role, &levels, &creation).await?);
         let node = Self { modules, tasks: Rc::default() };
         node.connect(&own, hand_overs).await?;
+        node.spawn(server::answer_siblings(node.modules.clone(), calls));
         channels.open(shard);
         if let ShardRole::First { publish, proposals } = role {
             let Modules { cluster, context, .. } = &*node.modules;
@@ -88,7 +89,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Dials the peers' shards of the same number; on shard 0, listens for all shards.
+    /// Dials the peers; on shard 0, listens for all shards.
     async fn connect(
         &self,
         own: &Contact,
@@ -133,9 +134,8 @@ impl Node {
         self.spawn(groups.clone().run_reconcile());
         self.spawn(groups.clone().run_snapshots());
         self.spawn(crate::groups::run_flattening(groups.clone()));
-        let known = cluster.clone();
-        let peers = move || known.members().peers().map(|it| it.node).collect();
-        self.spawn(space.clone().run_reports(peers));
+        let known = groups.clone();
+        self.spawn(space.clone().run_reports(move || linking::partners(&known)));
         self.spawn(repair.clone().run_retention());
         self.spawn(groups.clone().run_quiesce());
         self.spawn(repair.clone().run_replica_repair());

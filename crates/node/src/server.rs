@@ -5,7 +5,7 @@
 
 use std::rc::{Rc, Weak};
 
-use ballast_block::{Level, NodeId};
+use ballast_block::{GroupId, Level, NodeShard};
 use ballast_cluster::Pool;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -30,6 +30,7 @@ use crate::peers::links::Handler;
 use crate::peers::raft_codec as codec;
 use crate::peers::wire::Frame;
 use crate::repair::encode_page;
+use crate::shards::SiblingCall;
 
 /// The node as its peers see it.
 pub(crate) struct Server {
@@ -53,10 +54,10 @@ struct Asked {
 }
 
 impl Asked {
-    fn by(frame: &Frame) -> Result<Self, PeerError> {
-        let tag = frame.body.first().copied().and_then(Tag::from_byte);
+    fn by(body: &Bytes) -> Result<Self, PeerError> {
+        let tag = body.first().copied().and_then(Tag::from_byte);
         let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;
-        Ok(Self { tag, body: frame.body.slice(1..) })
+        Ok(Self { tag, body: body.slice(1..) })
     }
 
     async fn answer<C: Call>(&self, by: impl AsyncFnOnce(C) -> C::Reply) -> CallReply {
@@ -89,9 +90,9 @@ impl Asked {
 }
 
 impl Handler for Server {
-    fn known(&self, node: NodeId) -> Vec<Pool> {
+    fn known(&self, peer: NodeShard) -> Vec<Pool> {
         let Some(modules) = self.modules.upgrade() else { return Vec::new() };
-        modules.cluster.state().pools_of(node, modules.context.shard).copied().collect()
+        modules.cluster.state().pools_of(peer.node, peer.shard).copied().collect()
     }
 
     fn admit(&self, peer: &Identity, asked_with: Option<&[Pool]>) -> Result<(), Refusal> {
@@ -132,10 +133,15 @@ impl Handler for Server {
 
     fn stream(
         self: Rc<Self>,
+        peer: NodeShard,
         first: &Frame,
         frames: mpsc::Receiver<Frame>,
         reply: Box<dyn Fn(Bytes)>,
     ) -> LocalBoxFuture<'static, Result<(), PeerError>> {
+        if let Some(modules) = self.modules.upgrade().filter(|_| first.group_id != GroupId::CLUSTER)
+        {
+            modules.space.note_leader(peer);
+        }
         let (groups, first) = (self.modules().map(|modules| modules.groups.clone()), first.clone());
         Box::pin(async move {
             let group = groups?.addressed_soon(&first).await?;
@@ -144,29 +150,58 @@ impl Handler for Server {
         })
     }
 
-    fn link_up(&self, _peer: &Identity) {}
-
-    fn link_down(&self, node: NodeId) {
+    fn link_up(&self, _peer: &Identity) {
         if let Some(modules) = self.modules.upgrade() {
-            modules.groups.lost_node(node);
-            modules.space.table().remove(node);
+            modules.space.link_up();
+        }
+    }
+
+    fn link_down(&self, peer: NodeShard) {
+        if let Some(modules) = self.modules.upgrade() {
+            modules.groups.lost_peer(peer);
+            modules.space.link_down(peer);
             modules.hosts.poll_paths();
         }
     }
 }
 
+/// Answers the other shards of this node. Unlike a peer's calls, theirs are never passed on.
+pub(crate) async fn answer_siblings(modules: Rc<Modules>, mut calls: mpsc::Receiver<SiblingCall>) {
+    while let Some(SiblingCall { group_id, body, reply }) = calls.recv().await {
+        let answering = modules.clone();
+        modules.context.env.spawn(async move {
+            if let Ok((body, _)) = answer_sibling(&answering, group_id, &body).await {
+                // The caller may have timed out.
+                let _ = reply.send(body);
+            }
+        });
+    }
+}
+
+async fn answer_sibling(modules: &Modules, id: GroupId, body: &Bytes) -> CallReply {
+    let (Modules { admin, hosts, groups, .. }, call) = (modules, Asked::by(body)?);
+    match call.tag {
+        Tag::NodeReport if groups.is_known_pool() => {
+            call.answer(async |it: ReportAskV1| admin.report(it.cover())).await
+        }
+        Tag::AttachmentAlive => call.answer(async |it| groups.attachment_alive_here(it)).await,
+        Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
+        _ => Err(refused("this shard takes no part")),
+    }
+}
+
 async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallReply {
     let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*modules;
-    let (id, call) = (frame.group_id, Asked::by(&frame)?);
+    let (id, call) = (frame.group_id, Asked::by(&frame.body)?);
     let group = || groups.addressed_by(&frame);
     match call.tag {
-        Tag::NodeReport => call.answer(async |it: ReportAskV1| admin.report(it.cover())).await,
+        Tag::NodeReport => call.try_answer(|it| admin.answer_report(it)).await,
         Tag::Level => call.answer(|it| admin.answer_level(it)).await,
         Tag::Operate => call.with_payload(|it| hosts.answer_operation(&frame, it)).await,
-        Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
+        Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_on_node(id)).await,
         Tag::Portal => call.answer(async |PortalAskV1 {}| hosts.nvme_portal()).await,
         Tag::Offer => {
-            let vote = repair.accept_offer(group()?, peer.node, &frame, call.request()?).await?;
+            let vote = repair.accept_offer(group()?, peer.place(), &frame, call.request()?).await?;
             Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
         }
         Tag::ResyncPage => {
@@ -192,7 +227,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::Detach => {
             call.answer(|it| groups.detach_here(id, it).map(AttachReplyV1::of_detach)).await
         }
-        Tag::AttachmentAlive => call.answer(async |it| groups.answer_attachment_alive(it)).await,
+        Tag::AttachmentAlive => call.answer(|it| groups.attachment_alive_on_node(it)).await,
         Tag::CommitLeases => {
             call.answer(|it| groups.commit_leases_here(id, it).map(CommitLeasesReplyV1::of)).await
         }
@@ -213,7 +248,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::Sleep => call.try_answer(async |it| Ok(answer_sleep(&group()?, it))).await,
         Tag::Propose => call.try_answer(|it| cluster.answer_proposal(it)).await,
         Tag::SpaceReport => {
-            call.answer(async |it| space.table().note(peer.node, it, context.env.now())).await
+            call.answer(async |it| space.table().note(peer.place(), it, context.env.now())).await
         }
     }
 }

@@ -2,15 +2,15 @@
 //!
 //! Each shard is a thread with its own pool and [`crate::node::Node`]. They share only what is
 //! here: shard 0 publishes the cluster state and proposes for the others, and one shard hands an
-//! accepted connection over to another. All channels are bounded, and no read or write waits for
-//! another shard.
+//! accepted connection or a small question over to another. All channels are bounded, and no read
+//! or write passes through them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 
-use ballast_block::{ClusterId, Level, PoolId, ShardId};
+use ballast_block::{ClusterId, GroupId, Level, NodeId, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
 use ballast_env::Detached;
 use ballast_nbd::{OpenExport, SuspendedHandshake};
@@ -18,7 +18,7 @@ use ballast_nvme_tcp::{Connect, SuspendedSession};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::limits::{SHARD_HAND_OVERS_MAX, SHARD_PROPOSALS_MAX};
+use crate::limits::{SHARD_CALLS_MAX, SHARD_HAND_OVERS_MAX, SHARD_PROPOSALS_MAX};
 
 /// A connection being handed over to its shard.
 pub(crate) enum HandOver {
@@ -55,6 +55,14 @@ pub(crate) enum HandOver {
     },
 }
 
+/// A call from another shard of the node.
+pub(crate) struct SiblingCall {
+    pub(crate) group_id: GroupId,
+    /// As on the wire.
+    pub(crate) body: Bytes,
+    pub(crate) reply: oneshot::Sender<Bytes>,
+}
+
 /// A command that shard 0 proposes for another one.
 pub(crate) struct Proposal {
     pub(crate) command: Command,
@@ -70,21 +78,22 @@ pub(crate) enum ShardRole {
     Further { copy: watch::Receiver<Arc<ClusterState>>, proposals: mpsc::Sender<Proposal> },
 }
 
-/// The hand-over channels to a node's shards.
-pub(crate) struct ShardChannels(Vec<ShardChannel>);
+/// The channels to a node's shards.
+#[derive(Clone)]
+pub(crate) struct ShardChannels {
+    all: BTreeMap<ShardId, ShardChannel>,
+    /// The nodes that shard 0 has links to. The others keep few.
+    reached: Arc<watch::Sender<BTreeSet<NodeId>>>,
+}
 
+#[derive(Clone)]
 struct ShardChannel {
     sender: mpsc::Sender<HandOver>,
+    calls: mpsc::Sender<SiblingCall>,
     /// False until the shard accepts connections. A connection queued while the pool was opening
     /// could come from a peer process that has since exited, and would be refused because its pool
     /// looks rolled back (`crates/node/src/peers/admission.rs`).
     is_open: Arc<AtomicBool>,
-}
-
-impl Clone for ShardChannel {
-    fn clone(&self) -> Self {
-        Self { sender: self.sender.clone(), is_open: self.is_open.clone() }
-    }
 }
 
 /// A connection can't be handed to a shard.
@@ -104,8 +113,7 @@ impl ShardChannels {
         &self,
         shard: ShardId,
     ) -> Result<mpsc::Permit<'_, HandOver>, HandOverError> {
-        let channel = self.0.get(shard.0 as usize).filter(|channel| channel.is_open.load(Acquire));
-        let channel = channel.ok_or(HandOverError::ShardNotHere(shard))?;
+        let channel = self.if_open(shard).ok_or(HandOverError::ShardNotHere(shard))?;
         channel.sender.try_reserve().map_err(|error| match error {
             mpsc::error::TrySendError::Full(()) => HandOverError::ShardBusy(shard),
             mpsc::error::TrySendError::Closed(()) => HandOverError::ShardNotHere(shard),
@@ -114,7 +122,34 @@ impl ShardChannels {
 
     /// Lets the shard receive connections from now on.
     pub(crate) fn open(&self, shard: ShardId) {
-        self.0[shard.0 as usize].is_open.store(true, Release);
+        self.all[&shard].is_open.store(true, Release);
+    }
+
+    fn if_open(&self, shard: ShardId) -> Option<&ShardChannel> {
+        self.all.get(&shard).filter(|channel| channel.is_open.load(Acquire))
+    }
+
+    /// The shards that the node has started.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.all.keys().copied()
+    }
+
+    /// The answer of a shard; `None` if it does not serve, or refuses. The caller sets the deadline.
+    pub(crate) async fn call(&self, to: ShardId, group_id: GroupId, body: Bytes) -> Option<Bytes> {
+        let (reply, answer) = oneshot::channel();
+        self.if_open(to)?.calls.send(SiblingCall { group_id, body, reply }).await.ok()?;
+        answer.await.ok()
+    }
+
+    /// On shard 0: tells the others whether it has a link to the node.
+    pub(crate) fn note_reached(&self, node: NodeId, is_reached: bool) {
+        self.reached
+            .send_if_modified(|all| if is_reached { all.insert(node) } else { all.remove(&node) });
+    }
+
+    /// Whether shard 0 has a link to the node.
+    pub(crate) fn is_reached(&self, node: NodeId) -> bool {
+        self.reached.borrow().contains(&node)
     }
 }
 
@@ -123,6 +158,7 @@ pub struct ShardWiring {
     pub(crate) shard: ShardId,
     pub(crate) channels: ShardChannels,
     pub(crate) hand_overs: mpsc::Receiver<HandOver>,
+    pub(crate) calls: mpsc::Receiver<SiblingCall>,
     pub(crate) role: ShardRole,
     pub(crate) levels: PoolLevels,
     /// Which creation of the cluster the node belongs to. Only shard 0's pool records that.
@@ -136,27 +172,32 @@ impl ShardWiring {
     }
 }
 
-/// The wirings for a node with `count` pools, shard 0 first. They are `Send` if the environment's
-/// detached connections are.
-pub fn wirings(cluster: ClusterId, count: usize) -> Vec<ShardWiring> {
+/// The wirings for a node with these shards, which begin with shard 0. They are `Send` if the
+/// environment's detached connections are.
+pub fn wirings(cluster: ClusterId, shards: impl IntoIterator<Item = ShardId>) -> Vec<ShardWiring> {
     let (publish, copy) = watch::channel(Arc::new(ClusterState::new(cluster)));
     let (proposer, proposed) = mpsc::channel(SHARD_PROPOSALS_MAX);
-    let (channels, hand_overs): (Vec<_>, Vec<_>) =
-        (0..count).map(|_| mpsc::channel(SHARD_HAND_OVERS_MAX)).unzip();
-    let shut = |sender| ShardChannel { sender, is_open: Arc::default() };
-    let channels: Vec<ShardChannel> = channels.into_iter().map(shut).collect();
+    let mut channels = ShardChannels { all: BTreeMap::new(), reached: Arc::default() };
+    let mut receivers = Vec::new();
+    for shard in shards {
+        let (sender, hand_overs) = mpsc::channel(SHARD_HAND_OVERS_MAX);
+        let (calls, called) = mpsc::channel(SHARD_CALLS_MAX);
+        channels.all.insert(shard, ShardChannel { sender, calls, is_open: Arc::default() });
+        receivers.push((shard, hand_overs, called));
+    }
     let (levels, creation) = (PoolLevels::new(), Arc::new(OnceLock::new()));
     let mut first = Some(ShardRole::First { publish, proposals: proposed });
     let further = || ShardRole::Further { copy: copy.clone(), proposals: proposer.clone() };
-    let wiring = |(shard, hand_overs)| ShardWiring {
-        shard: ShardId(shard),
-        channels: ShardChannels(channels.clone()),
+    let wiring = |(shard, hand_overs, calls)| ShardWiring {
+        shard,
+        channels: channels.clone(),
         hand_overs,
+        calls,
         role: first.take().unwrap_or_else(further),
         levels: levels.clone(),
         creation: creation.clone(),
     };
-    (0..).zip(hand_overs).map(wiring).collect()
+    receivers.into_iter().map(wiring).collect()
 }
 
 /// The pools of one process and their levels; its shards share it.

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use ballast_block::buffer::is_block_aligned;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{BlockRange, ByteRange, IoError, NodeId, ReplicaId};
+use ballast_block::{BlockRange, ByteRange, IoError, NodeShard, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::Origin;
 use bytes::Bytes;
@@ -170,9 +170,9 @@ impl VolumeGroup {
                 .is_ok_and(|runs| runs.iter().all(|(is_allocated, _)| !is_allocated))
     }
 
-    /// The nodes whose space a write depends on: those of the voters that follow the log. A
+    /// The shards whose space a write depends on: those of the voters that follow the log. A
     /// learner, a lost voter or one in need of a resync counts no more than a dead node.
-    fn members(&self) -> Vec<NodeId> {
+    fn members(&self) -> Vec<NodeShard> {
         let (group, term) = (&self.inner.group, self.inner.group.leading_term().unwrap_or(0));
         let metrics = group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
@@ -182,7 +182,7 @@ impl VolumeGroup {
                 && !group.acks().awaits_resync(ReplicaId(*id), term)
                 && !self.inner.services.is_abandoned(node, ReplicaId(*id))
         };
-        let nodes = members.nodes().map(|(id, member)| (id, member.node));
-        nodes.filter(|&(id, node)| counts(id, node)).map(|(_, node)| node).collect()
+        let counted = members.nodes().filter(|(id, member)| counts(id, member.node));
+        counted.map(|(_, &member)| group.place_of(member)).collect()
     }
 }

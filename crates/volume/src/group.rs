@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeShard, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
@@ -47,7 +47,7 @@ use crate::read_gate::{self, ReadGate, Reads};
 /// A Raft handle of a group.
 pub type GroupRaft = Raft<TypeConfig, StateMachine>;
 
-/// Raft's timing and read mode, the same for every member of a group.
+/// What is the same for every member of a group: Raft's timing, the read mode, and the home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftSettings {
     /// Time between heartbeats of an idle leader.
@@ -58,6 +58,8 @@ pub struct RaftSettings {
     pub election_max: Duration,
     /// How this member, as leader, confirms its leadership for hosts' reads.
     pub reads: Reads,
+    /// The shard number of the members whose entry in the membership names none.
+    pub home: ShardId,
 }
 
 impl Default for RaftSettings {
@@ -69,6 +71,7 @@ impl Default for RaftSettings {
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(700),
             reads: Reads::default(),
+            home: ShardId(0),
         }
     }
 }
@@ -132,8 +135,8 @@ pub enum ProposeError {
     /// This replica does not lead. The proposal's outcome is unknown.
     #[error("this replica does not lead")]
     NotLeader {
-        /// The node to ask next, if it is known.
-        hint: Option<NodeId>,
+        /// The member to ask next, if it is known.
+        hint: Option<Member>,
     },
     /// The group has stopped on this node.
     #[error("the group has stopped on this node")]
@@ -168,7 +171,7 @@ impl Answer {
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 let hint = match forward.reason {
                     ForwardReason::LeaseExpired => None,
-                    _ => forward.leader_node.map(|member| member.node),
+                    _ => forward.leader_node,
                 };
                 Err(ProposeError::NotLeader { hint })
             }
@@ -457,12 +460,22 @@ impl Group {
         metrics.membership_config.membership().voter_ids().any(|id| id != own)
     }
 
-    /// The node of the leader, as far as this replica knows.
-    pub fn leader_node(&self) -> Option<NodeId> {
+    /// Where a member of this group runs.
+    pub fn place_of(&self, member: Member) -> NodeShard {
+        member.place(self.inner.settings.home)
+    }
+
+    /// Where the leader runs, as far as this replica knows.
+    pub fn leader_place(&self) -> Option<NodeShard> {
+        self.leader().map(|member| self.place_of(member))
+    }
+
+    /// The leader, as far as this replica knows.
+    pub fn leader(&self) -> Option<Member> {
         let metrics = self.inner.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
-        metrics.membership_config.membership().get_node(&leader).map(|member| member.node)
+        metrics.membership_config.membership().get_node(&leader).copied()
     }
 
     /// Proposes `command` and waits until it is applied here. With `term`, only if this replica

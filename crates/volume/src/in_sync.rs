@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{NodeShard, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Condition;
@@ -40,22 +40,23 @@ impl Group {
 
     /// Whether this replica leads and a majority follows it. Without a majority hosts wait, even if
     /// openraft still calls it the leader. A sleeping group gets no acknowledgements, so the
-    /// members whose nodes are `linked` count instead.
-    pub fn is_followed(&self, linked: impl Fn(NodeId) -> bool) -> bool {
+    /// members whose shards are `linked` count instead.
+    pub fn is_followed(&self, linked: impl Fn(NodeShard) -> bool) -> bool {
         if !self.is_asleep() {
             return self.gate().was_followed(FOLLOWED_WITHIN);
         }
         self.leading_term().is_some() && self.has_majority(linked)
     }
 
-    /// Whether this replica and those whose nodes are `linked` are a majority of the voters.
-    pub fn has_majority(&self, linked: impl Fn(NodeId) -> bool) -> bool {
+    /// Whether this replica and those whose shards are `linked` are a majority of the voters.
+    pub fn has_majority(&self, linked: impl Fn(NodeShard) -> bool) -> bool {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let own = self.replica().id().0;
-        let is_there =
-            |id: &&u64| **id == own || members.get_node(id).is_some_and(|it| linked(it.node));
+        let is_there = |id: &&u64| {
+            **id == own || members.get_node(id).is_some_and(|it| linked(self.place_of(*it)))
+        };
         let halves = members.get_joint_config();
         halves.iter().all(|voters| voters.iter().filter(is_there).count() * 2 > voters.len())
     }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::NodeShard;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Health;
@@ -199,9 +199,9 @@ impl Group {
         config.tick(false);
     }
 
-    /// Whether it sleeps and relies on a leader on `node`.
-    pub fn relies_on(&self, node: NodeId) -> bool {
-        self.is_asleep() && !self.is_dormant() && self.leader_node() == Some(node)
+    /// Whether it sleeps and relies on a leader on `place`.
+    pub fn relies_on(&self, place: NodeShard) -> bool {
+        self.is_asleep() && !self.is_dormant() && self.leader_place() == Some(place)
     }
 
     /// Wakes a member that has lost the link to its leader. It campaigns only after a full timeout

@@ -125,7 +125,7 @@ impl VolumeGroup {
         let state = self.state();
         state.writer().is_some_and(|writer| writer.attachment == origin.attachment)
             && !state.leases().is_shared(origin.epoch)
-            && self.inner.group.leader_node() == Some(origin.holder)
+            && self.inner.group.leader().is_some_and(|it| it.node == origin.holder)
     }
 
     /// Checks the reader's lease here, because reads never go through the log. Call it after

@@ -14,12 +14,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::NodeId;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica;
-use ballast_raft_store::types::{TypeConfig, term_of};
+use ballast_raft_store::types::{Member, TypeConfig, term_of};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
 use thiserror::Error;
@@ -52,7 +51,7 @@ const ROUND_MAX: Duration = Duration::from_millis(50);
 #[error("this replica does not lead")]
 pub struct GateShut {
     /// The node to ask instead, if it is known.
-    pub hint: Option<NodeId>,
+    pub hint: Option<Member>,
 }
 
 /// One gate per group.
@@ -74,7 +73,7 @@ pub struct ReadGate {
 enum GateState {
     Open(u64),
     Closed,
-    NotLeader(Option<NodeId>),
+    NotLeader(Option<Member>),
 }
 
 /// The inputs that decide the gate of a replica that leads in `term`.
@@ -109,9 +108,9 @@ pub(crate) fn leading_term(metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
     leads.then_some(metrics.current_term)
 }
 
-fn other_leader(metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
+fn other_leader(metrics: &RaftMetrics<TypeConfig>) -> Option<Member> {
     let leader = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
-    metrics.membership_config.membership().get_node(&leader).map(|member| member.node)
+    metrics.membership_config.membership().get_node(&leader).copied()
 }
 
 impl ReadGate {

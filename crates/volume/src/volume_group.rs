@@ -11,12 +11,14 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
-use ballast_block::{AttachmentId, ByteRange, GroupId, IoError, NodeId, Payload, ReplicaId};
+use ballast_block::{
+    AttachmentId, ByteRange, GroupId, IoError, NodeId, NodeShard, Payload, ReplicaId,
+};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
-use ballast_raft_store::types::{ApplyReply, TypeConfig};
+use ballast_raft_store::types::{ApplyReply, Member, TypeConfig};
 use futures_util::future::LocalBoxFuture;
 use openraft::RaftNetworkFactory;
 use openraft::network::NetSnapshot;
@@ -42,13 +44,13 @@ pub trait NodeServices: 'static {
     /// Tries to reserve space for a write in the pools of all `members`, without waiting
     /// (hazard **full-follower**). A node that sends no space reports is ignored: it lags, and
     /// either catches up or is not part of the majority.
-    fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation;
+    fn reserve_space(&self, members: &[NodeShard], ask: SpaceRequest) -> Reservation;
 
     /// Queues for a reservation, so that small writes can't starve a large one. Returns
     /// [`Reservation::Wait`] when this attempt times out; a prompt retry keeps its queue position.
     fn wait_for_space(
         &self,
-        members: Vec<NodeId>,
+        members: Vec<NodeShard>,
         ask: SpaceRequest,
     ) -> LocalBoxFuture<'static, Reservation>;
 
@@ -56,7 +58,7 @@ pub trait NodeServices: 'static {
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool;
 
     /// Whether a member's pool is so nearly full that writes must count the live data they add.
-    fn is_scarce(&self, members: &[NodeId]) -> bool;
+    fn is_scarce(&self, members: &[NodeShard]) -> bool;
 
     /// Reports that `bytes` of the volume were freed: they no longer count against its share of the
     /// remaining space.
@@ -107,7 +109,7 @@ pub enum ExecuteError {
     #[error("this replica does not lead")]
     NotLeader {
         /// The node to ask next, if it is known.
-        hint: Option<NodeId>,
+        hint: Option<Member>,
     },
     /// The volume's group has stopped on this node: ask another.
     #[error("the volume's group has stopped on this node")]

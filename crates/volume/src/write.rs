@@ -131,7 +131,7 @@ impl VolumeGroup {
             if group.is_dormant() {
                 group.wake();
             }
-            return Err(ExecuteError::NotLeader { hint: group.leader_node() });
+            return Err(ExecuteError::NotLeader { hint: group.leader() });
         }
         // The write may have waited long. Keep it out of the log if every replica would reject it.
         if let Some(rejection) = self.state().certain_rejection(&command.origin) {

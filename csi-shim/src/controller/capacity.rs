@@ -75,13 +75,14 @@ impl ControllerService {
         if nodes.len() < replicas || parameters.disks.is_some() && holders.len() < replicas {
             return Ok(answer(VOLUME_BYTES_MAX, VOLUME_BYTES_MAX, least));
         }
-        let mut free = free_by_shard(pools, nodes, false);
-        if free.values().all(|pools| pools.len() < replicas) {
+        let mut free = free_by_node(pools, nodes, false);
+        if free.len() < replicas {
             // A volume can still be created: it waits for the nodes that are down.
-            free = free_by_shard(pools, nodes, true);
+            free = free_by_node(pools, nodes, true);
         }
-        let available = free.values().map(|pools| available(pools, replicas)).sum();
-        let largest = free.values().map(|pools| largest(pools, replicas)).max().unwrap_or(0);
+        let in_all = Vec::from_iter(free.values().map(|pools| pools.iter().sum()));
+        let in_one = Vec::from_iter(free.values().filter_map(|pools| pools.iter().copied().max()));
+        let (available, largest) = (available(&in_all, replicas), largest(&in_one, replicas));
         Ok(answer(available, largest, least))
     }
 }
@@ -102,9 +103,9 @@ fn rounded(bytes: u64) -> u64 {
     bytes / step * step
 }
 
-/// Free bytes of the pools that accept new replicas, by shard: a volume's replicas are all in one
-/// shard, on distinct nodes. `with_absent` includes nodes that are down, as they last reported.
-fn free_by_shard(
+/// Free bytes of the pools that accept new replicas, by node: a volume's replicas are on
+/// distinct nodes. `with_absent` includes nodes that are down, as they last reported.
+fn free_by_node(
     pools: &[api::Pool],
     nodes: &[api::Node],
     with_absent: bool,
@@ -117,17 +118,12 @@ fn free_by_shard(
                 || !with_absent && node.liveness() == api::NodeLiveness::Down
         })
     };
-    let mut best: BTreeMap<(u32, u32), u64> = BTreeMap::new();
+    let mut free: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
     for pool in pools {
         if pool.state() == api::PoolState::Ok && !pool.retired && !is_closed(pool.node) {
-            let free = pool.capacity_bytes.saturating_sub(pool.used_bytes);
-            let of_node = best.entry((pool.shard, pool.node)).or_default();
-            *of_node = (*of_node).max(free);
+            let bytes = pool.capacity_bytes.saturating_sub(pool.used_bytes);
+            free.entry(pool.node).or_default().push(bytes);
         }
-    }
-    let mut free: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
-    for ((shard, _), bytes) in best {
-        free.entry(shard).or_default().push(bytes);
     }
     free
 }
@@ -139,8 +135,8 @@ fn largest(free: &[u64], replicas: usize) -> u64 {
     replicas.checked_sub(1).and_then(|worst| free.get(worst)).copied().unwrap_or(0)
 }
 
-/// How many bytes of volumes fit, each on as many different pools as it has replicas: the largest
-/// `t` for which the pools hold `replicas * t` when none gives more than `t`.
+/// How many bytes of volumes fit, each on as many different nodes as it has replicas: the largest
+/// `t` for which the nodes hold `replicas * t` when none gives more than `t`.
 fn available(free: &[u64], replicas: usize) -> u64 {
     if replicas == 0 || free.len() < replicas {
         return 0;
@@ -205,6 +201,7 @@ mod tests {
             pool(2, api::PoolState::Failed, 10),
             pool(3, api::PoolState::Ok, 200),
             pool(4, api::PoolState::Ok, 10),
+            api::Pool { shard: 1, ..pool(4, api::PoolState::Ok, 30) },
         ];
         let nodes = [
             node(1, api::NodeLiveness::Up),
@@ -212,12 +209,13 @@ mod tests {
             node(3, api::NodeLiveness::Up),
             node(4, api::NodeLiveness::Down),
         ];
-        let free = |with_absent| free_by_shard(&pools, &nodes, with_absent);
-        assert_eq!(free(false), BTreeMap::from([(0, vec![90, 0])]));
-        assert_eq!(free(true), BTreeMap::from([(0, vec![90, 0, 90])]));
+        let free = |with_absent| free_by_node(&pools, &nodes, with_absent);
+        assert_eq!(free(false), BTreeMap::from([(1, vec![90]), (3, vec![0])]));
+        assert_eq!(free(true), BTreeMap::from([(1, vec![90]), (3, vec![0]), (4, vec![90, 70])]));
+        let others = BTreeMap::from([(3, vec![0]), (4, vec![90, 70])]);
         let retired = pools.clone().map(|it| api::Pool { retired: it.node == 1, ..it });
-        assert_eq!(free_by_shard(&retired, &nodes, true), BTreeMap::from([(0, vec![0, 90])]));
+        assert_eq!(free_by_node(&retired, &nodes, true), others);
         let cordoned = nodes.map(|it| api::Node { cordoned: it.id == 1, ..it });
-        assert_eq!(free_by_shard(&pools, &cordoned, true), BTreeMap::from([(0, vec![0, 90])]));
+        assert_eq!(free_by_node(&pools, &cordoned, true), others);
     }
 }

@@ -2,9 +2,10 @@
 
 use ballast_api::v1 as api;
 use ballast_api::v1::change_replicas_request::Wish as Asked;
-use ballast_node::cluster::Volume;
+use ballast_block::NodeId;
 use ballast_node::cluster::changes::{Stage, Wish};
 use ballast_node::cluster::health::check_replicas;
+use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
 use tonic::Status;
@@ -17,8 +18,9 @@ pub fn in_words(request: &api::ChangeReplicasRequest) -> (&'static str, String) 
     let volume = &request.volume;
     match &request.wish {
         Some(Asked::Count(count)) => ("set replicas", format!("{volume} to {count}")),
-        Some(Asked::Move(api::ReplicaMove { from_node, to_node })) => {
-            let to = if to_node.is_empty() { "any node" } else { to_node };
+        Some(Asked::Move(api::ReplicaMove { from_node, to_node, to_pool })) => {
+            let to = [to_pool, to_node].into_iter().find(|it| !it.is_empty());
+            let to = to.map_or("any node", String::as_str);
             ("move replica", format!("{volume} from {from_node} to {to}"))
         }
         Some(Asked::Cancel(_)) | None => ("cancel change of replicas", volume.clone()),
@@ -33,7 +35,7 @@ pub fn cover_of(volume: &Volume) -> Cover {
     }
 }
 
-/// Begins or cancels a change, on the volume's shard.
+/// Begins or cancels a change, on shard 0.
 ///
 /// # Errors
 /// As `admin.proto` says.
@@ -53,7 +55,11 @@ pub async fn change(
                 .map_err(overcommitted)?;
             admin.change_replicas(volume.id, Wish::Count(count), with_source).await
         }
-        Some(Asked::Move(api::ReplicaMove { from_node, to_node })) => {
+        Some(Asked::Move(it)) if !it.to_pool.is_empty() => {
+            let wish = to_pool(&admin.cluster_state(), &volume, find(&it.from_node)?, &it)?;
+            admin.change_replicas(volume.id, wish, with_source).await
+        }
+        Some(Asked::Move(api::ReplicaMove { from_node, to_node, .. })) => {
             let to = (!to_node.is_empty()).then(|| find(&to_node)).transpose()?;
             let wish = Wish::Move { from: find(&from_node)?, to };
             admin.change_replicas(volume.id, wish, with_source).await
@@ -67,6 +73,23 @@ pub async fn change(
     let changed = changed.map_err(status)?;
     let (volume_id, changing) = (changed.id.to_string(), changed.change().is_some());
     Ok(api::ChangeReplicasResponse { volume_id, changing })
+}
+
+fn to_pool(
+    state: &ClusterState,
+    volume: &Volume,
+    from: NodeId,
+    asked: &api::ReplicaMove,
+) -> Result<Wish, Status> {
+    if !asked.to_node.is_empty() {
+        return Err(Status::invalid_argument("name a node or a pool to move to, not both"));
+    }
+    let to = state.pools().find(|it| it.id.to_string() == asked.to_pool).ok_or_else(|| {
+        let pool = &asked.to_pool;
+        Status::not_found(format!("there is no pool {pool:?}: see `ballastctl pool list`"))
+    })?;
+    let old = state.replicas_of(volume.group_id).find(|it| it.node == from);
+    Ok(Wish::Place { from: old.map_or(from.first_shard(), |it| state.place_of(it)), to: to.id })
 }
 
 /// The replicas of a volume, of a node, or all.

@@ -173,11 +173,11 @@ impl Admin for Service {
         let (what, of) = replicas::in_words(request.get_ref());
         let (mut change, request) = (self.event(&request, what, &of), request.into_inner());
         let begun = async {
-            let (volume, shard) = self.any_volume_at(&request.volume).await?;
+            let (volume, _) = self.any_volume_at(&request.volume).await?;
             change.name(&volume);
             let percent = self.access.overcommit_percent;
             let begin = move |node| replicas::change(node, volume, request, percent);
-            shard.ask(begin).await.map_err(unavailable)?
+            self.ask(begin).await?
         };
         let begun = begun.await;
         change.came_to_if(begun, |it| it.changing).map(Response::new)

@@ -1,10 +1,10 @@
 //! Snapshot operations. None collects a status report, so their time does not grow with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{Epoch, ShardId, VolumeId};
+use ballast_block::{Epoch, VolumeId};
 use ballast_node::admin::AdminError;
 use ballast_node::cluster::{ClusterState, Snapshot, Volume};
 use ballast_node::node::Node;
@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tonic::Status;
 use uuid::Uuid;
 
-use super::access::Access;
+use super::access::{Access, Near};
 use super::ancestry::{Clones, api_reader};
 use super::errors::{snapshot_unknown, status, volume_unknown};
 use super::volumes::{ready_max, surely};
@@ -31,7 +31,7 @@ const TOKEN_BYTES_MAX: usize = 128;
 type Place<'a> = (&'a str, Uuid, u64, Uuid);
 
 /// The volumes whose snapshots are in an answer, with their shards.
-pub type Owners = BTreeMap<VolumeId, ShardId>;
+pub type Owners = BTreeSet<VolumeId>;
 
 fn shown(state: &ClusterState, snapshot: &Snapshot) -> Result<api::Snapshot, Status> {
     let volume = state.volume(snapshot.volume).ok_or_else(|| snapshot_unknown(&snapshot.name))?;
@@ -70,7 +70,7 @@ pub async fn get(
     let find = |state: &ClusterState| {
         let found = state.find_snapshot(&request.snapshot);
         let (volume, snapshot) = found.ok_or_else(|| snapshot_unknown(&request.snapshot))?;
-        Ok((shown(state, snapshot)?, [(volume.id, volume.shard)].into()))
+        Ok((shown(state, snapshot)?, [volume.id].into()))
     };
     surely(&node, find).await
 }
@@ -166,14 +166,20 @@ fn page(
         snapshots: page.iter().map(|(volume, it)| clones.snapshot(volume, it)).collect(),
         next_page_token: token.unwrap_or_default(),
     };
-    Ok((answer, page.iter().map(|(volume, _)| (volume.id, volume.shard)).collect()))
+    Ok((answer, page.iter().map(|(volume, _)| volume.id).collect()))
 }
 
-/// Fills in `held_bytes`, as far as this node has the volumes' shards and a replica answers.
+/// Fills in `held_bytes`, as far as a replica answers.
 pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Snapshot]) {
-    let of_volume = async |(volume, shard): (VolumeId, ShardId)| {
+    let find = async move |node: Node| {
+        let state = node.admin().cluster_state();
+        let known = owners.into_iter().filter_map(|id| state.volume(id));
+        Vec::from_iter(known.map(|it| (it.id, Near::to(&state, node.identity().node, it))))
+    };
+    let owners = access.first().ask(find).await.unwrap_or_default();
+    let of_volume = async |(volume, near): (VolumeId, Near)| {
         let ask = async move |node: Node| node.admin().snapshot_bytes(volume).await.ok();
-        let asked = access.shards.get(shard.0 as usize)?.ask(ask);
+        let asked = access.near(near)?.ask(ask);
         tokio::time::timeout(SPACE_MAX, asked).await.ok()?.ok()?
     };
     let answers = join_all(owners.into_iter().map(of_volume)).await;

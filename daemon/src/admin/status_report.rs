@@ -9,7 +9,7 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{NodeId, ShardId};
+use ballast_block::{Feature, NodeId, ShardId};
 use ballast_node::cluster::disks;
 use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
 use ballast_node::cluster::planner::Patience;
@@ -67,10 +67,12 @@ impl StatusReport {
     pub async fn take(access: &Access, cover: Cover) -> Result<Self, ShardEnded> {
         let (first, further) = access.shards.split_first().expect("a node has a shard");
         let heard = async move |node: node::Node| {
-            let reports = node.admin().reports_on(cover).await;
+            // From feature level 6 on, shard 0 collects all reports.
+            let is_first = node.shard() == ShardId(0);
+            let collects = is_first || !node.admin().cluster_state().level().has(Feature::AnyPool);
+            let reports = if collects { node.admin().reports_on(cover).await } else { [].into() };
             // Shard 0 has a reason of its own for this, which other nodes show too.
-            let own = reports.get(&node.identity().node).filter(|_| node.shard() != ShardId(0));
-            let waits = own.map(|it| it.not_accepted.clone()).filter(|why| !why.is_empty());
+            let waits = node.admin().not_accepted().filter(|_| !is_first);
             (node.admin().refused().or(waits), reports)
         };
         let of_first = first.ask(async move |node: node::Node| {
@@ -101,7 +103,7 @@ impl StatusReport {
         for (shard, (refused, reports)) in heard.chain(others.into_iter().flatten()) {
             // A refused shard has no peer links, so its lack of reports means nothing.
             if refused.is_none() || shard == first.id() {
-                status_report.add(shard, reports);
+                status_report.add(reports);
             }
             status_report.refused.extend(refused.map(|reason| (shard, reason)));
         }
@@ -278,7 +280,6 @@ impl StatusReport {
             Some(_) => api::NodeLiveness::Up,
             None => api::NodeLiveness::Down,
         };
-        let kept = |replica: &&Replica| replica.state != ReplicaState::Removed;
         let leads = |it: &ReplicaReportV1| it.group_id != 0 && it.is_followed();
         let led = |report: &NodeReportV1| match report.leaders {
             Some(leaders) => leaders as usize,
@@ -300,7 +301,9 @@ impl StatusReport {
             state: state.into(),
             liveness: liveness.into(),
             pools: count(pools.count()),
-            replicas: count(self.state.replicas_on(node.id).filter(kept).count()),
+            replicas: count(
+                self.state.pools_on(node.id).map(|it| self.state.replica_count_of(it.id)).sum(),
+            ),
             leaders: count(leaders),
             capacity_bytes: capacity,
             used_bytes: used,
@@ -317,9 +320,6 @@ impl StatusReport {
 
     /// A pool.
     pub fn pool(&self, pool: &Pool) -> api::Pool {
-        let in_it = self.state.replicas_on(pool.node);
-        let in_it = in_it.filter(|replica| replica.pool == pool.id);
-        let replicas = in_it.filter(|replica| replica.state != ReplicaState::Removed).count();
         let state = match self.pool_state(pool) {
             PoolState::Ok => api::PoolState::Ok,
             PoolState::Failed => api::PoolState::Failed,
@@ -336,7 +336,7 @@ impl StatusReport {
             state: state.into(),
             capacity_bytes: pool.space.capacity_bytes,
             used_bytes: self.used_bytes(pool),
-            replicas: count(replicas),
+            replicas: count(self.state.replica_count_of(pool.id)),
             boot_counter: pool.boot_counter,
             shard: pool.shard.0,
             path: self.live_pool(pool).map(|it| it.pool_path.clone()).unwrap_or_default(),

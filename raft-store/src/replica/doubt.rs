@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::ReplicaId;
 use prost::Message;
 
 use crate::pool::PoolFailure;
@@ -15,7 +15,7 @@ use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::LogPointV1;
 use crate::stream::{AppendError, RecordKind, SpaceClass};
-use crate::types::{EntryPayload, LogId, Membership};
+use crate::types::{EntryPayload, LogId, Member, Membership};
 
 impl ReplicaInner {
     /// Notes during recovery that damaged payload from entry `id` on is in doubt.
@@ -98,13 +98,10 @@ impl Replica {
         self.last_membership().voter_ids().any(|id| id == self.id().0)
     }
 
-    /// The members in [`Replica::last_membership`], each with its node and whether it votes.
-    pub fn members(&self) -> BTreeMap<ReplicaId, (NodeId, bool)> {
+    /// The members in [`Replica::last_membership`], each with whether it votes.
+    pub fn members(&self) -> BTreeMap<ReplicaId, (Member, bool)> {
         let last = self.last_membership();
         let voters: Vec<u64> = last.voter_ids().collect();
-        let member = |(&id, member): (&u64, &crate::types::Member)| {
-            (ReplicaId(id), (member.node, voters.contains(&id)))
-        };
-        last.nodes().map(member).collect()
+        last.nodes().map(|(&id, &member)| (ReplicaId(id), (member, voters.contains(&id)))).collect()
     }
 }

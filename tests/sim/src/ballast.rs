@@ -6,6 +6,7 @@ mod bounds;
 mod copies;
 mod digest;
 mod members;
+mod mixing;
 mod never_forgets;
 mod nodes;
 mod observe;
@@ -170,18 +171,33 @@ impl Ballast {
         self.0.torn.borrow_mut().extend(torn.map(|node| (id, node.shard())));
     }
 
-    /// The shard of a volume, as machine `id` knows it.
+    /// The shard that serves a volume on machine `id`, as that knows it.
     pub fn shard_of(&self, id: NodeId, volume: usize) -> Option<ShardId> {
         let node = self.running_shards(id).into_iter().next()?;
-        let shard = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.shard;
-        Some(shard)
+        let state = node.admin().cluster_state();
+        Some(state.shard_for(id, state.volume_by_name(&volume_name(volume))?))
+    }
+
+    /// The shard on machine `id` that runs the newest member of a volume, or else would serve it.
+    pub fn shard_with(&self, id: NodeId, volume: VolumeId) -> ShardId {
+        let of = |node: Node| {
+            let state = node.admin().cluster_state();
+            let volume = state.volume(volume)?;
+            let member = node.volume_group(volume.group_id).map(|it| it.group().replica().id());
+            Some((member, member.map_or(state.shard_for(id, volume), |_| node.shard())))
+        };
+        self.running_shards(id).into_iter().filter_map(of).max().map_or(ShardId(0), |it| it.1)
     }
 
     /// The volume's group member on machine `id`, if its shard has started it.
     pub fn member(&self, id: NodeId, volume: usize) -> Option<VolumeGroup> {
-        let node = self.shard(id, self.shard_of(id, volume)?)?;
-        let group_id = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.group_id;
-        node.volume_group(group_id)
+        let member = |node: Node| {
+            let state = node.admin().cluster_state();
+            node.volume_group(state.volume_by_name(&volume_name(volume))?.group_id)
+        };
+        // While it moves within the node, the one that counts for more.
+        let members = self.running_shards(id).into_iter().filter_map(member);
+        members.max_by_key(|it| (it.group().leading_term(), it.group().replica().is_voter()))
     }
 
     /// Runs the equivalent of `ballastd recover` on a machine whose node is stopped: recovers the
@@ -255,6 +271,9 @@ impl Ballast {
         while done.get() < self.0.sizes.volumes {
             world.sleep_ms(20).await;
         }
+        if self.0.sizes.mixes_shards {
+            self.mix_shards(world).await;
+        }
     }
 
     /// The volumes that hosts use, after [`Ballast::prepare`].
@@ -304,8 +323,7 @@ impl Ballast {
     /// Whether `node` is running and holds, intact and durable, every write that may have been
     /// acknowledged. With `and_more`, also everything that any running node has or is writing.
     pub fn has_all(&self, world: &World, id: NodeId, and_more: bool) -> bool {
-        let has_all_of = |shard| self.has_all_of(world, id, shard, and_more);
-        self.tells_who_has_all() && self.shards().all(has_all_of)
+        self.tells_who_has_all() && self.has_all_of(world, id, and_more)
     }
 
     /// Whether `node` reports that its `nth` pool takes part in the cluster.

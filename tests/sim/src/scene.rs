@@ -7,7 +7,7 @@ mod history;
 mod host;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 
@@ -15,6 +15,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{NodeId, PoolId, ReplicaId, ShardId};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::{AdminError, Replacement};
+use ballast_node::groups::{Cover, NodeReportV1};
 use ballast_node::node::Node;
 use ballast_node::offline::recover::{Plan, RecoverError};
 use ballast_volume::volume_group::VolumeGroup;
@@ -161,6 +162,13 @@ impl Scene {
     /// The index of the current volume.
     pub fn volume(&self) -> usize {
         self.volume.get() as usize
+    }
+
+    /// What shard 0 of each node reports, as far as it answers `through`.
+    pub async fn reports(&self, through: NodeId) -> BTreeMap<NodeId, NodeReportV1> {
+        let all = self.ask(through, async |node| node.admin().reports_on(Cover::All).await).await;
+        let first = all.into_iter().filter(|(place, _)| place.shard == ShardId(0));
+        first.map(|(place, report)| (place.node, report)).collect()
     }
 
     /// All nodes.

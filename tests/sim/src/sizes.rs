@@ -22,6 +22,8 @@ pub struct Sizes {
     pub nodes: u32,
     /// Shards of each node, each with a pool.
     pub shards: u32,
+    /// Whether each volume has replicas on shards of different numbers from the start.
+    pub mixes_shards: bool,
     /// Bytes of each pool.
     pub pool_bytes: u64,
     /// Replicas of each volume: 1, 3 or 5, at most one per node.
@@ -69,6 +71,7 @@ impl Default for Sizes {
         Self {
             nodes: 3,
             shards: 1,
+            mixes_shards: false,
             pool_bytes: 1 << 30,
             replicas: 3,
             retention_bytes: GROUP_RETENTION_BYTES_MAX,
@@ -114,6 +117,7 @@ impl Sizes {
         let sizes = Self {
             nodes,
             shards,
+            mixes_shards: false,
             pool_bytes: mib << 20,
             replicas,
             retention_bytes: *rng.pick(&[GROUP_RETENTION_BYTES_MAX, 8 << 20, 1 << 20]),
@@ -149,6 +153,8 @@ impl Sizes {
             patience: Patience::default(),
             move_rate: MOVE_RATE,
         };
+        let may_mix = shards > 1 && sizes.level_after_ms == LEVEL_AT_ONCE_MS;
+        let sizes = Self { mixes_shards: may_mix && !seed.is_multiple_of(4), ..sizes };
         let rises = sizes.level_after_ms != LEVEL_AFTER_MS;
         sizes.with_snapshots(rises && Rng::named(seed, "snapshots", 0).chance(500_000))
     }

@@ -154,7 +154,7 @@ fn newest(scene: &Scene, at: NodeId) -> Option<(Epoch, String)> {
 
 /// The node that leads the cluster group.
 pub async fn cluster_leader(scene: &Scene) -> NodeId {
-    let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
+    let reports = scene.reports(N1).await;
     let leads = |one: &&NodeId| {
         let mut replicas = reports[*one].replicas.iter();
         replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && it.role() == Role::Leader)

@@ -368,7 +368,7 @@ fn a_move_goes_on_after_a_power_loss_at_any_stage() {
 async fn a_leader_has_an_old_state(scene: Scene) {
     let host = with_data(&scene).await;
     change(&scene, &host, Wish::Count(5)).await;
-    let reports = scene.ask(N5, async |node: Node| node.admin().reports().await).await;
+    let reports = scene.reports(N5).await;
     let leads =
         |id: &NodeId| reports[id].replicas.iter().any(|it| it.group_id == 0 && it.is_followed());
     let head = scene.nodes().into_iter().find(leads).expect("the cluster has a leader");

@@ -47,7 +47,7 @@ fn used_space_follows_writes_and_trims_and_outlasts_a_power_loss() {
 }
 
 async fn rebuild(scene: &Scene) -> Option<RebuildV1> {
-    let reports = scene.ask(N1, async |node| node.admin().reports().await).await;
+    let reports = scene.reports(N1).await;
     reports[&N1].replicas.iter().find_map(|replica| replica.rebuilds.first().copied())
 }
 
@@ -105,7 +105,7 @@ fn a_rebuild_that_gets_nowhere_is_reported_as_stalled() {
         set_link(Link { bytes_per_ms: 10, ..Link::default() });
         scene.start_node(N3);
         let stalls = async || {
-            let mut reports = scene.ask(N1, async |node| node.admin().reports().await).await;
+            let mut reports = scene.reports(N1).await;
             let replicas = reports.remove(&N1).expect("its own").replicas;
             replicas.into_iter().flat_map(|replica| replica.stalls).collect::<Vec<_>>()
         };

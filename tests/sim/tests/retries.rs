@@ -3,6 +3,7 @@
 use ballast_block::buffer::AlignedBuf;
 use ballast_block::{BlockRange, NodeId};
 use ballast_raft_store::entry::Origin;
+use ballast_raft_store::types::Member;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::host::nbd::{Command, NbdClient};
@@ -40,6 +41,7 @@ async fn only_the_leader_answers(scene: Scene) {
             true => assert!(matches!(said, Ok(OperationReply::Done)), "{said:?}"),
             false => {
                 let hint = Some(leader);
+                let hint = hint.map(Member::on);
                 assert_eq!(said.err(), Some(ExecuteError::NotLeader { hint }), "{node} speaks");
             }
         }

@@ -474,7 +474,7 @@ fn a_replica_that_lost_its_vote_is_kept_while_it_is_needed() {
 
 /// The node that leads the cluster group.
 async fn cluster_leader(scene: &Scene) -> Option<NodeId> {
-    let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
+    let reports = scene.reports(N1).await;
     let leads = |node: &NodeId| {
         let mut replicas = reports[node].replicas.iter();
         replicas.any(|one| one.group_id == GroupId::CLUSTER.0 && one.role() == Role::Leader)

@@ -204,7 +204,7 @@ async fn replicas_differ(scene: Scene) {
         move || scene.nodes().iter().any(|id| scene.node(*id).admin().scrubbed().differing == count)
     };
     until(&scene, "it is told", differing(2)).await;
-    let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
+    let reports = scene.reports(N1).await;
     let mut replicas = reports.values().flat_map(|node| &node.replicas);
     assert!(replicas.any(|replica| replica.differing == 2), "all nodes are told");
     // The scrub does not guess which copy is right. A host's overwrite resolves the mismatch.

@@ -156,7 +156,7 @@ fn a_volume_without_a_majority_delays_no_other_and_catches_up_by_itself() {
 
 /// The volume's leader has its majority, but no link to the cluster group's leader.
 async fn leader_is_cut_off(scene: Scene, asks_beside_it: bool) {
-    let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
+    let reports = scene.reports(N1).await;
     let leads = |id: &NodeId| {
         reports[id].replicas.iter().any(|it| it.group_id == 0 && it.role() == Role::Leader)
     };

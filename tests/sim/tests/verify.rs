@@ -37,7 +37,7 @@ async fn lost(scene: &Scene, name: &str, is_snapshot: bool) -> Vec<u64> {
 }
 
 async fn reported(scene: &Scene) -> u64 {
-    let reports = scene.ask(N1, async |node| node.admin().reports().await).await;
+    let reports = scene.reports(N1).await;
     reports.values().flat_map(|node| &node.replicas).map(|it| it.unrepaired).sum()
 }
 

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 
 use super::clones::{carries_clones, clones_in_the_way, source_of};
-use super::plan::{check_begin, working_pool};
+use super::plan::check_begin;
 use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Motive, Stage, Step};
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume};
@@ -180,7 +180,10 @@ fn report(
 fn replace_lost(state: &mut ClusterState, volume: &Volume) {
     let pools = state.replicas_of(volume.group_id).filter_map(|it| state.pool(it.pool));
     for old in pools.filter(|it| it.state == PoolState::Lost).copied().collect::<Vec<_>>() {
-        let Ok(&Pool { id: new, .. }) = working_pool(state, old.node, volume) else { continue };
+        let works = |it: &&Pool| it.state == PoolState::Ok;
+        let Some(&Pool { id: new, .. }) = state.pools_of(old.node, old.shard).find(works) else {
+            continue;
+        };
         state.replace_replicas(old.node, old.shard, new);
         state.delete_empty_pools(old.node, old.shard);
     }
@@ -198,8 +201,9 @@ fn finish(
     let nodes = |ids: &[ReplicaId]| Vec::from_iter(ids.iter().map(|id| state.replicas[id].node));
     let (left, reached) = (nodes(&gone), nodes(&change.add));
     let after = volume_mut(state, volume.id);
-    after.chosen_nodes.retain(|node| !left.contains(node));
-    if change.motive == Motive::Asked && !change.drop.is_empty() {
+    let is_chosen = change.motive == Motive::Asked && !change.drop.is_empty();
+    after.chosen_nodes.retain(|node| !left.contains(node) || reached.contains(node) && !is_chosen);
+    if is_chosen {
         after.chosen_nodes.extend(reached);
     }
     after.replicas.retain(|id| !gone.contains(id));
@@ -215,11 +219,10 @@ fn finish(
 fn close(state: &mut ClusterState, id: VolumeId, gone: &[ReplicaId]) {
     volume_mut(state, id).changes.open = None;
     for replica in gone {
-        let record = state.replicas.get_mut(replica).expect("volumes and replicas agree");
-        if record.state == ReplicaState::Lost {
+        if state.replicas[replica].state == ReplicaState::Lost {
             state.replicas.remove(replica);
         } else {
-            record.state = ReplicaState::Removing;
+            state.replicas.set_state(*replica, ReplicaState::Removing);
             volume_mut(state, id).changes.dropped.push(*replica);
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{GroupId, NodeId, PoolId, ReplicaId};
+use ballast_block::{GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 
 use super::clones::{
     clones_in_the_way, clones_of, has_majority, moving_with, offered, offers_base, source_of,
@@ -30,6 +30,13 @@ pub enum Wish {
         /// The node that gets it; `None` = the best.
         to: Option<NodeId>,
     },
+    /// One of them in another pool, which may be of the same node.
+    Place {
+        /// The shard that has it.
+        from: NodeShard,
+        /// The pool that gets it.
+        to: PoolId,
+    },
 }
 
 /// What a plan needs to know beyond the cluster's state.
@@ -37,6 +44,8 @@ pub enum Wish {
 pub struct Observed {
     /// The nodes that don't answer. They get no replica.
     pub absent: Vec<NodeId>,
+    /// The same for single pools.
+    pub silent: Vec<PoolId>,
     /// The nodes whose replicas are in sync, those that are best kept first.
     pub in_sync: Vec<NodeId>,
     /// What the volume and its clones each hold, with their snapshots.
@@ -46,6 +55,10 @@ pub struct Observed {
 }
 
 impl Observed {
+    fn answers(&self, pool: &Pool) -> bool {
+        !self.absent.contains(&pool.node) && !self.silent.contains(&pool.id)
+    }
+
     fn bytes_of(&self, groups: impl IntoIterator<Item = GroupId>) -> u64 {
         groups.into_iter().filter_map(|id| self.bytes.get(&id)).sum()
     }
@@ -65,24 +78,33 @@ pub fn plan(
         return Ok(None);
     }
     check_is_changeable(state, volume)?;
+    let find = |node: NodeId, shard: Option<ShardId>| {
+        let mut there = state.replicas_of(volume.group_id).filter(|it| it.node == node);
+        let found = there.find(|it| shard.is_none_or(|shard| state.place_of(it).shard == shard));
+        let (volume, node) = (volume.name.clone(), name_of(state, node));
+        found.ok_or(ChangeRefusal::NoReplicaThere { volume, node })
+    };
     let bytes = observed.bytes_of(match wish {
-        Wish::Move { from, .. } => moving_with(state, volume, from),
+        Wish::Move { from: node, .. } | Wish::Place { from: NodeShard { node, .. }, .. } => {
+            moving_with(state, volume, node)
+        }
         Wish::Count(_) => vec![volume.group_id],
     });
+    let choose = |count, old, among| choose(state, volume, (count, bytes), (old, among), observed);
     let (add, drop) = match wish {
         Wish::Move { from, to } => {
-            let Some(old) = state.replicas_of(volume.group_id).find(|it| it.node == from) else {
-                let (volume, node) = (volume.name.clone(), name_of(state, from));
-                return Err(ChangeRefusal::NoReplicaThere { volume, node }.into());
-            };
-            (choose(state, volume, (1, bytes), (Some(from), to), observed)?, vec![old.id])
+            let old = find(from, None)?;
+            (choose(1, Some(old), to.map_or(Among::Others, Among::Node))?, vec![old.id])
+        }
+        Wish::Place { from, to } => {
+            let pool = state.pool(to).ok_or(Refusal::UnknownPool { pool: to })?;
+            let old = find(from.node, Some(from.shard))?;
+            (choose(1, Some(old), Among::Pool(pool))?, vec![old.id])
         }
         Wish::Count(count) => {
             check_count(volume, count)?;
             match (count as usize).checked_sub(volume.replicas.len()) {
-                Some(more) => {
-                    (choose(state, volume, (more, bytes), (None, None), observed)?, Vec::new())
-                }
+                Some(more) => (choose(more, None, Among::Others)?, Vec::new()),
                 None => (Vec::new(), surplus(state, volume, count, observed)?),
             }
         }
@@ -102,7 +124,7 @@ fn check_clones_can_follow(
 ) -> Result<(), ChangeRefusal> {
     let moving = drop.iter().flat_map(|id| moving_with(state, volume, state.replicas[id].node));
     let moving: BTreeSet<GroupId> = moving.filter(|&id| id != volume.group_id).collect();
-    let answers = |it: &&Replica| it.state.may_serve() && !observed.absent.contains(&it.node);
+    let answers = |it: &&Replica| it.state.may_serve() && observed.answers(&state.pools[&it.pool]);
     for clone in moving.iter().filter_map(|&id| state.volume_of_group(id)) {
         let answering = state.replicas_of(clone.group_id).filter(answers).count();
         if has_majority(state, clone) && answering * 2 <= clone.replicas.len() {
@@ -132,17 +154,19 @@ pub fn plan_for_clone(state: &ClusterState, source: &Volume) -> Option<Command> 
     if clones.iter().filter(|(clone, _)| clone.change().is_some()).count() >= CLONES_MOVING_MAX {
         return None;
     }
-    let to = source.joining().first().map(|id| state.replicas[id].node);
+    let to = source.joining().first().map(|id| state.replicas[id].pool);
     let observed = Observed { motive: source.change()?.motive, ..Observed::default() };
     clones.into_iter().find_map(|(clone, replica)| {
-        let try_to = |to| plan(state, clone, Wish::Move { from: replica.node, to }, &observed);
+        let beside = to.map(|to| Wish::Place { from: state.place_of(replica), to });
         // A clone with fewer replicas than its source may have one on the new pool already.
-        try_to(to).or_else(|_| try_to(None)).ok()?
+        let mut wishes = beside.into_iter().chain([Wish::Move { from: replica.node, to: None }]);
+        wishes.find_map(|wish| plan(state, clone, wish, &observed).ok())?
     })
 }
 
 fn is_granted(state: &ClusterState, volume: &Volume, wish: Wish) -> bool {
     let has = |ids: &[ReplicaId], node| ids.iter().any(|id| state.replicas[id].node == node);
+    let is_in = |ids: &[ReplicaId], pool| ids.iter().any(|id| state.replicas[id].pool == pool);
     match (volume.change(), wish) {
         (Some(change), _) if change.stage == Stage::Cancelled => false,
         (Some(change), Wish::Count(count)) => {
@@ -150,6 +174,13 @@ fn is_granted(state: &ClusterState, volume: &Volume, wish: Wish) -> bool {
         }
         (Some(change), Wish::Move { from, to }) => {
             has(&change.drop, from) && to.map_or(!change.add.is_empty(), |to| has(&change.add, to))
+        }
+        (Some(change), Wish::Place { from, to }) => {
+            has(&change.drop, from.node) && is_in(&change.add, to)
+        }
+        (None, Wish::Place { from, to }) => {
+            let is_left = |it: &Replica| state.place_of(it) == from && it.pool != to;
+            is_in(&volume.replicas, to) && !state.replicas_of(volume.group_id).any(is_left)
         }
         (None, Wish::Count(count)) => {
             volume.replica_count == count && volume.replicas.len() == count as usize
@@ -186,30 +217,44 @@ fn surplus(
     Ok(all[count as usize..].iter().map(|replica| replica.id).collect())
 }
 
-/// The best pools for `wanted` new replicas of `bytes` each, on the node `only` if one is named.
-/// The replica on `from` leaves.
+/// Where a new replica may go.
+#[derive(Clone, Copy)]
+enum Among<'a> {
+    /// The nodes that have none.
+    Others,
+    Node(NodeId),
+    Pool(&'a Pool),
+}
+
+/// The best pools for `wanted` new replicas of `bytes` each, while `old` leaves.
 fn choose(
     state: &ClusterState,
     volume: &Volume,
     (wanted, bytes): (usize, u64),
-    (from, only): (Option<NodeId>, Option<NodeId>),
+    (old, among): (Option<&Replica>, Among<'_>),
     observed: &Observed,
 ) -> Result<Vec<PoolId>, ChangeRefusal> {
-    let counts = placement::replicas_per_pool(state);
-    let examine = |node: NodeId| {
-        let pool = working_pool(state, node, volume)?;
-        check_pool(state, volume, pool, &counts)?;
-        if observed.absent.contains(&node) {
+    let (only_node, only_pool) = match among {
+        Among::Others => (None, None),
+        Among::Node(node) => (Some(node), None),
+        Among::Pool(pool) => (Some(pool.node), Some(pool.id)),
+    };
+    // Only a named pool keeps the replica on its node, so a repeated request does not move it on.
+    let makes_way = Vec::from_iter(old.filter(|_| only_pool.is_some()).map(|it| it.id));
+    let examine = |pool: &Pool| {
+        check_pool(state, volume, pool, &makes_way)?;
+        if !observed.answers(pool) {
             return Err(Obstacle::Absent);
         }
         check_room(state, pool, bytes)?;
-        placement::rank(pool, counts.get(&pool.id).copied().unwrap_or(0)).ok_or(Obstacle::Crowded)
+        placement::rank(state, pool).ok_or(Obstacle::Crowded)
     };
     let (mut ranks, mut obstacles) = (Vec::new(), Vec::new());
-    for node in state.nodes().filter(|node| only.is_none_or(|only| only == node.id)) {
-        match examine(node.id) {
-            Ok(rank) => ranks.push(rank),
-            Err(Obstacle::HasReplica) if only.is_none() => {}
+    for node in state.nodes().filter(|node| only_node.is_none_or(|only| only == node.id)) {
+        let pools = state.pools_on(node.id).filter(|it| only_pool.is_none_or(|id| id == it.id));
+        match fitting(pools, examine) {
+            Ok(fit) => ranks.push(fit),
+            Err(Obstacle::HasReplica) if only_node.is_none() => {}
             Err(obstacle) => obstacles.push((node.name.clone(), obstacle)),
         }
     }
@@ -217,15 +262,39 @@ fn choose(
         let (volume, found) = (volume.name.clone(), ranks.len());
         return Err(ChangeRefusal::NoPlace { volume, wanted, found, obstacles });
     }
-    let staying =
-        state.replicas_of(volume.group_id).map(|it| it.node).filter(|&it| Some(it) != from);
+    let staying = state.replicas_of(volume.group_id).filter(|&it| Some(it) != old);
+    let staying = staying.map(|it| it.pool).collect();
     let is_slow = |(.., pool): &placement::Rank| !state.pools[pool].disk.is_sound();
-    let best = placement::pick(state, ranks, wanted, staying.collect(), is_slow);
+    let best = placement::pick(state, ranks.concat(), wanted, staying, is_slow);
     Ok(best.into_iter().map(|(.., pool)| pool).collect())
 }
 
+/// What `examine` says of each working one of a node's pools that passes. If none does, the
+/// obstacle that is easiest to remove.
+fn fitting<'a, T>(
+    pools: impl Iterator<Item = &'a Pool>,
+    examine: impl Fn(&Pool) -> Result<T, Obstacle>,
+) -> Result<Vec<T>, Obstacle> {
+    let (mut fit, mut obstacles) = (Vec::new(), Vec::new());
+    for pool in pools.filter(|it| it.state == PoolState::Ok) {
+        match examine(pool) {
+            Ok(found) => fit.push(found),
+            Err(obstacle) => obstacles.push(obstacle),
+        }
+    }
+    let weight = |it: &Obstacle| match it {
+        Obstacle::NoRoom { .. } | Obstacle::Absent | Obstacle::StillRemoving => 0,
+        Obstacle::NoBase(_) => 2,
+        _ => 1,
+    };
+    match fit.is_empty() {
+        true => Err(obstacles.into_iter().min_by_key(weight).unwrap_or(Obstacle::NoPool)),
+        false => Ok(fit),
+    }
+}
+
 /// Whether a clone that begins beside `source` will find pools for `wanted` more replicas of
-/// `bytes` each. They must be of the source's shard.
+/// `bytes` each.
 pub(crate) fn check_places(
     state: &ClusterState,
     (clone, source): (&CreateVolume, &Volume),
@@ -237,14 +306,14 @@ pub(crate) fn check_places(
     let suits =
         |pool: &Pool| placement::check_disk(pool, source).and(check_room(state, pool, bytes));
     for node in state.nodes().filter(|node| beside.iter().all(|it| it.node != node.id)) {
-        match working_pool(state, node.id, source).and_then(suits) {
+        match fitting(state.pools_on(node.id), suits) {
             _ if clone.absent.contains(&node.id) => {
                 obstacles.push((node.name.clone(), Obstacle::Absent));
             }
             _ if node.duty != Duty::Serving => {
                 obstacles.push((node.name.clone(), Obstacle::Cordoned))
             }
-            Ok(()) => found += 1,
+            Ok(_) => found += 1,
             Err(obstacle) => obstacles.push((node.name.clone(), obstacle)),
         }
     }
@@ -253,15 +322,6 @@ pub(crate) fn check_places(
         return Err(ChangeRefusal::NoPlaceForClone { volume, has, obstacles });
     }
     Ok(())
-}
-
-pub(super) fn working_pool<'a>(
-    state: &'a ClusterState,
-    node: NodeId,
-    volume: &Volume,
-) -> Result<&'a Pool, Obstacle> {
-    let pool = state.pools_of(node, volume.shard).find(|it| it.state == PoolState::Ok);
-    pool.ok_or(Obstacle::NoPool(volume.shard))
 }
 
 fn check_room(state: &ClusterState, pool: &Pool, needs_bytes: u64) -> Result<(), Obstacle> {
@@ -281,25 +341,30 @@ fn room(state: &ClusterState, pool: &Pool) -> u64 {
     (pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
 }
 
+/// Whether `pool` may get a new replica, while those in `leaving` go.
 fn check_pool(
     state: &ClusterState,
     volume: &Volume,
     pool: &Pool,
-    counts: &BTreeMap<PoolId, usize>,
+    leaving: &[ReplicaId],
 ) -> Result<(), Obstacle> {
-    match state.all_replicas_of(volume.group_id).find(|it| it.node == pool.node) {
-        Some(old) if old.state == ReplicaState::Removing => return Err(Obstacle::StillRemoving),
-        Some(_) => return Err(Obstacle::HasReplica),
-        None => {}
+    for old in state.all_replicas_of(volume.group_id).filter(|it| it.node == pool.node) {
+        let is_beside = state.place_of(old) != pool.place();
+        match old.state {
+            ReplicaState::Removing if is_beside => {}
+            ReplicaState::Removing => return Err(Obstacle::StillRemoving),
+            _ if is_beside && leaving.contains(&old.id) => {}
+            _ => return Err(Obstacle::HasReplica),
+        }
     }
-    if pool.state != PoolState::Ok || pool.shard != volume.shard {
-        return Err(Obstacle::NoPool(volume.shard));
+    if pool.state != PoolState::Ok {
+        return Err(Obstacle::NoPool);
     }
     placement::check_is_open(state, pool, volume)?;
     if in_maintenance(state, pool.node) {
         return Err(Obstacle::InMaintenance);
     }
-    if counts.get(&pool.id).is_some_and(|&count| count >= POOL_REPLICAS_MAX) {
+    if state.replica_count_of(pool.id) >= POOL_REPLICAS_MAX {
         return Err(Obstacle::Crowded);
     }
     match source_of(state, volume).filter(|_| !offers_base(state, volume, pool.id)) {
@@ -334,12 +399,12 @@ pub(super) fn check_begin(
     drop: &[ReplicaId],
 ) -> Result<u32, Refusal> {
     check_is_changeable(state, volume)?;
-    let (name, counts) = (|| volume.name.clone(), placement::replicas_per_pool(state));
+    let name = || volume.name.clone();
     let mut nodes = BTreeSet::new();
     for &pool in add {
         let pool = state.pool(pool).ok_or(Refusal::UnknownPool { pool })?;
         nodes.insert(pool.node);
-        check_pool(state, volume, pool, &counts).map_err(|obstacle| {
+        check_pool(state, volume, pool, drop).map_err(|obstacle| {
             let obstacles = vec![(name_of(state, pool.node), obstacle)];
             ChangeRefusal::NoPlace { volume: name(), wanted: 1, found: 0, obstacles }
         })?;

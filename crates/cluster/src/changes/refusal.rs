@@ -2,7 +2,7 @@
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::show::show_size;
-use ballast_block::{DiskClass, PoolId, ShardId};
+use ballast_block::{DiskClass, PoolId};
 use thiserror::Error;
 
 use crate::error::RefusalCode;
@@ -92,8 +92,8 @@ pub enum Obstacle {
     HasReplica,
     #[error("has yet to delete an earlier replica of it, which it does as soon as it runs")]
     StillRemoving,
-    #[error("has no working pool on {0}, where the volume is (`ballastctl pool list`)")]
-    NoPool(ShardId),
+    #[error("has no working pool for it (`ballastctl pool list`)")]
+    NoPool,
     #[error("has {POOL_REPLICAS_MAX} replicas in that pool, which is the limit")]
     Crowded,
     #[error("is cordoned, draining or leaving (`ballastctl node list`)")]

@@ -6,7 +6,7 @@
 mod refusal;
 pub(crate) mod wire;
 
-use ballast_block::{DiskClass, NodeId, PoolId, ShardId};
+use ballast_block::{DiskClass, NodeShard, PoolId};
 
 pub use self::refusal::DiskRefusal;
 use crate::error::Refusal;
@@ -66,8 +66,8 @@ pub enum DiskChange {
     Keep,
 }
 
-/// Whether a node's pool of that shard is slow or failing, so that others should lead.
-pub fn is_troubled(state: &ClusterState, node: NodeId, shard: ShardId) -> bool {
+/// Whether a shard's pool is slow or failing, so that others should lead.
+pub fn is_troubled(state: &ClusterState, NodeShard { node, shard }: NodeShard) -> bool {
     state.pools_of(node, shard).any(|it| it.state != PoolState::Lost && !it.disk.is_sound())
 }
 

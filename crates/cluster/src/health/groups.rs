@@ -8,7 +8,7 @@ use crate::{Node, Replica, ReplicaState, Volume, VolumePhase};
 /// How a volume is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VolumeHealth {
-    /// It is being created or deleted, or the observing node does not serve its shard.
+    /// It is being created or deleted, or the observing node does not see its shards.
     Unknown,
     /// As many replicas as it is to have are in sync.
     Ok,
@@ -106,9 +106,7 @@ impl Observation {
 
     /// A volume's health.
     pub fn health(&self, volume: &Volume) -> VolumeHealth {
-        if volume.phase_for_users() != VolumePhase::Ready
-            || !self.reports.contains_key(&volume.shard)
-        {
+        if volume.phase_for_users() != VolumePhase::Ready || !self.sees(volume.shard) {
             return VolumeHealth::Unknown;
         }
         if self.leader(volume.group_id).is_none() || self.needs_stalled_voter(volume) {

@@ -17,7 +17,7 @@ pub enum Objection {
     /// The observing node has no record of it.
     #[error("there is no pool {0}: see `ballastctl pool list`")]
     PoolUnknown(PoolId),
-    /// Only nodes with a pool on a shard can see which of that shard's pools are serving.
+    /// Below feature level 6, only nodes with a pool of that shard number can see which serve.
     #[error("this node has no pool on {0}: ask a node that has")]
     ShardUnseen(ShardId),
     /// The cluster group could not commit it.
@@ -129,12 +129,11 @@ impl Observation {
         if answering < needed {
             return Err(Objection::NoQuorum { answering, needed });
         }
-        let reports = self.reports.get(&pool.shard);
-        let is_unseen = reports.is_none() && pool.state == PoolState::Ok;
+        let is_unseen = !self.sees(pool.shard) && pool.state == PoolState::Ok;
         if is_unseen && (!force || self.node_report(pool.node).is_some()) {
             return Err(Objection::ShardUnseen(pool.shard));
         }
-        let report = reports.and_then(|reports| reports.get(&pool.node));
+        let report = self.shard_report(pool.place());
         let serves = report.is_some_and(|it| it.pool_failure.is_empty());
         match (serves, force) {
             (true, false) => return Err(Objection::Serves { pool: id, node: pool.node }),

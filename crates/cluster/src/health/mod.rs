@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId, ShardId};
+use ballast_block::{Feature, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 
 pub use self::groups::VolumeHealth;
 pub use self::guards::{Objection, handle};
@@ -28,11 +28,11 @@ pub use self::reports::{
 pub use self::stops::Shortfall;
 use crate::{ClusterState, Replica};
 
-/// One shard's reports, from each node that answered.
+/// The reports of the shards with one number, from each node that answered.
 pub type Reports = BTreeMap<NodeId, NodeReportV1>;
 
 /// Where a replica's report is: its shard, its node, and its position in the node's report.
-type Place = (ShardId, NodeId, usize);
+type Position = (ShardId, NodeId, usize);
 
 /// What one node knows of the cluster at one moment.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ pub struct Observation {
     pub ended: BTreeMap<ShardId, String>,
     reports: BTreeMap<ShardId, Reports>,
     /// Where each group's leader is among `reports`. Nearly every question begins with it.
-    leaders: OnceLock<BTreeMap<GroupId, Place>>,
+    leaders: OnceLock<BTreeMap<GroupId, Position>>,
     /// The replicas that are behind and get no further, and for how long. Only for a status.
     pub standing_still: BTreeMap<ReplicaId, Duration>,
 }
@@ -59,16 +59,21 @@ impl Observation {
         Self { own, nodes, state, ended, reports, leaders, standing_still }
     }
 
-    /// Adds the reports that one shard of the observing node has collected.
-    pub fn add(&mut self, shard: ShardId, mut reports: Reports) {
-        for report in reports.values_mut() {
+    /// Adds the reports of the shards that answered.
+    pub fn add(&mut self, reports: BTreeMap<NodeShard, NodeReportV1>) {
+        for (NodeShard { node, shard }, mut report) in reports {
             report.replicas.sort_by_key(|replica| replica.group_id);
+            self.reports_mut().entry(shard).or_default().insert(node, report);
         }
-        self.reports_mut().insert(shard, reports);
     }
 
-    /// The reports of the nodes that answered, by shard. A shard talks only to peers with the same
-    /// shard number, so shards that this node does not serve are missing.
+    /// Whether the shards of that number were asked. Below feature level 6, a node reaches only
+    /// those of the numbers that it serves.
+    pub fn sees(&self, shard: ShardId) -> bool {
+        self.state.level().has(Feature::AnyPool) || self.reports.contains_key(&shard)
+    }
+
+    /// The reports, by shard number.
     pub fn reports(&self) -> &BTreeMap<ShardId, Reports> {
         &self.reports
     }
@@ -81,7 +86,12 @@ impl Observation {
 
     /// The report of a node's shard 0, which answers whenever the node is up.
     pub fn node_report(&self, node: NodeId) -> Option<&NodeReportV1> {
-        self.reports.get(&ShardId(0))?.get(&node)
+        self.shard_report(node.first_shard())
+    }
+
+    /// A shard's report, if it has answered.
+    pub fn shard_report(&self, place: NodeShard) -> Option<&NodeReportV1> {
+        self.reports.get(&place.shard)?.get(&place.node)
     }
 
     /// What a node's shards report.
@@ -103,11 +113,17 @@ impl Observation {
         Some((place.1, self.at(place)))
     }
 
-    fn at(&self, (shard, node, position): Place) -> &ReplicaReportV1 {
+    /// The shard of [`Self::leader`].
+    pub fn leader_place(&self, group_id: GroupId) -> Option<NodeShard> {
+        let &(shard, node, _) = self.leaders.get_or_init(|| self.find_leaders()).get(&group_id)?;
+        Some(node.at(shard))
+    }
+
+    fn at(&self, (shard, node, position): Position) -> &ReplicaReportV1 {
         &self.reports[&shard][&node].replicas[position]
     }
 
-    fn find_leaders(&self) -> BTreeMap<GroupId, Place> {
+    fn find_leaders(&self) -> BTreeMap<GroupId, Position> {
         let mut leaders = BTreeMap::new();
         for (&shard, reports) in &self.reports {
             for (&node, report) in reports {

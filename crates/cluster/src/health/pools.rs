@@ -1,6 +1,7 @@
 //! The state and the space of pools, by their nodes' reports or else by the cluster's records.
 
 use super::{NodeReportV1, Observation};
+use crate::changes::Observed;
 use crate::{Pool, PoolState, Replica, ReplicaState};
 
 impl Observation {
@@ -48,13 +49,23 @@ impl Observation {
         replicas.map(|replica| replica.history_bytes).sum()
     }
 
+    /// The nodes and pools that don't answer, for planning a change of replicas.
+    pub fn absences(&self) -> Observed {
+        let nodes = self.state.nodes().map(|node| node.id);
+        let silent = self.state.pools().filter(|it| self.shard_report(it.place()).is_none());
+        Observed {
+            absent: nodes.filter(|&node| self.reports_of(node).next().is_none()).collect(),
+            silent: silent.map(|pool| pool.id).collect(),
+            ..Observed::default()
+        }
+    }
+
     /// Whether a pool's node answers, and its shard does not.
     pub fn is_silent(&self, pool: &Pool) -> bool {
         if pool.node == self.own && self.ended.contains_key(&pool.shard) {
             return true;
         }
-        let reports = self.reports.get(&pool.shard);
-        let is_silent = reports.is_some_and(|reports| !reports.contains_key(&pool.node));
+        let is_silent = self.sees(pool.shard) && self.shard_report(pool.place()).is_none();
         is_silent && self.node_report(pool.node).is_some()
     }
 
@@ -63,7 +74,6 @@ impl Observation {
         let serves = |other: &&Pool| other.state != PoolState::Lost;
         let of_shard = self.state.pools_of(pool.node, pool.shard);
         let only = of_shard.filter(serves).count() == 1;
-        let report = self.reports.get(&pool.shard)?.get(&pool.node);
-        report.filter(|_| only && serves(&pool))
+        self.shard_report(pool.place()).filter(|_| only && serves(&pool))
     }
 }

@@ -289,9 +289,10 @@ pub struct NodeReportV1 {
 /// What a shard has seen over time. The planner has no memory of its own.
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchV1 {
-    /// The nodes that it has no link to, and for how many seconds.
-    #[prost(btree_map = "uint32, uint64", tag = "1")]
-    pub silent_seconds: std::collections::BTreeMap<u32, u64>,
+    /// The shards that it keeps links to and does not hear, by [`ballast_block::NodeShard::number`],
+    /// and for how many seconds.
+    #[prost(btree_map = "uint64, uint64", tag = "1")]
+    pub silent_seconds: std::collections::BTreeMap<u64, u64>,
     /// Seconds since its start, or since a node was added, removed or labelled anew.
     #[prost(uint64, tag = "2")]
     pub settled_seconds: u64,

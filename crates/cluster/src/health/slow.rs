@@ -1,7 +1,5 @@
 //! Whether a pool's disk is slow. Only its partners are a fair measure: they share its volumes.
 
-use std::collections::BTreeSet;
-
 use super::Observation;
 use crate::Pool;
 use crate::limits::{SLOW_DISK_FACTOR, SLOW_WRITE_MICROS};
@@ -12,10 +10,7 @@ impl Observation {
     pub fn is_slow(&self, pool: &Pool) -> bool {
         let micros = |pool: &Pool| self.live_pool(pool)?.write_micros;
         let Some(own) = micros(pool).filter(|&it| it > SLOW_WRITE_MICROS) else { return false };
-        let here = self.state.replicas_on(pool.node).filter(|it| it.pool == pool.id);
-        let shared = here.flat_map(|it| self.state.replicas_of(it.group_id));
-        let partners = BTreeSet::from_iter(shared.map(|it| it.pool).filter(|&id| id != pool.id));
-        let partners = partners.iter().filter_map(|&id| self.state.pool(id));
+        let partners = self.state.partners_of(pool.id);
         let alike = partners.filter(|it| it.disk.class == pool.disk.class);
         let mut theirs = Vec::from_iter(alike.filter_map(micros));
         theirs.sort_unstable();

@@ -5,12 +5,16 @@
 //! takes a replica to a slow disk, or to one of another class.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use ballast_block::NodeId;
 
 use super::board::{Board, FULL, Tree};
 use super::{Hold, Turn};
+use crate::Pool;
 use crate::changes::Motive;
-use crate::domains::crowding;
+use crate::domains::{self, crowding};
 use crate::health::{VolumeHealth, WatchV1};
 
 /// Balancing begins when two pools differ by this much, and goes on until they differ by half.
@@ -19,13 +23,18 @@ const GAP_MAX: u128 = FULL / 10;
 pub(super) fn spread(board: &mut Board<'_>) {
     let Some(patience) = board.patience.spread else { return };
     let (state, hold) = (&board.seen.state, hold(board, patience));
+    // One node of each rack is enough to tell whether the search for a pool can succeed.
+    let racks = board.open().map(|it| (domains::of(&state.nodes[&it.node]), it.node));
+    let racks = BTreeMap::from_iter(racks);
     for tree in free_trees(board, Motive::Spread) {
-        let others = board.others(&tree);
-        let now = crowding(state, tree.replica.node, &others);
-        let is_better = |to| crowding(state, to, &others) < now;
-        if now > [0, 0]
+        let (from, others) = (tree.place.node, board.others(&tree));
+        // A recovery in the middle of a move within a node can leave both replicas there.
+        let shares_node = others.contains(&from);
+        let now = crowding(state, from, &others);
+        let is_better = |to: NodeId| shares_node || crowding(state, to, &others) < now;
+        if racks.values().any(|&to| is_better(to))
             && !board.has_move(tree.volume)
-            && board.best_place(&tree, Motive::Spread).is_some_and(is_better)
+            && board.best_place(&tree, Motive::Spread).is_some_and(|to| is_better(to.node))
         {
             board.add(&tree, Motive::Spread, hold.clone());
         }
@@ -35,35 +44,38 @@ pub(super) fn spread(board: &mut Board<'_>) {
 pub(super) fn balance(board: &mut Board<'_>) {
     let Some(patience) = board.patience.balance() else { return };
     let (state, hold) = (&board.seen.state, hold(board, patience));
-    let fills = || state.nodes().filter_map(|node| board.fill(node.id, 0));
-    let gap = fills().max().unwrap_or(0) - fills().min().unwrap_or(0);
-    if gap <= GAP_MAX && !watches(board).any(|it| it.is_balancing) {
+    let emptiest = |board: &Board<'_>| board.open().filter_map(|it| board.fill(it, 0)).min();
+    let Some(mut least) = emptiest(board) else { return };
+    let is_wide = board.open().any(|it| board.fill(it, 0) > Some(least + GAP_MAX));
+    if !is_wide && !watches(board).any(|it| it.is_balancing) {
         return;
     }
     for tree in free_trees(board, Motive::Balance) {
-        let (from, others, bytes) = (tree.replica.node, board.others(&tree), tree.bytes as i64);
-        let is_better = |to| {
-            crowding(state, to, &others) <= crowding(state, from, &others)
-                && board.fill(from, 0) > board.fill(to, 0).map(|it| it + GAP_MAX / 2)
-                && board.fill(from, -bytes) >= board.fill(to, bytes)
+        let (from, others, bytes) = (tree.place, board.others(&tree), tree.bytes as i64);
+        let is_better = |to: &Pool| {
+            crowding(state, to.node, &others) <= crowding(state, from.node, &others)
+                && board.fill(from, 0) > board.fill(to.place(), 0).map(|it| it + GAP_MAX / 2)
+                && board.fill(from, -bytes) >= board.fill(to.place(), bytes)
         };
         if bytes > 0
+            && board.fill(from, 0) > Some(least + GAP_MAX / 2)
             && !board.has_move(tree.volume)
             && board.best_place(&tree, Motive::Balance).is_some_and(is_better)
         {
             board.add(&tree, Motive::Balance, hold.clone());
+            least = emptiest(board).expect("the same pools are open");
         }
     }
 }
 
-/// The trees that may move, the large ones of full pools first. None while a node is away or more
+/// The trees that may move, the large ones of full pools first. None while a pool is away or more
 /// urgent moves run: the result would not last. Never an only replica, whose move could lose a
 /// block that the disk fails to read just then.
 fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
     let mut active = board.moves().iter().filter(|it| !matches!(it.turn, Turn::Held(_)));
     let mut replicas = board.volumes().flat_map(|it| board.seen.counted(it));
     if active.any(|it| it.motive < motive && it.motive != Motive::Asked)
-        || replicas.any(|it| !board.reports.contains_key(&it.node))
+        || replicas.any(|it| !board.answers(board.seen.state.place_of(it)))
         || board.seen.state.nodes().any(|it| it.maintenance.is_some())
     {
         return Vec::new();
@@ -73,20 +85,21 @@ fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
         !it.is_wanted_there
             && !it.has_diverged
             && !it.has_last_copy
-            && board.fill(it.replica.node, 0).is_some()
+            && board.fill(it.place, 0).is_some()
             && board.seen.health(it.volume) == VolumeHealth::Ok
     });
-    trees.sort_by_cached_key(|it| Reverse((board.fill(it.replica.node, 0), it.bytes)));
+    trees.sort_by_cached_key(|it| Reverse((board.fill(it.place, 0), it.bytes)));
     trees
 }
 
 fn watches<'a>(board: &Board<'a>) -> impl Iterator<Item = &'a WatchV1> {
-    board.reports.values().filter_map(|it| it.watch.as_ref())
+    board.seen.reports().values().flat_map(BTreeMap::values).filter_map(|it| it.watch.as_ref())
 }
 
 /// Goes by the shortest time, because a node that has just joined or restarted knows that first.
 fn hold(board: &Board<'_>, patience: Duration) -> Option<Hold> {
-    let all = board.reports.values().map(|it| it.watch.as_ref().map_or(0, |it| it.settled_seconds));
+    let reports = board.seen.reports().values().flat_map(BTreeMap::values);
+    let all = reports.map(|it| it.watch.as_ref().map_or(0, |it| it.settled_seconds));
     let wait = patience.saturating_sub(Duration::from_secs(all.min().unwrap_or(0)));
     (!wait.is_zero()).then_some(Hold::Early(wait))
 }

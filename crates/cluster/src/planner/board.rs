@@ -1,18 +1,17 @@
-//! The pools of one shard as they will be after the moves so far, and which of those may begin.
+//! The pools as they will be after the moves so far, and which of those may begin.
 //! Never decides that a replica should move.
 
 use std::collections::BTreeMap;
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{GroupId, NodeId, ShardId};
+use ballast_block::{GroupId, NodeId, NodeShard};
 
 use super::{Hold, Move, Patience, Turn};
 use crate::changes::{self, Motive, Observed, Wish, offers_base, source_of};
-use crate::disks::Condition;
-use crate::health::{Observation, Reports};
+use crate::health::Observation;
 use crate::limits::{MOVE_POOL_PERCENT_MAX, POOL_MOVES_MAX, SMALL_MOVE_BYTES};
 use crate::roster::Duty;
-use crate::{Pool, PoolState, Replica, Volume, VolumePhase, domains, stops};
+use crate::{Pool, PoolState, Replica, Volume, VolumePhase, domains, placement, stops};
 
 /// A full pool, in the unit of [`Board::fill`].
 pub(super) const FULL: u128 = 1 << 40;
@@ -22,6 +21,7 @@ pub(super) const FULL: u128 = 1 << 40;
 pub(super) struct Tree<'a> {
     pub(super) volume: &'a Volume,
     pub(super) replica: &'a Replica,
+    pub(super) place: NodeShard,
     pub(super) bytes: u64,
     replicas: usize,
     /// A user has put one of them there, or a host uses it there.
@@ -31,7 +31,7 @@ pub(super) struct Tree<'a> {
     pub(super) has_last_copy: bool,
 }
 
-/// A node's pool.
+/// A shard's pool.
 #[derive(Clone, Copy, Default)]
 struct Load {
     /// The sum of its volumes. What the pool reports lags behind a move, and would undo it.
@@ -67,36 +67,30 @@ impl Copies {
 
 pub(super) struct Board<'a> {
     pub(super) seen: &'a Observation,
-    pub(super) shard: ShardId,
-    pub(super) reports: &'a Reports,
     pub(super) patience: Patience,
-    trees: BTreeMap<(GroupId, NodeId), Tree<'a>>,
-    /// The pools that take replicas.
-    open: BTreeMap<NodeId, &'a Pool>,
-    loads: BTreeMap<NodeId, Load>,
+    trees: BTreeMap<(GroupId, NodeShard), Tree<'a>>,
+    /// The pools that take replicas, with the bytes that each says it uses.
+    open: BTreeMap<NodeShard, (&'a Pool, u64)>,
+    loads: BTreeMap<NodeShard, Load>,
     /// Where the volumes that have a move will be.
-    moved: BTreeMap<GroupId, Vec<NodeId>>,
+    moved: BTreeMap<GroupId, Vec<&'a Pool>>,
     moves: Vec<Move>,
 }
 
 impl<'a> Board<'a> {
-    pub(super) fn new(
-        seen: &'a Observation,
-        shard: ShardId,
-        reports: &'a Reports,
-        patience: Patience,
-    ) -> Self {
-        let is_open = |pool: &&Pool| {
-            let node = &seen.state.nodes[&pool.node];
-            (pool.shard, pool.state, node.duty) == (shard, PoolState::Ok, Duty::Serving)
+    pub(super) fn new(seen: &'a Observation, patience: Patience) -> Self {
+        let if_open = |pool: &'a Pool| {
+            let (node, report) = (&seen.state.nodes[&pool.node], seen.shard_report(pool.place())?);
+            let is_open = (pool.state, node.duty) == (PoolState::Ok, Duty::Serving)
                 && node.maintenance.is_none()
                 && !pool.disk.is_leaving()
-                && reports.get(&pool.node).is_some_and(|it| it.pool_failure.is_empty())
+                && report.pool_failure.is_empty();
+            is_open.then_some((pool.place(), (pool, report.pool_used.max(pool.space.used_bytes))))
         };
-        let open = seen.state.pools().filter(is_open).map(|it| (it.node, it)).collect();
-        let loads = seen.state.nodes().map(|it| (it.id, Load::default())).collect();
+        let open = seen.state.pools().filter_map(if_open).collect();
+        let loads = seen.state.pools().map(|it| (it.place(), Load::default())).collect();
         let (trees, moved, moves) = Default::default();
-        let mut board = Self { seen, shard, reports, patience, trees, open, loads, moved, moves };
+        let mut board = Self { seen, patience, trees, open, loads, moved, moves };
         for volume in board.volumes() {
             seen.counted(volume).for_each(|replica| board.count(volume, replica));
         }
@@ -104,40 +98,51 @@ impl<'a> Board<'a> {
     }
 
     fn count(&mut self, own: &'a Volume, replica: &'a Replica) {
-        let (seen, node) = (self.seen, replica.node);
+        let (seen, node, place) = (self.seen, replica.node, self.seen.state.place_of(replica));
         let has_diverged = seen.report(replica).is_some_and(|it| it.diverged);
         let below = |&(clone, _): &(&'a Volume, &'a Replica)| {
             let source = source_of(&seen.state, clone)?;
-            Some((source, seen.counted(source).find(|it| it.node == node)?))
+            Some((source, seen.counted(source).find(|it| seen.state.place_of(it) == place)?))
         };
         let root = std::iter::successors(Some((own, replica)), below).last();
         let (volume, replica) = root.expect("it begins with one");
-        let (bytes, replicas, is_wanted_there, has_last_copy) = Default::default();
-        let new =
-            Tree { volume, replica, bytes, replicas, is_wanted_there, has_diverged, has_last_copy };
+        let tree = self.trees.entry((volume.group_id, place)).or_insert(Tree {
+            volume,
+            replica,
+            place,
+            bytes: 0,
+            replicas: 0,
+            is_wanted_there: false,
+            has_diverged,
+            has_last_copy: false,
+        });
         let bytes =
             seen.measured_by(own).map_or(0, |it| it.used_bytes.unwrap_or(0) + it.history_bytes);
-        let tree = self.trees.entry((volume.group_id, node)).or_insert(new);
         (tree.bytes, tree.replicas) = (tree.bytes + bytes, tree.replicas + 1);
         tree.has_diverged |= has_diverged;
         tree.has_last_copy |= own.replicas.len() == 1;
         tree.is_wanted_there |= own.chosen_nodes.contains(&node)
             || own.chosen_leader == Some(node)
             || stops::is_used_on(&seen.state, own, node);
-        let load = self.load(node);
+        let load = self.load(place);
         (load.bytes, load.replicas) = (load.bytes + bytes, load.replicas + 1);
     }
 
-    fn load(&mut self, node: NodeId) -> &mut Load {
-        self.loads.entry(node).or_default()
+    fn load(&mut self, place: NodeShard) -> &mut Load {
+        self.loads.entry(place).or_default()
     }
 
     pub(super) fn volumes(&self) -> impl Iterator<Item = &'a Volume> + use<'a> {
-        let shard = self.shard;
-        self.seen
-            .state
-            .volumes()
-            .filter(move |it| it.shard == shard && it.phase != VolumePhase::Deleting)
+        self.seen.state.volumes().filter(|it| it.phase != VolumePhase::Deleting)
+    }
+
+    /// The shards whose pools take replicas.
+    pub(super) fn open(&self) -> impl Iterator<Item = NodeShard> {
+        self.open.keys().copied()
+    }
+
+    pub(super) fn answers(&self, place: NodeShard) -> bool {
+        self.seen.shard_report(place).is_some_and(|it| it.pool_failure.is_empty())
     }
 
     /// The trees that have no move yet.
@@ -157,74 +162,87 @@ impl<'a> Board<'a> {
         self.moved.contains_key(&volume.group_id)
     }
 
-    /// How full the node's pool is with `more` bytes, if it takes replicas.
-    pub(super) fn fill(&self, node: NodeId, more: i64) -> Option<u128> {
-        let bytes = self.loads[&node].bytes.saturating_add_signed(more);
-        (u128::from(bytes) * FULL).checked_div(self.open.get(&node)?.space.capacity_bytes.into())
+    /// How full the shard's pool is with `more` bytes, if it takes replicas.
+    pub(super) fn fill(&self, place: NodeShard, more: i64) -> Option<u128> {
+        let capacity = self.open.get(&place)?.0.space.capacity_bytes;
+        let bytes = self.loads[&place].bytes.saturating_add_signed(more);
+        (u128::from(bytes) * FULL).checked_div(capacity.into())
+    }
+
+    fn other_pools(&self, tree: &Tree<'_>) -> Vec<&'a Pool> {
+        let pools = &self.seen.state.pools;
+        let now = || self.seen.counted(tree.volume).map(|it| &pools[&it.pool]).collect();
+        let mut all: Vec<_> = self.moved.get(&tree.volume.group_id).cloned().unwrap_or_else(now);
+        all.retain(|it| it.place() != tree.place);
+        all
     }
 
     /// The nodes of the volume's other replicas.
     pub(super) fn others(&self, tree: &Tree<'_>) -> Vec<NodeId> {
-        let now = || self.seen.counted(tree.volume).map(|it| it.node).collect();
-        let mut nodes = self.moved.get(&tree.volume.group_id).cloned().unwrap_or_else(now);
-        nodes.retain(|&node| node != tree.replica.node);
-        nodes
+        self.other_pools(tree).iter().map(|it| it.node).collect()
     }
 
-    /// Whether the node's disk is sound, and of the class that the tree lies on now.
-    fn is_as_good(&self, tree: &Tree<'_>, node: NodeId) -> bool {
-        let class = self.seen.state.pools[&tree.replica.pool].disk.class;
-        self.open.get(&node).is_some_and(|it| it.disk.is_sound() && it.disk.class == class)
-    }
-
-    /// The best other node: not slow, then far from the other replicas, then with a disk of the
-    /// same class, then empty, then with few replicas.
-    pub(super) fn best_place(&self, tree: &Tree<'_>, motive: Motive) -> Option<NodeId> {
+    /// The best other pool, which may be of the same node: not slow, then far from the other
+    /// replicas, then where the tree is wanted, then of the same class, then with few new partners,
+    /// then empty, then with few replicas.
+    pub(super) fn best_place(&self, tree: &Tree<'_>, motive: Motive) -> Option<&'a Pool> {
         let (state, others) = (&self.seen.state, self.others(tree));
-        let mut taken =
-            Vec::from_iter(state.all_replicas_of(tree.volume.group_id).map(|it| it.node));
-        taken.extend(&others);
-        let fits = |pool: &&&Pool| {
-            let load = self.loads[&pool.node];
-            let reported = self.reports[&pool.node].pool_used.max(pool.space.used_bytes);
+        let partners = Vec::from_iter(self.other_pools(tree).iter().map(|it| it.id));
+        let all = Vec::from_iter(state.all_replicas_of(tree.volume.group_id));
+        let places = Vec::from_iter(all.iter().map(|it| state.place_of(it)));
+        let members = state.members_of(tree.volume.group_id).filter(|it| it.id != tree.replica.id);
+        let nodes = Vec::from_iter(members.map(|it| it.node).chain(others.iter().copied()));
+        let class = state.pools[&tree.replica.pool].disk.class;
+        let is_as_good = |pool: &Pool| pool.disk.is_sound() && pool.disk.class == class;
+        let fits = |&&(pool, reported): &&(&Pool, u64)| {
+            let load = self.loads[&pool.place()];
             let used = load.bytes.max(reported + load.coming_bytes);
-            !taken.contains(&pool.node)
+            !nodes.contains(&pool.node)
+                && !places.contains(&pool.place())
                 && used + tree.bytes <= pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX
                 && load.replicas + tree.replicas <= POOL_REPLICAS_MAX
                 && offers_base(state, tree.volume, pool.id)
                 && pool.disk.is_of(tree.volume.disks)
-                && (motive <= Motive::Drain || self.is_as_good(tree, pool.node))
+                && (motive <= Motive::Drain || is_as_good(pool))
         };
-        self.open.values().filter(fits).map(|pool| pool.node).min_by_key(|&node| {
-            let fill = self.fill(node, tree.bytes as i64);
-            let (is_slow, crowding) =
-                (!self.open[&node].disk.is_sound(), domains::crowding(state, node, &others));
-            (is_slow, crowding, !self.is_as_good(tree, node), fill, self.loads[&node].replicas)
+        self.open.values().filter(fits).map(|&(pool, _)| pool).min_by_key(|pool| {
+            // A new pool is nobody's partner yet, and balancing is there to fill it.
+            let excess = match motive {
+                Motive::Balance => 0,
+                _ => placement::excess_partners(state, pool.id, &partners),
+            };
+            (
+                (!pool.disk.is_sound(), domains::crowding(state, pool.node, &others)),
+                (tree.is_wanted_there && pool.node != tree.place.node, !is_as_good(pool), excess),
+                (self.fill(pool.place(), tree.bytes as i64), self.loads[&pool.place()].replicas),
+            )
         })
     }
 
     /// Adds the volume's open change, unless it only follows its source.
     pub(super) fn add_open(&mut self, volume: &Volume, turn: Turn) {
         let (state, change) = (&self.seen.state, volume.change().expect("it has one"));
-        let nodes = |ids: &[_]| Vec::from_iter(ids.iter().map(|id| state.replicas[id].node));
-        let (from, to) = (nodes(&change.drop), nodes(&change.add));
-        self.moved.insert(volume.group_id, nodes(&Vec::from_iter(volume.replicas_after())));
+        let pool = |id: &_| &state.pools[&state.replicas[id].pool];
+        let places = |ids: &[_]| Vec::from_iter(ids.iter().map(|id| pool(id).place()));
+        let (from, to) = (places(&change.drop), places(&change.add));
+        self.moved.insert(volume.group_id, volume.replicas_after().iter().map(pool).collect());
+        let leader = self.seen.leader(volume.group_id).map(|(_, report)| report);
         for new in change.add.iter().map(|id| &state.replicas[id]) {
             // A move that copies nothing must not keep the others waiting.
-            if let Some((leader, report)) = self.seen.leader(volume.group_id)
-                && self.reports.contains_key(&new.node)
+            if let Some((sender, report)) = self.seen.leader_place(volume.group_id).zip(leader)
+                && self.answers(state.place_of(new))
                 && !report.caught_up.contains(&new.id.0)
                 && !self.seen.is_stalled(new)
             {
-                self.occupy((leader, new.node), change.motive, change.bytes);
+                self.occupy((sender, state.place_of(new)), change.motive, change.bytes);
             }
         }
-        let follows = |source: &Volume| nodes(source.leaving()).iter().any(|it| from.contains(it));
+        let follows = |source: &Volume| places(source.leaving()).iter().any(|it| from.contains(it));
         if source_of(state, volume).is_some_and(follows) {
             return;
         }
-        from.iter().for_each(|&node| self.take_off(volume, node));
-        to.iter().for_each(|&node| self.put_on(node, change.bytes, 1));
+        from.iter().for_each(|&place| self.take_off(volume, place));
+        to.iter().for_each(|&place| self.put_on(place, change.bytes, 1));
         let (from, to) = (from.first().copied(), to.first().copied());
         let (motive, bytes) = (change.motive, change.bytes);
         self.moves.push(Move { volume: volume.id, from, to, motive, bytes, turn });
@@ -232,69 +250,61 @@ impl<'a> Board<'a> {
 
     /// Plans to move a tree to its best place, and begins that unless something holds it.
     pub(super) fn add(&mut self, tree: &Tree<'_>, motive: Motive, hold: Option<Hold>) {
-        let (&Tree { volume, bytes, .. }, from, to) =
-            (tree, tree.replica.node, self.best_place(tree, motive));
+        let (&Tree { volume, place: from, bytes, .. }, to) = (tree, self.best_place(tree, motive));
         let leader =
-            self.seen.leader(volume.group_id).filter(|_| volume.phase == VolumePhase::Ready);
-        // A block that the disk fails to read travels as damaged, and is then gone for good.
-        let disk = self.seen.state.pools[&tree.replica.pool].disk;
-        let may_lose =
-            tree.has_last_copy && disk.condition == Condition::Failing && !disk.is_retired;
-        let hold = may_lose.then_some(Hold::LastCopy).or(hold);
+            self.seen.leader_place(volume.group_id).filter(|_| volume.phase == VolumePhase::Ready);
         let hold = hold.or(self.seen.state.is_planner_paused.then_some(Hold::Paused));
         let turn = match (leader, to, hold) {
             (None, ..) => Turn::Held(Hold::NoLeader),
             _ if tree.has_diverged => Turn::Held(Hold::Diverged),
             (_, None, _) => Turn::Held(Hold::NoPlace),
             (.., Some(hold)) => Turn::Held(hold),
-            (Some((leader, _)), Some(to), None) => self.begin(tree, (leader, to), motive),
+            (Some(leader), Some(to), None) => self.begin(tree, (leader, to), motive),
         };
         // What may never move reserves no place that another move could use.
         let is_sure = !matches!(&turn, Turn::Held(hold) if *hold != Hold::Paused);
         if let Some(to) = to.filter(|_| is_sure || motive > Motive::Drain) {
-            self.moved.insert(volume.group_id, [self.others(tree), vec![to]].concat());
+            self.moved.insert(volume.group_id, [self.other_pools(tree), vec![to]].concat());
             self.take_off(volume, from);
-            self.put_on(to, bytes, tree.replicas);
+            self.put_on(to.place(), bytes, tree.replicas);
         }
         self.trees.remove(&(volume.group_id, from));
-        let to = to.filter(|_| is_sure);
+        let to = to.filter(|_| is_sure).map(Pool::place);
         self.moves.push(Move { volume: volume.id, from: Some(from), to, motive, bytes, turn });
     }
 
-    fn begin(&mut self, tree: &Tree<'_>, (leader, to): (NodeId, NodeId), motive: Motive) -> Turn {
-        let ends = [self.load(leader).sending, self.load(to).receiving];
+    fn begin(&mut self, tree: &Tree<'_>, (leader, to): (NodeShard, &Pool), motive: Motive) -> Turn {
+        let ends = [self.load(leader).sending, self.load(to.place()).receiving];
         if self.has_move(tree.volume) || !ends.iter().all(|it| it.allows(motive, tree.bytes)) {
             return Turn::Queued;
         }
-        let absent =
-            self.loads.keys().copied().filter(|it| !self.reports.contains_key(it)).collect();
         let bytes = [(tree.volume.group_id, tree.bytes)].into();
-        let observed = Observed { absent, bytes, motive, in_sync: Vec::new() };
-        let wish = Wish::Move { from: tree.replica.node, to: Some(to) };
+        let observed = Observed { bytes, motive, ..self.seen.absences() };
+        let wish = Wish::Place { from: tree.place, to: to.id };
         match changes::plan(&self.seen.state, tree.volume, wish, &observed) {
             Ok(command) => {
-                self.occupy((leader, to), motive, tree.bytes);
+                self.occupy((leader, to.place()), motive, tree.bytes);
                 command.map_or(Turn::Queued, Turn::Due)
             }
             Err(refusal) => Turn::Held(Hold::Refused(refusal)),
         }
     }
 
-    fn take_off(&mut self, volume: &Volume, node: NodeId) {
-        if let Some(tree) = self.trees.remove(&(volume.group_id, node)) {
-            let load = self.load(node);
+    fn take_off(&mut self, volume: &Volume, place: NodeShard) {
+        if let Some(tree) = self.trees.remove(&(volume.group_id, place)) {
+            let load = self.load(place);
             (load.bytes, load.replicas) = (load.bytes - tree.bytes, load.replicas - tree.replicas);
         }
     }
 
-    fn put_on(&mut self, node: NodeId, bytes: u64, replicas: usize) {
-        let load = self.load(node);
+    fn put_on(&mut self, place: NodeShard, bytes: u64, replicas: usize) {
+        let load = self.load(place);
         load.bytes += bytes;
         load.coming_bytes += bytes;
         load.replicas += replicas;
     }
 
-    fn occupy(&mut self, (leader, to): (NodeId, NodeId), motive: Motive, bytes: u64) {
+    fn occupy(&mut self, (leader, to): (NodeShard, NodeShard), motive: Motive, bytes: u64) {
         self.load(leader).sending.add(motive, bytes);
         self.load(to).receiving.add(motive, bytes);
     }

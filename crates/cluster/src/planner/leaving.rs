@@ -9,6 +9,7 @@ use ballast_block::NodeId;
 use super::board::{Board, Tree};
 use super::{Hold, Turn};
 use crate::changes::{Cause, Motive, Step, check_cancel};
+use crate::disks::Condition;
 use crate::roster::Duty;
 use crate::stops::in_maintenance;
 use crate::{ClusterState, Node, PoolState, Replica, ReplicaState, Volume, domains};
@@ -40,9 +41,9 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     let stays = |it: &Replica| matches!(duty(state, it), Duty::Serving | Duty::Cordoned);
     // Without the leader's word, the fault may be the planner's own.
     board.seen.leader(volume.group_id)?;
-    let is_silent = |node| silence(board, volume, node) >= Some(board.patience.brief());
+    let is_silent = |it: &Replica| silence(board, volume, it) >= Some(board.patience.brief());
     let is_gone =
-        |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it.node));
+        |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it));
     match volume.change()?.motive {
         Motive::Asked => None,
         Motive::Repair if stays(old) && board.seen.is_good(old) => Some(Cause::NotNeeded),
@@ -52,16 +53,25 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
             Some(Cause::NotNeeded)
         }
         _ if !stays(new) => Some(Cause::NotNeeded),
-        _ => is_silent(new.node).then_some(Cause::Silent),
+        _ => is_silent(new).then_some(Cause::Silent),
     }
 }
 
-/// How long the volume's leader has not heard a node that does not answer. The planner's own node
-/// may be the one with the bad cable.
-fn silence(board: &Board<'_>, volume: &Volume, node: NodeId) -> Option<Duration> {
-    let leader = board.seen.leader(volume.group_id).map_or(board.seen.own, |(node, _)| node);
-    let seconds = board.reports.get(&leader)?.watch.as_ref()?.silent_seconds.get(&node.0)?;
-    (!board.reports.contains_key(&node)).then(|| Duration::from_secs(*seconds))
+/// How long the volume's leader has not heard the shard of a replica that does not answer. The
+/// planner's own node may be the one with the bad cable.
+fn silence(board: &Board<'_>, volume: &Volume, replica: &Replica) -> Option<Duration> {
+    let (seen, place) = (board.seen, board.seen.state.place_of(replica));
+    let leader = seen.leader_place(volume.group_id).unwrap_or(seen.own.first_shard());
+    let silent = &seen.shard_report(leader)?.watch.as_ref()?.silent_seconds;
+    let seconds = silent.get(&place.number()).or(silent.get(&place.node.first_shard().number()))?;
+    (!board.answers(place)).then(|| Duration::from_secs(*seconds))
+}
+
+/// A block that a failing disk can't read travels as damaged, and is then gone for good.
+fn last_copy(board: &Board<'_>, tree: &Tree<'_>) -> Option<Hold> {
+    let disk = board.seen.state.pools[&tree.replica.pool].disk;
+    let may_lose = tree.has_last_copy && disk.condition == Condition::Failing && !disk.is_retired;
+    may_lose.then_some(Hold::LastCopy)
 }
 
 pub(super) fn repairs(board: &mut Board<'_>) {
@@ -79,7 +89,7 @@ pub(super) fn repairs(board: &mut Board<'_>) {
             _ if is_network_in_doubt => Some(Hold::ManySilent),
             _ => (!wait.is_zero()).then_some(Hold::Early(wait)),
         };
-        board.add(&tree, Motive::Repair, hold);
+        board.add(&tree, Motive::Repair, last_copy(board, &tree).or(hold));
     }
 }
 
@@ -90,13 +100,13 @@ fn time_to_repair(board: &Board<'_>, tree: &Tree<'_>) -> Option<Duration> {
         (Duty::Leaving, _) => return Some(Duration::ZERO),
         _ if in_maintenance(state, node) => None,
         (Duty::Draining, _) => {
-            let is_gone = silence(board, tree.volume, node)? >= board.patience.brief();
+            let is_gone = silence(board, tree.volume, tree.replica)? >= board.patience.brief();
             return is_gone.then_some(Duration::ZERO);
         }
         (_, PoolState::Ok) => board.patience.repair,
         (_, PoolState::Failed | PoolState::Lost) => board.patience.failed_pool(),
     };
-    Some(patience?.saturating_sub(silence(board, tree.volume, node)?))
+    Some(patience?.saturating_sub(silence(board, tree.volume, tree.replica)?))
 }
 
 /// Whether several nodes are silent for no known reason, and are over a fifth of all or a whole
@@ -106,16 +116,17 @@ fn are_many_silent(board: &Board<'_>) -> bool {
     let working =
         board.trees().into_iter().filter(|it| state.pools[&it.replica.pool].state == PoolState::Ok);
     let holding: BTreeSet<NodeId> = working.map(|it| it.replica.node).collect();
+    let answers = |it: &Node| board.seen.node_report(it.id).is_some();
     let is_silent = |it: &&Node| {
         let is_expected = it.maintenance.is_none() && it.duty != Duty::Draining;
-        is_expected && holding.contains(&it.id) && !board.reports.contains_key(&it.id)
+        is_expected && holding.contains(&it.id) && !answers(it)
     };
     let silent = Vec::from_iter(state.nodes().filter(is_silent));
     let is_whole_domain = |one: &&Node| {
         (1..=2).any(|depth| {
             let shares = |it: &Node| domains::of(it)[..depth] == domains::of(one)[..depth];
             silent.iter().filter(|it| shares(it)).count() > 1
-                && state.nodes().all(|it| !shares(it) || !board.reports.contains_key(&it.id))
+                && state.nodes().all(|it| !shares(it) || !answers(it))
         })
     };
     silent.len() > 1 && silent.len() * 5 > state.nodes.len() || silent.iter().any(is_whole_domain)
@@ -126,5 +137,5 @@ pub(super) fn drains(board: &mut Board<'_>) {
     trees.retain(|it| duty(&board.seen.state, it.replica) == Duty::Draining);
     // Small ones still fit where large ones no longer do.
     trees.sort_by_key(|it| std::cmp::Reverse(it.bytes));
-    trees.iter().for_each(|tree| board.add(tree, Motive::Drain, None));
+    trees.iter().for_each(|tree| board.add(tree, Motive::Drain, last_copy(board, tree)));
 }

@@ -11,7 +11,7 @@ mod leaving;
 use std::time::Duration;
 
 use ballast_block::show::show_seconds;
-use ballast_block::{Feature, NodeId, ShardId, VolumeId};
+use ballast_block::{Feature, NodeShard, VolumeId};
 use thiserror::Error;
 
 use self::board::Board;
@@ -57,10 +57,10 @@ impl Patience {
 pub struct Move {
     /// The volume.
     pub volume: VolumeId,
-    /// The node that loses a replica.
-    pub from: Option<NodeId>,
-    /// The node that gets one, if there is any.
-    pub to: Option<NodeId>,
+    /// The shard that loses a replica.
+    pub from: Option<NodeShard>,
+    /// The shard that gets one, if there is any.
+    pub to: Option<NodeShard>,
     /// Why.
     pub motive: Motive,
     /// About how much it copies.
@@ -70,17 +70,16 @@ pub struct Move {
 }
 
 impl Move {
-    /// Whether it takes a replica off `node`, or brings one there. An open change may have several.
-    pub fn concerns(&self, state: &ClusterState, node: NodeId) -> bool {
+    /// The shards that it takes a replica off, and those that an open change brings one to.
+    pub fn places<'a>(&self, state: &'a ClusterState) -> impl Iterator<Item = NodeShard> + 'a {
         let change = state.volume(self.volume).and_then(|it| it.change());
-        let mut replicas = change.into_iter().flat_map(|it| it.add.iter().chain(&it.drop));
-        self.from == Some(node) || replicas.any(|id| state.replicas[id].node == node)
+        let replicas = change.into_iter().flat_map(|it| it.add.iter().chain(&it.drop));
+        self.from.into_iter().chain(replicas.map(|id| state.place_of(&state.replicas[id])))
     }
 
-    /// The same for one pool.
-    pub fn concerns_pool(&self, state: &ClusterState, pool: &Pool) -> bool {
-        state.volume(self.volume).is_some_and(|it| it.shard == pool.shard)
-            && self.concerns(state, pool.node)
+    /// Whether that pool's shard is among them.
+    pub fn concerns(&self, state: &ClusterState, pool: &Pool) -> bool {
+        self.places(state).any(|it| it == pool.place())
     }
 }
 
@@ -120,19 +119,21 @@ pub enum Hold {
     )]
     LastCopy,
     #[error(
-        "no node is left that lacks the volume, answers, has a usable disk of its class, and stays \
-         under {MOVE_POOL_PERCENT_MAX}% with it: add a node, start or uncordon one, or free space"
+        "no node that may have the replica answers and has a usable disk of its class that stays \
+         under {MOVE_POOL_PERCENT_MAX}% with it: add a disk or a node, start or uncordon one, or \
+         free space"
     )]
     NoPlace,
     #[error(transparent)]
     Refused(Refusal),
 }
 
-/// The open changes of a shard's volumes, and then the planned ones, the most urgent first.
-pub fn plan(seen: &Observation, shard: ShardId, patience: Patience) -> Vec<Move> {
-    let reports = seen.reports().get(&shard).filter(|_| seen.state.level().has(Feature::Upkeep));
-    let Some(reports) = reports else { return Vec::new() };
-    let mut board = Board::new(seen, shard, reports, patience);
+/// The open changes, and then the planned ones, the most urgent first.
+pub fn plan(seen: &Observation, patience: Patience) -> Vec<Move> {
+    if !seen.state.level().has(Feature::Upkeep) {
+        return Vec::new();
+    }
+    let mut board = Board::new(seen, patience);
     leaving::open_changes(&mut board);
     leaving::repairs(&mut board);
     leaving::drains(&mut board);

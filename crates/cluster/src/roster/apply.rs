@@ -120,7 +120,7 @@ fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Outcome, 
         let has_place = |volume: &Volume| {
             let is_free = |id| state.replicas_of(volume.group_id).all(|it| it.node != id);
             let has_disk = |id| {
-                let mut pools = state.pools_of(id, volume.shard);
+                let mut pools = state.pools_on(id);
                 pools.any(|it| it.state != PoolState::Lost && check_disk(it, volume).is_ok())
             };
             state.nodes().any(|it| it.duty == Duty::Serving && is_free(it.id) && has_disk(it.id))

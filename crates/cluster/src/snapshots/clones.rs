@@ -111,14 +111,14 @@ impl ClusterState {
         create: &CreateVolume,
     ) -> Result<(ShardId, Vec<(NodeId, PoolId)>), SnapshotRefusal> {
         let (name, wanted) = (|| create.name.clone(), create.replicas.min(width(parent)));
-        let counts = placement::replicas_per_pool(self);
+        let count = |replica: &Replica| self.replica_count_of(replica.pool);
         let fill = |replica: &Replica| check_fill(parent, &self.pools[&replica.pool]);
         let check = |replica: &Replica| {
             // A clone takes no space when it is made, and a restore is needed most on a full pool.
             if !self.level.has(Feature::OwnWrites) {
                 fill(replica)?;
             }
-            if replica.state != ReplicaState::Lost && counts[&replica.pool] >= POOL_REPLICAS_MAX {
+            if replica.state != ReplicaState::Lost && count(replica) >= POOL_REPLICAS_MAX {
                 return Err(SnapshotRefusal::PoolCrowded { name: name(), pool: replica.pool });
             }
             Ok(())
@@ -135,7 +135,7 @@ impl ClusterState {
                 replica.state != ReplicaState::Ready,
                 placement::place_among(&create.preferred, replica.node),
                 Reverse(placement::free_step(pool.space.free_bytes())),
-                counts[&replica.pool],
+                count(replica),
             )
         });
         beside.truncate(wanted as usize);

@@ -101,11 +101,12 @@ async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLev
         if node == admin.config.node {
             return (node, understand(admin.answer_level(ask).await).ok());
         }
-        let Some(peer) = admin.links.peer(node) else { return (node, None) };
+        let place = node.at(admin.links.identity().shard);
+        let Some(peer) = admin.links.peer(place) else { return (node, None) };
         if !peer.known.has(Feature::RaisedLevel) {
             return (node, Some(NodeLevel::of_old_program()));
         }
-        let said = admin.links.ask(Callee::node(node), &ask, CALL_MAX).await.and_then(understand);
+        let said = admin.links.ask(Callee::shard(place), &ask, CALL_MAX).await.and_then(understand);
         (node, said.ok())
     });
     futures_util::future::join_all(asks).await.into_iter().collect()

@@ -381,14 +381,17 @@ fn clients(admin: &Admin) {
 
 fn peers(admin: &Admin) {
     gauge!("ballast_node_info", "name" => peer_name(admin, admin.config.node)).set(1.0);
+    let dialled = admin.links.dialled();
     for peer in admin.members().peers() {
         let rests = ballast_cluster::stops::in_maintenance(&admin.cluster.state(), peer.node);
         gauge!("ballast_peer_maintenance", "peer" => peer.name.clone()).set(flag(rests));
-        let up = admin.links.peer(peer.node).is_some();
+        let places = || dialled.iter().copied().filter(|it| it.node == peer.node);
+        let is_up = |place| admin.links.peer(place).is_some();
+        let up = places().any(is_up) || places().count() == 0 && admin.links.reaches(peer.node);
         gauge!("ballast_peer_link_up", "peer" => peer.name.clone()).set(flag(up));
         for (lane, name) in [(Lane::Data, "data"), (Lane::Control, "control")] {
-            let connection = admin.links.connection(peer.node, lane);
-            let queued = connection.map_or(0, |connection| connection.queued_bytes());
+            let connections = places().filter_map(|it| admin.links.existing(it, lane));
+            let queued: usize = connections.map(|it| it.queued_bytes()).sum();
             let labels = [("peer", peer.name.clone()), ("lane", name.to_owned())];
             gauge!("ballast_peer_queue_bytes", &labels).set(queued as f64);
         }

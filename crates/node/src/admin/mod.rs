@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{DiskClass, Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{DiskClass, Feature, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 use ballast_cluster::health::{Observation, WatchV1};
 use ballast_cluster::{ClusterState, Command, PoolState, Reply};
 use ballast_env::Env;
@@ -29,8 +29,10 @@ use tokio::sync::watch;
 use crate::cluster_group::{ClusterGroup, Members};
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
-use crate::groups::{Cover, Groups, NodeReportV1};
+use crate::groups::{Cover, Groups, NodeReportV1, ReportAskV1};
 use crate::hosts::Hosts;
+use crate::peers::calls::refused;
+use crate::peers::connection::PeerError;
 use crate::peers::links::Links;
 use crate::repair::{Repair, Resyncs, ScrubNow};
 use crate::shards::PoolLevels;
@@ -140,18 +142,28 @@ impl Admin {
 
     /// Whether this node has links to a majority of the cluster group. For shard 0.
     pub fn reaches_majority(&self) -> bool {
-        let is_linked = |node| self.is_linked(node);
+        let is_linked = |place| self.links.is_up(place);
         self.cluster.group().is_some_and(|group| group.has_majority(is_linked))
     }
 
     /// Whether that is this node, or one that it has a link to.
     pub fn is_linked(&self, node: NodeId) -> bool {
-        node == self.config.node || self.links.peer(node).is_some()
+        self.links.reaches(node)
     }
 
     /// Why the cluster has permanently refused this node's pool, if it has.
     pub fn refused(&self) -> Option<String> {
         self.groups.refusal()
+    }
+
+    /// Whether this shard's report is passed on by shard 0: its pool is the one on record.
+    pub fn is_known_pool(&self) -> bool {
+        self.groups.is_known_pool()
+    }
+
+    /// Why the cluster has not accepted this start of the pool so far, if it has said.
+    pub fn not_accepted(&self) -> Option<String> {
+        self.groups.not_accepted()
     }
 
     /// Reports to the cluster that this node's pool has failed, so that other nodes show it. Best
@@ -190,7 +202,7 @@ impl Admin {
 
     /// Abandons a node's pool for good, so that a fresh one can replace it. Without `force`,
     /// refuses if a volume or the cluster group would be left without a majority in sync. The
-    /// caller collects `seen`, because each shard gets only the reports of its own number.
+    /// caller collects `seen`, which below feature level 6 takes all shards of this node.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -216,14 +228,24 @@ impl Admin {
         Observation::new(self.config.node, self.members().count(), self.cluster_state().clone())
     }
 
-    /// The reports of all nodes that respond.
-    pub async fn reports(&self) -> BTreeMap<NodeId, NodeReportV1> {
-        self.reports_on(Cover::All).await
+    /// The state, with the reports that this shard collects (`crates/node/src/groups/survey.rs`).
+    pub async fn observe(&self, cover: Cover) -> Observation {
+        let reports = self.reports_on(cover).await;
+        let mut seen = self.observation();
+        seen.add(reports);
+        seen
     }
 
-    /// The same, on some replicas only.
-    pub async fn reports_on(&self, cover: Cover) -> BTreeMap<NodeId, NodeReportV1> {
+    /// The reports alone.
+    pub async fn reports_on(&self, cover: Cover) -> BTreeMap<NodeShard, NodeReportV1> {
         self.groups.all_reports(cover, self.report(cover)).await
+    }
+
+    /// Answers a peer that asks for the report of this shard, or of another of this node.
+    pub(crate) async fn answer_report(&self, ask: ReportAskV1) -> Result<NodeReportV1, PeerError> {
+        let Some(shard) = ask.shard.map(ShardId) else { return Ok(self.report(ask.cover())) };
+        let report = self.groups.report_of(self.config.node.at(shard), ask.cover()).await;
+        report.ok_or_else(|| refused(format!("{shard} does not serve")))
     }
 
     /// This shard's own report.

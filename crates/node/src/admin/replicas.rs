@@ -21,7 +21,7 @@ const DELETION_MAX: Duration = Duration::from_secs(2);
 impl Admin {
     /// Begins to give a volume the replicas of `wish`, unless it has them or is getting them, and
     /// returns it. If a clone lacks its base for that, `with_source` changes the nearest source
-    /// that can be changed, and returns that one. Call it on the volume's shard.
+    /// that can be changed, and returns that one. Call it on shard 0.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -41,10 +41,7 @@ impl Admin {
             self.cluster.until(&self.env, DELETION_MAX, is_deleted).await;
             let is_alone = volume.held().is_none() && volume.snapshots.is_empty();
             let cover = if is_alone { Cover::Group(volume.group_id) } else { Cover::All };
-            let reports = self.reports_on(cover).await;
-            let mut seen = self.observation();
-            seen.add(volume.shard, reports);
-            plan_up(&seen, volume.id, wish, with_source)
+            plan_up(&self.observe(cover).await, volume.id, wish, with_source)
         };
         self.take_step(volume, plan).await
     }
@@ -99,6 +96,7 @@ fn plan_up(
     let would_help = |source: &&Volume| match wish {
         Wish::Count(count) => source.replica_count < count,
         Wish::Move { from, .. } => seen.counted(source).any(|it| it.node == from),
+        Wish::Place { from, .. } => seen.counted(source).any(|it| seen.state.place_of(it) == from),
     };
     match (planned, changes::source_of(&seen.state, volume).filter(would_help)) {
         (Err(Refusal::Change(it)), Some(source)) if with_source && it.needs_source() => {
@@ -109,8 +107,6 @@ fn plan_up(
 }
 
 fn observed(seen: &Observation, volume: &Volume) -> Observed {
-    let nodes = seen.state.nodes().map(|node| node.id);
-    let absent = nodes.filter(|&node| seen.reports_of(node).next().is_none()).collect();
     // Keeping the writer's replica saves its host a hop, and the leader's a change of leader.
     let leader = seen.leader(volume.group_id);
     let rank = |node: &NodeId| leader.map(|(at, it)| (node.0 != it.writer_node, *node != at));
@@ -122,5 +118,5 @@ fn observed(seen: &Observation, volume: &Volume) -> Observed {
         Some((it.group_id, report.used_bytes? + report.history_bytes))
     };
     let bytes = seen.state.volumes().filter_map(held).collect();
-    Observed { absent, in_sync, bytes, motive: Motive::Asked }
+    Observed { in_sync, bytes, motive: Motive::Asked, ..seen.absences() }
 }

@@ -195,13 +195,13 @@ impl Admin {
         let leaders =
             members().filter(|it| it.group_id == volume.group_id.0 && it.role() == Role::Leader);
         let leader = leaders.max_by_key(|it| it.term).filter(|it| it.says_in_sync(it));
+        let state = self.cluster_state();
         let counts = |replica: &Replica| match leader {
             Some(leader) => {
                 members().any(|it| it.replica == replica.id.0 && leader.says_in_sync(it))
             }
-            None => reports.contains_key(&replica.node),
+            None => reports.contains_key(&state.place_of(replica)),
         };
-        let state = self.cluster_state();
         state.replicas_of(volume.group_id).filter(|it| !counts(it)).map(|it| it.node).collect()
     }
 }

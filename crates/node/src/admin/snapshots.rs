@@ -273,7 +273,7 @@ impl Admin {
         let ask = async {
             // The leader also acts on its own copy of the state, so only time is lost without this.
             let known = self.cluster_state().volume(volume).cloned();
-            if let Some(volume) = known.filter(|it| it.shard == self.links.identity().shard)
+            if let Some(volume) = known.filter(|it| self.hosts.can_serve(it))
                 && let Err(error) = self.groups.ask_for_snapshots(&volume).await
             {
                 tracing::debug!(%error, "no leader was asked for the volume's snapshots");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
-use ballast_block::{DiskClass, Feature, NodeId, VolumeId};
+use ballast_block::{DiskClass, Feature, NodeId, NodeShard, VolumeId};
 use ballast_cluster::disks;
 use ballast_cluster::health::Role;
 use ballast_cluster::stops::{self, StopCommand};
@@ -120,8 +120,7 @@ impl Admin {
     pub(super) fn absent(&self) -> Vec<NodeId> {
         let mut all: BTreeSet<NodeId> = self.cluster_state().nodes().map(|node| node.id).collect();
         all.extend(self.cluster.members().ids());
-        let others = all.into_iter().filter(|&node| node != self.config.node);
-        others.filter(|&node| self.links.peer(node).is_none()).collect()
+        all.into_iter().filter(|&node| !self.links.reaches(node)).collect()
     }
 
     /// The volume of that name or id.
@@ -187,7 +186,7 @@ impl Admin {
     }
 
     /// Grows a volume and waits until its group has committed the size, after which hosts can write
-    /// beyond the old end. Call it on the volume's shard.
+    /// beyond the old end. Call it on a shard that can serve the volume.
     ///
     /// # Errors
     /// [`AdminError`]; [`AdminError::NotTaken`] if the size is decided but not yet in force.
@@ -242,7 +241,8 @@ impl Admin {
             let reason = "it is in maintenance".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
-        if disks::is_troubled(&self.cluster_state(), node, volume.shard) {
+        let place = node.at(self.cluster_state().shard_for(node, &volume));
+        if disks::is_troubled(&self.cluster_state(), place) {
             let reason = "its disk is slow or failing; see `ballastctl status`".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
@@ -255,10 +255,11 @@ impl Admin {
                 let leads = report.replicas.iter().any(|replica| {
                     replica.group_id == volume.group_id.0 && replica.role() == Role::Leader
                 });
-                if leads && leader == node {
+                if leads && leader.node == node {
                     if self.cluster_state().level().has(Feature::Upkeep) {
                         // It leads even if this is lost.
-                        let _ = self.ask_to_move(node, &volume, MoveLeaderV1::holding(node)).await;
+                        let _ =
+                            self.ask_to_move(leader, &volume, MoveLeaderV1::holding(node)).await;
                     }
                     self.bring_paths(&volume, node).await;
                     return Ok(());
@@ -304,11 +305,11 @@ impl Admin {
 
     async fn ask_to_move(
         &self,
-        leader: NodeId,
+        leader: NodeShard,
         volume: &Volume,
         ask: MoveLeaderV1,
     ) -> Result<Moved, Redirect> {
-        if leader == self.config.node {
+        if leader == self.groups.place() {
             return self.groups.answer_move_leader(volume.group_id, ask).await;
         }
         self.groups.ask_to_move(volume.group_id, leader, ask, CALL_MAX).await

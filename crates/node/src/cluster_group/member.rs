@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, Level, NodeId, ReplicaId};
+use ballast_block::{Feature, Level, NodeId, NodeShard, ReplicaId, ShardId};
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
@@ -71,8 +71,8 @@ pub struct ClusterCallV1 {
     #[prost(uint32, tag = "1")]
     pub code: u32,
     /// The node to ask next.
-    #[prost(uint32, tag = "2")]
-    pub hint: u32,
+    #[prost(uint64, tag = "2")]
+    pub hint: u64,
     /// The command, or the machine's answer.
     #[prost(bytes = "bytes", tag = "3")]
     pub bytes: Bytes,
@@ -121,7 +121,7 @@ impl ClusterMember {
         replica: Replica,
     ) -> Result<Self, StartGroupError> {
         let ShardContext { env, config, pool, .. } = context;
-        let net = RaftNet::new(links, transfers, replica.clone());
+        let net = RaftNet::new(links, transfers, replica.clone(), ShardId(0));
         let machine = Rc::new(RefCell::new(ClusterMachine::new(config.cluster)));
         let checkpoint = checkpoint_of(pool);
         let group =
@@ -145,7 +145,7 @@ impl ClusterMember {
     /// # Errors
     /// [`ProposeError`].
     pub async fn form(&self) -> Result<(), ProposeError> {
-        let member = |node| (cluster_replica(node).0, Member { node });
+        let member = |node| (cluster_replica(node).0, Member::on(node));
         let members: BTreeMap<u64, Member> =
             self.config.founders().into_iter().map(member).collect();
         self.group.initialize(members).await
@@ -163,7 +163,7 @@ impl ClusterMember {
         let attempts = async {
             let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
             let candidates = || Candidates {
-                believed: self.group.leader_node(),
+                believed: self.group.leader_place(),
                 members: self.possible_leaders(),
             };
             loop {
@@ -195,10 +195,11 @@ impl ClusterMember {
     }
 
     /// A node that is new, or was away for long, has links to nodes that its state lacks.
-    fn possible_leaders(&self) -> Vec<NodeId> {
+    fn possible_leaders(&self) -> Vec<NodeShard> {
         let members = Members::of(&self.config, &self.state());
-        let others = self.links.dialled().into_iter().filter(|&node| members.get(node).is_none());
-        members.ids().chain(others).collect()
+        let mut others = self.links.dialled();
+        others.retain(|it| it.shard == ShardId(0) && members.get(it.node).is_none());
+        members.ids().map(NodeId::first_shard).chain(others).collect()
     }
 
     /// Waits until this node has applied the entry at `index`, for at most `ATTEMPT_MAX`.
@@ -212,12 +213,12 @@ impl ClusterMember {
         }
     }
 
-    async fn propose_at(&self, target: NodeId, bytes: Bytes) -> Result<ClusterCallV1, Redirect> {
-        let reply = if target == self.links.identity().node {
+    async fn propose_at(&self, target: NodeShard, bytes: Bytes) -> Result<ClusterCallV1, Redirect> {
+        let reply = if target == self.links.identity().place() {
             self.propose_here(bytes).await
         } else {
             let call = ClusterCallV1 { bytes, ..ClusterCallV1::default() };
-            self.links.ask(Callee::node(target), &call, ATTEMPT_MAX).await?
+            self.links.ask(Callee::shard(target), &call, ATTEMPT_MAX).await?
         };
         Redirect::check(reply.code, reply.hint).map(|()| reply)
     }

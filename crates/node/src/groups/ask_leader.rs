@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
+use ballast_block::{Epoch, GroupId, NodeShard, VolumeId};
 use ballast_cluster::Volume;
 use thiserror::Error;
 
@@ -40,14 +40,14 @@ pub enum LeaseError {
     },
 }
 
-/// Tries `ask` on one node after another until the volume's leader has answered.
+/// Tries `ask` on one shard after another until the volume's leader has answered.
 pub(super) async fn at_leader<T>(
     groups: &Groups,
     volume: &Volume,
-    ask: impl AsyncFn(NodeId) -> Result<T, Redirect>,
+    ask: impl AsyncFn(NodeShard) -> Result<T, Redirect>,
 ) -> Result<T, LeaseError> {
     let end = groups.env.now().after(SEARCH_MAX);
-    let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
+    let (search, mut backoff) = (LeaderSearch::new(volume.shard), Backoff::new());
     loop {
         if let Some(target) = search.next(|| groups.leader_candidates(volume.group_id)) {
             match ask(target).await {
@@ -63,10 +63,10 @@ pub(super) async fn at_leader<T>(
     Err(LeaseError::NoQuorum(volume.name.clone()))
 }
 
-/// One attempt on another node.
+/// One attempt on another shard.
 pub(super) async fn call<C: Call>(
     groups: &Groups,
-    target: NodeId,
+    target: NodeShard,
     group_id: GroupId,
     ask: &C,
 ) -> Result<C::Reply, PeerError> {
@@ -76,9 +76,7 @@ pub(super) async fn call<C: Call>(
 impl Groups {
     /// Where a volume's leader may be.
     pub(crate) fn leader_candidates(&self, group_id: GroupId) -> Candidates {
-        let believed = self.group(group_id).and_then(|group| group.leader_node());
-        let members =
-            self.cluster.state().members_of(group_id).map(|replica| replica.node).collect();
-        Candidates { believed, members }
+        let believed = self.group(group_id).and_then(|group| group.leader_place());
+        Candidates { believed, members: self.recorded_places(group_id) }
     }
 }

@@ -39,14 +39,22 @@ impl Groups {
         self.attachments.borrow().len()
     }
 
-    /// Whether a client of this node holds that attachment.
+    /// Whether a client of this shard holds that attachment.
     pub(crate) fn holds_attachment(&self, attachment: u64) -> bool {
         self.attachments.borrow().contains_key(&AttachmentId(attachment))
     }
 
-    /// Answers a leader that wants to replace that attachment.
-    pub(crate) fn answer_attachment_alive(&self, ask: AliveAskV1) -> FlagV1 {
+    /// Whether a client of this shard holds that attachment.
+    pub(crate) fn attachment_alive_here(&self, ask: AliveAskV1) -> FlagV1 {
         FlagV1 { flag: self.holds_attachment(ask.attachment) }
+    }
+
+    /// The same for all shards of this node. Answers a leader that wants to replace it.
+    pub(crate) async fn attachment_alive_on_node(&self, ask: AliveAskV1) -> FlagV1 {
+        let elsewhere = self.links.ask_siblings(GroupId(0), &ask, ALIVE_MAX / 2);
+        let flag =
+            self.holds_attachment(ask.attachment) || elsewhere.await.iter().any(|it| it.flag);
+        FlagV1 { flag }
     }
 
     /// Makes an attachment a writer, if this node leads and no other writer takes precedence.
@@ -67,13 +75,13 @@ impl Groups {
     }
 
     /// Whether the node that serves `writer` answers, and still holds its attachment.
-    pub(crate) async fn is_alive_at_its_node(&self, writer: Writer) -> bool {
-        if writer.node == self.config.node {
-            return self.holds_attachment(writer.attachment.0);
-        }
+    pub(crate) async fn is_alive_at_its_node(&self, group_id: GroupId, writer: Writer) -> bool {
         let ask = AliveAskV1 { attachment: writer.attachment.0, generation: writer.generation.0 };
-        let answer = self.links.ask(Callee::node(writer.node), &ask, ALIVE_MAX).await;
-        answer.is_ok_and(|message| message.flag)
+        if writer.node == self.config.node {
+            return self.attachment_alive_on_node(ask).await.flag;
+        }
+        let Some(way) = self.way_to(writer.node, group_id) else { return false };
+        self.links.ask(Callee::shard(way), &ask, ALIVE_MAX).await.is_ok_and(|it| it.flag)
     }
 
     /// Ends an attachment, if this node leads.
@@ -114,7 +122,7 @@ async fn admit(
     if let Some(writer) = writer
         && writer.attachment.0 != attachment
         && (lease.is_none() || ask.spares_living)
-        && groups.is_alive_at_its_node(writer).await
+        && groups.is_alive_at_its_node(member.group().replica().group_id(), writer).await
     {
         return Ok(AttachOutcome::Held(writer.node));
     }
@@ -127,7 +135,7 @@ async fn admit(
         // The attachment that won the race may come from the same host, which has then abandoned
         // this one. So do not replace it here: the serving node retries if its host is still
         // waiting.
-        Some(Refusal::Raced) => Err(Redirect::NotLeader(Some(groups.config.node))),
+        Some(Refusal::Raced) => Err(Redirect::NotLeader(member.group().leader())),
         // The serving node asks again for as long as its host waits.
         Some(Refusal::RollingBack) => Err(Redirect::Unavailable),
         Some(other @ (Refusal::Shrinks | Refusal::ContentConflict)) => {
@@ -142,7 +150,8 @@ async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: Node
         let state = groups.cluster.state();
         let volume = state.volume_of_group(member.group().replica().group_id());
         let chosen = volume.and_then(|it| stops::chosen_leader(&state, it));
-        let is_troubled = volume.is_some_and(|it| disks::is_troubled(&state, node, it.shard));
+        let is_troubled =
+            volume.is_some_and(|it| disks::is_troubled(&state, node.at(state.shard_for(node, it))));
         chosen.is_none_or(|it| it == node) && !stops::in_maintenance(&state, node) && !is_troubled
     };
     if is_wanted && groups.config.leader_follows_writer && node != groups.config.node {

@@ -96,8 +96,8 @@ pub struct AttachReplyV1 {
     #[prost(uint32, tag = "1")]
     code: u32,
     /// The node to ask next, or the node whose attachment holds the volume.
-    #[prost(uint32, tag = "2")]
-    node: u32,
+    #[prost(uint64, tag = "2")]
+    node: u64,
     /// The attachment's generation.
     #[prost(uint64, tag = "3")]
     generation: u64,
@@ -110,9 +110,9 @@ impl AttachReplyV1 {
     pub(crate) fn of_attach(outcome: Result<AttachOutcome, Redirect>) -> Self {
         let (code, node) = match outcome {
             Ok(AttachOutcome::Attached { node, generation, size }) => {
-                return Self { code: DONE, node: node.0, generation: generation.0, size };
+                return Self { code: DONE, node: node.0.into(), generation: generation.0, size };
             }
-            Ok(AttachOutcome::Held(node)) => (HELD, node.0),
+            Ok(AttachOutcome::Held(node)) => (HELD, node.0.into()),
             Ok(AttachOutcome::NotLeased) => (NOT_LEASED, 0),
             Ok(AttachOutcome::Leased) => (LEASED, 0),
             Err(redirect) => redirect.encode(),
@@ -126,7 +126,7 @@ impl AttachReplyV1 {
     }
 
     pub(crate) fn attached(self) -> Result<AttachOutcome, Redirect> {
-        let (node, generation) = (NodeId(self.node), Generation(self.generation));
+        let (node, generation) = (NodeId(self.node as u32), Generation(self.generation));
         Ok(match self.code {
             HELD => AttachOutcome::Held(node),
             NOT_LEASED => AttachOutcome::NotLeased,
@@ -145,6 +145,8 @@ impl AttachReplyV1 {
 
 #[cfg(test)]
 mod tests {
+    use ballast_raft_store::types::Member;
+
     use super::*;
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
         let attached = AttachOutcome::Attached { node, generation: Generation(7), size: 9 };
         for (outcome, bytes) in [
             (Ok(attached), &[16, 2, 24, 7, 32, 9][..]),
-            (Err(Redirect::NotLeader(Some(node))), &[8, 1, 16, 2]),
+            (Err(Redirect::NotLeader(Some(Member::on(node)))), &[8, 1, 16, 2]),
             (Ok(AttachOutcome::Held(node)), &[8, 3, 16, 2]),
             (Ok(AttachOutcome::NotLeased), &[8, 4]),
             (Ok(AttachOutcome::Leased), &[8, 5]),

@@ -15,7 +15,7 @@ use ballast_raft_store::types::Member;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::leading::Leading;
-use super::{Groups, leases};
+use super::{Groups, leases, member_of};
 
 /// A volume's leader whose membership is not joint, with a copy of the cluster's state that has
 /// every approval that its log has used.
@@ -84,7 +84,7 @@ impl Changer<'_> {
         let new = change.add.iter().filter(|id| !learners.contains(id));
         let made = new.filter_map(|&id| self.state.replica(id));
         let made = made.filter(|replica| replica.state == ReplicaState::Ready);
-        made.map(|it| (it.id.0, Member { node: it.node })).collect()
+        made.map(|it| (it.id.0, member_of(self.state, it))).collect()
     }
 
     /// Judges by answers that arrive after this call, but waits for them only if there is hope.
@@ -127,8 +127,8 @@ impl Changer<'_> {
         if !self.volume.changes.widening || self.volume.held().is_some() {
             return false;
         }
-        let others = self.state.nodes().map(|it| it.id).filter(|&id| id != self.groups.config.node);
-        let absent = others.filter(|&node| self.groups.links.peer(node).is_none()).collect();
+        let nodes = self.state.nodes().map(|it| it.id);
+        let absent = nodes.filter(|&node| !self.groups.links.reaches(node)).collect();
         let (own, wish) = (self.leading.group.replica(), Wish::Count(self.volume.replica_count));
         let bytes = [(own.group_id(), own.used_bytes() + own.history_bytes())].into();
         let observed = Observed { absent, bytes, ..Observed::default() };

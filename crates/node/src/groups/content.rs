@@ -54,8 +54,8 @@ pub struct ContentReplyV1 {
     #[prost(uint32, tag = "1")]
     code: u32,
     /// The node to ask next.
-    #[prost(uint32, tag = "2")]
-    node: u32,
+    #[prost(uint64, tag = "2")]
+    node: u64,
     /// The request would destroy data, so nothing was changed.
     #[prost(bool, tag = "3")]
     refused: bool,
@@ -115,7 +115,7 @@ impl Groups {
             content.as_ref().map(SetContentV1::of).unwrap_or_default();
         let ask = ContentAskV1 { kind, fs_type, epoch: Epoch::encode(by.lease()) };
         let attempt = async |target| {
-            if target == self.config.node {
+            if target == self.place() {
                 return self.content_here(known.group_id, ask.clone()).await;
             }
             ContentReplyV1::outcome(call(self, target, known.group_id, &ask).await?)

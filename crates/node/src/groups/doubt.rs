@@ -13,8 +13,8 @@ use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::LogId;
 use bytes::Bytes;
 
-use super::Groups;
 use super::fetch::Told;
+use super::{Groups, member_of};
 use crate::limits::DOUBT_SECONDS_MAX;
 
 /// Longest wait for a member's reply; the next round asks again.
@@ -68,11 +68,15 @@ async fn verdict_on(groups: &Groups, replica: &Replica, id: LogId) -> Verdict {
     let (mut voters, mut heard) = (0, 0);
     let mut committed = false;
     // The volume may have moved away from most of the members that this log names.
-    let mut members = replica.members();
-    for newer in groups.cluster.state().replicas_of(replica.group_id()) {
-        members.entry(newer.id).or_insert((newer.node, false));
+    let (mut members, home) = (replica.members(), groups.home_of(replica.group_id()));
+    {
+        let state = groups.cluster.state();
+        for newer in state.replicas_of(replica.group_id()) {
+            members.entry(newer.id).or_insert((member_of(&state, newer), false));
+        }
     }
-    for (to, (node, votes)) in members {
+    for (to, (member, votes)) in members {
+        let node = member.place(home);
         voters += usize::from(votes);
         let told = match to == own {
             true => Ok(Told::Nothing),

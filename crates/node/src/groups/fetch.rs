@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
+use ballast_block::{GroupId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::{Replica as Peer, ReplicaState};
 use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::entry::{Body, WriteData};
@@ -110,10 +110,10 @@ impl Groups {
         wanted: DamagedBlock,
         receiver: Option<ReplicaId>,
     ) -> Result<Payload, NoCopy> {
-        let own = self.config.node;
-        let peers: Vec<Peer> = {
+        let peers: Vec<(NodeShard, Peer)> = {
             let state = self.cluster.state();
-            state.replicas_of(group_id).filter(|replica| replica.node != own).copied().collect()
+            let all = state.replicas_of(group_id).map(|it| (state.place_of(it), *it));
+            all.filter(|&(place, _)| place != self.place()).collect()
         };
         let ask = BlockV1 {
             branch: ONLY_BRANCH,
@@ -122,7 +122,7 @@ impl Groups {
             crc: wanted.crc,
         };
         let mut why = NoCopy::Anywhere;
-        for Peer { node, id: to, state, .. } in peers {
+        for (node, Peer { id: to, state, .. }) in peers {
             let callee = Callee::replica(node, group_id, to);
             match self.links.ask_with_payload(callee, &ask, Vec::new(), FETCH_MAX).await {
                 Ok(((), payload)) => {
@@ -180,7 +180,7 @@ impl Groups {
     pub(crate) async fn fetch_entry(
         &self,
         replica: &Replica,
-        (node, to): (NodeId, ReplicaId),
+        (node, to): (NodeShard, ReplicaId),
         id: LogId,
         longest: Duration,
     ) -> Result<Told, PeerError> {

@@ -207,10 +207,9 @@ async fn flatten_if_room(
     let has_room = {
         let state = groups.cluster.state();
         let beside = running_beside(&state, clone);
-        let others = state.replicas_of(clone.group_id).map(|replica| replica.node);
-        let is_away =
-            |node: &NodeId| *node != groups.config.node && groups.links.peer(*node).is_none();
-        let absent: Vec<NodeId> = others.filter(is_away).collect();
+        let places = state.replicas_of(clone.group_id).map(|it| state.place_of(it));
+        let absent: Vec<NodeId> =
+            places.filter(|&it| !groups.links.is_up(it)).map(|it| it.node).collect();
         let room = check_room_beside(&state, clone, (adds_bytes, percent), &beside, &absent, "");
         adds_bytes == 0 || room.is_ok()
     };

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{NodeShard, ReplicaId};
 use ballast_raft_store::types::{log_id, term_of};
 use ballast_volume::group::Group;
 use futures_util::future::join_all;
@@ -46,7 +46,7 @@ pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId)
     // Address only the processes that run now. One that starts later may have lost entries
     // acknowledged in the meantime.
     let connection = |node| groups.links.connection(node, LogEndV1::LANE).ok();
-    let members: Vec<(NodeId, ReplicaId, Connection)> = groups
+    let members: Vec<(NodeShard, ReplicaId, Connection)> = groups
         .other_members(group)
         .into_iter()
         .filter_map(|(node, id)| Some((node, id, connection(node)?)))

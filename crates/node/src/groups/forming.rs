@@ -9,13 +9,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_block::{GroupId, ReplicaId};
 use ballast_cluster::{Command, Replica, ReplicaState, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_raft_store::pool::PoolFailure;
 use ballast_raft_store::types::{Member, Membership};
 
-use super::Groups;
+use super::{Groups, member_of};
 
 /// How long a new volume waits for a reachable node to create its replica, which normally takes
 /// milliseconds.
@@ -32,14 +32,18 @@ fn founders(groups: &Groups, group_id: GroupId) -> Option<Vec<Replica>> {
     is_new.then(|| state.replicas_of(group_id).copied().collect())
 }
 
-fn members(replicas: &[Replica]) -> BTreeMap<u64, Member> {
-    replicas.iter().map(|it| (it.id.0, Member { node: it.node })).collect()
+/// The first membership of a volume that is being created.
+fn members(groups: &Groups, group_id: GroupId) -> BTreeMap<u64, Member> {
+    let state = groups.cluster.state();
+    state.replicas_of(group_id).map(|it| (it.id.0, member_of(&state, it))).collect()
 }
 
 /// Gives a replica that was just made its group's first entry, if the volume is new.
 pub(crate) async fn begin_log(groups: &Groups, own: &Replica) -> Result<(), PoolFailure> {
     match (founders(groups, own.group_id), groups.pool.replica(own.id)) {
-        (Some(all), Some(stored)) => stored.begin_log(Membership::from(members(&all))).await,
+        (Some(_), Some(stored)) => {
+            stored.begin_log(Membership::from(members(groups, own.group_id))).await
+        }
         _ => Ok(()),
     }
 }
@@ -50,12 +54,12 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
     let (Some(all), Some(group)) = (founders(groups, group_id), groups.group(group_id)) else {
         return;
     };
-    let answers = |node| node == groups.config.node || groups.links.peer(node).is_some();
+    let answers = |it: &Replica| groups.links.may_be_up(groups.cluster.state().place_of(it));
     let first = first_former(&all, answers);
     if first == Some(own.id) && group.replica().has_base() {
         if group.replica().last().is_some() {
             group.campaign_first().await;
-        } else if group.initialize(members(&all)).await.is_err() {
+        } else if group.initialize(members(groups, group_id)).await.is_err() {
             // An older version created this replica with an empty log.
             return;
         }
@@ -74,9 +78,9 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
 }
 
 /// The replica that should form the group of these replicas, if it is time for that. `answers`
-/// returns whether a node is reachable.
-fn first_former(all: &[Replica], answers: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
-    let all_but_away = all.iter().filter(|it| answers(it.node));
+/// returns whether a replica's shard is reachable.
+fn first_former(all: &[Replica], answers: impl Fn(&Replica) -> bool) -> Option<ReplicaId> {
+    let all_but_away = all.iter().filter(|it| answers(it));
     let (there, others): (Vec<&Replica>, Vec<&Replica>) =
         all_but_away.partition(|it| it.state == ReplicaState::Ready);
     let is_awaited = others.iter().any(|it| it.state == ReplicaState::Creating);
@@ -86,7 +90,7 @@ fn first_former(all: &[Replica], answers: impl Fn(NodeId) -> bool) -> Option<Rep
 
 #[cfg(test)]
 mod tests {
-    use ballast_block::PoolId;
+    use ballast_block::{NodeId, PoolId};
 
     use super::*;
 
@@ -100,7 +104,7 @@ mod tests {
             state: ReplicaState::Creating,
         });
         let formers = |all: &[Replica], away: &[u32]| -> Vec<u32> {
-            let answers = |node: NodeId| !away.contains(&node.0);
+            let answers = |it: &Replica| !away.contains(&it.node.0);
             let formers = all.iter().filter(|own| first_former(all, answers) == Some(own.id));
             formers.map(|replica| replica.node.0).collect()
         };

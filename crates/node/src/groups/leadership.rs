@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId};
 use ballast_cluster::stops::in_maintenance;
 use ballast_volume::group::Group;
 use openraft::async_runtime::WatchReceiver;
@@ -84,9 +84,9 @@ pub struct MovedV1 {
     /// 0 transfer started, 1 not the leader, 2 stopped here, 3 refused.
     #[prost(uint32, tag = "1")]
     code: u32,
-    /// The node to ask next.
-    #[prost(uint32, tag = "2")]
-    node: u32,
+    /// The node that takes over, or the member to ask next.
+    #[prost(uint64, tag = "2")]
+    node: u64,
     /// Why it was refused.
     #[prost(string, tag = "3")]
     reason: String,
@@ -106,7 +106,7 @@ pub(crate) enum Moved {
 impl MovedV1 {
     pub(crate) fn of(outcome: Result<Moved, Redirect>) -> Self {
         match outcome.map_err(Redirect::encode) {
-            Ok(Moved::To(node)) => Self { code: DONE, node: node.0, reason: String::new() },
+            Ok(Moved::To(node)) => Self { code: DONE, node: node.0.into(), reason: String::new() },
             Ok(Moved::Refused(reason)) => Self { code: REFUSED, node: 0, reason },
             Err((code, node)) => Self { code, node, reason: String::new() },
         }
@@ -115,7 +115,7 @@ impl MovedV1 {
     pub(crate) fn outcome(self) -> Result<Moved, Redirect> {
         match self.code {
             REFUSED => Ok(Moved::Refused(self.reason)),
-            code => Redirect::check(code, self.node).map(|()| Moved::To(NodeId(self.node))),
+            code => Redirect::check(code, self.node).map(|()| Moved::To(NodeId(self.node as u32))),
         }
     }
 }
@@ -125,20 +125,20 @@ impl Groups {
         &self.held_leads
     }
 
-    /// Transfers leadership to another connected, in-sync member, and returns that member's node.
+    /// Transfers leadership to another connected, in-sync member, and returns that member's shard.
     /// Prefers the next replica by id, so that repeated transfers reach every member in turn.
-    pub(crate) async fn pass_lead_on(&self, group: &Group) -> Option<NodeId> {
+    pub(crate) async fn pass_lead_on(&self, group: &Group) -> Option<NodeShard> {
         group.leading_term()?;
         let own = group.replica().id();
         let mut heirs = self.other_members(group);
         let behind = heirs.partition_point(|(_, id)| *id < own);
         heirs.rotate_left(behind);
         // One in maintenance would hand it straight back.
-        heirs.sort_by_key(|(node, _)| in_maintenance(&self.cluster.state(), *node));
-        for (node, _) in heirs {
-            let is_there = self.links.connection(node, Lane::Control).is_ok();
+        heirs.sort_by_key(|(it, _)| in_maintenance(&self.cluster.state(), it.node));
+        for (place @ NodeShard { node, .. }, _) in heirs {
+            let is_there = self.links.connection(place, Lane::Control).is_ok();
             if is_there && hand_over(group, node).await.is_ok() {
-                return Some(node);
+                return Some(place);
             }
         }
         None
@@ -149,16 +149,16 @@ impl Groups {
     pub(crate) async fn take_lead_here(&self, group_id: GroupId) -> Result<Moved, Redirect> {
         let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         let own = self.config.node;
-        let leader = member.group().leader_node().filter(|&leader| leader != own);
+        let leader = member.group().leader_place().filter(|leader| leader.node != own);
         let leader = leader.ok_or(Redirect::NotLeader(None))?;
         self.ask_to_move(group_id, leader, MoveLeaderV1::new(own, None), MOVE_MAX).await
     }
 
-    /// Asks `leader`, which is another node, to hand over.
+    /// Asks `leader`, which is another shard, to hand over.
     pub(crate) async fn ask_to_move(
         &self,
         group_id: GroupId,
-        leader: NodeId,
+        leader: NodeShard,
         ask: MoveLeaderV1,
         limit: Duration,
     ) -> Result<Moved, Redirect> {
@@ -173,7 +173,7 @@ impl Groups {
     ) -> Result<Moved, Redirect> {
         let group = self.group(group_id).ok_or(Redirect::Unavailable)?;
         if group.leading_term().is_none() {
-            return Err(Redirect::NotLeader(group.leader_node()));
+            return Err(Redirect::NotLeader(group.leader()));
         }
         if node == self.config.node {
             return Ok(Moved::To(node));
@@ -203,8 +203,8 @@ impl Groups {
         let moved = self.move_leader_here(group_id, to).await?;
         if let Moved::Refused(_) = moved {
             // The suspect can't know which members are in sync, so try the others.
-            if let Some(node) = self.pass_lead_on(&group).await {
-                return Ok(Moved::To(node));
+            if let Some(heir) = self.pass_lead_on(&group).await {
+                return Ok(Moved::To(heir.node));
             }
             group.step_down_for(suspect).await;
         }
@@ -225,10 +225,10 @@ fn voter_on(group: &Group, node: NodeId) -> Result<ReplicaId, String> {
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
-    // After a pool replacement a node may briefly have two voters. The new one has the higher id.
+    // A node briefly has two voters when one replaces the other. The new one has the higher id.
     let (&target, _) = membership
         .nodes()
-        .filter(|(id, member)| member.node == node && voters.contains(id))
+        .filter(|(id, member)| member.node == node && voters.contains(id) && **id != metrics.id)
         .last()
         .ok_or_else(|| format!("the volume has no replica on {node}"))?;
     Ok(ReplicaId(target))

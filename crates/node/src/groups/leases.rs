@@ -8,8 +8,9 @@
 
 use std::time::Duration;
 
-use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
+use ballast_block::{Epoch, GroupId, NodeShard, VolumeId};
 use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Volume};
+use ballast_raft_store::types::Member;
 use ballast_volume::command::{GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
@@ -52,8 +53,8 @@ pub(crate) struct CommitLeasesReplyV1 {
     /// With `node`: see [`Redirect`].
     #[prost(uint32, tag = "1")]
     code: u32,
-    #[prost(uint32, tag = "2")]
-    node: u32,
+    #[prost(uint64, tag = "2")]
+    node: u64,
     #[prost(bool, tag = "7")]
     lease_ended: bool,
 }
@@ -99,7 +100,7 @@ impl Groups {
 
     /// Makes a volume's leader hand over if it knows less of the cluster's state than this node.
     /// Best effort. On the wire it is the same call, which names only that state's revision.
-    pub(super) async fn probe_leader(&self, leader: NodeId, group_id: GroupId) {
+    pub(super) async fn probe_leader(&self, leader: NodeShard, group_id: GroupId) {
         let cluster_revision = self.cluster.state().revision();
         let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
         let _ = self.commit_leases_at(leader, group_id, ask).await;
@@ -119,11 +120,11 @@ impl Groups {
 
     async fn commit_leases_at(
         &self,
-        target: NodeId,
+        target: NodeShard,
         group_id: GroupId,
         ask: CommitLeasesV1,
     ) -> Result<Committed, Redirect> {
-        if target == self.config.node {
+        if target == self.place() {
             return self.commit_leases_here(group_id, ask).await;
         }
         CommitLeasesReplyV1::outcome(call(self, target, group_id, &ask).await?)
@@ -138,7 +139,7 @@ impl Groups {
     ) -> Result<Committed, Redirect> {
         let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         if member.group().leading_term().is_none() {
-            return Err(Redirect::NotLeader(member.group().leader_node()));
+            return Err(Redirect::NotLeader(member.group().leader()));
         }
         catch_up_or_hand_over(self, &member, ask).await?;
         if ask.cluster_revision > 0 {
@@ -177,7 +178,7 @@ async fn catch_up_or_hand_over(
     // This node is cut off from the cluster group, not just behind. Another member may reach it.
     let heir = groups.pass_lead_on(member.group()).await;
     tracing::warn!(family = %group_id, ?heir, "leader is cut off from the cluster group: handing over");
-    Err(Redirect::NotLeader(heir))
+    Err(Redirect::NotLeader(heir.map(|it| Member::new(it, member.group().settings().home))))
 }
 
 /// On the leader: proposes the size and leases from the cluster state, if the volume's log has

@@ -1,11 +1,13 @@
 //! Keeps this shard's links in line with the cluster's nodes, as they join, move and are removed.
 //!
-//! Only says whom to dial, and where. `crates/node/src/peers/admission.rs` decides who is let in.
+//! Shard 0 keeps a link to shard 0 of every node, and each shard one to its partners. Only says
+//! whom to dial, and where. `crates/node/src/peers/admission.rs` decides who is let in.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId};
+use ballast_block::{Feature, NodeId, NodeShard, ShardId};
 use ballast_cluster::roster::{self, RosterRefusal};
 use ballast_env::network::Address;
 
@@ -18,12 +20,16 @@ use crate::peers::links::{Handler, OTHER_CREATION};
 /// Least time between two rounds. The state may change hundreds of times a second.
 const ROUND_MIN: Duration = Duration::from_millis(50);
 
+/// A link that is not kept ends when it was not needed between two sweeps this far apart.
+const SWEEP_PAUSE: Duration = Duration::from_secs(60);
+
 /// Time between two inquiries while a node can't be reached, and while all can.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run_links(groups: Rc<Groups>, own: Address, handler: Rc<dyn Handler>) {
     let mut changes = groups.cluster.changes();
+    let mut sweep_at = groups.env.now().after(SWEEP_PAUSE);
     while groups.refusal().is_none() {
         changes.seen();
         let node = groups.config.node;
@@ -31,11 +37,16 @@ pub(crate) async fn run_links(groups: Rc<Groups>, own: Address, handler: Rc<dyn 
             return groups.refuse(&RosterRefusal::Removed { node }.to_string());
         }
         round(&groups, &own, &handler);
+        if groups.env.now() >= sweep_at {
+            groups.links.sweep().into_iter().for_each(|peer| handler.link_down(peer));
+            sweep_at = groups.env.now().after(SWEEP_PAUSE);
+        }
         groups.env.sleep(ROUND_MIN).await;
         tokio::select! {
             biased;
             going_on = changes.next() => if !going_on { return },
             () = groups.links.addresses.until_added() => {}
+            () = groups.env.sleep(sweep_at.since(groups.env.now())) => {}
         }
     }
 }
@@ -56,19 +67,33 @@ fn round(groups: &Groups, own: &Address, handler: &Rc<dyn Handler>) {
     }
     // This copy of the state may be older than a node that calls, and only that node may have more.
     let follows_calls = groups.pool.level().has(Feature::Roster) || !config.lists_nodes();
+    let mut nodes = BTreeSet::from([config.node]);
     for node in links.addresses.nodes() {
         if roster::is_removed(&state, node) {
-            links.forget(node);
-            handler.link_down(node);
-        } else if links
-            .peer(node)
-            .is_some_and(|it| groups.is_accepted() && known_pool(&state, &it).is_err())
-        {
-            // Two machines joined under one name, and the cluster has accepted the other.
-            links.disconnect(node);
+            links.forget(node).into_iter().for_each(|peer| handler.link_down(peer));
         } else if follows_calls || members.get(node).is_some() {
-            links.dial(own, node, handler);
+            nodes.insert(node);
         }
+    }
+    for peer in links.dialled().into_iter().filter_map(|it| links.peer(it)) {
+        if groups.is_accepted() && known_pool(&state, &peer).is_err() {
+            // Two machines joined under one name, and the cluster has accepted the other.
+            links.disconnect(peer.place());
+        }
+    }
+    let links_to_all = groups.shard == ShardId(0) || !state.level().has(Feature::AnyPool);
+    let mut kept = partners(groups);
+    kept.extend(nodes.iter().filter(|_| links_to_all).map(|node| node.at(groups.shard)));
+    links.allow(own, handler, nodes);
+    kept.into_iter().for_each(|peer| links.need(peer));
+}
+
+/// The shards that share a volume with this one. Older programs expect all of its number to count.
+pub(crate) fn partners(groups: &Groups) -> BTreeSet<NodeShard> {
+    let state = groups.cluster.state();
+    match state.level().has(Feature::AnyPool) {
+        true => state.partners_of(groups.pool.id()).map(|pool| pool.place()).collect(),
+        false => groups.cluster.members().peers().map(|it| it.node.at(groups.shard)).collect(),
     }
 }
 
@@ -78,7 +103,7 @@ pub(crate) async fn run_search(groups: Rc<Groups>) {
     let Groups { env, links, config, .. } = &*groups;
     let is_complete = || {
         let members = groups.cluster.members();
-        groups.is_accepted() && members.peers().all(|it| links.peer(it.node).is_some())
+        groups.is_accepted() && members.peers().all(|it| links.reaches(it.node))
     };
     for place in config.join.iter().cycle() {
         let addresses = inquiry::resolve(env, place).await.unwrap_or_default();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{Feature, GroupId, NodeId, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{Feature, GroupId, NodeShard, ReplicaId, Sequence, SnapshotId};
 use ballast_raft_store::replica::LostBlock;
 use prost::Message;
 
@@ -58,13 +58,13 @@ pub(super) async fn is_lost_everywhere(groups: &Groups, lost: &LostBlock) -> boo
 
 /// The other replicas that are not abandoned; `None` if they can't be asked. This node's log and
 /// its copy of the cluster's state may each be old, so both count.
-fn who_may_have_it(groups: &Groups, group_id: GroupId) -> Option<BTreeSet<(NodeId, ReplicaId)>> {
+fn who_may_have_it(groups: &Groups, group_id: GroupId) -> Option<BTreeSet<(NodeShard, ReplicaId)>> {
     let mut all = BTreeSet::from_iter(groups.other_members(&groups.group(group_id)?));
     let state = groups.cluster.state();
     state.volume_of_group(group_id).filter(|_| state.level().has(Feature::LostPages))?;
-    all.extend(state.members_of(group_id).map(|it| (it.node, it.id)));
-    all.retain(|&(node, id)| {
-        node != groups.config.node && !groups.is_abandoned(group_id, node, id)
+    all.extend(state.members_of(group_id).map(|it| (state.place_of(it), it.id)));
+    all.retain(|&(place, id)| {
+        place != groups.place() && !groups.is_abandoned(group_id, place.node, id)
     });
     Some(all)
 }

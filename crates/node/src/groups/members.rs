@@ -20,10 +20,10 @@ use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 
-use super::Groups;
 use super::changes::{Changer, cancel_if_full, limit_space};
 use super::leading::Leading;
 use super::voters::Voters;
+use super::{Groups, member_of};
 
 /// Paces the steps of a repair. A round visits only the groups on the agenda.
 const ROUND: Duration = Duration::from_secs(1);
@@ -85,7 +85,7 @@ async fn round(
             let due = before.remove(&id).unwrap_or(env.now().after(PROBE_INTERVAL));
             if env.now() < due {
                 probes.insert(id, due);
-            } else if let Some(leader) = group.leader_node() {
+            } else if let Some(leader) = group.leader_place() {
                 groups.probe_leader(leader, id).await;
             }
         }
@@ -225,7 +225,7 @@ fn wanted_of_cluster(groups: &Groups, group: &Group) -> BTreeMap<u64, Member> {
         let held = known.iter().filter(|(_, member)| member.node == founder.node);
         let held = held.map(|(&id, _)| ReplicaId(id)).max();
         let member = joined.get(&founder.node).copied().or(held).unwrap_or(own);
-        (member.0, Member { node: founder.node })
+        (member.0, Member::on(founder.node))
     });
     founders.collect()
 }
@@ -246,10 +246,8 @@ fn wanted_of_volume(
         ReplicaState::Creating => voters.contains(&replica.id.0),
         state => matches!(state, ReplicaState::Ready | ReplicaState::Lost),
     };
-    let wanted: BTreeMap<_, _> = all
-        .filter(is_member)
-        .map(|replica| (replica.id.0, Member { node: replica.node }))
-        .collect();
+    let wanted: BTreeMap<_, _> =
+        all.filter(is_member).map(|replica| (replica.id.0, member_of(state, replica))).collect();
     // While a replica is missing, the group may only grow.
     let only_grows = voters.iter().all(|id| wanted.contains_key(id));
     (only_grows || wanted.len() == volume.replicas.len()).then_some(wanted)
@@ -284,19 +282,17 @@ fn members_of(group: &Group) -> Members {
     Members::of(group.raft().metrics().borrow_watched().membership_config.membership())
 }
 
-/// Whether this node's cluster state is stale. A node's replica ids only increase, so it is stale
-/// if the group has a higher id on some node.
+/// Whether this node's cluster state is stale. A shard's replica ids only increase, so it is stale
+/// if the group has a higher id on some shard.
 fn is_outdated(wanted: &BTreeMap<u64, Member>, known: &BTreeMap<u64, Member>) -> bool {
-    wanted
-        .iter()
-        .any(|(id, old)| known.iter().any(|(other, member)| member.node == old.node && other > id))
+    wanted.iter().any(|(id, old)| known.iter().any(|(other, member)| member == old && other > id))
 }
 
 /// Learners that were themselves replaced before they became voters.
 fn lost_learners(voters: &BTreeSet<u64>, known: &BTreeMap<u64, Member>) -> BTreeSet<u64> {
-    let is_replaced = |id: u64, node| known.range(id + 1..).any(|(_, later)| later.node == node);
+    let is_replaced = |id: u64, member| known.range(id + 1..).any(|(_, later)| later == member);
     let learners = known.iter().filter(|(id, _)| !voters.contains(id));
-    learners.filter(|(id, member)| is_replaced(**id, member.node)).map(|(id, _)| *id).collect()
+    learners.filter(|(id, member)| is_replaced(**id, *member)).map(|(id, _)| *id).collect()
 }
 
 /// Moves a membership that is not joint one step towards `wanted`.
@@ -317,17 +313,17 @@ async fn repair(leading: &Leading<'_>, wanted: BTreeMap<u64, Member>) {
     // A lost replica stays a voter until its replacement has caught up; it only affects the size of
     // a majority. A group of one (after a recovery) passes through two on its way to three. A
     // failure of either member then stops it, but no write is on a single disk.
-    let before = |node| known.iter().find(|(id, old)| voters.contains(id) && old.node == node);
+    let before = |new| known.iter().find(|&(id, old)| voters.contains(id) && old == new);
     let target: BTreeSet<u64> = wanted
         .iter()
         .filter_map(|(id, member)| {
             match voters.contains(id) || caught_up.contains(&ReplicaId(*id)) {
                 true => Some(*id),
-                false => before(member.node).map(|(&id, _)| id),
+                false => before(member).map(|(&id, _)| id),
             }
         })
         .collect();
-    // Remove a lost replica without a successor on its node only once another can take its place.
+    // Remove a lost replica without a successor on its shard only once another can take its place.
     let shrinks = target.len() < wanted.len().min(voters.len());
     if !shrinks && target != voters && leading.set_voters(target.clone()).await {
         tracing::warn!(family = %group_id, before = ?voters, after = ?target, "replaced lost replicas");

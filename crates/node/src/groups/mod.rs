@@ -33,6 +33,7 @@ mod snapshot_bytes;
 mod snapshots;
 mod standing;
 mod successor;
+mod survey;
 mod unserved;
 mod volume_groups;
 mod voters;
@@ -45,11 +46,12 @@ use std::rc::Rc;
 use self::agenda::{Agenda, Due, SAFETY_PASS};
 use self::standing::Standing;
 use ballast_block::buffer::BufferPool;
-use ballast_block::{AttachmentId, GroupId, NodeId, ReplicaId, ShardId};
-use ballast_cluster::PoolStart;
+use ballast_block::{AttachmentId, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
+use ballast_cluster::{ClusterState, PoolStart, Replica};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::pool::Pool;
+use ballast_raft_store::types::Member;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
@@ -212,6 +214,11 @@ impl Groups {
         }
     }
 
+    /// Why the cluster group last refused this start.
+    pub(crate) fn not_accepted(&self) -> Option<String> {
+        self.not_accepted.borrow().clone()
+    }
+
     /// Stops all members. Their replicas stay on the pool.
     pub(crate) async fn stop(&self) {
         let volume_groups = self.volume_groups.take();
@@ -223,25 +230,56 @@ impl Groups {
         }
     }
 
-    /// The members of a group on other nodes, by replica id.
-    pub(crate) fn other_members(&self, group: &Group) -> Vec<(NodeId, ReplicaId)> {
+    /// This shard.
+    pub(crate) fn place(&self) -> NodeShard {
+        self.config.node.at(self.shard)
+    }
+
+    /// The members of a group on other shards, by replica id.
+    pub(crate) fn other_members(&self, group: &Group) -> Vec<(NodeShard, ReplicaId)> {
         let metrics = group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
-        let own = self.config.node;
-        let others = nodes.filter(|(_, member)| member.node != own);
-        others.map(|(&id, member)| (member.node, ReplicaId(id))).collect()
+        let all = nodes.map(|(&id, &member)| (group.place_of(member), ReplicaId(id)));
+        all.filter(|&(place, _)| place != self.place()).collect()
     }
 
-    /// The other nodes that may have a member of the group. A log that has lost entries names too
+    /// The other shards that may have a member of the group. A log that has lost entries names too
     /// few, or none, so the cluster's records or the configuration add to it.
-    pub(crate) fn other_nodes(&self, group: &Group) -> Vec<NodeId> {
-        let recorded: Vec<NodeId> = match group.replica().group_id() {
-            GroupId::CLUSTER => self.cluster.members().ids().collect(),
-            group_id => self.cluster.state().members_of(group_id).map(|it| it.node).collect(),
+    pub(crate) fn other_places(&self, group: &Group) -> Vec<NodeShard> {
+        let recorded = match group.replica().group_id() {
+            GroupId::CLUSTER => self.cluster.members().ids().map(NodeId::first_shard).collect(),
+            group_id => self.recorded_places(group_id),
         };
-        let named = self.other_members(group).into_iter().map(|(node, _)| node);
-        let mut seen = BTreeSet::from([self.config.node]);
-        named.chain(recorded).filter(|node| seen.insert(*node)).collect()
+        let named = self.other_members(group).into_iter().map(|(place, _)| place);
+        let mut seen = BTreeSet::from([self.place()]);
+        named.chain(recorded).filter(|place| seen.insert(*place)).collect()
     }
+
+    /// Where a volume's members are, by the cluster's state.
+    pub(crate) fn recorded_places(&self, group_id: GroupId) -> Vec<NodeShard> {
+        let state = self.cluster.state();
+        state.members_of(group_id).map(|it| state.place_of(it)).collect()
+    }
+
+    /// A volume's home. A replica runs only once the cluster's state has its volume.
+    fn home_of(&self, group_id: GroupId) -> ShardId {
+        self.cluster.state().volume_of_group(group_id).map_or(self.shard, |it| it.shard)
+    }
+
+    /// The shard to ask about hosts of a volume on `node`, which passes the question on to its
+    /// others. `None` if the node is out of reach.
+    pub(crate) fn way_to(&self, node: NodeId, group_id: GroupId) -> Option<NodeShard> {
+        let state = self.cluster.state();
+        let likely = state.volume_of_group(group_id).map(|it| node.at(state.shard_for(node, it)));
+        let linked = likely.filter(|&it| self.links.peer(it).is_some());
+        let first = || self.links.reaches(node).then_some(node.first_shard());
+        linked.or_else(|| self.links.linked_shard_of(node)).or_else(first)
+    }
+}
+
+/// A replica's entry in its group's membership.
+fn member_of(state: &ClusterState, replica: &Replica) -> Member {
+    let volume = state.volume_of_group(replica.group_id).expect("volumes and replicas agree");
+    Member::new(state.place_of(replica), volume.shard)
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{NodeShard, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use ballast_volume::group::{Group, RaftSettings};
@@ -69,11 +69,11 @@ impl Groups {
         self.env.knob(Knob::GroupsAwake, GROUPS_AWAKE_MAX)
     }
 
-    /// Handles a lost link: the groups that `node` led may now have no leader.
-    pub(crate) fn lost_node(self: &Rc<Self>, node: NodeId) {
+    /// Handles a lost link: the groups that `peer` led may now have no leader.
+    pub(crate) fn lost_peer(self: &Rc<Self>, peer: NodeShard) {
         let all = self.volume_groups.borrow();
         let groups = all.values().map(VolumeGroup::group);
-        let led: Vec<Group> = groups.filter(|group| group.relies_on(node)).cloned().collect();
+        let led: Vec<Group> = groups.filter(|group| group.relies_on(peer)).cloned().collect();
         if led.len() <= self.awake_max() {
             return led.iter().for_each(Group::wake_without_leader);
         }
@@ -115,7 +115,7 @@ pub(super) async fn put_to_sleep(groups: &Groups, group: &Group, since: Instant)
     group.sleep_as_leader();
     // The leader is silent meanwhile, and its lease must outlast that.
     let patience = election_min.saturating_sub(heartbeat);
-    let ask = async |&(node, to): &(NodeId, ReplicaId)| {
+    let ask = async |&(node, to): &(NodeShard, ReplicaId)| {
         let callee = Callee::replica(node, group.replica().group_id(), to).asked_by(own);
         let answer = groups.links.ask(callee, &SleepV1 { term, last }, patience).await;
         if !answer.is_ok_and(|agreed| agreed.flag) {

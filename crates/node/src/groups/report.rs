@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::{Epoch, NodeId};
+use ballast_block::Epoch;
 use ballast_cluster::PoolSpace;
 use ballast_cluster::health::{NodeReportV1, ReplicaReportV1, Role, WriterV1};
 use ballast_raft_store::pool::Space;
@@ -13,12 +13,8 @@ use ballast_volume::group::Group;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
-use super::Groups;
-use super::report_messages::{Cover, ReportAskV1, rewrite_report};
-use crate::peers::calls::Callee;
-
-/// Longest wait for a peer's report: an administrator waits for it.
-const REPORT_MAX: Duration = Duration::from_secs(1);
+use super::report_messages::{Cover, rewrite_report};
+use super::{Groups, linking};
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
@@ -59,7 +55,7 @@ impl Groups {
             replicas.push(report);
         }
         let links = self.cluster.members().ids();
-        let links = links.filter(|&node| self.links.peer(node).is_some()).map(|node| node.0);
+        let links = links.filter(|&it| self.links.linked_shard_of(it).is_some()).map(|it| it.0);
         let failure = self.pool.failure().borrow().as_ref().map(ToString::to_string);
         NodeReportV1 {
             replicas,
@@ -80,7 +76,7 @@ impl Groups {
             write_micros: None,
             pool_outgrown: false,
             leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
-            not_accepted: self.not_accepted.borrow().clone().unwrap_or_default(),
+            not_accepted: self.not_accepted().unwrap_or_default(),
         }
     }
 
@@ -96,9 +92,7 @@ impl Groups {
 
     /// Sleeping groups are not asked one by one, unless a link is down.
     fn count_led_volumes(&self) -> u64 {
-        let mut nodes = self.cluster.members().ids();
-        let are_linked =
-            nodes.all(|node| node == self.config.node || self.links.peer(node).is_some());
+        let are_linked = linking::partners(self).into_iter().all(|it| self.links.is_up(it));
         let is_led = |group: &Group| match group.is_asleep() {
             true if are_linked => group.sleeps_as_leader(),
             _ => self.is_followed(group),
@@ -108,23 +102,7 @@ impl Groups {
 
     /// Whether this node's replica leads as far as hosts are concerned.
     pub(crate) fn is_followed(&self, group: &Group) -> bool {
-        group.is_followed(|node| self.links.peer(node).is_some())
-    }
-
-    /// The reports of all nodes that answer, with `own` for this one.
-    pub(crate) async fn all_reports(
-        &self,
-        cover: Cover,
-        own: NodeReportV1,
-    ) -> BTreeMap<NodeId, NodeReportV1> {
-        let members = self.cluster.members();
-        let asks = members.peers().map(|peer| async {
-            let node = peer.node;
-            let ask = ReportAskV1::from(cover);
-            Some((node, self.links.ask(Callee::node(node), &ask, REPORT_MAX).await.ok()?))
-        });
-        let answers = futures_util::future::join_all(asks).await;
-        answers.into_iter().flatten().chain([(self.config.node, own)]).collect()
+        group.is_followed(|place| self.links.is_up(place))
     }
 }
 
@@ -197,13 +175,14 @@ fn voters_in_force(members: &StoredMembership, applied_index: u64) -> Vec<u64> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use ballast_block::NodeId;
     use ballast_raft_store::types::{Member, Membership, log_id};
 
     use super::*;
 
     fn in_force(configs: &[&[u64]], index: u64, applied: u64) -> Vec<u64> {
         let nodes = configs.iter().copied().flatten();
-        let nodes: BTreeMap<_, _> = nodes.map(|&id| (id, Member { node: NodeId(1) })).collect();
+        let nodes: BTreeMap<_, _> = nodes.map(|&id| (id, Member::on(NodeId(1)))).collect();
         let configs: Vec<BTreeSet<u64>> =
             configs.iter().map(|config| config.iter().copied().collect()).collect();
         let members = Membership::new(configs, nodes).unwrap();

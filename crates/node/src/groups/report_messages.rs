@@ -30,6 +30,9 @@ pub(crate) struct ReportAskV1 {
     /// The one group whose replica is wanted; none = all.
     #[prost(uint64, optional, tag = "1")]
     only_group: Option<u64>,
+    /// Another shard of the receiver's node, which is to be asked in its place.
+    #[prost(uint32, optional, tag = "2")]
+    pub(crate) shard: Option<u32>,
 }
 
 impl Call for ReportAskV1 {
@@ -41,8 +44,8 @@ impl Call for ReportAskV1 {
 impl From<Cover> for ReportAskV1 {
     fn from(cover: Cover) -> Self {
         match cover {
-            Cover::All => Self { only_group: None },
-            Cover::Group(id) => Self { only_group: Some(id.0) },
+            Cover::All => Self { only_group: None, shard: None },
+            Cover::Group(id) => Self { only_group: Some(id.0), shard: None },
         }
     }
 }

@@ -42,8 +42,8 @@ pub(crate) struct CostV1 {
     /// With `node`: see [`Redirect`].
     #[prost(uint32, tag = "1")]
     code: u32,
-    #[prost(uint32, tag = "2")]
-    node: u32,
+    #[prost(uint64, tag = "2")]
+    node: u64,
     /// With the next two: see [`Cost`].
     #[prost(uint64, tag = "3")]
     write_bytes: u64,
@@ -140,7 +140,7 @@ pub(crate) fn check_room_beside(
 
 async fn ask(groups: &Groups, volume: &Volume, ask: CostAskV1) -> Result<CostV1, LeaseError> {
     at_leader(groups, volume, async |target| {
-        let reply = match target == groups.config.node {
+        let reply = match target == groups.place() {
             true => answer(groups, volume.group_id, ask.clone()).await,
             false => call(groups, target, volume.group_id, &ask).await?,
         };
@@ -163,7 +163,9 @@ async fn cost_here(groups: &Groups, group_id: GroupId, ask: CostAskV1) -> Result
     let Some(from) = ask.from else {
         let writer = member.state().writer().filter(|writer| writer.epoch.is_none());
         let writer_node = match writer {
-            Some(writer) if groups.is_alive_at_its_node(writer).await => Some(writer.node.0),
+            Some(writer) if groups.is_alive_at_its_node(group_id, writer).await => {
+                Some(writer.node.0)
+            }
             _ => None,
         };
         return Ok(CostV1 { writer_node, ..CostV1::default() });

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{GroupId, NodeId, SnapshotId};
+use ballast_block::{GroupId, NodeShard, SnapshotId};
 use prost::Message;
 
 use super::Groups;
@@ -46,7 +46,7 @@ impl Groups {
     ) -> Result<BTreeMap<SnapshotId, u64>, String> {
         let candidates = self.leader_candidates(group_id);
         let mut nodes = candidates.members;
-        nodes.sort_by_key(|&node| (Some(node) != candidates.believed, node != self.config.node));
+        nodes.sort_by_key(|&node| (Some(node) != candidates.believed, node != self.place()));
         let mut reasons = Vec::new();
         for node in nodes {
             match self.snapshot_bytes_at(node, group_id).await {
@@ -59,10 +59,10 @@ impl Groups {
 
     async fn snapshot_bytes_at(
         &self,
-        node: NodeId,
+        node: NodeShard,
         group_id: GroupId,
     ) -> Result<BTreeMap<SnapshotId, u64>, PeerError> {
-        let SnapshotBytesV1 { charges } = match node == self.config.node {
+        let SnapshotBytesV1 { charges } = match node == self.place() {
             true => self.snapshot_bytes_here(group_id)?,
             false => call(self, node, group_id, &SnapshotBytesAskV1 {}).await?,
         };

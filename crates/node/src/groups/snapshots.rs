@@ -84,7 +84,7 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
         } else if volume.snapshots_reported == volume.snapshot_revision {
             // This follower only lags.
             continue;
-        } else if let Some(leader) = member.group().leader_node().filter(|_| now >= probe) {
+        } else if let Some(leader) = member.group().leader_place().filter(|_| now >= probe) {
             probe = now.after(PROBE_AFTER);
             let asker = groups.clone();
             groups.env.spawn(async move { asker.probe_leader(leader, id).await });

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use ballast_block::{Feature, PoolId};
 use ballast_cluster::{
-    ClusterState, Command, NodeBooted, Pool, PoolSpace, PoolState, Refusal, RegisterNode, Reply,
+    ClusterState, Command, NodeBooted, Past, Pool, PoolSpace, PoolState, Refusal, RegisterNode,
+    Reply,
 };
 
 use super::{Groups, report};
@@ -111,7 +112,7 @@ async fn may_announce(groups: &Groups) -> bool {
     groups.env.sleep(REFUSED_PAUSE).await;
     if !groups.pool.level().has(Feature::Roster) {
         // Only a handshake tells it that the level has risen.
-        links.dialled().into_iter().for_each(|node| links.disconnect(node));
+        links.dialled().into_iter().for_each(|peer| links.disconnect(peer));
     }
     false
 }
@@ -228,6 +229,18 @@ pub(crate) fn check_is_latest(groups: &Rc<Groups>) {
 }
 
 impl Groups {
+    /// Whether peers would admit this shard as the pool that the cluster has there. A report that
+    /// another shard passes on has seen no handshake.
+    pub(crate) fn is_known_pool(&self) -> bool {
+        let own = self.links.identity();
+        let is_it = |known: &Pool| {
+            (known.place(), self.refusal()) == (own.place(), None)
+                && known.state != PoolState::Lost
+                && known.past_of(own.boot, own.incarnation, own.marks) != Past::RolledBack
+        };
+        self.cluster.state().pool(own.pool).is_some_and(is_it)
+    }
+
     /// Records in the cluster state that a peer's pool is lost, so that every node shows it. The
     /// refused peer can't report that itself.
     pub(crate) fn declare_lost(self: &Rc<Self>, pool: &Pool) {

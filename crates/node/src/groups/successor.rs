@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeShard, ReplicaId};
 use ballast_cluster::health::Role;
 use ballast_cluster::{Command, Replica, Reply, Volume, VolumePhase};
 use ballast_env::clock::timeout;
@@ -164,7 +164,7 @@ async fn retire_early_for_space(groups: &Groups, successor: &Stored, old: &Store
 /// A group's voters other than one given replica, as the leader sees them.
 #[derive(Debug, Default)]
 struct Others {
-    leader: Option<NodeId>,
+    leader: Option<NodeShard>,
     in_sync: usize,
     /// The number of voters, including that replica.
     voters: usize,

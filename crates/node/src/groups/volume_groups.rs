@@ -2,9 +2,10 @@
 
 use std::rc::{Rc, Weak};
 
-use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
+use ballast_block::{GroupId, NodeId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::ReplicaState;
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
+use ballast_volume::group::RaftSettings;
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
@@ -22,13 +23,13 @@ struct Services {
 }
 
 impl NodeServices for Services {
-    fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation {
+    fn reserve_space(&self, members: &[NodeShard], ask: SpaceRequest) -> Reservation {
         self.space.reserve(members, SpaceClaim { group_id: self.group_id, ask })
     }
 
     fn wait_for_space(
         &self,
-        members: Vec<NodeId>,
+        members: Vec<NodeShard>,
         ask: SpaceRequest,
     ) -> LocalBoxFuture<'static, Reservation> {
         let (space, claim) = (self.space.clone(), SpaceClaim { group_id: self.group_id, ask });
@@ -41,7 +42,7 @@ impl NodeServices for Services {
             .is_some_and(|groups| groups.is_abandoned(self.group_id, node, replica))
     }
 
-    fn is_scarce(&self, members: &[NodeId]) -> bool {
+    fn is_scarce(&self, members: &[NodeShard]) -> bool {
         self.space.is_scarce(members)
     }
 
@@ -104,14 +105,15 @@ impl Groups {
             return;
         }
         changes::limit_space(&self.cluster.state(), &replica);
-        let net = RaftNet::new(&self.links, &self.transfers, replica.clone());
+        let home = self.home_of(group_id);
+        let net = RaftNet::new(&self.links, &self.transfers, replica.clone(), home);
         let services =
             Rc::new(Services { groups: Rc::downgrade(self), space: self.space.clone(), group_id });
         let started = VolumeGroup::start(
             self.env.clone(),
             replica,
             net,
-            self.config.raft,
+            RaftSettings { home, ..self.config.raft },
             checkpoint_of(&self.pool),
             services,
             self.buffers.clone(),

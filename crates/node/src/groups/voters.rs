@@ -90,7 +90,7 @@ impl Voters {
         let state = &*groups.cluster.state();
         let is_long =
             |since: &Instant| groups.env.now().since(*since) > groups.config.voter_patience;
-        let candidates = members.nodes().map(|(&id, &Member { node })| {
+        let candidates = members.nodes().map(|(&id, &Member { node, .. })| {
             let (member, record) = (ReplicaId(id), state.node(node));
             let behind_since = self.behind_since.get(&member);
             // Neither gains nor loses a vote, because it is about to stop and to return.
@@ -122,7 +122,7 @@ fn is_hasty(groups: &Groups) -> bool {
 
 /// A member is added only once the cluster has accepted its pool, so its id has a single owner.
 fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
-    let member = |it: &Node| Some((roster::member_of(state, it.id)?.0, Member { node: it.id }));
+    let member = |it: &Node| Some((roster::member_of(state, it.id)?.0, Member::on(it.id)));
     let mut wanted: BTreeMap<u64, Member> = state.nodes().filter_map(member).collect();
     let gone: BTreeSet<u64> = members.learner_ids().filter(|id| !wanted.contains_key(id)).collect();
     if !gone.is_empty() {

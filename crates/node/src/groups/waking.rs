@@ -85,12 +85,12 @@ impl Groups {
     /// Leaves a group asleep that can't win yet. Awake, it would campaign along with all others as
     /// soon as the missing node is back.
     fn may_wake(&self, group: &Group) -> bool {
-        let is_linked = |node| self.links.peer(node).is_some();
+        let is_linked = |node| self.links.is_up(node);
         group.is_dormant() && group.has_waited_out_lease() && group.has_majority(is_linked)
     }
 
     async fn wake_one(&self, group: &Group) {
-        let is_linked = |node| self.links.peer(node).is_some();
+        let is_linked = |node| self.links.is_up(node);
         if !self.may_wake(group) {
             return;
         }

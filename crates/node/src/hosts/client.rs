@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{AttachmentId, Epoch, Generation, GroupId, IoError, NodeId};
+use ballast_block::{AttachmentId, Epoch, Generation, GroupId, IoError, NodeId, NodeShard};
 use ballast_cluster::Volume;
 use ballast_cluster::stops::in_maintenance;
 use ballast_env::clock::Instant;
@@ -85,7 +85,7 @@ pub struct VolumeClient {
     search: LeaderSearch,
     /// A leader that this node has no link to, and when that was noticed or a takeover was last
     /// requested.
-    unreachable: Cell<Option<(NodeId, Instant)>>,
+    unreachable: Cell<Option<(NodeShard, Instant)>>,
     /// Operations that leaders on other nodes have answered, and how many of those the replica here
     /// is known to have applied.
     answered_elsewhere: Cell<u64>,
@@ -144,7 +144,7 @@ impl VolumeClient {
             read_only,
             next_request: Cell::new(1),
             outstanding: RefCell::default(),
-            search: LeaderSearch::default(),
+            search: LeaderSearch::new(volume.shard),
             unreachable: Cell::new(None),
             answered_elsewhere: Cell::new(0),
             applied_here: Cell::new(0),
@@ -217,21 +217,21 @@ impl VolumeClient {
         })
     }
 
-    async fn attach_at(&self, target: NodeId, ask: AttachV1) -> Result<AttachOutcome, Redirect> {
-        if target == self.hosts.config.node {
+    async fn attach_at(&self, target: NodeShard, ask: AttachV1) -> Result<AttachOutcome, Redirect> {
+        if target == self.hosts.groups.place() {
             return self.hosts.groups.attach_here(self.group_id, ask).await;
         }
         self.call(target, &ask).await?.attached()
     }
 
-    async fn detach_at(&self, target: NodeId, ask: AttachmentV1) -> Result<(), Redirect> {
-        if target == self.hosts.config.node {
+    async fn detach_at(&self, target: NodeShard, ask: AttachmentV1) -> Result<(), Redirect> {
+        if target == self.hosts.groups.place() {
             return self.hosts.groups.detach_here(self.group_id, ask).await;
         }
         self.call(target, &ask).await?.detached()
     }
 
-    async fn call<C: Call>(&self, target: NodeId, ask: &C) -> Result<C::Reply, PeerError> {
+    async fn call<C: Call>(&self, target: NodeShard, ask: &C) -> Result<C::Reply, PeerError> {
         self.hosts.links.ask(self.callee(target), ask, ATTEMPT_MAX).await
     }
 
@@ -277,7 +277,8 @@ impl VolumeClient {
         let mut perhaps_proposed = false;
         // While this host was idle, its leader may have handed over and been switched off.
         self.search.doubt(|&leader| {
-            leader != self.hosts.config.node && in_maintenance(&self.hosts.cluster.state(), leader)
+            leader.node != self.hosts.config.node
+                && in_maintenance(&self.hosts.cluster.state(), leader.node)
         });
         loop {
             let target = self.target();
@@ -308,8 +309,8 @@ impl VolumeClient {
     /// Asks the replica on `via`, which named `leader`, to take over if this node can't reach the
     /// leader. A leader that is cut off only from this node keeps its majority, so the host here
     /// would wait for ever (hazard **unreachable-leader**).
-    async fn move_unreachable_leader(&self, via: NodeId, leader: NodeId) {
-        let own = self.hosts.config.node;
+    async fn move_unreachable_leader(&self, via: NodeShard, leader: NodeShard) {
+        let own = self.hosts.groups.place();
         if leader == own || via == own {
             return;
         }
@@ -349,12 +350,12 @@ impl VolumeClient {
 
     /// Where the leader is likely to be. For a deleted volume that is here, where the attempt
     /// fails.
-    fn target(&self) -> NodeId {
+    fn target(&self) -> NodeShard {
         let next = self.search.next(|| self.hosts.groups.leader_candidates(self.group_id));
-        next.unwrap_or(self.hosts.config.node)
+        next.unwrap_or(self.hosts.groups.place())
     }
 
-    async fn redirected(&self, asked: NodeId, redirect: Redirect) {
+    async fn redirected(&self, asked: NodeShard, redirect: Redirect) {
         if let Some(leader) = self.search.failed(asked, redirect) {
             self.move_unreachable_leader(asked, leader).await;
         }
@@ -362,7 +363,7 @@ impl VolumeClient {
 
     async fn attempt(
         &self,
-        target: NodeId,
+        target: NodeShard,
         number: u64,
         operation: &Operation,
     ) -> Result<OperationReply, ExecuteError> {
@@ -382,7 +383,7 @@ impl VolumeClient {
             epoch: self.epoch,
             ..Origin::default()
         };
-        if target == self.hosts.config.node {
+        if target == self.hosts.groups.place() {
             let member = self.hosts.groups.volume_group(self.group_id);
             let member = member.ok_or(ExecuteError::Stopped)?;
             let elsewhere = self.answered_elsewhere.get();
@@ -399,10 +400,10 @@ impl VolumeClient {
         self.forward(target, operation, &message, payload).await
     }
 
-    /// Sends the encoded `operation` to another node, and checks its reply.
+    /// Sends the encoded `operation` to another shard, and checks its reply.
     async fn forward(
         &self,
-        target: NodeId,
+        target: NodeShard,
         operation: &Operation,
         message: &OperateV1,
         payload: Vec<Bytes>,
@@ -415,8 +416,8 @@ impl VolumeClient {
         Ok(reply)
     }
 
-    fn callee(&self, node: NodeId) -> Callee {
-        Callee::group(node, self.group_id)
+    fn callee(&self, place: NodeShard) -> Callee {
+        Callee::group(place, self.group_id)
     }
 }
 

@@ -22,7 +22,8 @@ use std::future::Future;
 use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{GroupId, ShardId, SnapshotId};
+use ballast_block::{Feature, GroupId, ShardId, SnapshotId};
+use ballast_cluster::Volume;
 use ballast_env::network::Address;
 use ballast_env::{AnyListener, Env};
 use ballast_raft_store::entry::Origin;
@@ -150,6 +151,17 @@ impl Hosts {
         self.nbd_addresses.borrow().clone()
     }
 
+    /// The other shard of this node that should serve a volume's new host, if it can take one.
+    fn better_shard(&self, volume: &Volume) -> Option<ShardId> {
+        let shard = self.cluster.state().shard_for(self.config.node, volume);
+        (shard != self.shard && self.channels.reserve(shard).is_ok()).then_some(shard)
+    }
+
+    /// Whether this shard can reach a volume's replicas.
+    pub(crate) fn can_serve(&self, volume: &Volume) -> bool {
+        volume.shard == self.shard || self.cluster.state().level().has(Feature::AnyPool)
+    }
+
     pub(crate) fn meters(&self) -> &Meters {
         &self.meters
     }
@@ -187,6 +199,11 @@ impl Hosts {
         operation: Operation,
     ) -> Result<OperationReply, ExecuteError> {
         let is_read = matches!(operation, Operation::Read(_) | Operation::Status(_));
+        if is_read && origin.holder == self.config.node {
+            // The volume would trust its leader lease for this node's writer. But that one is on
+            // another shard, and may have had answers from a newer leader.
+            member.group().confirm_leadership().await?;
+        }
         let Some(term) = member.group().leading_term().filter(|_| !is_read) else {
             return member.execute(origin, operation).await;
         };

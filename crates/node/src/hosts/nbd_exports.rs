@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, ShardId};
+use ballast_block::ShardId;
 use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportError, Purpose};
@@ -63,27 +63,35 @@ impl Exports<'_> {
         Ok(ready.map(|volume| volume.name.clone()).collect())
     }
 
-    /// The shard that serves an export.
-    pub(crate) fn shard_of(&self, open: &OpenExport) -> Option<ShardId> {
+    /// The other shard of this node that should serve an export.
+    pub(crate) fn better_shard(&self, open: &OpenExport) -> Option<ShardId> {
         let Some(wanted) = &open.name.snapshot else {
-            return self.volume_of(open).ok().map(|volume| volume.shard);
+            return self.hosts.better_shard(&self.volume_of(open).ok()?);
         };
         let state = self.hosts.cluster.state();
         let volume = state.find_snapshot(wanted).map(|(volume, _)| volume);
         // This node may not have heard of the snapshot yet.
-        let volume = volume.or_else(|| state.find_volume(open.name.volume.as_ref()?));
-        volume.map(|volume| volume.shard)
+        self.hosts.better_shard(volume.or_else(|| state.find_volume(open.name.volume.as_ref()?))?)
     }
 
     /// The volume that a client's export name refers to.
     fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
-        let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
-        let name = match (&open.name.volume, names.len()) {
-            (Some(name), _) => name.clone(),
-            (None, 1) => names.remove(0),
-            (None, volumes) => return Err(OpenExportError::NotTheOnlyVolume { volumes }),
+        if *self.hosts.stopping.borrow() {
+            return Err(OpenExportError::ShuttingDown);
+        }
+        let only = || {
+            let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
+            match names.len() {
+                1 => Ok(names.remove(0)),
+                volumes => Err(OpenExportError::NotTheOnlyVolume { volumes }),
+            }
         };
+        let name = open.name.volume.clone().map_or_else(only, Ok)?;
         let state = self.hosts.cluster.state();
+        if state.nodes().next().is_none() {
+            let why = "the node has not joined its cluster yet".to_owned();
+            return Err(OpenExportError::NotServedHere { why });
+        }
         state.volume_by_name(&name).cloned().ok_or(OpenExportError::Unknown)
     }
 
@@ -140,7 +148,7 @@ impl Exports<'_> {
 
     /// Refuses a volume of another shard: the connection could not be handed over.
     fn check_shard(&self, volume: &Volume) -> Result<(), OpenExportError> {
-        if volume.shard == self.hosts.shard {
+        if self.hosts.can_serve(volume) {
             return Ok(());
         }
         let error = self.hosts.channels.reserve(volume.shard).err();
@@ -171,11 +179,10 @@ impl Exports<'_> {
         let hosts = &self.hosts;
         let state = hosts.cluster.state();
         let replicas = state.replicas_of(volume.group_id);
-        let nodes = replicas.filter(|it| it.state == ReplicaState::Ready).map(|it| it.node);
-        let is_away =
-            |&node: &NodeId| node != hosts.config.node && hosts.links.peer(node).is_none();
+        let ready = replicas.filter(|it| it.state == ReplicaState::Ready);
+        let away = ready.filter(|it| !hosts.links.is_up(state.place_of(it)));
         let name = |id| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
-        let unreachable = nodes.filter(is_away).map(name).collect::<Vec<_>>().join(", ");
+        let unreachable = away.map(|it| name(it.node)).collect::<Vec<_>>().join(", ");
         let (from, volume) = (&self.from, volume.name);
         tracing::warn!(from, volume, unreachable, "NBD client refused: no leader");
         OpenExportError::NoQuorum { unreachable }

@@ -255,9 +255,7 @@ impl Connection {
     /// The shard to hand this connection to, if the export belongs to another shard that can accept
     /// it.
     fn shard_elsewhere(&self, open: &OpenExport) -> Option<ShardId> {
-        let shard = self.exports().shard_of(open)?;
-        let elsewhere = open.purpose == Purpose::Attach && shard != self.hosts.shard;
-        (elsewhere && self.hosts.channels.reserve(shard).is_ok()).then_some(shard)
+        self.exports().better_shard(open).filter(|_| open.purpose == Purpose::Attach)
     }
 
     /// Moves the connection to another shard, with any input not yet parsed. No other path leaves a

@@ -21,6 +21,7 @@ use prost::Message;
 use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
+use crate::peers::redirect::{decode_hint, encode_hint};
 
 const READ: u32 = 1;
 const WRITE: u32 = 2;
@@ -117,8 +118,8 @@ pub struct OperateReplyV1 {
     #[prost(uint32, tag = "1")]
     pub code: u32,
     /// The node to ask next; 0 = unknown.
-    #[prost(uint32, tag = "2")]
-    pub hint: u32,
+    #[prost(uint64, tag = "2")]
+    pub hint: u64,
     /// Runs of a read or a status: length, and whether it has data.
     #[prost(message, repeated, tag = "3")]
     pub runs: Vec<RunV1>,
@@ -265,7 +266,7 @@ pub fn encode_reply(result: Result<OperationReply, ExecuteError>) -> (OperateRep
         }
         Err(ExecuteError::NotLeader { hint }) => {
             reply.code = NOT_LEADER;
-            reply.hint = hint.map_or(0, |node| node.0);
+            reply.hint = encode_hint(hint);
         }
         Err(ExecuteError::Stopped) => reply.code = STOPPED,
         Err(ExecuteError::NotAdmittedYet) => reply.code = NOT_ADMITTED_YET,
@@ -289,8 +290,7 @@ pub fn decode_reply(
     match reply.code {
         DONE => {}
         NOT_LEADER => {
-            let hint = (reply.hint != 0).then_some(NodeId(reply.hint));
-            return Err(ExecuteError::NotLeader { hint });
+            return Err(ExecuteError::NotLeader { hint: decode_hint(reply.hint) });
         }
         STOPPED => return Err(ExecuteError::Stopped),
         NOT_ADMITTED_YET => return Err(ExecuteError::NotAdmittedYet),
@@ -435,7 +435,7 @@ mod tests {
             let back = decode_reply(&read, reply, &[]).unwrap_err();
             assert_eq!(back, ExecuteError::Failed(error));
         }
-        let hint = ExecuteError::NotLeader { hint: Some(NodeId(3)) };
+        let hint = ExecuteError::NotLeader { hint: decode_hint(0x2_0000_0003) };
         let (reply, _) = encode_reply(Err(hint.clone()));
         assert_eq!(decode_reply(&read, reply, &[]).unwrap_err(), hint);
     }

@@ -138,7 +138,8 @@ impl Facts {
     /// Whether a member of a group survives. A member missing from this copy of the state was
     /// either replaced, or is newer than the copy. A newer one survives unless its node has lost
     /// that shard.
-    fn is_left(&self, shard: ShardId, id: ReplicaId, member: &Member) -> bool {
+    fn is_left(&self, home: ShardId, id: ReplicaId, member: &Member) -> bool {
+        let shard = member.place(home).shard;
         let of_cluster = self.state.node(member.node).filter(|node| node.cluster_member() == id);
         match self.state.replica(id) {
             Some(known) => {
@@ -151,9 +152,9 @@ impl Facts {
     }
 
     /// What becomes of a group with these members.
-    fn fate(&self, shard: ShardId, members: &Membership) -> Fate {
+    fn fate(&self, home: ShardId, members: &Membership) -> Fate {
         let left = |id: &u64| {
-            members.get_node(id).is_some_and(|it| self.is_left(shard, ReplicaId(*id), it))
+            members.get_node(id).is_some_and(|it| self.is_left(home, ReplicaId(*id), it))
         };
         let has_majority =
             |config: &BTreeSet<u64>| config.iter().filter(|id| left(id)).count() * 2 > config.len();
@@ -167,11 +168,11 @@ impl Facts {
 
     /// The fate of a local replica's group. A sole voter that has lost part of its log has no peer
     /// to catch up from, so it needs recovery too.
-    fn fate_of(&self, shard: ShardId, replica: &Replica) -> Fate {
+    fn fate_of(&self, home: ShardId, replica: &Replica) -> Fate {
         let members = replica.last_membership();
         let own = replica.id();
         let is_stuck = members.voter_ids().eq([own.0]) && replica.health() != Health::Good;
-        match self.fate(shard, &members) {
+        match self.fate(home, &members) {
             Fate::HasMajority if is_stuck => {
                 let member = *members.get_node(&own.0).expect("a voter is a member");
                 Fate::Recovered(BTreeMap::from([(own, member)]))
@@ -194,7 +195,8 @@ impl Facts {
             return by_log;
         }
         let all = self.state.members_of(volume.group_id);
-        let mut left: BTreeMap<_, _> = all.map(|it| (it.id, Member { node: it.node })).collect();
+        let member = |it| Member::new(self.state.place_of(it), volume.shard);
+        let mut left: BTreeMap<_, _> = all.map(|it| (it.id, member(it))).collect();
         left.retain(|id, it| {
             halves.iter().any(|half| half.contains(id)) && self.is_left(volume.shard, *id, it)
         });

@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_block::{NodeShard, PoolId, ShardId};
 use ballast_cluster::roster::{self, RosterRefusal};
 use ballast_cluster::{ClusterState, Past, Pool, PoolState};
 use ballast_env::Env;
@@ -30,11 +30,11 @@ pub(crate) struct Admission {
     env: Env,
     links: Rc<Links>,
     /// The newest start of each peer's pool that this process has seen (hazard **amnesia**).
-    boots: RefCell<BTreeMap<NodeId, (PoolId, u64, u64)>>,
+    boots: RefCell<BTreeMap<NodeShard, (PoolId, u64, u64)>>,
     /// For each peer, the last process that a later start of the same pool superseded.
-    superseded: RefCell<BTreeMap<NodeId, u64>>,
+    superseded: RefCell<BTreeMap<NodeShard, u64>>,
     /// For each peer, the last process that started on a copy of a pool that was still serving.
-    copies: RefCell<BTreeMap<NodeId, u64>>,
+    copies: RefCell<BTreeMap<NodeShard, u64>>,
     /// Peers' pools that a live process has proved to be rolled back.
     rolled_back: RefCell<BTreeSet<PoolId>>,
 }
@@ -58,11 +58,11 @@ impl Admission {
         asked_with: Option<&[Pool]>,
         declare_lost: impl FnOnce(&Pool),
     ) -> Result<(), Refusal> {
-        if self.superseded.borrow().get(&peer.node) == Some(&peer.incarnation) {
+        if self.superseded.borrow().get(&peer.place()) == Some(&peer.incarnation) {
             // The superseded process is alive, so its pool was copied, not rolled back.
             return Err(Refusal::ForGood(superseded(peer.pool)));
         }
-        if self.copies.borrow().get(&peer.node) == Some(&peer.incarnation) {
+        if self.copies.borrow().get(&peer.place()) == Some(&peer.incarnation) {
             let text = format!(
                 "this is a copy of pool {}, or its disk is attached twice: an earlier start still served \
                  when this one came, and has the newer data. Stop this one, and never start it again",
@@ -119,7 +119,7 @@ impl Admission {
 /// Lets this start of a peer supersede the previous one, if that has gone silent.
 fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal> {
     let mut boots = admission.boots.borrow_mut();
-    if let Some(&(pool, boot, incarnation)) = boots.get(&peer.node)
+    if let Some(&(pool, boot, incarnation)) = boots.get(&peer.place())
         && pool == peer.pool
         && (boot > peer.boot || (boot == peer.boot && incarnation != peer.incarnation))
     {
@@ -130,10 +130,10 @@ fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal>
         )
         .into());
     }
-    if let Some(&(pool, _, process)) = boots.get(&peer.node)
+    if let Some(&(pool, _, process)) = boots.get(&peer.place())
         && pool == peer.pool
         && process != peer.incarnation
-        && admission.links.hears(peer.node, process)
+        && admission.links.hears(peer.place(), process)
     {
         prove_copy(admission, *peer, process);
         return Err(format!(
@@ -143,13 +143,13 @@ fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal>
         )
         .into());
     }
-    let before = boots.insert(peer.node, (peer.pool, peer.boot, peer.incarnation));
+    let before = boots.insert(peer.place(), (peer.pool, peer.boot, peer.incarnation));
     drop(boots);
     if let Some((pool, _, process)) = before
         && pool == peer.pool
         && process != peer.incarnation
     {
-        admission.superseded.borrow_mut().insert(peer.node, process);
+        admission.superseded.borrow_mut().insert(peer.place(), process);
         admission.links.close_others(peer);
     }
     Ok(())
@@ -159,8 +159,9 @@ fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal>
 /// is a copy and not a restart. The copy must stay refused even after the earlier process exits, or
 /// it would serve stale data of single-replica volumes.
 fn prove_copy(admission: &Rc<Admission>, later: Identity, earlier: u64) {
-    let connection = admission.links.connection(later.node, Lane::Control).ok();
-    let Some(connection) = connection.filter(|it| it.peer() == Some((later.node, earlier))) else {
+    let connection = admission.links.existing(later.place(), Lane::Control);
+    let Some(connection) = connection.filter(|it| it.peer() == Some((later.place(), earlier)))
+    else {
         return;
     };
     let (weak, env) = (Rc::downgrade(admission), admission.env.clone());
@@ -169,7 +170,7 @@ fn prove_copy(admission: &Rc<Admission>, later: Identity, earlier: u64) {
         if connection.call(&env, ask, SILENCE_MAX).await.is_ok()
             && let Some(admission) = weak.upgrade()
         {
-            admission.copies.borrow_mut().insert(later.node, later.incarnation);
+            admission.copies.borrow_mut().insert(later.place(), later.incarnation);
         }
     });
 }

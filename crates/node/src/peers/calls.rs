@@ -3,7 +3,7 @@
 //!
 //! Fields are only ever added. An unknown tag is refused as an "unknown call".
 
-use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeShard, ReplicaId};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
@@ -29,26 +29,26 @@ pub(crate) trait Call: Message + Default {
 /// Whom a call is for. As in a frame, 0 stands for what the call does not name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Callee {
-    pub(crate) node: NodeId,
+    pub(crate) place: NodeShard,
     pub(super) group_id: GroupId,
     from: ReplicaId,
     pub(super) to: ReplicaId,
 }
 
 impl Callee {
-    /// A node as a whole.
-    pub(crate) fn node(node: NodeId) -> Self {
-        Self::group(node, GroupId(0))
+    /// A shard as a whole.
+    pub(crate) fn shard(place: NodeShard) -> Self {
+        Self::group(place, GroupId(0))
     }
 
-    /// Whichever member of a group runs on `node`.
-    pub(crate) fn group(node: NodeId, group_id: GroupId) -> Self {
-        Self::replica(node, group_id, ReplicaId(0))
+    /// Whichever member of a group runs on `place`.
+    pub(crate) fn group(place: NodeShard, group_id: GroupId) -> Self {
+        Self::replica(place, group_id, ReplicaId(0))
     }
 
     /// Exactly that replica.
-    pub(crate) fn replica(node: NodeId, group_id: GroupId, to: ReplicaId) -> Self {
-        Self { node, group_id, from: ReplicaId(0), to }
+    pub(crate) fn replica(place: NodeShard, group_id: GroupId, to: ReplicaId) -> Self {
+        Self { place, group_id, from: ReplicaId(0), to }
     }
 
     /// Names the replica that asks, too.

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::NodeShard;
 use ballast_env::clock::{Clock, Instant};
 use thiserror::Error;
 use tokio::io::AsyncWrite;
@@ -66,8 +66,8 @@ struct State {
     next_id: u64,
     closed: bool,
     last_heard: Instant,
-    /// The peer's node and incarnation, once it is admitted.
-    peer: Option<(NodeId, u64)>,
+    /// The peer's shard and incarnation, once it is admitted.
+    peer: Option<(NodeShard, u64)>,
 }
 
 /// Handle of a connection; clones share it.
@@ -175,11 +175,11 @@ impl Connection {
 
     /// Records the admitted peer.
     pub fn belongs_to(&self, peer: &Identity) {
-        self.state.borrow_mut().peer = Some((peer.node, peer.incarnation));
+        self.state.borrow_mut().peer = Some((peer.place(), peer.incarnation));
     }
 
-    /// The peer's node and incarnation, if it was admitted.
-    pub fn peer(&self) -> Option<(NodeId, u64)> {
+    /// The peer's shard and incarnation, if it was admitted.
+    pub fn peer(&self) -> Option<(NodeShard, u64)> {
         self.state.borrow().peer
     }
 

@@ -6,7 +6,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::NodeShard;
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::network::Address;
@@ -46,7 +46,7 @@ enum NoLink {
 /// Keeps one lane to one peer up.
 pub(super) struct Dialler {
     pub(super) links: Rc<Links>,
-    pub(super) node: NodeId,
+    pub(super) to: NodeShard,
     pub(super) lane: Lane,
     /// This node's own address in its configuration.
     pub(super) own: Address,
@@ -71,21 +71,29 @@ impl Dialler {
                     self.note_refusal(Some(refusal));
                 }
                 Err(NoLink::Unreachable(error)) => {
-                    tracing::debug!(node = %self.node, lane = ?self.lane, %error, "no link");
+                    tracing::debug!(node = %self.to, lane = ?self.lane, %error, "no link");
                     pause = (pause * 2).min(REDIAL_MAX);
                     self.note_refusal(None);
                     let is_long = |since: &mut Instant| now.since(*since) > UNREACHABLE_TOLD_AFTER;
                     if self.lane == Lane::Control && last_linked.take_if(is_long).is_some() {
-                        let all = self.links.addresses.of(self.node);
+                        let all = self.addresses();
                         let (node, address) = (
-                            self.node,
+                            self.to,
                             Vec::from_iter(all.iter().map(Address::to_string)).join(", "),
                         );
                         tracing::warn!(%node, %address, %error, "can't reach this node");
                     }
                 }
             }
+            self.links.note_tried(self.to, self.lane);
             env.sleep(pause).await;
+        }
+    }
+
+    fn addresses(&self) -> Vec<Address> {
+        match self.to.node == self.links.identity().node {
+            true => vec![self.own.clone()],
+            false => self.links.addresses.of(self.to.node),
         }
     }
 
@@ -99,7 +107,7 @@ impl Dialler {
         last: Option<Address>,
         lookups: &mut Lookups<'a>,
     ) -> Result<Address, NoLink> {
-        let places = self.links.addresses.of(self.node);
+        let places = self.addresses();
         lookups.retain(|place, _| places.contains(place));
         let (mut tried, mut failures) = (Vec::new(), VecDeque::new());
         for place in last.into_iter().chain(places) {
@@ -141,16 +149,16 @@ impl Dialler {
     /// Keeps the reason for `status`, and logs it when it is new.
     fn note_refusal(&self, refusal: Option<String>) {
         let mut peers = self.links.peers.borrow_mut();
-        let Some(peer) = peers.get_mut(&self.node) else { return };
+        let Some(peer) = peers.get_mut(&self.to) else { return };
         if refusal.is_some() && refusal != peer.refusal {
-            tracing::warn!(node = %self.node, refusal, "the peer answers, but the handshake was refused");
+            tracing::warn!(node = %self.to, refusal, "the peer answers, but the handshake was refused");
         }
         peer.refusal = refusal;
     }
 
     async fn once(&self, address: &Address) -> Result<(), NoLink> {
         let env = &self.links.env;
-        let known = self.handler.known(self.node);
+        let known = self.handler.known(self.to);
         let handshake = async {
             let stream = env.connect(address).await;
             let stream = stream.map_err(|error| PeerError::Refused(error.to_string()))?;
@@ -158,7 +166,7 @@ impl Dialler {
             let mut reader = FrameReader::new(reader, self.links.buffers.clone());
             let connection = Connection::new(env.now());
             let identity = Identity { level: self.handler.level(), ..self.links.identity() };
-            let hello = identity.hello(&self.own);
+            let hello = identity.hello(&self.own, self.to.shard);
             connection.send(Frame::plain(Kind::Hello, self.lane as u64, hello))?;
             let mut writer = writer;
             let reply = tokio::select! {
@@ -172,7 +180,7 @@ impl Dialler {
         let shaken = timeout(env, HANDSHAKE_MAX, handshake).await;
         let (connection, reader, writer, reply) = shaken.unwrap_or(Err(PeerError::TimedOut))?;
         let (peer, refusal) = Identity::decode(reply.body)?;
-        self.links.check(&peer, Some(self.node)).map_err(|why| match peer.node == self.node {
+        self.links.check(&peer, Some(self.to)).map_err(|why| match peer.node == self.to.node {
             true => NoLink::Refused(why),
             false => PeerError::Refused(why).into(),
         })?;
@@ -180,7 +188,7 @@ impl Dialler {
             if let Refusal::ForGood(reason) = &refusal {
                 self.handler.lost(reason);
             }
-            return Err(NoLink::Refused(format!("{} says: {refusal}", self.node)));
+            return Err(NoLink::Refused(format!("{} says: {refusal}", self.to)));
         }
         self.handler
             .admit(&peer, Some(&known))
@@ -191,20 +199,22 @@ impl Dialler {
         let ended = pump(env, &connection, reader, writer, |frame| connection.deliver(frame)).await;
         self.down();
         connection.close();
-        tracing::debug!(node = %self.node, lane = ?self.lane, ended, "link down");
+        tracing::debug!(node = %self.to, lane = ?self.lane, ended, "link down");
         Ok(())
     }
 
     fn up(&self, connection: &Connection, peer: Identity, address: &Address) {
         let both = {
             let mut peers = self.links.peers.borrow_mut();
-            let entry = peers.get_mut(&self.node).expect("inserted by dial");
+            let entry = peers.get_mut(&self.to).expect("inserted by dial");
             entry.connections.insert(self.lane, connection.clone());
             (entry.identity, entry.refusal) = (Some(peer), None);
             entry.connections.len() == 2
         };
+        self.links.note_tried(self.to, self.lane);
+        self.links.share_reach(self.to);
         if both {
-            tracing::info!(node = %self.node, %address, "link up");
+            tracing::info!(node = %self.to, %address, "link up");
             self.handler.link_up(&peer);
         }
     }
@@ -212,14 +222,15 @@ impl Dialler {
     fn down(&self) {
         let was_both = {
             let mut peers = self.links.peers.borrow_mut();
-            let Some(entry) = peers.get_mut(&self.node) else { return };
+            let Some(entry) = peers.get_mut(&self.to) else { return };
             let was_both = entry.connections.len() == 2;
             entry.connections.remove(&self.lane);
             was_both
         };
+        self.links.share_reach(self.to);
         if was_both {
-            tracing::warn!(node = %self.node, "link down: its replicas are missing until it is back");
-            self.handler.link_down(self.node);
+            tracing::warn!(node = %self.to, "link down: its replicas are missing until it is back");
+            self.handler.link_down(self.to);
         }
     }
 }

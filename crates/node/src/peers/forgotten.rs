@@ -53,7 +53,7 @@ impl Call for LogEndV1 {
 /// Tells a member that the leader of `term` saw it acknowledge `entry`.
 pub(crate) async fn tell(links: &Links, member: Callee, (term, entry): (u64, LogId)) {
     let message = ForgottenV1 { term, entry_term: term_of(&entry), entry_index: entry.index };
-    let Callee { node, group_id, to: replica, .. } = member;
+    let Callee { place: node, group_id, to: replica, .. } = member;
     tracing::error!(family = %group_id, %replica, %node, term, %entry,
         "a member has lost entries that it acknowledged, and does not count towards a majority until it has caught up");
     if let Err(error) = links.ask(member, &message, ANSWER_MAX).await {

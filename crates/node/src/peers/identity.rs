@@ -1,6 +1,6 @@
 //! The identity that a process presents in the handshake: docs/internals/peer-wire.md.
 
-use ballast_block::{ClusterId, Level, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{ClusterId, Level, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 use ballast_cluster::Marks;
 use ballast_env::network::Address;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ pub struct Identity {
     pub creation: u64,
     /// The node.
     pub node: NodeId,
-    /// The shard. It links only to shards with the same number on other nodes.
+    /// The shard.
     pub shard: ShardId,
     /// Its pool.
     pub pool: PoolId,
@@ -86,9 +86,17 @@ struct HelloV1 {
     // Tags 41 and 42 are in `super::inquiry`.
     #[prost(fixed64, tag = "40")]
     creation: u64,
+    /// The shard that is called, unless it has the caller's number.
+    #[prost(uint32, optional, tag = "43")]
+    to_shard: Option<u32>,
 }
 
 impl Identity {
+    /// Its node and shard.
+    pub fn place(&self) -> NodeShard {
+        self.node.at(self.shard)
+    }
+
     /// The sender of a hello that asks for no link. It belongs to no cluster.
     pub(super) fn nobody() -> Self {
         Self {
@@ -106,9 +114,10 @@ impl Identity {
         }
     }
 
-    /// The body of a hello from a node that is reached at `address`.
-    pub fn hello(&self, address: &Address) -> Bytes {
-        let hello = HelloV1 { address: address.to_string(), ..self.message(None) };
+    /// The body of a hello for a peer's shard, from a node that is reached at `address`.
+    pub fn hello(&self, address: &Address, to: ShardId) -> Bytes {
+        let to_shard = (to != self.shard).then_some(to.0);
+        let hello = HelloV1 { address: address.to_string(), to_shard, ..self.message(None) };
         prost::Message::encode_to_vec(&hello).into()
     }
 
@@ -135,6 +144,7 @@ impl Identity {
             level: self.level.number(),
             address: String::new(),
             creation: self.creation,
+            to_shard: None,
         }
     }
 
@@ -171,4 +181,10 @@ impl Identity {
 pub fn address_in(hello: Bytes) -> Option<Address> {
     let hello: HelloV1 = prost::Message::decode(hello).ok()?;
     Address::parse_tcp(&hello.address)
+}
+
+/// The shard that a hello is for.
+pub(super) fn shard_called_by(hello: Bytes) -> Option<ShardId> {
+    let hello: HelloV1 = prost::Message::decode(hello).ok()?;
+    Some(ShardId(hello.to_shard.unwrap_or(hello.shard)))
 }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, PeerError, encode_failure};
-use super::identity::{Identity, Refusal, address_in};
+use super::identity::{Identity, Refusal, address_in, shard_called_by};
 use super::inquiry::{self, InquiryV1};
 use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
@@ -59,10 +59,11 @@ pub(super) async fn accept_one(
         }
         return connection.close();
     }
-    if peer.shard == links.identity().shard {
+    let called = shard_called_by(hello.clone()).unwrap_or(peer.shard);
+    if called == links.identity().shard {
         return serve(links, connection, stream, (peer, hello), from, handler).await;
     }
-    let handed = links.channels.reserve(peer.shard).map(|channel| (channel, stream.detach()));
+    let handed = links.channels.reserve(called).map(|channel| (channel, stream.detach()));
     match handed {
         Ok((channel, Ok(stream))) => channel.send(HandOver::Peer { stream, hello, from }),
         Ok((_, Err(error))) => tracing::warn!(from, %error, "can't hand a peer to its shard"),
@@ -124,7 +125,7 @@ async fn serve(
     };
     if refusal.is_none() {
         connection.belongs_to(&peer);
-        links.let_in(peer.node, address_in(hello));
+        links.let_in(peer.place(), address_in(hello));
     }
     let identity = Identity { level: handler.level(), ..links.identity() };
     let reply = identity.encode(refusal.as_ref());
@@ -137,7 +138,7 @@ async fn serve(
         refused: refusal.is_some(),
     };
     if let Some(text) = refusal.as_ref().map(Refusal::to_string)
-        && links.turn_away(peer.node, &text)
+        && links.turn_away(peer.place(), &text)
     {
         tracing::warn!(from, peer = %peer.node, refusal = text, "this node refuses a peer");
     }
@@ -232,7 +233,7 @@ impl Inbound {
         let reply = Box::new(move |body| {
             let _ = replies.send(Frame::plain(Kind::AppendReply, id, body));
         });
-        let running = self.handler.clone().stream(first, receiver, reply);
+        let running = self.handler.clone().stream(self.peer.place(), first, receiver, reply);
         self.env.spawn(async move {
             if let Err(error) = running.await {
                 let _ = connection.send(Frame::plain(Kind::Failed, id, encode_failure(&error)));

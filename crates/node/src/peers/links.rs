@@ -1,5 +1,5 @@
 //! The links to all peers, with their state and each peer's identity. Connections are made in
-//! `super::dial` and `super::inbound`.
+//! `super::dial` and `super::inbound`, and `super::demand` begins and ends the dialling.
 //!
 //! A link first exchanges cluster, node, pool and boot counter (hazard **amnesia**), and a process
 //! incarnation, so that peers notice a restart at once (hazard **unnoticed-restart**). A link that
@@ -11,20 +11,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{Level, NodeId};
+use ballast_block::{GroupId, Level, NodeId, NodeShard, ShardId};
 use ballast_cluster::{Marks, Pool};
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_env::network::Address;
-use ballast_env::spawn::OwnedTask;
 use ballast_env::{AnyListener, Env};
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
-use tokio::sync::mpsc;
+use futures_util::future::{LocalBoxFuture, join_all};
+use tokio::sync::{Notify, mpsc};
 
 use super::addresses::{Addresses, Source};
 use super::calls::{Call, Callee, decode};
 use super::connection::{Connection, PeerError};
-use super::dial::Dialler;
+use super::demand::{Demand, Dialling};
 use super::identity::{Identity, Refusal};
 use super::inbound;
 use super::inquiry::{AnswerV1, InquiryV1};
@@ -57,7 +56,7 @@ pub enum Lane {
 /// The node's callbacks for handshakes, calls and link events.
 pub trait Handler: 'static {
     /// A peer's pools in the current cluster state.
-    fn known(&self, node: NodeId) -> Vec<Pool>;
+    fn known(&self, peer: NodeShard) -> Vec<Pool>;
 
     /// Decides whether to admit a peer, which receives the text of a refusal. If the peer replied
     /// to this node's hello, `asked_with` has its pools as known before dialling. It is `None` for
@@ -87,6 +86,7 @@ pub trait Handler: 'static {
     /// Runs one stream of AppendEntries; frames arrive at `frames`, answers go out by `reply`.
     fn stream(
         self: Rc<Self>,
+        peer: NodeShard,
         first: &Frame,
         frames: mpsc::Receiver<Frame>,
         reply: Box<dyn Fn(Bytes)>,
@@ -95,32 +95,36 @@ pub trait Handler: 'static {
     /// A link to `peer` came up (again).
     fn link_up(&self, peer: &Identity);
 
-    /// The link to the node went down.
-    fn link_down(&self, node: NodeId);
+    /// The link to `peer` went down.
+    fn link_down(&self, peer: NodeShard);
 }
 
-/// What is known of a node that this one dials.
+/// What is known of a shard that this one dials.
 #[derive(Default)]
 pub(super) struct Dialled {
     pub(super) connections: BTreeMap<Lane, Connection>,
     pub(super) identity: Option<Identity>,
     /// Why the last handshake with it failed, although it answered.
     pub(super) refusal: Option<String>,
-    _tasks: Vec<OwnedTask>,
+    pub(super) demand: Demand,
 }
 
-/// All links of a node.
+/// All links of a shard.
 pub struct Links {
     pub(super) env: Env,
     identity: Cell<Identity>,
     pub(super) buffers: BufferPool,
     /// The channels to the other shards of this node.
     pub(super) channels: Rc<ShardChannels>,
-    pub(super) peers: RefCell<BTreeMap<NodeId, Dialled>>,
+    pub(super) peers: RefCell<BTreeMap<NodeShard, Dialled>>,
+    /// `None` before the first nodes are known, and after [`Self::hang_up`].
+    pub(super) dialling: RefCell<Option<Dialling>>,
+    /// Notified when a first attempt to connect has ended.
+    pub(super) tried: Notify,
     pub(crate) addresses: Addresses,
-    /// Each caller's last refusal and its time. Callers that are not configured peers share the key
+    /// Each caller's last refusal and its time. Callers that are not dialled share the key
     /// `None`.
-    turned_away: RefCell<BTreeMap<Option<NodeId>, (String, Instant)>>,
+    turned_away: RefCell<BTreeMap<Option<NodeShard>, (String, Instant)>>,
     /// Connections that peers dialled, to be closed with the rest.
     accepted: RefCell<Vec<Connection>>,
 }
@@ -141,6 +145,8 @@ impl Links {
             buffers,
             channels,
             peers,
+            dialling: RefCell::default(),
+            tried: Notify::new(),
             addresses: Addresses::default(),
             turned_away: RefCell::default(),
             accepted,
@@ -157,20 +163,37 @@ impl Links {
         self.identity.set(Identity { boot, marks, ..self.identity.get() });
     }
 
-    /// The connection to a peer, if it is up.
-    ///
-    /// # Errors
-    /// [`PeerError::NotConnected`].
-    pub fn connection(&self, node: NodeId, lane: Lane) -> Result<Connection, PeerError> {
-        let peers = self.peers.borrow();
-        let peer = peers.get(&node).ok_or(PeerError::NotConnected)?;
-        peer.connections.get(&lane).cloned().ok_or(PeerError::NotConnected)
+    /// The connection to a peer, if it is up. Unlike [`Self::connection`], it is no reason to have
+    /// a link.
+    pub(crate) fn existing(&self, peer: NodeShard, lane: Lane) -> Option<Connection> {
+        self.peers.borrow().get(&peer)?.connections.get(&lane).cloned()
     }
 
     /// The peer's identity from the last handshake, while its link is up.
-    pub fn peer(&self, node: NodeId) -> Option<Identity> {
+    pub fn peer(&self, peer: NodeShard) -> Option<Identity> {
         let peers = self.peers.borrow();
-        peers.get(&node).filter(|peer| !peer.connections.is_empty()).and_then(|peer| peer.identity)
+        peers.get(&peer).filter(|it| !it.connections.is_empty()).and_then(|it| it.identity)
+    }
+
+    /// A shard of the node that this one has a link to.
+    pub(crate) fn linked_shard_of(&self, node: NodeId) -> Option<NodeShard> {
+        let peers = self.peers.borrow();
+        let mut of_node = peers.range(node.first_shard()..).take_while(|(it, _)| it.node == node);
+        of_node.find(|(_, it)| !it.connections.is_empty()).map(|(&place, _)| place)
+    }
+
+    /// Whether that is this node, or one that it has a link to.
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        node == self.identity().node
+            || self.linked_shard_of(node).is_some()
+            || self.has_any_pool() && self.channels.is_reached(node)
+    }
+
+    /// On shard 0, tells the other shards whether its link to `peer` is up.
+    pub(super) fn share_reach(&self, peer: NodeShard) {
+        if (self.identity().shard, peer.shard) == (ShardId(0), ShardId(0)) {
+            self.channels.note_reached(peer.node, self.peer(peer).is_some());
+        }
     }
 
     /// Bytes that wait in the longest queue to a peer.
@@ -188,7 +211,7 @@ impl Links {
         call: &C,
         limit: Duration,
     ) -> Result<C::Reply, PeerError> {
-        decode(self.call(callee.node, C::LANE, call.frame(callee), limit).await?.body)
+        decode(self.call(callee.place, C::LANE, call.frame(callee), limit).await?.body)
     }
 
     /// Like [`Self::ask`], with blocks beside the request or the reply.
@@ -200,123 +223,140 @@ impl Links {
         limit: Duration,
     ) -> Result<(C::Reply, Vec<Bytes>), PeerError> {
         let frame = Frame { payload, ..call.frame(callee) };
-        let reply = self.call(callee.node, C::LANE, frame, limit).await?;
+        let reply = self.call(callee.place, C::LANE, frame, limit).await?;
         Ok((decode(reply.body)?, reply.payload))
     }
 
     /// Sends a frame, and waits for the one that answers it.
     pub(super) async fn call(
         &self,
-        node: NodeId,
+        peer: NodeShard,
         lane: Lane,
         frame: Frame,
         limit: Duration,
     ) -> Result<Frame, PeerError> {
-        self.connection(node, lane)?.call(&self.env, frame, limit).await
+        let (connection, left) = match self.connection(peer, lane) {
+            Ok(connection) => (connection, limit),
+            Err(_) => Box::pin(self.first_connection(peer, lane, limit)).await?,
+        };
+        connection.call(&self.env, frame, left).await
     }
 
-    /// The peers that run and whose handshake fails, and why.
+    /// Calls another shard of this node without a link. `None` if it does not answer in time.
+    pub(crate) async fn ask_sibling<C: Call>(
+        &self,
+        (shard, group_id): (ShardId, GroupId),
+        call: &C,
+        limit: Duration,
+    ) -> Option<C::Reply> {
+        let answer = self.channels.call(shard, group_id, C::TAG.message(call));
+        decode(timeout(&self.env, limit, answer).await??).ok()
+    }
+
+    /// The answers of this node's other shards. From feature level 6 on, any of them may serve a
+    /// volume.
+    pub(crate) async fn ask_siblings<C: Call>(
+        &self,
+        group_id: GroupId,
+        call: &C,
+        limit: Duration,
+    ) -> Vec<C::Reply> {
+        let own = self.identity().shard;
+        let others = self.channels.shards().filter(|&it| it != own && self.has_any_pool());
+        let asks = others.map(|shard| self.ask_sibling((shard, group_id), call, limit));
+        join_all(asks).await.into_iter().flatten().collect()
+    }
+
+    /// The nodes that run and whose handshake fails, and why.
     pub(crate) fn refusals(&self) -> Vec<(NodeId, String)> {
-        let peers = self.peers.borrow();
+        let (peers, own) = (self.peers.borrow(), self.identity().shard);
         // A peer that has moved is not dialled until it is admitted, so use the refusal of its own
         // call.
-        let as_caller = |node| {
-            let (refusal, at) = self.turned_away.borrow().get(&Some(node))?.clone();
+        let as_caller = |place| {
+            let (refusal, at) = self.turned_away.borrow().get(&Some(place))?.clone();
             (self.env.now().since(at) < SILENCE_MAX).then_some(refusal)
         };
-        let why = |node, peer: &Dialled| peer.refusal.clone().or_else(|| as_caller(node));
-        peers.iter().filter_map(|(&node, peer)| Some((node, why(node, peer)?))).collect()
+        let why = |place, peer: &Dialled| peer.refusal.clone().or_else(|| as_caller(place));
+        let alike = peers.iter().filter(|(place, _)| place.shard == own);
+        alike.filter_map(|(&place, peer)| Some((place.node, why(place, peer)?))).collect()
     }
 
     /// Records that a peer connected and was admitted.
-    pub(super) fn let_in(&self, node: NodeId, announced: Option<Address>) {
-        self.turned_away.borrow_mut().remove(&Some(node));
-        if let Some(address) = announced {
-            self.addresses.note(node, Source::Hello, &address);
+    pub(super) fn let_in(&self, peer: NodeShard, announced: Option<Address>) {
+        self.turned_away.borrow_mut().remove(&Some(peer));
+        if let Some(address) = announced.filter(|_| peer.node != self.identity().node) {
+            self.addresses.note(peer.node, Source::Hello, &address);
         }
     }
 
     /// Records that a caller was refused. Returns whether the reason is new, as the caller retries
     /// every second.
-    pub(super) fn turn_away(&self, node: NodeId, refusal: &str) -> bool {
-        let key = self.peers.borrow().contains_key(&node).then_some(node);
+    pub(super) fn turn_away(&self, peer: NodeShard, refusal: &str) -> bool {
+        let key = self.peers.borrow().contains_key(&peer).then_some(peer);
         let before =
             self.turned_away.borrow_mut().insert(key, (refusal.to_owned(), self.env.now()));
         before.is_none_or(|(before, _)| before != refusal)
     }
 
-    /// The nodes that this one keeps links to, or tries to.
-    pub(crate) fn dialled(&self) -> Vec<NodeId> {
+    /// The shards that this one keeps links to, or tries to.
+    pub(crate) fn dialled(&self) -> Vec<NodeShard> {
         self.peers.borrow().keys().copied().collect()
     }
 
-    /// Keeps links to a peer from now on, unless it does already. `own` is this node's address.
-    pub fn dial(self: &Rc<Self>, own: &Address, node: NodeId, handler: &Rc<dyn Handler>) {
-        if self.peers.borrow().contains_key(&node) {
-            return;
-        }
-        let mut tasks = Vec::new();
-        for lane in [Lane::Data, Lane::Control] {
-            let dialler = Dialler {
-                links: self.clone(),
-                node,
-                lane,
-                own: own.clone(),
-                handler: handler.clone(),
-            };
-            tasks.push(OwnedTask(self.env.spawn(dialler.run())));
-        }
-        let dialled = Dialled { _tasks: tasks, ..Dialled::default() };
-        self.peers.borrow_mut().insert(node, dialled);
+    /// Closes the connections with a peer, so that each side must admit the other anew.
+    pub(crate) fn disconnect(&self, peer: NodeShard) {
+        self.close_where(|place, _| place == peer);
     }
 
-    /// Closes the connections with a node, so that each side must admit the other anew.
-    pub(crate) fn disconnect(&self, node: NodeId) {
-        self.close_where(|peer, _| peer == node);
+    /// Closes the connections that this shard has made to a peer, and dials it no more.
+    pub(super) fn end_link(&self, peer: NodeShard) {
+        let dialled = self.peers.borrow_mut().remove(&peer);
+        dialled.iter().flat_map(|it| it.connections.values()).for_each(Connection::close);
+        self.turned_away.borrow_mut().remove(&Some(peer));
+        self.share_reach(peer);
+        self.tried.notify_waiters();
     }
 
-    /// Ends the links to a node, and dials it no more.
-    pub(crate) fn forget(&self, node: NodeId) {
-        self.disconnect(node);
-        let dialled = self.peers.borrow_mut().remove(&node);
-        drop(dialled);
+    /// Ends the links with a node, and returns the shards that they led to.
+    pub(crate) fn forget(&self, node: NodeId) -> Vec<NodeShard> {
+        self.close_where(|place, _| place.node == node);
         self.addresses.forget(node);
-        self.turned_away.borrow_mut().remove(&Some(node));
+        let ended = Vec::from_iter(self.dialled().into_iter().filter(|it| it.node == node));
+        ended.iter().for_each(|&peer| self.end_link(peer));
+        ended
     }
 
     /// Ends all links and dials no more.
     pub fn hang_up(&self) {
-        let peers = std::mem::take(&mut *self.peers.borrow_mut());
-        for connection in peers.values().flat_map(|peer| peer.connections.values()) {
-            connection.close();
-        }
+        self.dialling.take();
+        self.dialled().into_iter().for_each(|peer| self.end_link(peer));
         for connection in self.accepted.take() {
             connection.close();
         }
     }
 
-    /// Whether a frame has recently arrived from that process of `node`.
-    pub(crate) fn hears(&self, node: NodeId, process: u64) -> bool {
+    /// Whether a frame has recently arrived from that process of `peer`.
+    pub(crate) fn hears(&self, peer: NodeShard, process: u64) -> bool {
         let now = self.env.now();
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
         let dialled = peers.values().flat_map(|peer| peer.connections.values());
         dialled.chain(accepted.iter()).any(|one| {
             let is_heard = !one.is_closed() && now.since(one.last_heard()) < HEARD_WITHIN;
-            is_heard && one.peer() == Some((node, process))
+            is_heard && one.peer() == Some((peer, process))
         })
     }
 
-    /// Closes all connections with other processes of this peer's node. A superseded process may
+    /// Closes all connections with other processes of this peer's shard. A superseded process may
     /// still be running on a copy of the pool.
     pub(crate) fn close_others(&self, peer: &Identity) {
-        self.close_where(|node, process| node == peer.node && process != peer.incarnation);
+        self.close_where(|place, process| place == peer.place() && process != peer.incarnation);
     }
 
-    fn close_where(&self, is_meant: impl Fn(NodeId, u64) -> bool) {
+    fn close_where(&self, is_meant: impl Fn(NodeShard, u64) -> bool) {
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
         let dialled = peers.values().flat_map(|peer| peer.connections.values());
         let all = dialled.chain(accepted.iter());
-        let meant = all.filter(|one| one.peer().is_some_and(|(node, it)| is_meant(node, it)));
+        let meant = all.filter(|one| one.peer().is_some_and(|(place, it)| is_meant(place, it)));
         let meant: Vec<Connection> = meant.cloned().collect();
         drop((peers, accepted));
         meant.iter().for_each(Connection::close);
@@ -348,7 +388,7 @@ impl Links {
         }
     }
 
-    pub(super) fn check(&self, peer: &Identity, expected: Option<NodeId>) -> Result<(), String> {
+    pub(super) fn check(&self, peer: &Identity, expected: Option<NodeShard>) -> Result<(), String> {
         let own = self.identity();
         if peer.cluster != own.cluster {
             return Err(format!(
@@ -359,13 +399,13 @@ impl Links {
         if peer.creation != own.creation {
             return Err(OTHER_CREATION.to_owned());
         }
-        if expected.is_some_and(|expected| expected != peer.node) {
+        if expected.is_some_and(|expected| expected.node != peer.node) {
             return Err(format!("{} answers at the address of another node", peer.node));
         }
-        if peer.shard != own.shard {
-            return Err(format!("{} answers for {}", peer.shard, own.shard));
+        if let Some(expected) = expected.filter(|it| it.shard != peer.shard) {
+            return Err(format!("{} answers for {}", peer.shard, expected.shard));
         }
-        if peer.node == own.node {
+        if peer.place() == own.place() {
             return Err(format!("two nodes call themselves {}", peer.node));
         }
         Ok(())

@@ -9,6 +9,7 @@ mod append_sender;
 mod append_stream;
 pub mod calls;
 pub mod connection;
+mod demand;
 mod dial;
 pub(crate) mod forgotten;
 pub mod identity;

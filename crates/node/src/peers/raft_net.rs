@@ -8,7 +8,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeShard, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{Replica, SnapshotV1};
@@ -59,6 +59,8 @@ pub struct RaftNet {
     transfers: Rc<Transfers>,
     /// The members' acknowledgements, while this replica leads.
     acks: Acks,
+    /// The group's home.
+    home: ShardId,
 }
 
 impl NotesAcks for RaftNet {
@@ -69,9 +71,14 @@ impl NotesAcks for RaftNet {
 
 impl RaftNet {
     /// The network of the group that `replica` is a member of.
-    pub(crate) fn new(links: &Rc<Links>, transfers: &Rc<Transfers>, replica: Replica) -> Self {
+    pub(crate) fn new(
+        links: &Rc<Links>,
+        transfers: &Rc<Transfers>,
+        replica: Replica,
+        home: ShardId,
+    ) -> Self {
         let (env, acks) = (links.env.clone(), Acks::default());
-        Self { env, links: links.clone(), replica, transfers: transfers.clone(), acks }
+        Self { env, links: links.clone(), replica, transfers: transfers.clone(), acks, home }
     }
 
     fn client(&self, target: u64, member: &Member, lane: Lane) -> RaftClient {
@@ -80,7 +87,7 @@ impl RaftNet {
             links: self.links.clone(),
             replica: self.replica.clone(),
             to: ReplicaId(target),
-            node: member.node,
+            place: member.place(self.home),
             lane,
             transfers: self.transfers.clone(),
             acks: self.acks.clone(),
@@ -107,7 +114,7 @@ pub struct RaftClient {
     links: Rc<Links>,
     replica: Replica,
     to: ReplicaId,
-    node: NodeId,
+    place: NodeShard,
     lane: Lane,
     transfers: Rc<Transfers>,
     pub(super) acks: Acks,
@@ -133,7 +140,7 @@ impl RaftClient {
 
     async fn call(&self, lane: Lane, body: Bytes, limit: Duration) -> Rpc<Bytes> {
         let frame = self.frame(Kind::Call, 0, body);
-        match self.links.call(self.node, lane, frame, limit).await {
+        match self.links.call(self.place, lane, frame, limit).await {
             Ok(reply) => Ok(reply.body),
             Err(error) => Err(unreachable(&error)),
         }
@@ -170,7 +177,7 @@ impl RaftClient {
             }
             (&Err(StreamAppendError::Conflict(missing)), Some(entry)) if missing <= entry => {
                 if self.acks.note_forgotten(self.to, term, self.env.now()) {
-                    let member = Callee::replica(self.node, self.replica.group_id(), self.to);
+                    let member = Callee::replica(self.place, self.replica.group_id(), self.to);
                     let (links, member) = (self.links.clone(), member.asked_by(self.replica.id()));
                     self.env.spawn(async move {
                         forgotten::tell(&links, member, (term, entry)).await;
@@ -225,7 +232,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let frame = self.frame(Kind::Call, 0, Tag::Append.body(&body));
         let frame = Frame { payload, ..frame };
         let asked = self.asked_by(&request);
-        let reply = self.links.call(self.node, self.lane, frame, option.hard_ttl()).await;
+        let reply = self.links.call(self.place, self.lane, frame, option.hard_ttl()).await;
         let reply = reply.map_err(|error| unreachable(&error))?;
         let result = self.note_answer(asked, &reply.body)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
@@ -255,8 +262,8 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                 return Ok(futures_util::stream::iter([Ok(answer)]).boxed_local());
             }
             let input = futures_util::stream::iter([first]).chain(input.fuse());
-            let connection = self.links.connection(self.node, self.lane);
-            let connection = connection.map_err(|error| unreachable(&error))?;
+            let connection = self.links.first_connection(self.place, self.lane, VOTE_MAX).await;
+            let (connection, _) = connection.map_err(|error| unreachable(&error))?;
             let stream = OpenStream::start(self, connection, input);
             Ok(futures_util::stream::unfold(stream, OpenStream::next).boxed_local())
         })
@@ -319,7 +326,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            reply = self.links.call(self.node, Lane::Data, frame, RESYNC_MAX) => reply,
+            reply = self.links.call(self.place, Lane::Data, frame, RESYNC_MAX) => reply,
         };
         let to = (self.replica.group_id(), self.to);
         self.transfers.stalls().ended(to, reply.as_ref().err(), self.env.now());

@@ -1,9 +1,10 @@
 //! The answer of a node that was asked as a group's leader and can't act as one.
 //!
-//! Every reply to such a call begins with a code and a node. Codes 0 to 2 mean the same in all of
+//! Every reply to such a call begins with a code and a hint. Codes 0 to 2 mean the same in all of
 //! them; a call's own refusals follow from 3 on.
 
-use ballast_block::NodeId;
+use ballast_block::{NodeId, ShardId};
+use ballast_raft_store::types::Member;
 use ballast_volume::group::ProposeError;
 use ballast_volume::read_gate::GateShut;
 use ballast_volume::volume_group::ExecuteError;
@@ -19,36 +20,47 @@ const UNAVAILABLE: u32 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Redirect {
     /// The member there does not lead; it may know who does.
-    NotLeader(Option<NodeId>),
+    NotLeader(Option<Member>),
     /// No member runs there, or the node gave no answer that this one understands.
     Unavailable,
 }
 
 impl Redirect {
-    /// As the code and the node of a reply.
-    pub(crate) fn encode(self) -> (u32, u32) {
+    /// As the code and the hint of a reply.
+    pub(crate) fn encode(self) -> (u32, u64) {
         match self {
-            Self::NotLeader(hint) => (NOT_LEADER, hint.map_or(0, |node| node.0)),
+            Self::NotLeader(hint) => (NOT_LEADER, encode_hint(hint)),
             Self::Unavailable => (UNAVAILABLE, 0),
         }
     }
 
     /// Returns `Ok` if the reply's code means success. An unknown code is a failure.
-    pub(crate) fn check(code: u32, node: u32) -> Result<(), Self> {
+    pub(crate) fn check(code: u32, hint: u64) -> Result<(), Self> {
         match code {
             DONE => Ok(()),
-            NOT_LEADER => Err(Self::NotLeader((node != 0).then_some(NodeId(node)))),
+            NOT_LEADER => Err(Self::NotLeader(decode_hint(hint))),
             _ => Err(Self::Unavailable),
         }
     }
 
-    /// The node that is said to lead.
-    pub(crate) fn hint(self) -> Option<NodeId> {
+    /// The member that is said to lead.
+    pub(crate) fn hint(self) -> Option<Member> {
         match self {
             Self::NotLeader(hint) => hint,
             Self::Unavailable => None,
         }
     }
+}
+
+/// The node in the lower half, and above it 1 more than the shard if the member names one.
+pub(crate) fn encode_hint(hint: Option<Member>) -> u64 {
+    let shard = |it: Member| it.shard.map_or(0, |shard| u64::from(shard.0) + 1);
+    hint.map_or(0, |it| shard(it) << 32 | u64::from(it.node.0))
+}
+
+pub(crate) fn decode_hint(hint: u64) -> Option<Member> {
+    let (node, shard) = (NodeId(hint as u32), ((hint >> 32) as u32).checked_sub(1).map(ShardId));
+    (node.0 != 0).then_some(Member { node, shard })
 }
 
 impl From<ExecuteError> for Redirect {
@@ -86,8 +98,10 @@ mod tests {
 
     #[test]
     fn codes_are_frozen_and_an_unknown_one_is_no_success() {
+        let away_from_home = Member::new(NodeId(3).first_shard(), ShardId(2));
         for (redirect, wire) in [
-            (Redirect::NotLeader(Some(NodeId(3))), (1, 3)),
+            (Redirect::NotLeader(Some(Member::on(NodeId(3)))), (1, 3)),
+            (Redirect::NotLeader(Some(away_from_home)), (1, 0x1_0000_0003)),
             (Redirect::NotLeader(None), (1, 0)),
             (Redirect::Unavailable, (2, 0)),
         ] {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{Feature, GroupId, NodeId, ReplicaId, Sequence};
+use ballast_block::{Feature, GroupId, NodeId, NodeShard, ReplicaId, Sequence};
 use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::replica::{Stretch, Written};
 use ballast_volume::group::Group;
@@ -98,7 +98,7 @@ pub(crate) struct StretchV1 {
 }
 
 /// A replica, and where it is.
-pub(crate) type Member = (NodeId, ReplicaId);
+pub(crate) type Member = (NodeShard, ReplicaId);
 
 /// Why a replica was not compared, or not read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -186,13 +186,12 @@ pub(crate) async fn ask(
     (node, to): Member,
     ask: StretchAskV1,
 ) -> Result<StretchV1, CompareError> {
-    let said = if node == repair.config.node {
+    let said = if node == repair.groups.place() {
         let group = repair.groups.group(group_id).filter(|group| group.replica().id() == to);
         repair.answer_stretch(&group.ok_or(PeerError::ReplicaNotHere)?, ask).await?
     } else {
-        let peer = repair.links.peer(node).ok_or(PeerError::NotConnected)?;
         // Every version with feature levels supports this call.
-        if !peer.known.has(Feature::RaisedLevel) {
+        if repair.links.peer(node).is_some_and(|it| !it.known.has(Feature::RaisedLevel)) {
             return Err(CompareError::OlderProgram);
         }
         repair.links.ask(Callee::replica(node, group_id, to), &ask, ANSWER_MAX).await?
@@ -208,7 +207,7 @@ pub(crate) async fn ask(
 pub(crate) fn members(repair: &Repair, group_id: GroupId) -> Vec<Member> {
     let state = repair.cluster.state();
     let mut members: Vec<Member> =
-        state.replicas_of(group_id).map(|replica| (replica.node, replica.id)).collect();
+        state.replicas_of(group_id).map(|replica| (state.place_of(replica), replica.id)).collect();
     members.sort_unstable_by_key(|(_, id)| *id);
     members
 }
@@ -325,12 +324,12 @@ pub struct Difference {
 pub(crate) async fn evidence(repair: &Repair, group_id: GroupId, block: u64) -> Difference {
     let wanted = StretchAskV1::of(block..block + 1);
     let mut sides = Vec::new();
-    for (node, replica) in members(repair, group_id) {
-        let said = ask(repair, group_id, (node, replica), wanted).await;
+    for (place, replica) in members(repair, group_id) {
+        let said = ask(repair, group_id, (place, replica), wanted).await;
         let holds = said
             .map_err(|error| error.to_string())
             .map(|said| versions(&said.stretch(), &(block..block + 1)).remove(&block));
-        sides.push(Side { node, replica, holds });
+        sides.push(Side { node: place.node, replica, holds });
     }
     let said: Vec<String> = sides.iter().map(ToString::to_string).collect();
     tracing::error!(family = %group_id, block, sides = said.join("; "), "replicas differ: nothing is changed. Keep \

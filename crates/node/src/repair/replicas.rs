@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{NodeId, NodeShard, ReplicaId};
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::LogId;
 use ballast_volume::group::Group;
@@ -232,14 +232,14 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
     let replica = group.replica();
     let Health::Suspect { term, end, .. } = replica.health() else { return };
     let is_brought_up = || group.followed_term().is_some_and(|followed| followed > term);
-    let others = repair.groups.other_nodes(group);
+    let others = repair.groups.other_places(group);
     if is_brought_up() {
         // The leader may fail before this replica has caught up, and the replica refuses all votes
         // until it knows its log end. Asking the leader to hand over to itself makes it send that
         // end. An empty log can't tell on which node the leader is.
         if end.is_none() {
-            for node in group.leader_node().map_or(others, |leader| vec![leader]) {
-                ask_to_hand_over(repair, group, node, node).await;
+            for place in group.leader_place().map_or(others, |leader| vec![leader]) {
+                ask_to_hand_over(repair, group, place, place.node).await;
             }
         }
         return;
@@ -251,7 +251,7 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
     }
     for &leader in &others {
         // A leader that is left with this replica alone refuses it as its heir, and steps down.
-        let heir = others.iter().copied().find(|&node| node != leader);
+        let heir = others.iter().map(|it| it.node).find(|&node| node != leader.node);
         let heir = heir.unwrap_or(repair.config.node);
         tracing::warn!(replica = %replica.id(), term, ?end, %heir, "a suspect replica asks for a new election, because it may catch up only in a newer term");
         if ask_to_hand_over(repair, group, leader, heir).await || is_brought_up() {
@@ -261,7 +261,7 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
 }
 
 /// Asks `to` to hand over to `heir`. Returns whether `to` was the leader and agreed.
-async fn ask_to_hand_over(repair: &Repair, group: &Group, to: NodeId, heir: NodeId) -> bool {
+async fn ask_to_hand_over(repair: &Repair, group: &Group, to: NodeShard, heir: NodeId) -> bool {
     let ask = MoveLeaderV1::new(heir, Some(group.replica().id()));
     let moved = repair.groups.ask_to_move(group.replica().group_id(), to, ask, FETCH_MAX).await;
     tracing::debug!(%to, ?moved, "asked to hand over");

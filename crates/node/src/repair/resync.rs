@@ -10,7 +10,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, Sequence};
+use ballast_block::{Feature, NodeShard, Sequence};
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
     DiffChange, DiffCursor, DiffPage, Hidden, HiddenV1, Replica, Resync, ResyncBase, ResyncError,
@@ -50,7 +50,7 @@ impl Repair {
     pub(crate) async fn accept_offer(
         &self,
         group: Group,
-        from: NodeId,
+        from: NodeShard,
         frame: &Frame,
         offer: OfferV1,
     ) -> Result<Vote, PeerError> {
@@ -259,7 +259,7 @@ impl Pulling<'_> {
     /// Pulls until `replica` has all of the pin. Falls back to replacing in place when the pool is
     /// full, and to a full copy when the sender no longer knows what changed.
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
-        let (repair, from, sequence) = (self.repair, self.source.callee.node, self.sequence);
+        let (repair, from, sequence) = (self.repair, self.source.callee.place, self.sequence);
         let kept = go_on(repair, replica, sequence);
         let mut goes_on = kept.is_some();
         let mut incoming = match kept {

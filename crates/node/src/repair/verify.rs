@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{GroupId, NodeId, Sequence};
+use ballast_block::{GroupId, NodeId, NodeShard, Sequence};
 use ballast_cluster::health::Role;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Written;
@@ -95,7 +95,7 @@ impl Verified {
 
 impl Repair {
     /// Reads and compares a piece of `layers` on all nodes of the first, starting at position
-    /// `from`. Call it on their shard.
+    /// `from`.
     ///
     /// # Errors
     /// Each replica's reason, when no replica can be read at all.
@@ -165,11 +165,11 @@ async fn members_for(
     layer: &Layer,
     verified: &mut Verified,
 ) -> Vec<Member> {
-    let nodes: Vec<_> = compare::members(repair, top.group_id).iter().map(|it| it.0).collect();
+    let nodes: Vec<_> = compare::members(repair, top.group_id).iter().map(|it| it.0.node).collect();
     let mut asks = 1;
     loop {
         let (mut members, mut left_out) = caught_up(repair, layer.group_id).await;
-        members.retain(|(node, _)| nodes.contains(node));
+        members.retain(|(place, _)| nodes.contains(&place.node));
         left_out.retain(|node, _| nodes.contains(node));
         // Just after an election, no member is known to be caught up.
         if left_out.is_empty() || asks == ASKS {
@@ -190,7 +190,7 @@ async fn forget_replaced(
 ) {
     for (node, block) in found {
         let members = compare::members(repair, top.group_id);
-        let Some(&member) = members.iter().find(|it| it.0 == node) else { continue };
+        let Some(&member) = members.iter().find(|it| it.0.node == node) else { continue };
         let wanted = StretchAskV1::of(block..block + 1);
         let said = compare::ask(repair, top.group_id, member, wanted).await;
         let has = |it: &Written| (it.start..it.start + it.crcs.len() as u64).contains(&block);
@@ -206,7 +206,7 @@ async fn forget_replaced(
 /// local replica comes first, as the first one determines which ranges hold data.
 async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap<NodeId, String>) {
     let mut members = compare::members(repair, group_id);
-    members.sort_by_key(|(node, _)| *node != repair.config.node);
+    members.sort_by_key(|(place, _)| *place != repair.groups.place());
     let cover = Cover::Group(group_id);
     let reports = repair.groups.all_reports(cover, repair.groups.report(cover)).await;
     let all = reports.values().flat_map(|node| &node.replicas);
@@ -214,7 +214,7 @@ async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap
     let leaders = all.iter().filter(|it| it.role() == Role::Leader);
     let leader = leaders.max_by_key(|it| it.term);
     let mut left_out = BTreeMap::new();
-    members.retain(|&(node, id)| {
+    members.retain(|&(NodeShard { node, .. }, id)| {
         let Some(it) = all.iter().find(|it| it.replica == id.0) else { return true };
         if it.base_missing {
             left_out.insert(node, "the snapshot that it rests on is not whole there".to_owned());
@@ -245,10 +245,10 @@ async fn stretch(
         let member = others.next()?;
         match compare::ask(repair, group_id, member, wanted).await {
             Ok(said) => break (member, said),
-            Err(error) => _ = verified.left_out.insert(member.0, error.to_string()),
+            Err(error) => _ = verified.left_out.insert(member.0.node, error.to_string()),
         }
     };
-    verified.note(layer, mine.0, (first.bytes, first.damaged), &first.unrepaired());
+    verified.note(layer, mine.0.node, (first.bytes, first.damaged), &first.unrepaired());
     let before = &first.stretch();
     let compared = others.map(|other| async move {
         let mut asks = 1;
@@ -258,7 +258,7 @@ async fn stretch(
                     asks += 1;
                     repair.env.sleep(PAUSE).await;
                 }
-                outcome => return (other.0, outcome),
+                outcome => return (other.0.node, outcome),
             }
         }
     });

@@ -9,15 +9,18 @@ mod queue;
 mod table;
 mod usage;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::NodeShard;
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use ballast_raft_store::pool::Pool;
 use ballast_volume::volume_group::Reservation;
+use tokio::sync::Notify;
 
-use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::limits::SPACE_ATTEMPT_MS_MAX;
 use crate::peers::calls::{Call, Callee};
@@ -44,31 +47,35 @@ const CREDIT_SHORT: u64 = 256 << 20;
 /// The space reservations of one shard.
 pub(crate) struct Space {
     env: Env,
-    config: Rc<NodeConfig>,
     pool: Pool,
     links: Rc<Links>,
     table: SpaceTable,
+    /// The shards that have sent entries of a volume here since their link came up.
+    leaders: RefCell<BTreeSet<NodeShard>>,
+    /// Notified when a peer may lack the report.
+    is_due: Notify,
 }
 
 impl Space {
     pub(crate) fn new(context: &ShardContext, links: &Rc<Links>) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),
-            config: context.config.clone(),
             pool: context.pool.clone(),
             links: links.clone(),
             table: SpaceTable::new(context.config.no_space_patience),
+            leaders: RefCell::default(),
+            is_due: Notify::new(),
         })
     }
 
     /// Reserves space for a write on each of `nodes`, without waiting.
-    pub(crate) fn reserve(&self, nodes: &[NodeId], claim: SpaceClaim) -> Reservation {
+    pub(crate) fn reserve(&self, nodes: &[NodeShard], claim: SpaceClaim) -> Reservation {
         note_own_space(self);
         self.table.reserve(nodes, claim, self.env.now())
     }
 
     /// Whether one of `nodes` is nearly full.
-    pub(crate) fn is_scarce(&self, nodes: &[NodeId]) -> bool {
+    pub(crate) fn is_scarce(&self, nodes: &[NodeShard]) -> bool {
         note_own_space(self);
         self.table.is_scarce(nodes, self.env.now())
     }
@@ -83,7 +90,7 @@ impl Space {
     pub(crate) async fn wait(
         self: &Rc<Self>,
         claim: SpaceClaim,
-        nodes: Vec<NodeId>,
+        nodes: Vec<NodeShard>,
     ) -> Reservation {
         let start = self.env.now();
         let place = self.table.queue.borrow_mut().enter(claim, nodes, start);
@@ -109,8 +116,28 @@ impl Space {
         }
     }
 
-    /// Periodically sends this node's space report to its peers, and logs when the pool is full.
-    pub(crate) async fn run_reports(self: Rc<Self>, peers: impl Fn() -> Vec<NodeId>) {
+    /// Has the reports go to a shard that leads a volume here, even if this node's copy of the
+    /// cluster's state does not show that yet.
+    pub(crate) fn note_leader(&self, leader: NodeShard) {
+        if self.leaders.borrow_mut().insert(leader) {
+            self.links.need(leader);
+            self.is_due.notify_one();
+        }
+    }
+
+    pub(crate) fn link_up(&self) {
+        self.is_due.notify_one();
+    }
+
+    /// Writes no longer wait for that peer.
+    pub(crate) fn link_down(&self, peer: NodeShard) {
+        self.leaders.borrow_mut().remove(&peer);
+        self.table.remove(peer);
+    }
+
+    /// Periodically sends this pool's space report to the shards that may lead its volumes, and
+    /// logs when the pool is full.
+    pub(crate) async fn run_reports(self: Rc<Self>, partners: impl Fn() -> BTreeSet<NodeShard>) {
         let (mut was_full, mut held) = (false, false);
         loop {
             let env = &self.env;
@@ -130,22 +157,24 @@ impl Space {
                 (true, false) => tracing::info!("the pool has space again: writes continue"),
                 _ => {}
             }
-            for node in peers() {
-                let frame = report.frame(Callee::node(node));
-                if let Ok(connection) = self.links.connection(node, SpaceReportV1::LANE) {
+            for &peer in partners().union(&self.leaders.borrow()) {
+                let frame = report.frame(Callee::shard(peer));
+                if let Some(connection) = self.links.existing(peer, SpaceReportV1::LANE) {
                     // Ignore failure and reply: the next report supersedes this one.
                     let _ = connection.send(frame);
                 }
             }
             let short = report.full || report.credit < CREDIT_SHORT;
-            env.sleep(if short { TELL_INTERVAL_SHORT } else { TELL_INTERVAL }).await;
+            let pause = if short { TELL_INTERVAL_SHORT } else { TELL_INTERVAL };
+            timeout(env, pause, self.is_due.notified()).await;
         }
     }
 }
 
 /// Refreshes this node's own entry in the table from its pool.
 fn note_own_space(space: &Space) {
-    space.table.note(space.config.node, space.pool.space_report().into(), space.env.now());
+    let own = space.links.identity().place();
+    space.table.note(own, space.pool.space_report().into(), space.env.now());
 }
 
 /// On drop, marks the waiter as absent. The queue keeps its position for a while.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{AttachmentId, GroupId, NodeId};
+use ballast_block::{AttachmentId, GroupId, NodeShard};
 use ballast_env::clock::Instant;
 use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use tokio::sync::Notify;
@@ -37,7 +37,7 @@ impl SpaceClaim {
 pub(crate) struct Waiter {
     pub(crate) claim: SpaceClaim,
     /// The nodes on which it needs space.
-    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) nodes: Vec<NodeShard>,
     /// When it first entered the queue.
     pub(crate) since: Instant,
     /// The write waits for a full pool and not for credit, so it blocks no other write.
@@ -67,7 +67,7 @@ pub(crate) struct SpaceQueue {
     by_key: BTreeMap<Key, u64>,
     next: u64,
     /// The nodes that queued writes wait for. A new write to one of them must queue too.
-    awaited: BTreeSet<NodeId>,
+    awaited: BTreeSet<NodeShard>,
 }
 
 impl SpaceQueue {
@@ -75,7 +75,7 @@ impl SpaceQueue {
     pub(crate) fn enter(
         &mut self,
         claim: SpaceClaim,
-        nodes: Vec<NodeId>,
+        nodes: Vec<NodeShard>,
         now: Instant,
     ) -> Rc<Waiter> {
         let kept = self.by_key.get(&claim.key()).copied();
@@ -130,12 +130,12 @@ impl SpaceQueue {
         self.places.values().filter(|waiter| waiter.left.get().is_none())
     }
 
-    pub(crate) fn set_awaited(&mut self, nodes: BTreeSet<NodeId>) {
+    pub(crate) fn set_awaited(&mut self, nodes: BTreeSet<NodeShard>) {
         self.awaited = nodes;
     }
 
     /// Whether a queued write waits for space on `node`.
-    pub(crate) fn is_awaited(&self, node: NodeId) -> bool {
+    pub(crate) fn is_awaited(&self, node: NodeShard) -> bool {
         self.awaited.contains(&node)
     }
 }

@@ -19,7 +19,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId};
+use ballast_block::{GroupId, NodeShard};
 use ballast_env::clock::Instant;
 use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use prost::Message;
@@ -85,7 +85,7 @@ impl Shares {
 
 /// The space reports of all nodes, and the reservations against them.
 pub struct SpaceTable {
-    heard: RefCell<BTreeMap<NodeId, NodeSpace>>,
+    heard: RefCell<BTreeMap<NodeShard, NodeSpace>>,
     shares: RefCell<Shares>,
     pub(super) queue: RefCell<SpaceQueue>,
     /// When the queue was last scanned.
@@ -130,7 +130,7 @@ impl SpaceTable {
     }
 
     /// Records a node's space report.
-    pub fn note(&self, node: NodeId, report: SpaceReportV1, now: Instant) {
+    pub fn note(&self, node: NodeShard, report: SpaceReportV1, now: Instant) {
         let mut heard = self.heard.borrow_mut();
         let old = heard.get(&node);
         let (next, last) = old.map_or((now, now), |old| (old.next, old.last));
@@ -140,7 +140,7 @@ impl SpaceTable {
 
     /// Drops the report of a node whose link is down, so that writes do not wait for it. The node
     /// reports again as soon as it is back.
-    pub fn remove(&self, node: NodeId) {
+    pub fn remove(&self, node: NodeShard) {
         self.heard.borrow_mut().remove(&node);
     }
 
@@ -157,7 +157,7 @@ impl SpaceTable {
     }
 
     /// Whether any of these nodes has recently reported a full or nearly full pool.
-    pub fn is_scarce(&self, nodes: &[NodeId], now: Instant) -> bool {
+    pub fn is_scarce(&self, nodes: &[NodeShard], now: Instant) -> bool {
         let heard = self.heard.borrow();
         let mut counted =
             nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now));
@@ -171,7 +171,7 @@ impl SpaceTable {
 
     /// Reserves space for a write on all of these nodes that have a recent report, or on none.
     /// Never overtakes a write that is queued for one of them.
-    pub fn reserve(&self, nodes: &[NodeId], claim: SpaceClaim, now: Instant) -> Reservation {
+    pub fn reserve(&self, nodes: &[NodeShard], claim: SpaceClaim, now: Instant) -> Reservation {
         let mut heard = self.heard.borrow_mut();
         let mut shares = self.shares.borrow_mut();
         let queue = self.queue.borrow();
@@ -221,9 +221,9 @@ impl SpaceTable {
 /// waiters are waiting for.
 fn answer(
     (heard, shares, awaited): (
-        &mut BTreeMap<NodeId, NodeSpace>,
+        &mut BTreeMap<NodeShard, NodeSpace>,
         &mut Shares,
-        &mut BTreeSet<NodeId>,
+        &mut BTreeSet<NodeShard>,
     ),
     waiter: &Waiter,
     patience: Duration,
@@ -267,8 +267,8 @@ fn answer(
 
 /// Logs the first refusal since the pool there became full.
 fn note_refusal(
-    heard: &mut BTreeMap<NodeId, NodeSpace>,
-    (node, group_id): (NodeId, GroupId),
+    heard: &mut BTreeMap<NodeShard, NodeSpace>,
+    (node, group_id): (NodeShard, GroupId),
     waited: Duration,
 ) {
     let Some(one) = heard.get_mut(&node) else { return };
@@ -280,9 +280,9 @@ fn note_refusal(
 }
 
 fn charge(
-    heard: &mut BTreeMap<NodeId, NodeSpace>,
+    heard: &mut BTreeMap<NodeShard, NodeSpace>,
     shares: &mut Shares,
-    nodes: &[NodeId],
+    nodes: &[NodeShard],
     claim: SpaceClaim,
     now: Instant,
 ) {
@@ -338,6 +338,8 @@ mod tests {
 
     use ballast_block::AttachmentId;
 
+    use ballast_block::NodeId;
+
     use super::*;
     use crate::space::ASK_AGAIN;
 
@@ -370,40 +372,46 @@ mod tests {
         let table = table();
         let scarce = |rest| SpaceReportV1 { rest: Some(rest), ..report(1_000 * MIB, false) };
         let neighbour = |request| SpaceClaim { group_id: GroupId(2), ..ask(request, MIB) };
-        table.note(NodeId(1), scarce(10 * MIB), NOW);
+        table.note(NodeId(1).first_shard(), scarce(10 * MIB), NOW);
         let mut taken = 0;
-        while table.reserve(&[NodeId(1)], ask(1, MIB), NOW) == Reservation::Taken {
+        while table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW) == Reservation::Taken {
             taken += 1;
-            table.note(NodeId(1), scarce((10 - taken) * MIB), NOW);
+            table.note(NodeId(1).first_shard(), scarce((10 - taken) * MIB), NOW);
         }
         assert_eq!(taken, 5, "as much as it leaves");
-        assert_eq!(table.reserve(&[NodeId(1)], overwrite(2, MIB), NOW), Reservation::Taken);
-        assert_eq!(table.reserve(&[NodeId(1)], neighbour(1), NOW), Reservation::Taken);
+        assert_eq!(
+            table.reserve(&[NodeId(1).first_shard()], overwrite(2, MIB), NOW),
+            Reservation::Taken
+        );
+        assert_eq!(
+            table.reserve(&[NodeId(1).first_shard()], neighbour(1), NOW),
+            Reservation::Taken
+        );
         let held = enter(&table, 3, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
-        assert_eq!(table.reserve(&[NodeId(1)], ask(4, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW), Reservation::Wait);
         table.give_back(GroupId(1), 2 * MIB);
         assert_eq!(
-            table.reserve(&[NodeId(1)], ask(4, MIB), NOW),
+            table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW),
             Reservation::Taken,
             "it trimmed as much"
         );
         let mut later = ask(5, 2 * MIB);
-        assert_eq!(table.reserve(&[NodeId(1)], later, NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NodeId(1).first_shard()], later, NOW), Reservation::Wait);
         later.ask.term += 1;
         assert_eq!(
-            table.reserve(&[NodeId(1)], later, NOW),
+            table.reserve(&[NodeId(1).first_shard()], later, NOW),
             Reservation::Taken,
             "it was led elsewhere"
         );
         // Something was freed.
-        table.note(NodeId(1), report(1_000 * MIB, false), NOW);
+        table.note(NodeId(1).first_shard(), report(1_000 * MIB, false), NOW);
         table.serve(NOW);
         assert_eq!(held.answer.get(), Some(Reservation::Taken));
-        table.note(NodeId(1), scarce(2 * MIB), NOW);
+        table.note(NodeId(1).first_shard(), scarce(2 * MIB), NOW);
         assert_eq!(
-            table.reserve(&[NodeId(1)], ask(4, MIB), NOW),
+            table.reserve(&[NodeId(1).first_shard()], ask(4, MIB), NOW),
             Reservation::Taken,
             "it begins anew"
         );
@@ -412,13 +420,13 @@ mod tests {
     #[test]
     fn a_node_that_reports_a_full_pool_admits_only_overwrites() {
         let table = table();
-        let both = [NodeId(1), NodeId(2)];
+        let both = [NodeId(1).first_shard(), NodeId(2).first_shard()];
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Taken);
-        table.note(NodeId(2), report(100 * MIB, true), NOW);
+        table.note(NodeId(2).first_shard(), report(100 * MIB, true), NOW);
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Wait);
         let overwrites = overwrite(1, MIB);
         assert_eq!(table.reserve(&both, overwrites, NOW), Reservation::Taken);
-        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Taken);
         assert_eq!(table.reserve(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
     }
 
@@ -426,20 +434,20 @@ mod tests {
     fn a_write_that_adds_blocks_is_held_until_space_is_freed_or_it_times_out() {
         let table = table();
         let at = |seconds| NOW.after(Duration::from_secs(seconds));
-        table.note(NodeId(1), report(100 * MIB, true), NOW);
+        table.note(NodeId(1).first_shard(), report(100 * MIB, true), NOW);
         let held = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
         // An overwrite does not queue behind the held write.
         let overwrites = overwrite(2, MIB);
-        assert_eq!(table.reserve(&[NodeId(1)], overwrites, NOW), Reservation::Taken);
-        table.note(NodeId(1), report(100 * MIB, true), at(59));
+        assert_eq!(table.reserve(&[NodeId(1).first_shard()], overwrites, NOW), Reservation::Taken);
+        table.note(NodeId(1).first_shard(), report(100 * MIB, true), at(59));
         table.serve(at(59));
         assert_eq!(held.answer.get(), None);
-        table.note(NodeId(1), report(100 * MIB, false), at(59));
+        table.note(NodeId(1).first_shard(), report(100 * MIB, false), at(59));
         table.serve(at(59));
         assert_eq!((held.answer.get(), table.held()), (Some(Reservation::Taken), 0));
-        table.note(NodeId(1), report(100 * MIB, true), at(60));
+        table.note(NodeId(1).first_shard(), report(100 * MIB, true), at(60));
         let late = enter(&table, 3, MIB, &[1]);
         table.serve(at(60));
         assert_eq!(late.answer.get(), Some(Reservation::Full), "it came at the beginning");
@@ -448,22 +456,26 @@ mod tests {
     #[test]
     fn without_credit_writes_wait_for_the_next_space_report() {
         let table = table();
-        table.note(NodeId(1), report(MIB / 2, false), NOW);
-        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Wait);
-        table.remove(NodeId(1));
-        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
-        table.note(NodeId(1), report(10 * MIB, false), NOW);
-        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
+        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
+        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Wait);
+        table.remove(NodeId(1).first_shard());
+        assert_eq!(
+            table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW),
+            Reservation::Taken,
+            "it is gone"
+        );
+        table.note(NodeId(1).first_shard(), report(10 * MIB, false), NOW);
+        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(1, MIB), NOW), Reservation::Taken);
     }
 
     /// If the credit is not renewed, writers keep slowing down and never use all of it.
     #[test]
     fn writes_slow_down_as_credit_runs_out() {
         let table = table();
-        table.note(NodeId(1), report(64 * MIB, false), NOW);
+        table.note(NodeId(1).first_shard(), report(64 * MIB, false), NOW);
         let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
         for _ in 0..10_000 {
-            match table.reserve(&[NodeId(1)], ask(1, 16 << 10), now) {
+            match table.reserve(&[NodeId(1).first_shard()], ask(1, 16 << 10), now) {
                 Reservation::Taken => taken += 16 << 10,
                 Reservation::Wait => now = now.after(ASK_AGAIN),
                 Reservation::Full => unreachable!("nobody said so"),
@@ -483,27 +495,27 @@ mod tests {
     /// Waits as `wait_for_space` does.
     fn enter(table: &SpaceTable, request: u64, bytes: u64, nodes: &[u32]) -> Rc<Waiter> {
         let claim = SpaceClaim { group_id: GroupId(nodes[0].into()), ..ask(request, bytes) };
-        let nodes = nodes.iter().map(|&node| NodeId(node)).collect();
+        let nodes = nodes.iter().map(|&node| NodeId(node).first_shard()).collect();
         table.queue.borrow_mut().enter(claim, nodes, NOW)
     }
 
     #[test]
     fn a_large_write_gets_space_beside_small_ones() {
         let table = table();
-        table.note(NodeId(1), report(MIB / 2, false), NOW);
+        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         // Neither a new write nor one queued later overtakes the large write.
-        assert_eq!(table.reserve(&[NodeId(1)], ask(9, 4096), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NodeId(1).first_shard()], ask(9, 4096), NOW), Reservation::Wait);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         assert_eq!((large.answer.get(), small.answer.get()), (None, None));
         // Writes to other nodes do not wait for it.
-        assert_eq!(table.reserve(&[NodeId(2)], ask(9, MIB), NOW), Reservation::Taken);
-        table.note(NodeId(1), report(2 * MIB, false), NOW);
+        assert_eq!(table.reserve(&[NodeId(2).first_shard()], ask(9, MIB), NOW), Reservation::Taken);
+        table.note(NodeId(1).first_shard(), report(2 * MIB, false), NOW);
         table.serve(NOW);
         let later = NOW.after(Duration::from_secs(2));
-        table.note(NodeId(1), report(2 * MIB, false), later);
+        table.note(NodeId(1).first_shard(), report(2 * MIB, false), later);
         table.serve(later);
         assert_eq!(
             (large.answer.get(), small.answer.get()),
@@ -514,16 +526,16 @@ mod tests {
     #[test]
     fn a_write_that_fits_eventually_overtakes_one_that_does_not() {
         let table = table();
-        table.note(NodeId(1), report(MIB / 2, false), NOW);
+        table.note(NodeId(1).first_shard(), report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         let later = NOW.after(Duration::from_millis(SPACE_WAIT_MS_MAX));
-        table.note(NodeId(1), report(MIB / 2, false), later);
+        table.note(NodeId(1).first_shard(), report(MIB / 2, false), later);
         table.serve(later);
         assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Reservation::Taken)));
         let in_the_end = later.after(Duration::from_secs(NO_SPACE_SECONDS_MAX));
-        table.note(NodeId(1), report(MIB / 2, false), in_the_end);
+        table.note(NodeId(1).first_shard(), report(MIB / 2, false), in_the_end);
         table.serve(in_the_end);
         assert_eq!(large.answer.get(), Some(Reservation::Full));
     }
@@ -531,20 +543,20 @@ mod tests {
     #[test]
     fn a_retried_write_keeps_its_queue_position_for_a_while() {
         let table = table();
-        table.note(NodeId(1), report(0, false), NOW);
+        table.note(NodeId(1).first_shard(), report(0, false), NOW);
         let first = enter(&table, 1, MIB, &[1]);
         let second = enter(&table, 2, MIB, &[1]);
         table.queue.borrow_mut().leave(&first, NOW);
         let again = enter(&table, 1, MIB, &[1]);
         let soon = NOW.after(Duration::from_millis(100));
-        table.note(NodeId(1), report(MIB, false), soon);
+        table.note(NodeId(1).first_shard(), report(MIB, false), soon);
         table.serve(soon);
         assert_eq!((again.answer.get(), second.answer.get()), (Some(Reservation::Taken), None));
         // A write that is not retried blocks no other.
         let third = enter(&table, 3, MIB, &[1]);
         table.queue.borrow_mut().leave(&third, soon);
         let later = soon.after(Duration::from_secs(2));
-        table.note(NodeId(1), report(MIB, false), later);
+        table.note(NodeId(1).first_shard(), report(MIB, false), later);
         table.serve(later);
         assert_eq!(second.answer.get(), Some(Reservation::Taken));
     }

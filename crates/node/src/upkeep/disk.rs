@@ -59,6 +59,6 @@ impl Upkeep {
     async fn is_slow(&self, pool: &Pool) -> bool {
         let may_be =
             self.pool.symptoms().write_time > Some(Duration::from_micros(SLOW_WRITE_MICROS));
-        may_be && self.observe(Cover::NODE).await.is_slow(pool)
+        may_be && self.admin.observe(Cover::NODE).await.is_slow(pool)
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId};
+use ballast_block::{GroupId, NodeId, NodeShard};
 use ballast_cluster::{Pool, PoolState, disks, stops};
 use ballast_env::clock::{Instant, timeout};
 use ballast_volume::group::Group;
@@ -47,11 +47,11 @@ impl Upkeep {
         led
     }
 
-    async fn hand_over_each(&self, led: &[Group], heir: impl Fn(&Group) -> Option<NodeId>) {
+    async fn hand_over_each(&self, led: &[Group], heir: impl Fn(&Group) -> Option<NodeShard>) {
         let all = futures_util::stream::iter(led);
         let handed = all.for_each_concurrent(HAND_OVERS_MAX, async |group| {
             if let Some(heir) = heir(group) {
-                self.hand_to(group, heir).await;
+                self.hand_to(group, heir.node).await;
             }
         });
         timeout(&self.env, PASS_MAX, handed).await;
@@ -62,7 +62,7 @@ impl Upkeep {
         shed.retain(|_, at| self.env.now().since(*at) < SHED_PAUSE);
         let mut led = self.led();
         led.retain(|it| !shed.contains_key(&it.replica().group_id()));
-        self.hand_over_each(&led, |it| self.heir(it).filter(|&node| self.should_lead(node))).await;
+        self.hand_over_each(&led, |it| self.heir(it).filter(|&to| self.should_lead(to))).await;
         let given = led.iter().filter(|it| it.leading_term().is_none());
         shed.extend(given.map(|it| (it.replica().group_id(), self.env.now())));
     }
@@ -75,16 +75,16 @@ impl Upkeep {
             if !self.may_act() {
                 continue;
             }
-            for node in returns.note(self.env.now(), self.presences()) {
+            for place in returns.note(self.env.now(), self.presences()) {
                 let all = self.groups.volume_groups().into_iter();
-                let theirs = all.filter(|member| self.owes(member, node));
-                owed.extend(theirs.map(|it| (it.group().replica().group_id(), node)));
+                let theirs = all.filter(|member| self.owes(member, place));
+                owed.extend(theirs.map(|it| (it.group().replica().group_id(), place)));
             }
-            if self.should_lead(self.config.node) {
+            if self.should_lead(self.groups.place()) {
                 self.give_back_some(&mut owed).await;
                 continue;
             }
-            match self.may_lead(self.config.node) {
+            match self.may_lead(self.groups.place()) {
                 true => self.shed_leads(&mut shed).await,
                 false => self.hand_over_all().await,
             }
@@ -92,45 +92,46 @@ impl Upkeep {
         }
     }
 
-    fn may_lead(&self, node: NodeId) -> bool {
-        self.admin.is_linked(node) && !stops::in_maintenance(&self.cluster.state(), node)
+    fn may_lead(&self, place: NodeShard) -> bool {
+        let is_there = place == self.groups.place() || self.links.peer(place).is_some();
+        is_there && !stops::in_maintenance(&self.cluster.state(), place.node)
     }
 
-    fn should_lead(&self, node: NodeId) -> bool {
-        self.may_lead(node) && !disks::is_troubled(&self.cluster.state(), node, self.shard)
+    fn should_lead(&self, place: NodeShard) -> bool {
+        self.may_lead(place) && !disks::is_troubled(&self.cluster.state(), place)
     }
 
-    fn presences(&self) -> Vec<(NodeId, Presence)> {
+    fn presences(&self) -> Vec<(NodeShard, Presence)> {
         let state = self.cluster.state();
-        let pools =
-            state.pools().filter(|it| it.shard == self.shard && it.state != PoolState::Lost);
-        // Formatting opens the pool of shard 0 once, to create the cluster group's replica.
-        let first_boot = if self.shard.0 == 0 { 2 } else { 1 };
+        let pools = state.partners_of(self.pool.id()).filter(|it| it.state != PoolState::Lost);
         let of = |pool: &Pool| Presence {
             incarnation: pool.incarnation,
-            may_have_restarted: pool.boot_counter > first_boot,
-            may_lead: self.should_lead(pool.node),
+            // Formatting opens the pool of shard 0 once, to create the cluster group's replica.
+            may_have_restarted: pool.boot_counter > if pool.shard.0 == 0 { 2 } else { 1 },
+            may_lead: self.should_lead(pool.place()),
         };
-        pools.map(|it| (it.node, of(it))).collect()
+        pools.map(|it| (it.place(), of(it))).collect()
     }
 
-    /// The other nodes that could lead now.
-    fn heirs(&self, group: &Group) -> Vec<NodeId> {
+    /// The other shards that could lead now.
+    fn heirs(&self, group: &Group) -> Vec<NodeShard> {
         let (caught_up, members) = (group.caught_up(), group.replica().last_membership());
         let mut others = self.groups.other_members(group);
         others.retain(|(_, id)| caught_up.contains(id) && members.voter_ids().any(|it| it == id.0));
-        others.into_iter().map(|(node, _)| node).filter(|&node| self.may_lead(node)).collect()
+        let places = others.into_iter().map(|(place, _)| place);
+        places.filter(|&it| it.node != self.config.node && self.may_lead(it)).collect()
     }
 
-    fn heir(&self, group: &Group) -> Option<NodeId> {
+    fn heir(&self, group: &Group) -> Option<NodeShard> {
         let (mut heirs, member) =
             (self.heirs(group), self.groups.volume_group(group.replica().group_id()));
-        if heirs.iter().any(|&node| self.should_lead(node)) {
-            heirs.retain(|&node| self.should_lead(node));
+        if heirs.iter().any(|&it| self.should_lead(it)) {
+            heirs.retain(|&it| self.should_lead(it));
         }
         let wanted = member.iter().flat_map(|it| [self.followed_writer(it), self.preferred(it)]);
         let any = self.env.random_u64().checked_rem(heirs.len() as u64)?;
-        wanted.flatten().find(|node| heirs.contains(node)).or(Some(heirs[any as usize]))
+        let found = wanted.flatten().find_map(|node| heirs.iter().find(|it| it.node == node));
+        Some(*found.unwrap_or(&heirs[any as usize]))
     }
 
     fn preferred(&self, member: &VolumeGroup) -> Option<NodeId> {
@@ -147,27 +148,27 @@ impl Upkeep {
         member.state().writer().filter(|_| follows).map(|writer| writer.node)
     }
 
-    /// Whether the volume is led here in the place of `node`.
-    fn owes(&self, member: &VolumeGroup, node: NodeId) -> bool {
+    /// Whether the volume is led here instead of on `place`.
+    fn owes(&self, member: &VolumeGroup, place: NodeShard) -> bool {
         member.group().leading_term().is_some()
             && !self.groups.held_leads().has(member.group())
-            && [self.followed_writer(member), self.preferred(member)].contains(&Some(node))
-            && self.groups.other_members(member.group()).iter().any(|(other, _)| *other == node)
+            && [self.followed_writer(member), self.preferred(member)].contains(&Some(place.node))
+            && self.groups.other_members(member.group()).iter().any(|(other, _)| *other == place)
     }
 
     /// Gives back one volume that has a writer, which pauses, or several without.
-    async fn give_back_some(&self, owed: &mut BTreeMap<GroupId, NodeId>) {
+    async fn give_back_some(&self, owed: &mut BTreeMap<GroupId, NodeShard>) {
         let (mut due, mut cost) = (Vec::new(), 0);
-        owed.retain(|&id, &mut node| {
+        owed.retain(|&id, &mut place| {
             if cost >= HAND_OVERS_MAX {
                 return true;
             }
-            let member = self.groups.volume_group(id).filter(|it| self.owes(it, node));
-            let Some(member) = member.filter(|_| self.should_lead(node)) else { return false };
-            let is_behind = !self.heirs(member.group()).contains(&node);
+            let member = self.groups.volume_group(id).filter(|it| self.owes(it, place));
+            let Some(member) = member.filter(|_| self.should_lead(place)) else { return false };
+            let is_behind = !self.heirs(member.group()).contains(&place);
             if !is_behind {
                 cost += if member.state().writer().is_some() { HAND_OVERS_MAX } else { 1 };
-                due.push((id, member, node));
+                due.push((id, member, place.node));
             }
             is_behind
         });
@@ -200,11 +201,11 @@ impl Upkeep {
     async fn move_paths_away(&self) {
         let all = futures_util::stream::iter(self.hosts.volumes_written_by_nvme());
         let moved = all.for_each_concurrent(HAND_OVERS_MAX, async |id| {
-            let leader = self.groups.group(id).and_then(|group| group.leader_node());
+            let leader = self.groups.group(id).and_then(|group| group.leader_place());
             if let Some(leader) =
-                leader.filter(|&node| node != self.config.node && self.may_lead(node))
+                leader.filter(|&it| it.node != self.config.node && self.may_lead(it))
             {
-                self.hosts.move_paths(id, leader).await;
+                self.hosts.move_paths(id, leader.node).await;
             }
         });
         moved.await;

@@ -15,7 +15,6 @@ mod watch;
 use std::rc::Rc;
 
 use ballast_block::{Feature, ShardId};
-use ballast_cluster::health::Observation;
 use ballast_cluster::planner::Patience;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -27,7 +26,7 @@ use crate::admin::Admin;
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
-use crate::groups::{Cover, Groups};
+use crate::groups::Groups;
 use crate::hosts::Hosts;
 use crate::peers::links::Links;
 
@@ -82,13 +81,5 @@ impl Upkeep {
 
     fn leads_cluster(&self) -> bool {
         self.cluster.group().is_some_and(|it| self.groups.is_followed(it))
-    }
-
-    /// The state, with the reports of this shard's number.
-    async fn observe(&self, cover: Cover) -> Observation {
-        let reports = self.admin.reports_on(cover).await;
-        let mut seen = self.admin.observation();
-        seen.add(self.shard, reports);
-        seen
     }
 }

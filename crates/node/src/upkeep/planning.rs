@@ -1,21 +1,21 @@
-//! Runs the planner for this shard's number, and proposes what is due.
+//! Keeps the planner's clocks. On shard 0 it also runs the planner, and proposes what is due.
 //! `crates/cluster/src/planner/mod.rs` decides.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, PoolId};
+use ballast_block::{NodeShard, PoolId, ShardId};
 use ballast_cluster::changes::Motive;
 use ballast_cluster::health::{WatchV1, handle};
 use ballast_cluster::planner::{self, Move, Turn};
 use ballast_cluster::roster::Duty;
-use ballast_cluster::{ClusterState, PoolState};
+use ballast_cluster::{ClusterState, Pool, PoolState};
 
 use super::Upkeep;
 use super::events::Recorder;
 use super::watch::Watch;
-use crate::groups::Cover;
+use crate::groups::{Cover, linking};
 
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -34,8 +34,11 @@ impl Upkeep {
             if !self.may_act() {
                 continue;
             }
-            watch.tick(&self.cluster.state(), |node| self.admin.is_linked(node));
+            watch.tick(&self.cluster.state(), self.silent().into_iter());
             self.admin.note_watch(watch.seen.clone());
+            if self.shard != ShardId(0) {
+                continue;
+            }
             let (is_asked, rank) =
                 (std::mem::replace(&mut goals, self.goals()) != goals, self.rank());
             rounds_left = rounds_left.saturating_sub(1);
@@ -54,18 +57,28 @@ impl Upkeep {
         }
     }
 
+    /// The partners that this shard does not hear, and on shard 0 also the nodes.
+    fn silent(&self) -> BTreeSet<NodeShard> {
+        let (state, mut all) = (self.cluster.state(), linking::partners(&self.groups));
+        all.extend(
+            state.nodes().filter(|_| self.shard == ShardId(0)).map(|it| it.id.first_shard()),
+        );
+        all.retain(|&it| !self.links.is_up(it));
+        all
+    }
+
     /// What administrators and failing disks have asked of the planner.
     fn goals(&self) -> (bool, Vec<Duty>, Vec<PoolId>) {
         let state = self.cluster.state();
-        let leaving = state.pools().filter(|it| it.shard == self.shard && it.disk.is_leaving());
+        let leaving = state.pools().filter(|it| it.disk.is_leaving());
         let duties = state.nodes().map(|it| it.duty).collect();
         (state.is_planner_paused(), duties, leaving.map(|it| it.id).collect())
     }
 
-    /// How many nodes with a lower id could plan for this shard.
+    /// How many nodes with a lower id could plan.
     fn rank(&self) -> usize {
         let state = self.cluster.state();
-        let pools = state.pools().filter(|it| it.shard == self.shard && it.state == PoolState::Ok);
+        let pools = state.pools().filter(|it| it.shard == ShardId(0) && it.state == PoolState::Ok);
         pools.filter(|it| it.node < self.config.node && self.admin.is_linked(it.node)).count()
     }
 
@@ -74,27 +87,24 @@ impl Upkeep {
         let (state, patience) = (self.cluster.state(), self.config.patience);
         let is_over =
             |seconds, limit: Option<Duration>| limit.is_some_and(|it| seconds >= it.as_secs());
-        let is_lost = |id: NodeId| {
-            watch.silent_seconds.get(&id.0).is_some_and(|&it| is_over(it, patience.failed_pool()))
+        let is_going = |pool: &&Pool| {
+            let silence = watch.silent_seconds.get(&pool.node.first_shard().number());
+            let duty = state.node(pool.node).map(|it| it.duty);
+            matches!(duty, Some(Duty::Draining | Duty::Leaving))
+                || pool.state != PoolState::Ok
+                || pool.disk.is_leaving()
+                || silence.is_some_and(|&it| is_over(it, patience.failed_pool()))
         };
-        let going = state
-            .nodes()
-            .filter(|it| matches!(it.duty, Duty::Draining | Duty::Leaving) || is_lost(it.id));
-        let leaving = state.pools().filter(|it| it.shard == self.shard && it.disk.is_leaving());
-        let going = BTreeSet::from_iter(going.map(|it| it.id).chain(leaving.map(|it| it.node)));
-        let nodes = state.nodes().count();
-        let mut movable =
-            state.volumes().filter(|it| it.shard == self.shard && it.replicas.len() < nodes);
-        movable.any(|volume| {
-            is_over(watch.settled_seconds, patience.balance())
-                || volume.change().is_some_and(|it| it.motive != Motive::Asked)
-                || state.replicas_of(volume.group_id).any(|it| going.contains(&it.node))
-        })
+        let places = BTreeSet::from_iter(state.pools().map(Pool::place)).len();
+        let is_due = is_over(watch.settled_seconds, patience.balance())
+            || state.pools().filter(is_going).any(|it| state.replica_count_of(it.id) > 0);
+        let mut movable = state.volumes().filter(|it| it.replicas.len() < places);
+        movable.any(|it| is_due || it.change().is_some_and(|it| it.motive != Motive::Asked))
     }
 
     async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {
-        let seen = self.observe(Cover::All).await;
-        let moves = planner::plan(&seen, self.shard, self.config.patience);
+        let seen = self.admin.observe(Cover::All).await;
+        let moves = planner::plan(&seen, self.config.patience);
         for one in &moves {
             let Turn::Due(command) = &one.turn else { continue };
             if let Err(error) = self.admin.decide(command.clone()).await {
@@ -109,8 +119,14 @@ impl Upkeep {
 
 fn in_words(state: &ClusterState, one: &Move) -> String {
     let volume = state.volume(one.volume).expect("the plan is of this state");
-    let [from, to] =
-        [one.from, one.to].map(|id| id.and_then(|id| state.node(id)).map_or("", |it| &it.name));
+    let name = |place: NodeShard| {
+        let node = state.node(place.node).map_or("", |it| &it.name);
+        match state.pools_on(place.node).all(|it| it.shard == place.shard) {
+            true => node.to_owned(),
+            false => format!("{node} ({})", place.shard),
+        }
+    };
+    let [from, to] = [one.from, one.to].map(|place| place.map(name).unwrap_or_default());
     let does = if volume.change().is_some() { "no longer moves" } else { "begins to move" };
     format!("{}: volume {} {does} from {from} to {to}", one.motive.name(), handle(volume))
 }

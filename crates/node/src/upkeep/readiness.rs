@@ -59,7 +59,7 @@ impl Upkeep {
             return Err(NotInSync::Pool(self.shard));
         }
         if !self.env.is_planted(PlantedBug::ReadyBeforeInSync) {
-            self.check_members(&self.observe(Cover::All).await)?;
+            self.check_members(&self.admin.observe(Cover::All).await)?;
             self.check_paths()?;
         }
         self.readiness.is_reached.set(true);

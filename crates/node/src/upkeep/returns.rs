@@ -1,16 +1,16 @@
-//! Notices the nodes that have come back: from a restart, a lost link or maintenance.
+//! Notices the shards that have come back: from a restart, a lost link or maintenance.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::NodeShard;
 use ballast_env::clock::Instant;
 
 /// How long a node must have been back before it gets leaders. Hosts have reconnected by then, and
 /// a node that fails at every start gets none.
 const STEADY: Duration = Duration::from_secs(10);
 
-/// One look at a node.
+/// One look at a shard.
 #[derive(Clone, Copy)]
 pub(super) struct Presence {
     /// The process of its pool, by the cluster's state.
@@ -26,25 +26,27 @@ impl Presence {
     }
 }
 
-/// The last look at each node, and when that changed unless it was told since.
+/// The last look at each shard, and when that changed unless it was told since.
 #[derive(Default)]
-pub(super) struct Returns(BTreeMap<NodeId, (Presence, Option<Instant>)>);
+pub(super) struct Returns(Option<BTreeMap<NodeShard, (Presence, Option<Instant>)>>);
 
 impl Returns {
-    /// Takes a look at all nodes, and names each once that has returned and stayed.
-    pub(super) fn note(&mut self, now: Instant, all: Vec<(NodeId, Presence)>) -> Vec<NodeId> {
-        let (before, mut returned) = (std::mem::take(&mut self.0), Vec::new());
+    /// Takes a look at all shards, and names each once that has returned and stayed.
+    pub(super) fn note(&mut self, now: Instant, all: Vec<(NodeShard, Presence)>) -> Vec<NodeShard> {
+        let (is_first, before) = (self.0.is_none(), self.0.take().unwrap_or_default());
+        let (seen, mut returned) = (self.0.insert(BTreeMap::new()), Vec::new());
         for (node, presence) in all {
             let mut changed = match before.get(&node) {
                 Some((last, changed)) if presence.continues(*last) => *changed,
                 Some(_) => Some(now),
-                // It may have handed its leaders over and restarted before this first look.
-                None => presence.may_have_restarted.then_some(now),
+                // It may have handed its leaders over and restarted before the first look. One that
+                // appears later has only just got a volume in common with this shard.
+                None => (is_first && presence.may_have_restarted).then_some(now),
             };
             if changed.take_if(|at| presence.may_lead && now.since(*at) >= STEADY).is_some() {
                 returned.push(node);
             }
-            self.0.insert(node, (presence, changed));
+            seen.insert(node, (presence, changed));
         }
         returned
     }

@@ -1,9 +1,9 @@
-//! The two clocks that the planner needs: how long nodes have been silent, and how long the nodes
+//! The two clocks that the planner needs: how long peers have been silent, and how long the nodes
 //! and their labels have been as they are.
 
 use std::collections::BTreeMap;
 
-use ballast_block::NodeId;
+use ballast_block::{NodeId, NodeShard};
 use ballast_cluster::health::WatchV1;
 use ballast_cluster::{ClusterState, domains};
 
@@ -15,12 +15,12 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Notes that a second has passed.
-    pub(super) fn tick(&mut self, state: &ClusterState, is_linked: impl Fn(NodeId) -> bool) {
+    /// Notes that a second has passed, in which those shards were `silent`.
+    pub(super) fn tick(&mut self, state: &ClusterState, silent: impl Iterator<Item = NodeShard>) {
         let before = std::mem::take(&mut self.seen.silent_seconds);
-        let silent = state.nodes().filter(|it| !is_linked(it.id)).map(|it| it.id.0);
+        let numbers = silent.map(NodeShard::number);
         self.seen.silent_seconds =
-            silent.map(|id| (id, before.get(&id).map_or(0, |it| it + 1))).collect();
+            numbers.map(|it| (it, before.get(&it).map_or(0, |seconds| seconds + 1))).collect();
         let now = state.nodes().map(|it| (it.id, domains::of(it).map(str::to_owned))).collect();
         let is_same = std::mem::replace(&mut self.domains, now) == self.domains;
         self.seen.settled_seconds = if is_same { self.seen.settled_seconds + 1 } else { 0 };

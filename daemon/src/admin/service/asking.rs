@@ -9,7 +9,7 @@ use ballast_node::groups::Cover;
 use ballast_node::node::Node;
 use tonic::{Code, Request, Status};
 
-use crate::admin::access::Access;
+use crate::admin::access::{Access, Near};
 use crate::admin::change::Change;
 use crate::admin::diagnostics::Diagnostics;
 use crate::admin::errors::{self, volume_unknown};
@@ -60,9 +60,13 @@ impl Service {
     /// The same, also for a deleted volume that stays for its snapshots.
     pub(super) async fn any_volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
         let name = volume.to_owned();
-        let found = self.ask(async move |node| node.admin().find_any_volume(&name).await).await?;
-        let volume = found.map_err(errors::status)?;
-        let shard = self.access.shards.get(volume.shard.0 as usize).ok_or_else(|| {
+        let find = async move |node: Node| {
+            let volume = node.admin().find_any_volume(&name).await.map_err(errors::status)?;
+            let near = Near::to(&node.admin().cluster_state(), node.identity().node, &volume);
+            Ok((volume, near))
+        };
+        let (volume, near) = self.ask(find).await.flatten()?;
+        let shard = self.access.near(near).ok_or_else(|| {
             let (node, shard) = (self.access.node(), volume.shard);
             Status::unavailable(format!("{node} has no pool for {shard}: ask a node that has"))
         })?;
@@ -81,8 +85,11 @@ impl Service {
         F: FnOnce(Node) -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, Status>> + 'static,
     {
-        let shard = async move |node: Node| Some(find(&node.admin().cluster_state())?.shard);
-        let shard = self.ask(shard).await?.and_then(|it| self.access.shards.get(it.0 as usize));
+        let near = async move |node: Node| {
+            let state = node.admin().cluster_state();
+            Some(Near::to(&state, node.identity().node, find(&state)?))
+        };
+        let shard = self.ask(near).await?.and_then(|it| self.access.near(it));
         let shard = shard.filter(|shard| shard.is_serving()).unwrap_or(self.access.first());
         shard.ask(question).await.map_err(unavailable)?
     }

@@ -70,7 +70,7 @@ fn wanted(
     request: &api::GetPlanRequest,
 ) -> Result<api::GetPlanResponse, Status> {
     // A plan without some volumes would call a node empty that is not.
-    if let Some(unseen) = seen.state.volumes().find(|it| !seen.reports().contains_key(&it.shard)) {
+    if let Some(unseen) = seen.state.volumes().find(|it| !seen.sees(it.shard)) {
         return Err(status(Objection::ShardUnseen(unseen.shard).into()));
     }
     let drained =
@@ -90,9 +90,9 @@ fn wanted(
         }
     }
     let mut moves = seen.moves();
-    moves.retain(|it| drained.is_none_or(|node| it.concerns(&seen.state, node)));
+    moves.retain(|it| drained.is_none_or(|node| it.places(&seen.state).any(|it| it.node == node)));
     let pool = retired.and_then(|id| seen.state.pool(id));
-    moves.retain(|it| pool.is_none_or(|pool| it.concerns_pool(&seen.state, pool)));
+    moves.retain(|it| pool.is_none_or(|pool| it.concerns(&seen.state, pool)));
     if !request.volume.is_empty() {
         let own = seen
             .state

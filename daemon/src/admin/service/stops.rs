@@ -85,7 +85,7 @@ async fn observe(
 
 /// Sends the client on to another node if this one can't see some of the replicas that stop.
 fn check_sees_all(seen: &StatusReport, nodes: &BTreeSet<NodeId>) -> Result<(), Status> {
-    let mut pools = seen.state.pools().filter(|it| !seen.reports().contains_key(&it.shard));
+    let mut pools = seen.state.pools().filter(|it| !seen.sees(it.shard));
     match pools.find(|it| nodes.contains(&it.node) && seen.needed_on(it).next().is_some()) {
         Some(pool) => Err(errors::status(Objection::ShardUnseen(pool.shard).into())),
         None => Ok(()),

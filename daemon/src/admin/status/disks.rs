@@ -48,9 +48,7 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
 
 fn progress(seen: &StatusReport, pool: &Pool, moves: &[Move]) -> String {
     match replicas_in_the_way(&seen.state, pool.node).any(|it| it.pool == pool.id) {
-        true => {
-            seen.plan(moves.iter().filter(|it| it.concerns_pool(&seen.state, pool))).to_string()
-        }
+        true => seen.plan(moves.iter().filter(|it| it.concerns(&seen.state, pool))).to_string(),
         false => "it is empty, and can be replaced".to_owned(),
     }
 }
@@ -69,8 +67,9 @@ fn slow(seen: &StatusReport, pool: &Pool) -> Option<String> {
 
 /// A replacement disk gets its pool's replicas whatever its class, and a class can be changed.
 fn misplaced(seen: &StatusReport, pool: &Pool) -> Option<String> {
-    let of_shard = seen.state.volumes().filter(|it| it.shard == pool.shard);
-    let mut volumes = of_shard
+    let mut volumes = seen
+        .state
+        .volumes()
         .filter(|it| !pool.disk.is_of(it.disks))
         .filter(|it| seen.counted(it).any(|replica| replica.pool == pool.id));
     let (first, id, on) = (volumes.next()?, pool.id, seen.name_of(pool.node));

@@ -26,8 +26,8 @@ pub fn notes(seen: &StatusReport, notes: &mut Vec<api::HealthReason>) {
 }
 
 fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason {
-    let (name, left) =
-        (&node.name, seen.plan(moves.iter().filter(|it| it.concerns(&seen.state, node.id))));
+    let concerns = |one: &&Move| one.places(&seen.state).any(|it| it.node == node.id);
+    let (name, left) = (&node.name, seen.plan(moves.iter().filter(concerns)));
     let message = match roster::replicas_in_the_way(&seen.state, node.id).next() {
         Some(_) => format!("node {name} is being drained; {left}"),
         None => format!("node {name} is drained: remove it, or `ballastctl node uncordon {name}`"),
@@ -36,8 +36,9 @@ fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason 
 }
 
 fn repair(seen: &StatusReport, node: &Node, moves: &[Move]) -> Option<api::HealthReason> {
-    let own = || moves.iter().filter(|it| it.motive == Motive::Repair && it.from == Some(node.id));
-    // Without a spare node there is nothing to announce.
+    let is_own = |one: &&Move| one.from.is_some_and(|it| it.node == node.id);
+    let own = || moves.iter().filter(is_own).filter(|it| it.motive == Motive::Repair);
+    // Without a spare pool there is nothing to announce.
     let first = own().find(|it| !matches!(it.turn, Turn::Held(Hold::NoPlace | Hold::NoLeader)))?;
     let when = match &first.turn {
         Turn::Held(early @ Hold::Early(_)) => early.to_string(),

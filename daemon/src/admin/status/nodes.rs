@@ -39,7 +39,7 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
     }
-    let unseen = |volume: &&Volume| !status_report.reports().contains_key(&volume.shard);
+    let unseen = |volume: &&Volume| !status_report.sees(volume.shard);
     let unseen: BTreeSet<_> =
         status_report.state.volumes().filter(unseen).map(|volume| volume.shard).collect();
     for shard in unseen {

@@ -1,17 +1,16 @@
 //! The planner's moves in the administration interface's types.
 
 use ballast_api::v1 as api;
+use ballast_block::NodeShard;
 use ballast_node::cluster::health::handle;
 use ballast_node::cluster::planner::{self, Hold, Move, Turn};
 
 use super::StatusReport;
 
 impl StatusReport {
-    /// The plans of all shards that this node sees.
+    /// The planner's moves, those that run first.
     pub fn moves(&self) -> Vec<Move> {
-        let all =
-            self.reports().keys().flat_map(|&shard| planner::plan(self, shard, self.patience));
-        let mut moves = Vec::from_iter(all);
+        let mut moves = planner::plan(self, self.patience);
         moves.sort_by_key(|it| (it.turn != Turn::Runs, it.motive));
         moves
     }
@@ -20,6 +19,9 @@ impl StatusReport {
     pub fn plan<'a>(&self, moves: impl IntoIterator<Item = &'a Move>) -> api::GetPlanResponse {
         let paused = self.state.is_planner_paused();
         let mut plan = api::GetPlanResponse { paused, ..Default::default() };
+        let shard = |place: NodeShard| {
+            self.state.pools_on(place.node).any(|it| it.shard.0 > 0).then_some(place.shard.0)
+        };
         for one in moves {
             let volume = self.state.volume(one.volume).expect("the plan is of this state");
             let running = one.turn == Turn::Runs;
@@ -40,8 +42,10 @@ impl StatusReport {
             plan.bytes_per_second += copy.bytes_per_second;
             plan.moves.push(api::PlannedMove {
                 volume: handle(volume),
-                from_node: one.from.unwrap_or_default().0,
-                to_node: one.to.unwrap_or_default().0,
+                from_node: one.from.unwrap_or_default().node.0,
+                from_shard: one.from.and_then(shard),
+                to_node: one.to.unwrap_or_default().node.0,
+                to_shard: one.to.and_then(shard),
                 reason: one.motive.name().to_owned(),
                 bytes: one.bytes,
                 running,

@@ -29,8 +29,10 @@ pub(super) async fn carry_out(world: World, node: Node, act: Act) {
     match act {
         Act::TakeLeads => {
             let volumes: Vec<_> = node.admin().cluster_state().volumes().cloned().collect();
-            for volume in volumes.iter().filter(|volume| volume.shard == node.shard()) {
-                let _ = node.admin().move_leader(&volume.name, node.identity().node).await;
+            let own = node.identity().node;
+            let is_here = |it: &&_| node.admin().cluster_state().shard_for(own, it) == node.shard();
+            for volume in volumes.iter().filter(is_here) {
+                let _ = node.admin().move_leader(&volume.name, own).await;
             }
         }
         Act::RaiseLevel => {

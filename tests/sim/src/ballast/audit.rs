@@ -82,7 +82,12 @@ impl Ballast {
         up: &[NodeId],
         rotten: Option<NodeId>,
     ) -> Result<Vec<NodeId>, Finding> {
-        let member = |id| Some((id, self.shard(id, volume.shard)?.volume_group(volume.group_id)?));
+        let member = |id| {
+            Some((
+                id,
+                self.shard(id, self.shard_with(id, volume.id))?.volume_group(volume.group_id)?,
+            ))
+        };
         let members: Vec<_> = up.iter().copied().filter_map(member).collect();
         let applied = members.iter().map(|(_, member)| member.group().replica().applied()).max();
         let mut nodes = Vec::new();
@@ -115,9 +120,10 @@ impl Ballast {
         let with_head = volume.ancestry.is_some() && !volume.headless;
         let mut first = BTreeMap::new();
         for &id in nodes {
-            let read = self.call(world, id, volume.shard, move |node| async move {
-                sums(&node.volume_group(group_id).ok_or("has stopped")?, with_head).await
-            });
+            let read =
+                self.call(world, id, self.shard_with(id, volume.id), move |node| async move {
+                    sums(&node.volume_group(group_id).ok_or("has stopped")?, with_head).await
+                });
             let sums = match read.await.unwrap_or_else(|| Err("is down".to_owned())) {
                 Ok(sums) => sums,
                 Err(_) if Some(id) == rotten => continue,

@@ -29,7 +29,7 @@ impl Ballast {
         let mut config = self.config(of, ShardId(0));
         config.peer_listen = Some(Address::Tcp(SocketAddr::new(ip_of(env.node()), PEER_PORT)));
         (config.nbd_listen, config.nvme_listen) = (Vec::new(), None);
-        let only = shards::wirings(self.0.cluster, 1).pop().expect("one was asked for");
+        let only = shards::wirings(self.0.cluster, [ShardId(0)]).pop().expect("one was asked for");
         Node::start_at(env.as_env(), config, only).await.expect("the copy is whole")
     }
 

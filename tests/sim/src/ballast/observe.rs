@@ -1,9 +1,10 @@
 //! Reads the nodes' counters and reports, for coverage marks and for health. Sends no message, so
 //! it never changes a run.
 
-use ballast_block::{NodeId, ShardId};
+use ballast_block::{Feature, NodeId, ShardId};
 use ballast_cluster::health::Observation;
 use ballast_node::groups::Cover;
+use ballast_node::node::Node;
 
 use super::Ballast;
 use crate::coverage::Mark;
@@ -17,11 +18,21 @@ impl Ballast {
             world.machine(id).filter(|it| it.is_running() && !it.is_stopped())?;
             self.shard(id, shard)
         };
-        let mut seen = answering(through, ShardId(0))?.admin().observation();
-        for own in self.shards().filter_map(|shard| answering(through, shard)) {
-            let report = |id| Some((id, answering(id, own.shard())?.admin().report(Cover::All)));
-            let linked = self.nodes().filter(|id| own.admin().is_linked(*id));
-            seen.add(own.shard(), linked.filter_map(report).collect());
+        let first = answering(through, ShardId(0))?;
+        let mut seen = first.admin().observation();
+        let has_any_pool = seen.state.level().has(Feature::AnyPool);
+        for shard in self.shards() {
+            let Some(asker) = answering(through, if has_any_pool { ShardId(0) } else { shard })
+            else {
+                continue;
+            };
+            let report = |id: NodeId| {
+                let is_admitted = |it: &Node| shard == asker.shard() || it.admin().is_known_pool();
+                let node = answering(id, shard).filter(is_admitted)?;
+                Some((id.at(shard), node.admin().report(Cover::All)))
+            };
+            let linked = self.nodes().filter(|id| asker.admin().is_linked(*id));
+            seen.add(linked.filter_map(report).collect());
         }
         Some(seen)
     }

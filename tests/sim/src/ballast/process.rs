@@ -28,7 +28,7 @@ impl Ballast {
     pub async fn node(&self, env: SimEnv) {
         let id = env.node();
         self.format(&env).await;
-        let mut wirings = shards::wirings(self.0.cluster, self.0.sizes.shards as usize);
+        let mut wirings = shards::wirings(self.0.cluster, self.shards());
         for wiring in wirings.drain(1..) {
             self.start_further(env.clone(), wiring);
         }

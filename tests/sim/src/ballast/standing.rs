@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{GroupId, NodeId, ShardId};
-use ballast_node::node::Node;
+use ballast_block::{GroupId, NodeId};
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::LogId;
 
@@ -12,34 +11,29 @@ use super::Ballast;
 use crate::world::World;
 
 impl Ballast {
-    /// Whether the shard's pool on `id` holds, intact and durable, every entry that may be
+    /// Whether the pools of `id` hold, intact and durable, every entry that may be
     /// committed.
     ///
     /// A committed entry is durable on a majority of nodes, so at least a majority minus the nodes
-    /// that are down must have it in their running logs. With `and_more`, the pool must also hold
+    /// that are down must have it in their running logs. With `and_more`, they must also hold
     /// every entry that any running node has or is writing, since a power loss may leave any of
     /// those on disk.
-    pub(super) fn has_all_of(
-        &self,
-        world: &World,
-        id: NodeId,
-        shard: ShardId,
-        and_more: bool,
-    ) -> bool {
-        let is_up = |node: &NodeId| world.machine(*node).is_some_and(|node| node.is_running());
-        let running: BTreeMap<NodeId, Node> = self
-            .nodes()
-            .filter(is_up)
-            .filter_map(|node| Some((node, self.shard(node, shard)?)))
-            .collect();
+    pub(super) fn has_all_of(&self, world: &World, id: NodeId, and_more: bool) -> bool {
+        let is_up = |node: &NodeId| {
+            world.machine(*node).is_some_and(|node| node.is_running())
+                && self.running_shards(*node).len() == self.shards().count()
+        };
         let all = self.0.sizes.nodes as usize;
-        let away = all - running.len();
-        let Some(own) = running.get(&id).filter(|_| away <= all / 2) else { return false };
+        let away = all - self.nodes().filter(is_up).count();
+        if away > all / 2 || !is_up(&id) {
+            return false;
+        }
         let mut ends: BTreeMap<GroupId, Vec<Option<LogId>>> = BTreeMap::new();
-        for replica in running.values().flat_map(|node| node.pool().replicas()) {
+        for replica in self.all_running(world).flat_map(|node| node.pool().replicas()) {
             ends.entry(replica.group_id()).or_default().push(last_of(&replica, and_more));
         }
-        let own = own.pool().replicas();
+        let own =
+            Vec::from_iter(self.running_shards(id).iter().flat_map(|it| it.pool().replicas()));
         let reaches = |(group_id, mut ends): (GroupId, Vec<Option<LogId>>)| {
             ends.sort_unstable_by(|one, other| other.cmp(one));
             let nth = if and_more { 0 } else { all / 2 - away };

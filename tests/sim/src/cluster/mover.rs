@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use ballast_block::NodeId;
+use ballast_block::{NodeId, NodeShard, ShardId};
 use ballast_cluster::changes::Wish;
 use ballast_cluster::{ClusterState, Volume, VolumePhase};
 use ballast_node::node::Node;
@@ -53,11 +53,12 @@ impl Mover {
         let state = self.ballast.newest_state(&self.world)?;
         let ready = || state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
         for volume in ready() {
-            let is_gone =
-                |node| Some(node) == rotten && !self.ballast.serves(node, volume.shard.0 as usize);
+            let is_gone = |NodeShard { node, shard }| {
+                Some(node) == rotten && !self.ballast.serves(node, shard.0 as usize)
+            };
             let mut after = volume.replicas_after().into_iter().filter_map(|id| state.replica(id));
             match volume.change() {
-                Some(_) if after.any(|replica| is_gone(replica.node)) => {
+                Some(_) if after.any(|replica| is_gone(state.place_of(replica))) => {
                     self.ask(volume, None).await
                 }
                 None if volume.replica_count != count => {
@@ -94,18 +95,21 @@ impl Mover {
             return;
         }
         let volume = *self.rng.pick(&volumes);
-        let nodes: Vec<NodeId> = state.members_of(volume.group_id).map(|it| it.node).collect();
+        let places = Vec::from_iter(state.members_of(volume.group_id).map(|it| state.place_of(it)));
+        let from = *self.rng.pick(&places);
+        let beside = state.pools_on(from.node).filter(|it| it.shard != from.shard);
+        let beside = Vec::from_iter(beside.map(|it| it.id));
         let counts: &[u32] = if self.expects_rot { &[3, 3, 5] } else { &[1, 3, 3, 5] };
         match self.rng.below(20) {
             0 if !self.expects_rot && self.ballast.survives_rot() => {
-                let nth = volume.shard.0 as usize;
-                self.ballast.replace_disk(&self.world, *self.rng.pick(&nodes), nth).await;
+                self.ballast.replace_disk(&self.world, from.node, from.shard.0 as usize).await;
             }
             0..3 => self.ask(volume, None).await,
             3..9 => self.ask(volume, Some(Wish::Count(*self.rng.pick(counts)))).await,
-            _ => {
-                self.ask(volume, Some(Wish::Move { from: *self.rng.pick(&nodes), to: None })).await
+            9..14 if !beside.is_empty() => {
+                self.ask(volume, Some(Wish::Place { from, to: *self.rng.pick(&beside) })).await
             }
+            _ => self.ask(volume, Some(Wish::Move { from: from.node, to: None })).await,
         }
     }
 
@@ -116,7 +120,7 @@ impl Mover {
             Some(wish) => node.admin().change_replicas(id, wish, true).await,
             None => node.admin().cancel_change(id).await,
         };
-        let answer = self.ballast.call(&self.world, through, volume.shard, call).await;
+        let answer = self.ballast.call(&self.world, through, ShardId(0), call).await;
         let answer = answer.map(|it| it.map(|it| (it.name, it.replicas, it.changes)));
         self.world.note(format!("{} is asked for {wish:?}: {answer:?}", volume.name));
     }

@@ -33,12 +33,13 @@ impl Cluster {
     pub(super) async fn replace_by_small_pool(&self, rng: &Rng) -> Result<(), Failure> {
         let (id, oracle) = (*rng.pick(&self.nodes), Rc::<Oracle>::default());
         let filler = self.create_filler(id).await?;
+        let shard = self.ballast.shard_with(id, filler.id);
         let is_cramped = || {
-            let replicas = self.ballast.shard(id, filler.shard).map(|it| it.pool().replicas());
+            let replicas = self.ballast.shard(id, shard).map(|it| it.pool().replicas());
             replicas.iter().flatten().any(|it| it.lacks_space_for_resync())
         };
         let is_filled = || {
-            let member = self.ballast.shard(id, filler.shard);
+            let member = self.ballast.shard(id, shard);
             let member = member.and_then(|it| it.volume_group(filler.group_id));
             member.is_some_and(|it| it.group().replica().used_bytes_max() > FILLER_BYTES)
         };
@@ -46,7 +47,7 @@ impl Cluster {
         for &node in &self.nodes {
             self.save(node, true).await;
         }
-        self.replace_with(id, filler.shard, SMALL_POOL_BYTES).await?;
+        self.replace_with(id, shard, SMALL_POOL_BYTES).await?;
         let count = |mark| self.world.coverage().count(mark);
         let (held, done) = (count(Mark::WriteHeld), count(Mark::WriteDone));
         let is_tried = || is_cramped() && count(Mark::WriteDone) >= done + WRITES_MIN;
@@ -55,12 +56,12 @@ impl Cluster {
             return Err(Failure::History(format!("the small pool of {id} has held a write")));
         }
         self.read_back("read beside a small pool").await?;
-        self.replace_with(id, filler.shard, self.ballast.pool_bytes()).await?;
+        self.replace_with(id, shard, self.ballast.pool_bytes()).await?;
         let delete = |node: Node| async move { node.admin().delete_volume(FILLER).await.is_ok() };
         let other = *self.nodes.iter().find(|it| **it != id).expect("there are three");
         let deleting = async {
             while self.ballast.known_to(other, filler.id).is_some() {
-                self.ballast.call(&self.world, other, filler.shard, delete).await;
+                self.ballast.call(&self.world, other, ShardId(0), delete).await;
                 self.world.sleep_ms(200).await;
             }
         };

@@ -65,7 +65,8 @@ impl History {
                 node.volume_group(group_id)?.read_snapshot(snapshot, bytes).await.ok()
             };
             let parts = loop {
-                match self.ballast.call(&self.world, id, taken.source.shard, read).await {
+                let shard = self.ballast.shard_with(id, volume);
+                match self.ballast.call(&self.world, id, shard, read).await {
                     Some(Some(OperationReply::Data(parts, _))) => break parts,
                     _ => self.world.sleep_ms(50).await,
                 }

@@ -91,6 +91,8 @@ struct Move {
     volume: String,
     from_node: Option<u32>,
     to_node: Option<u32>,
+    from_shard: Option<u32>,
+    to_shard: Option<u32>,
     reason: String,
     bytes: u64,
     running: bool,
@@ -105,7 +107,19 @@ impl From<v1::GetPlanResponse> for Plan {
         let moves = moves.into_iter().map(|it| {
             let [from_node, to_node] = [it.from_node, it.to_node].map(|id| (id != 0).then_some(id));
             let v1::PlannedMove { volume, reason, bytes, running, blocked, progress, .. } = it;
-            Move { volume, from_node, to_node, reason, bytes, running, blocked, progress }
+            let (from_shard, to_shard) = (it.from_shard, it.to_shard);
+            Move {
+                volume,
+                from_node,
+                to_node,
+                from_shard,
+                to_shard,
+                reason,
+                bytes,
+                running,
+                blocked,
+                progress,
+            }
         });
         Self { moves: moves.collect(), paused, left_bytes, bytes_per_second, summary }
     }
@@ -118,7 +132,11 @@ impl Answer for Plan {
             return format!("nothing is left to move\n{paused}");
         }
         let row = |it: &Move| {
-            let [from, to] = [it.from_node, it.to_node].map(|id| or_dash(id.map(node_name)));
+            let ends = [(it.from_node, it.from_shard), (it.to_node, it.to_shard)];
+            let [from, to] = ends.map(|(node, shard)| {
+                let shard = shard.map(|number| format!(" (shard-{number})")).unwrap_or_default();
+                or_dash(node.map(|id| node_name(id) + &shard))
+            });
             [
                 it.volume.clone(),
                 it.reason.clone(),

@@ -72,11 +72,14 @@ pub struct Move {
     /// The node that gets it; without this, the best by zones, racks and free space
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     to: Option<String>,
+    /// The pool that gets it, by its id in `pool list`; it may be another one of the same node
+    #[arg(long, value_name = "ID", conflicts_with = "to", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    to_pool: Option<String>,
     /// For a clone: move its source there, which takes all its clones on that node along
     #[arg(long)]
     with_source: bool,
     /// End the move or the change of count that is under way, and keep the replicas
-    #[arg(long, conflicts_with_all = ["from", "to", "with_source"])]
+    #[arg(long, conflicts_with_all = ["from", "to", "to_pool", "with_source"])]
     cancel: bool,
     /// Wait until it is done, or has been blocked for --timeout
     #[arg(long)]
@@ -153,11 +156,13 @@ async fn check_is_sound(cli: &Cli, client: &Client, volume: &Volume) -> Result<(
 pub async fn relocate(cli: &Cli, client: &Client, it: &Move) -> Result<String, Failure> {
     let after = match &it.from {
         Some(from) => {
-            let to_node = it.to.clone().unwrap_or_default();
-            let wish = Wish::Move(v1::ReplicaMove { from_node: from.clone(), to_node });
+            let [to_node, to_pool] = [&it.to, &it.to_pool].map(|to| to.clone().unwrap_or_default());
+            let wish = Wish::Move(v1::ReplicaMove { from_node: from.clone(), to_node, to_pool });
             let begun = ask(cli, client, &it.volume, wish, it.with_source).await?;
             // No error, because it may be a repetition. It may also have its nodes swapped.
-            if !begun.changing {
+            if !begun.changing && it.to_pool.is_some() {
+                eprintln!("nothing to move: that pool has a replica of volume {}", it.volume);
+            } else if !begun.changing {
                 eprintln!("nothing to move: {from} has no replica of volume {}", it.volume);
             }
             let after = follow(cli, client, &begun, it.wait).await?;

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use ballast_block::{Epoch, IoError, NodeId, SnapshotId};
+use ballast_block::{Epoch, IoError, NodeShard, SnapshotId};
 use ballast_cluster::{Snapshot, Volume};
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
@@ -20,7 +20,7 @@ use crate::peers::leader_search::Backoff;
 pub(super) struct OpenSnapshot {
     id: SnapshotId,
     /// The other node that answered last. An attempt at a silent node takes seconds.
-    answered: Cell<Option<NodeId>>,
+    answered: Cell<Option<NodeShard>>,
 }
 
 impl VolumeClient {
@@ -57,7 +57,7 @@ impl VolumeClient {
         loop {
             self.may_read(snapshot.id)?;
             let mut failed = None;
-            for target in self.replica_nodes(snapshot) {
+            for target in self.replica_places(snapshot) {
                 match self.query_at(target, snapshot, query).await {
                     Ok(reply) => return Ok(reply),
                     Err(ExecuteError::Failed(error)) => failed = Some(error),
@@ -83,22 +83,21 @@ impl VolumeClient {
         }
     }
 
-    /// The nodes with a replica: this one first, then the one that answered last.
-    fn replica_nodes(&self, snapshot: &OpenSnapshot) -> Vec<NodeId> {
-        let (own, state) = (self.hosts.config.node, self.hosts.cluster.state());
-        let mut nodes: Vec<NodeId> = state.replicas_of(self.group_id).map(|it| it.node).collect();
-        nodes.sort_by_key(|&node| (node != own, Some(node) != snapshot.answered.get(), node));
-        nodes.dedup();
-        nodes
+    /// The shards with a replica: this one first, then the one that answered last.
+    fn replica_places(&self, snapshot: &OpenSnapshot) -> Vec<NodeShard> {
+        let (own, state) = (self.hosts.groups.place(), self.hosts.cluster.state());
+        let mut all = Vec::from_iter(state.replicas_of(self.group_id).map(|it| state.place_of(it)));
+        all.sort_by_key(|&it| (it != own, Some(it) != snapshot.answered.get(), it));
+        all
     }
 
     async fn query_at(
         &self,
-        target: NodeId,
+        target: NodeShard,
         snapshot: &OpenSnapshot,
         query: SnapshotQuery,
     ) -> Result<OperationReply, ExecuteError> {
-        if target == self.hosts.config.node {
+        if target == self.hosts.groups.place() {
             return self.hosts.query_here(self.group_id, snapshot.id, query).await;
         }
         let message = operate::encode_query(snapshot.id, query);

@@ -97,6 +97,7 @@ impl Connection {
     async fn run(mut self, asked: Option<Connect>) {
         let hosts = self.hosts.clone();
         let limit = Duration::from_secs(NVME_HANDSHAKE_SECONDS_MAX);
+        let was_handed_over = asked.is_some();
         let connect = match asked {
             Some(connect) => Some(connect),
             None => match timeout(&hosts.env, limit, self.next_event()).await.flatten() {
@@ -114,10 +115,9 @@ impl Connection {
             return self.refuse(&connect, ConnectError::NoSuchSubsystem).await;
         };
         admission::hear_of(&hosts, subsystem).await;
-        let shard = hosts.cluster.state().volume(subsystem.volume).map(|volume| volume.shard);
-        let takes_it =
-            |&shard: &ShardId| shard != hosts.shard && hosts.channels.reserve(shard).is_ok();
-        if let Some(shard) = shard.filter(takes_it) {
+        // Two shards may differ in their copies of the state, so it is handed over only once.
+        let shard = hosts.cluster.state().volume(subsystem.volume).map(|it| hosts.better_shard(it));
+        if let Some(shard) = shard.flatten().filter(|_| !was_handed_over) {
             return self.hand_over(shard, connect);
         }
         let admitted = match connect.controller {

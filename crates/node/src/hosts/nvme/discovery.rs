@@ -104,7 +104,11 @@ async fn portal_of(hosts: &Hosts, node: &Contact) -> Option<SocketAddr> {
     let portal = if node.node == hosts.config.node {
         hosts.nvme_portal()
     } else {
-        hosts.links.ask(Callee::node(node.node), &PortalAskV1 {}, ASK_MAX).await.ok()?
+        hosts
+            .links
+            .ask(Callee::shard(node.node.first_shard()), &PortalAskV1 {}, ASK_MAX)
+            .await
+            .ok()?
     };
     let listener: SocketAddr = portal.address.parse().ok()?;
     if !listener.ip().is_unspecified() {

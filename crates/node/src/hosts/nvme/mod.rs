@@ -25,7 +25,7 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeId};
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::sync::{Notify, Semaphore};
 
 use self::association::Association;
@@ -132,17 +132,23 @@ impl Hosts {
     /// Returns `false` if `node` has a standby that did not open in time.
     pub(crate) async fn move_paths(&self, group_id: GroupId, node: NodeId) -> bool {
         if node == self.config.node {
-            return self.open_paths_here(group_id).await.flag;
+            return self.open_paths_on_node(group_id).await.flag;
         }
-        if self.config.nvme_listen.is_none() {
-            return true;
-        }
-        let asked = self.links.ask(Callee::group(node, group_id), &OpenPathsV1 {}, 2 * MOVE_MAX);
+        let way = self.groups.way_to(node, group_id).filter(|_| self.config.nvme_listen.is_some());
+        let Some(way) = way else { return true };
+        let asked = self.links.ask(Callee::group(way, group_id), &OpenPathsV1 {}, 2 * MOVE_MAX);
         // Without an answer, the path that stays open forwards to the new leader.
         !matches!(asked.await, Ok(FlagV1 { flag: false }))
     }
 
     /// Opens this node's standbys of a volume. Tells whether all were answered in time.
+    pub(crate) async fn open_paths_on_node(&self, group_id: GroupId) -> FlagV1 {
+        let elsewhere = self.links.ask_siblings(group_id, &OpenPathsV1 {}, MOVE_MAX * 3 / 2);
+        let (here, elsewhere) = join(self.open_paths_here(group_id), elsewhere).await;
+        FlagV1 { flag: here.flag && elsewhere.iter().all(|it| it.flag) }
+    }
+
+    /// The same for this shard.
     pub(crate) async fn open_paths_here(&self, group_id: GroupId) -> FlagV1 {
         let all = self.nvme.of_volume(group_id);
         let opened = join_all(all.iter().map(|association| association.take_over()));

@@ -113,7 +113,7 @@ async fn is_wanted(hosts: &Hosts, association: &Association) -> bool {
     let writer = member.and_then(|member| member.state().writer_before(target.subsystem.lease));
     if !association.takes_over() {
         if let Some(writer) = writer
-            && hosts.groups.is_alive_at_its_node(writer).await
+            && hosts.groups.is_alive_at_its_node(target.group_id, writer).await
         {
             return false;
         }

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId};
+use ballast_block::GroupId;
 use ballast_cluster::ReplicaState;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
@@ -83,9 +83,8 @@ fn check_times(hosts: &Hosts, association: &Association, now: Instant) {
 fn reaches_majority(hosts: &Hosts, group_id: GroupId) -> bool {
     let state = hosts.cluster.state();
     let ready = state.replicas_of(group_id).filter(|it| it.state == ReplicaState::Ready);
-    let nodes: Vec<NodeId> = ready.map(|replica| replica.node).collect();
-    let is_reached = |&&node: &&_| node == hosts.config.node || hosts.links.peer(node).is_some();
-    2 * nodes.iter().filter(is_reached).count() > nodes.len()
+    let places = Vec::from_iter(ready.map(|it| state.place_of(it)));
+    2 * places.iter().filter(|&&it| hosts.links.may_be_up(it)).count() > places.len()
 }
 
 /// Ends the association of a lease that is over, and announces a size until the host has it.
@@ -104,7 +103,7 @@ fn check_volume(hosts: &Hosts, association: &Association) {
     if association.size.is_host_behind() {
         // Without a leader the host would ask in vain.
         let group = hosts.groups.group(association.target.group_id);
-        if !association.is_standby() || group.is_none_or(|group| group.leader_node().is_some()) {
+        if !association.is_standby() || group.is_none_or(|group| group.leader().is_some()) {
             association.tell(Controller::announce_namespace);
         }
     }
