@@ -1,6 +1,12 @@
 //! Process statistics from the kernel, and this process's protection from memory reclaim.
 
+use std::fs::File;
+use std::os::fd::AsRawFd;
+
 use ballast_env::linux::{lock_memory, mark_io_flusher};
+use ballast_node::config::Scratch;
+use ballast_node::limits::STAND_IN_BYTES;
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{SysconfVar, sysconf};
 
 /// Memory, time and files of this process.
@@ -95,6 +101,18 @@ pub fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit(") ").next().and_then(|rest| rest.chars().next());
     !matches!(state, None | Some('Z' | 'X'))
+}
+
+/// An empty file for the stand-in of a first pool. It takes memory only once it is used, and lasts
+/// as long as the returned handle.
+///
+/// # Errors
+/// When the system refuses.
+pub fn scratch_file() -> std::io::Result<(File, Scratch)> {
+    let file = File::from(memfd_create("ballast-stand-in", MFdFlags::MFD_CLOEXEC)?);
+    file.set_len(STAND_IN_BYTES)?;
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
+    Ok((file, Scratch { path, create: None }))
 }
 
 #[cfg(test)]

@@ -40,9 +40,9 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
     let settings = joining::load(&arguments.config, &arguments.overrides)?;
     logging::start(&settings.log);
-    if let Some(shard) = settings.shards.first().filter(|it| it.lists_nodes() && !it.pool.exists())
-    {
-        return Err(DaemonError::PoolMissing(shard.pool.clone()));
+    let first = settings.first();
+    if first.lists_nodes() && !first.pool.exists() && disks::further_owner(&settings).is_none() {
+        return Err(DaemonError::PoolMissing(first.pool.clone()));
     }
     // Without its first pool the node ends, and says the same.
     for shard in (1..settings.shards.len()).filter(|_| disks::owner(settings.first()).is_some()) {
@@ -69,6 +69,9 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     for shard in &mut settings.shards {
         (shard.nbd_connections, shard.nvme_connections) = (shares.nbd, shares.nvme);
     }
+    let scratch = (settings.shards.len() > 1).then(process::scratch_file).transpose();
+    let scratch = scratch.map_err(DaemonError::system("make a file in memory"))?;
+    settings.shards[0].stand_in = scratch.as_ref().map(|(_, scratch)| scratch.clone());
     process::stay_out_of_reclaim(settings.lock_memory);
     let first = settings.first().clone();
     // Check in the background, so that slow DNS can't delay startup.

@@ -73,9 +73,9 @@ pub const CLONE_DEPTH_MAX: u32 = 8;
 /// snapshot can be cloned.
 pub const BASES_MAX: u32 = 2 * CLONE_DEPTH_MAX;
 
-/// Size of the cluster state at which no more volumes or snapshots are created, in bytes: some
-/// 14,000 volumes, or 28,000 snapshots. A member that was away for long gets the whole state in one
-/// peer frame; the rest of the frame is left for leases and nodes.
+/// Size of the cluster state at which no more volumes or snapshots are created, in bytes, below
+/// feature level 6 or with small pools: some 14,000 volumes, or 28,000 snapshots. An older program
+/// gets the whole state in one peer frame; the rest of the frame is left for leases and nodes.
 pub const CLUSTER_STATE_BYTES_MAX: usize = 3 << 20;
 
 /// Groups with a replica on one pool: slots in the pool's vote table.

@@ -18,14 +18,14 @@
 
 use std::num::NonZeroU64;
 
-use ballast_block::ShardId;
+use ballast_block::{Feature, PoolId, ShardId};
 
 use crate::command::{NodeBooted, PoolStart};
-use crate::disks::Disk;
+use crate::disks::{Disk, DiskRefusal};
 use crate::error::Refusal;
-use crate::limits::NODE_POOLS_MAX;
+use crate::limits::{NODE_POOLS_MAX, STATE_OF_POOL_ONE_IN};
 use crate::lineage::{Marks, Past};
-use crate::records::{NodeState, Pool, PoolState};
+use crate::records::{NodeState, Pool, PoolSpace, PoolState};
 use crate::roster::RosterRefusal;
 use crate::roster::apply::check_stays;
 use crate::state::{ClusterState, Outcome, Reply};
@@ -84,8 +84,27 @@ impl ClusterState {
                 assert!(boot_counter > accepted.boot_counter, "the starts of {id} only go forward");
                 let (mark, state) = (NonZeroU64::new(marks.offered), PoolState::Ok);
                 *known = Pool { boot_counter, incarnation, mark, space, state, ..*known };
+                let record = self.nodes.get_mut(&node).expect("it was found");
+                record.stand_in.take_if(|_| shard == ShardId(0));
                 Ok(Outcome::done(true))
             }
+        }
+    }
+
+    /// Whether a pool is retired, and has nothing left that the cluster needs.
+    pub fn is_emptied(&self, pool: &Pool) -> bool {
+        pool.disk.is_retired && pool.shard != ShardId(0) && self.replica_count_of(pool.id) == 0
+    }
+
+    /// The limit is checked before a command, so the state may be somewhat beyond it.
+    fn check_holds_state(&self, pool: PoolId, space: PoolSpace) -> Result<(), DiskRefusal> {
+        let has_limit = self.level.has(Feature::StateInParts);
+        match self.length_from(self.length_limit_on(space) / 2 * 3).filter(|_| has_limit) {
+            Some(bytes) => Err(DiskRefusal::TooSmallForState {
+                pool,
+                least_bytes: bytes as u64 * STATE_OF_POOL_ONE_IN,
+            }),
+            None => Ok(()),
         }
     }
 
@@ -115,11 +134,16 @@ impl ClusterState {
                 let known = serving.unwrap_or(other).id;
                 return Err(Refusal::PoolNotExpected { node, pool: id, known });
             }
+            self.check_holds_state(id, space)?;
             expected
         } else {
             // A new pool must not silently replace the one that holds the shard's replicas.
-            if let Some(serving) = serving {
-                return Err(Refusal::PoolNotExpected { node, pool: id, known: serving.id });
+            match serving {
+                Some(old) if self.is_emptied(old) => _ = self.lose_pool(old.id),
+                Some(old) => {
+                    return Err(Refusal::PoolNotExpected { node, pool: id, known: old.id });
+                }
+                None => {}
             }
             !others.is_empty()
         };
@@ -130,6 +154,7 @@ impl ClusterState {
         self.pools.insert(id, pool);
         let record = self.nodes.get_mut(&node).expect("the caller found it");
         record.state = NodeState::Active;
+        record.stand_in.take_if(|_| shard == ShardId(0));
         if replaces && shard == ShardId(0) {
             (record.member, record.last_granted) = (command.member, None);
         }

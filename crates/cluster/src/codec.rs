@@ -214,7 +214,10 @@ impl ClusterState {
     /// The first [`StateProblem`] found.
     pub fn check(&self) -> Result<(), StateProblem> {
         let last_group = self.volume_groups.keys().next_back().map_or(0, |group_id| group_id.0);
-        let members = self.nodes.values().filter_map(|node| node.last_granted.or(node.member));
+        let members = self
+            .nodes
+            .values()
+            .filter_map(|node| node.last_granted.or(node.member).max(node.stand_in));
         let replicas = self.replicas.keys().copied().chain(members);
         let last_replica = replicas.max().map_or(0, |replica| replica.0);
         if self.next_group <= last_group || self.next_replica <= last_replica.max(FIRST_REPLICA - 1)
@@ -300,6 +303,7 @@ impl From<&Node> for NodeRecord {
             member: node.member.map_or(0, |member| member.0),
             replacing: node.replacing,
             last_granted: node.last_granted.map(|member| member.0),
+            stand_in: node.stand_in.map(|member| member.0),
             is_learner: !node.votes,
             duty: None,
             maintenance: node.maintenance.as_ref().map(Into::into),
@@ -327,6 +331,7 @@ impl TryFrom<NodeRecord> for Node {
             member: (record.member != 0).then_some(ReplicaId(record.member)),
             replacing: record.replacing,
             last_granted: record.last_granted.map(ReplicaId),
+            stand_in: record.stand_in.map(ReplicaId),
             votes: !record.is_learner,
             duty,
             maintenance: record.maintenance.map(Into::into),

@@ -26,6 +26,14 @@ pub const CLONES_MOVING_MAX: usize = 4;
 /// And when 3 of 100 nodes die at once, few volumes have all their replicas on exactly those.
 pub const POOL_PARTNERS_MAX: usize = 12;
 
+/// The most that [`ballast_block::limits::CLUSTER_STATE_BYTES_MAX`] rises to, in bytes. Each
+/// checkpoint of a node's first pool writes the whole state.
+pub const LARGE_STATE_BYTES_MAX: usize = 32 << 20;
+
+/// Up to there, the state may take this fraction of the smallest first pool: two checkpoints then
+/// fit half of the space that a pool keeps free for them.
+pub const STATE_OF_POOL_ONE_IN: u64 = 128;
+
 /// Nodes of a cluster. Each has links to all others, and a member that the cluster group's leader
 /// sends to.
 pub const CLUSTER_NODES_MAX: usize = 100;

@@ -52,6 +52,7 @@ impl ClusterState {
             member: None,
             replacing: false,
             last_granted: None,
+            stand_in: None,
             votes: all_vote,
             duty: Duty::Serving,
             maintenance: None,

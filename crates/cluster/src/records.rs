@@ -34,6 +34,9 @@ pub struct Node {
     pub replacing: bool,
     /// While it waits: the last member id that it was given to format with, from `member` on.
     pub last_granted: Option<ReplicaId>,
+    /// A further member, which it keeps in memory while its first pool does not open. That one
+    /// never votes.
+    pub stand_in: Option<ReplicaId>,
     /// Whether it votes in the cluster group, as the group's leader last reported.
     pub votes: bool,
     /// What the administrator wants of it.

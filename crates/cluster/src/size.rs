@@ -1,14 +1,18 @@
-//! Whether the encoded state has reached a length, without encoding it.
+//! How long the encoded state may get, and whether it has reached a length, without encoding it.
+
+use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
+use ballast_block::{Feature, ShardId};
 
 use crate::changes::Changes;
-use crate::records::{Node, Volume};
+use crate::limits::{LARGE_STATE_BYTES_MAX, STATE_OF_POOL_ONE_IN};
+use crate::records::{Node, PoolSpace, PoolState, Volume};
 use crate::snapshots::Rewrites;
 use crate::state::ClusterState;
 
 /// Upper bounds of the encoded length of each kind of record, in bytes, without its strings and
 /// lists: every number at its longest, with tags and lengths.
 const STATE_BYTES: usize = 160;
-const NODE_BYTES: usize = 320;
+const NODE_BYTES: usize = 336;
 const NODE_ID_BYTES: usize = 8;
 const LABEL_BYTES: usize = 16;
 const POOL_BYTES: usize = 128;
@@ -21,6 +25,22 @@ const CHANGES_BYTES: usize = 128;
 const REPLICA_BYTES: usize = 64;
 
 impl ClusterState {
+    /// The length from which the state takes no more volumes or snapshots.
+    pub fn length_limit(&self) -> usize {
+        let first = self.pools().filter(|it| it.shard == ShardId(0) && it.state != PoolState::Lost);
+        first.map(|it| self.length_limit_on(it.space)).min().unwrap_or(CLUSTER_STATE_BYTES_MAX)
+    }
+
+    /// The same, if a first pool with that space were the smallest.
+    pub(crate) fn length_limit_on(&self, space: PoolSpace) -> usize {
+        let share = match self.level.has(Feature::StateInParts) {
+            true => (space.capacity_bytes / STATE_OF_POOL_ONE_IN) as usize,
+            false => 0,
+        };
+        // Events have a limit of their own, and take no room from volumes.
+        share.clamp(CLUSTER_STATE_BYTES_MAX, LARGE_STATE_BYTES_MAX) + self.notices.length_at_most()
+    }
+
     /// The length of [`ClusterState::encode`], if it is `limit` bytes or more. Counts exactly only
     /// when that is close, and never looks at a snapshot.
     pub fn length_from(&self, limit: usize) -> Option<usize> {

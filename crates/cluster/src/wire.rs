@@ -340,6 +340,8 @@ pub struct NodeRecord {
     pub duty: Option<i32>,
     #[prost(message, optional, tag = "11")]
     pub maintenance: Option<MaintenanceRecord>,
+    #[prost(uint64, optional, tag = "12")]
+    pub stand_in: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

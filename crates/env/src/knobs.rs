@@ -32,4 +32,6 @@ pub enum Knob {
     PrewriteStepBytes,
     /// Groups of a shard that are awake while idle, or that elect together after a start.
     GroupsAwake,
+    /// Bytes of a group's state that travel in one frame.
+    StatePartBytes,
 }

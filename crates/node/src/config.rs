@@ -34,6 +34,15 @@ pub struct Contact {
     pub peer_address: Address,
 }
 
+/// A file that is empty at each start of the process.
+#[derive(Clone, Debug)]
+pub struct Scratch {
+    /// Its path.
+    pub path: PathBuf,
+    /// The size to create it with, unless it exists.
+    pub create: Option<u64>,
+}
+
 /// Settings of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -43,6 +52,9 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// The pool: a file, partition or disk, formatted before.
     pub pool: PathBuf,
+    /// Of shard 0 of a node with further pools: where it may keep the cluster's state if `pool`
+    /// does not open.
+    pub stand_in: Option<Scratch>,
     /// The nodes that the file lists, this one among them. With `join`, only this one.
     pub listed: Vec<Contact>,
     /// Addresses of any nodes of the cluster, if the file does not list them.
@@ -102,6 +114,7 @@ impl NodeConfig {
             cluster,
             node,
             pool,
+            stand_in: None,
             listed,
             join: Vec::new(),
             labels: BTreeMap::new(),

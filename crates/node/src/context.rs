@@ -37,6 +37,8 @@ pub(crate) struct ShardContext {
     /// The pool has never served: the cluster had accepted no start of it before this one.
     pub(crate) is_new: bool,
     pub(crate) recovery: RecoveryReport,
+    /// Why the shard's own pool did not open, if `pool` only stands in for it.
+    pub(crate) stands_in: Option<Rc<StartNodeError>>,
     /// Turns true when the shard stops serving, and stays so.
     pub(crate) stopping: watch::Sender<bool>,
 }
@@ -77,6 +79,7 @@ impl ShardContext {
             opened_in,
             is_new,
             recovery,
+            stands_in: None,
             stopping,
         })
     }

@@ -42,6 +42,10 @@ pub const READ_CACHE_BYTES: usize = 64 << 20;
 /// and its replicas catch up later.
 pub const PEER_QUEUE_BYTES_MAX: usize = 32 << 20;
 
+/// Bytes queued to all peers of a shard, beyond which each connection takes one frame at a time:
+/// both directions of four links at their limit.
+pub const PEER_QUEUES_BYTES_MAX: usize = 8 * PEER_QUEUE_BYTES_MAX;
+
 /// A peer frame, in bytes: one largest entry, or one AppendEntries message, with headers.
 pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 
@@ -76,6 +80,14 @@ pub const SPACE_AHEAD_MS: u64 = 20;
 /// out, they slow to the rate at which the keeper frees it instead of stopping. Longer than a pass
 /// of the keeper.
 pub const SPACE_SPREAD_MS: u64 = 1_000;
+
+/// A part of a group's state that is too large for its offer, in bytes. Hosts' entries share the
+/// connection, and wait behind one for a millisecond at 10 Gbit/s.
+pub const STATE_PART_BYTES: usize = 1 << 20;
+
+/// The pool in memory that stands in for a node's first one, in bytes: the reserves of the smallest
+/// pool, and two checkpoints of the largest state.
+pub const STAND_IN_BYTES: u64 = 160 << 20;
 
 /// How long a pin is kept after a peer last pulled from it, in seconds: longer than a reconnect
 /// takes. The pin holds data that has been overwritten since.
@@ -170,7 +182,7 @@ pub const SHARD_CALLS_MAX: usize = 64;
 /// spinning disk.
 pub const RECOUNT_TIME_ONE_IN: u32 = 50;
 
-// A frame holds the largest AppendEntries message, or the cluster's whole state.
+// A frame holds the largest AppendEntries message, or for an older program the whole state.
 const _: () = assert!(APPEND_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
 const _: () = assert!(CLUSTER_STATE_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
 

@@ -51,7 +51,8 @@ impl Modules {
         creation: &OnceLock<u64>,
     ) -> Result<Self, StartNodeError> {
         let ShardContext { env, config, pool, shard, buffers, .. } = &context;
-        let identity = identity_of(env, config, pool, *shard)?;
+        let is_stand_in = context.stands_in.is_some();
+        let identity = Identity { is_stand_in, ..identity_of(env, config, pool, *shard)? };
         let links_of = |creation| {
             Links::new(
                 env.clone(),
@@ -106,6 +107,7 @@ fn identity_of(
         incarnation: env.random_u64() | 1,
         marks: marks_of(pool),
         member: member_on(config, pool, shard)?.map(|member| member.id()),
+        is_stand_in: false,
         known: Level::NEWEST,
         level: Level::FIRST,
     })

@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::future::Future;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_block::{GroupId, ShardId};
 use ballast_env::Env;
@@ -17,16 +18,20 @@ use tokio::sync::{mpsc, watch};
 
 use crate::admin::Admin;
 use crate::config::{Contact, NodeConfig};
-use crate::context::{ShardContext, check};
+use crate::context::check;
 use crate::error::StartNodeError;
 use crate::groups::linking;
 use crate::modules::Modules;
+use crate::offline::stand_in::open_or_stand_in;
 use crate::peers::identity::Identity;
 use crate::peers::inbound;
 use crate::peers::links::Handler;
 use crate::server::{self, Server};
 use crate::shards::{self, HandOver, ShardRole, ShardWiring};
 use crate::upkeep::Upkeep;
+
+/// How often a stand-in looks whether it has caught up with the cluster group.
+const ACCEPTED_POLL: Duration = Duration::from_millis(100);
 
 /// A running node, or one shard of it. Clones share it.
 pub struct Node {
@@ -73,7 +78,7 @@ impl Node {
     ) -> Result<Self, StartNodeError> {
         let own = check(&config)?.clone();
         let ShardWiring { shard, channels, hand_overs, calls, role, levels, creation } = wiring;
-        let context = ShardContext::open(env, config, shard).await?;
+        let context = open_or_stand_in(env, config, shard).await?;
         let channels = Rc::new(channels);
         let modules = Rc::new(Modules::build(context, &channels, &role, &levels, &creation).await?);
         let node = Self { modules, tasks: Rc::default() };
@@ -81,9 +86,16 @@ impl Node {
         node.spawn(server::answer_siblings(node.modules.clone(), calls));
         channels.open(shard);
         if let ShardRole::First { publish, proposals } = role {
-            let Modules { cluster, context, .. } = &*node.modules;
-            let (env, stopping) = (context.env.clone(), context.stopping.subscribe());
-            node.spawn(cluster.clone().serve_other_shards(env, stopping, publish, proposals));
+            let modules = node.modules.clone();
+            node.spawn(async move {
+                let Modules { groups, cluster, context, .. } = &*modules;
+                // A stand-in begins with an empty state, and passes through old ones.
+                while context.stands_in.is_some() && !groups.is_accepted() {
+                    context.env.sleep(ACCEPTED_POLL).await;
+                }
+                let (env, stopping) = (context.env.clone(), context.stopping.subscribe());
+                cluster.clone().serve_other_shards(env, stopping, publish, proposals).await
+            });
         }
         node.run_background();
         Ok(node)
@@ -146,11 +158,13 @@ impl Node {
         }
         self.spawn(groups.clone().run_membership());
         self.spawn(space.clone().run_usage());
-        self.spawn(groups.clone().run_renewal());
+        if context.stands_in.is_none() {
+            self.spawn(groups.clone().run_renewal());
+            self.spawn(upkeep.clone().run_maintenance());
+        }
         self.spawn(admin.clone().run_pool_level());
         self.spawn(hosts.clone().run_paths());
         self.spawn(upkeep.clone().run_leaders());
-        self.spawn(upkeep.clone().run_maintenance());
         self.spawn(upkeep.clone().run_planner());
         self.spawn(upkeep.clone().run_disk());
         if cluster.member().is_some() {
@@ -199,6 +213,11 @@ impl Node {
     /// The identity that this process presents to its peers.
     pub fn identity(&self) -> Identity {
         self.modules.links.identity()
+    }
+
+    /// Why the node's first pool did not open, if this shard only stands in for it.
+    pub fn stands_in(&self) -> Option<&StartNodeError> {
+        self.modules.context.stands_in.as_deref()
     }
 
     /// What opening the pool found.

@@ -207,6 +207,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::ResyncPage => {
             call.with_payload(|it| repair.answer_page(&frame, it).map_ok(encode_page)).await
         }
+        Tag::StatePart => call.try_answer(async |it| repair.answer_part(it)).await,
         Tag::Pin => {
             call.try_answer(async |it| repair.lend_pin(&group()?, frame.from, it).await).await
         }

@@ -29,6 +29,17 @@ pub fn owner(config: &NodeConfig) -> Option<NodeId> {
     }
 }
 
+/// The node that has a pool in any but the first place.
+pub fn further_owner(settings: &Settings) -> Option<NodeId> {
+    settings.shards[1..].iter().find_map(owner)
+}
+
+/// Whether the first disk is missing or unreadable, and not just new.
+pub(super) fn is_first_gone(settings: &Settings) -> bool {
+    let is_to_be_made = settings.new_pools[0].create.is_some() && !settings.first().pool.exists();
+    !is_to_be_made && matches!(wipe::look(&settings.first().pool), Err(_) | Ok(Holds::Remains))
+}
+
 /// The shards that have no pool of this cluster.
 pub(super) fn missing(settings: &Settings) -> Vec<usize> {
     (0..settings.shards.len()).filter(|&it| owner(&settings.shards[it]).is_none()).collect()

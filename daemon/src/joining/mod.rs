@@ -145,6 +145,9 @@ fn wait(
         return Ok(id);
     }
     check_order(settings)?;
+    if let Some(id) = disks::further_owner(settings).filter(|_| disks::is_first_gone(settings)) {
+        return Ok(id);
+    }
     // Before the cluster is asked, or it would list a node that never comes.
     let missing = disks::missing(settings);
     missing.iter().try_for_each(|&shard| disks::check_is_empty(settings, shard))?;

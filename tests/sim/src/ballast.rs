@@ -75,7 +75,9 @@ struct Inner {
     cluster: ClusterId,
     machines: RefCell<nodes::Machines>,
     running: RefCell<BTreeMap<(NodeId, ShardId), Node>>,
-    /// Shards other than 0 that have exited while their process keeps running.
+    /// The shards 0 that run without their pool. They are not among `running`.
+    stand_ins: RefCell<BTreeMap<NodeId, Node>>,
+    /// Shards that have lost their pool while their process keeps running.
     ended: RefCell<BTreeSet<(NodeId, ShardId)>>,
     /// Pools that were refused at a start for a damaged checkpoint or two damaged superblocks.
     unusable: RefCell<BTreeSet<(NodeId, ShardId)>>,
@@ -104,6 +106,7 @@ impl Ballast {
             cluster: ClusterId::from_random(id),
             machines: RefCell::new(nodes::Machines::new(sizes)),
             running: RefCell::default(),
+            stand_ins: RefCell::default(),
             ended: RefCell::default(),
             unusable: RefCell::default(),
             torn: RefCell::default(),

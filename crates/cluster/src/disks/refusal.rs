@@ -1,17 +1,18 @@
-//! Why a volume does not get the disks that it asks for.
+//! Why a volume does not get the disks that it asks for, or a disk is too small.
 
-use ballast_block::DiskClass;
+use ballast_block::show::show_size;
+use ballast_block::{DiskClass, PoolId};
 use thiserror::Error;
 
 use crate::error::RefusalCode;
 
-/// Why a volume was refused because of disks: the thing, the problem, the remedy.
+/// Why a command was refused because of disks: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum DiskRefusal {
     #[error(
-        "volume {volume:?} needs {wanted} of the nodes to have {} that are not retired, at the same \
-         place in their lists, and {found} do: see `ballastctl pool list`; add disks, ask for \
+        "volume {volume:?} needs {wanted} of the nodes to have {} that are not retired, and \
+         {found} do: see `ballastctl pool list`; add disks, ask for \
          others, or run `ballastctl pool retire --cancel`",
         in_words(*disks)
     )]
@@ -24,12 +25,18 @@ pub enum DiskRefusal {
         in_words(*source_has)
     )]
     NotTheSources { volume: String, asked: DiskClass, source_has: Option<DiskClass> },
+    #[error(
+        "pool {pool} is too small to be a node's first one, which also holds the cluster's state: \
+         it needs room for {} of volumes; enlarge its disk, or put a larger one first",
+        show_size(*least_bytes)
+    )]
+    TooSmallForState { pool: PoolId, least_bytes: u64 },
 }
 
 impl DiskRefusal {
     pub(crate) fn code(&self) -> RefusalCode {
         match self {
-            Self::TooFew { .. } => RefusalCode::FailedPrecondition,
+            Self::TooFew { .. } | Self::TooSmallForState { .. } => RefusalCode::FailedPrecondition,
             Self::Differs { .. } => RefusalCode::AlreadyExists,
             Self::NotTheSources { .. } => RefusalCode::InvalidArgument,
         }

@@ -137,6 +137,7 @@ impl Observation {
         let named = leader.map_or(&[][..], |(_, report)| &report.voters);
         let votes = |it: &Node| it.votes || named.contains(&it.cluster_member().0);
         let all = self.reports.get(&ShardId(0)).into_iter().flatten();
+        let all = all.filter(|(_, report)| !report.is_stand_in);
         let answering = all.filter(|(node, _)| self.state.node(**node).is_none_or(votes)).count();
         let members = if named.is_empty() { self.voters() } else { named.len() };
         (answering, members / 2 + 1)

@@ -74,6 +74,6 @@ impl Observation {
         let serves = |other: &&Pool| other.state != PoolState::Lost;
         let of_shard = self.state.pools_of(pool.node, pool.shard);
         let only = of_shard.filter(serves).count() == 1;
-        self.shard_report(pool.place()).filter(|_| only && serves(&pool))
+        self.shard_report(pool.place()).filter(|it| only && serves(&pool) && !it.is_stand_in)
     }
 }

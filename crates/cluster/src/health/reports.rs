@@ -284,6 +284,9 @@ pub struct NodeReportV1 {
     /// The disk is larger than its pool can grow.
     #[prost(bool, tag = "44")]
     pub pool_outgrown: bool,
+    /// Of shard 0: its pool does not open, and the figures are those of its stand-in.
+    #[prost(bool, tag = "45")]
+    pub is_stand_in: bool,
 }
 
 /// What a shard has seen over time. The planner has no memory of its own.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{NodeId, ReplicaId, ShardId};
 
 use super::{
     Duty, RosterCommand, RosterRefusal, is_leaving, is_removed, member_of, never_forms_without,
@@ -21,6 +21,7 @@ pub(crate) fn apply(state: &mut ClusterState, command: RosterCommand) -> Result<
         RosterCommand::Join { name, peer_address, has_pools_of, above } => {
             join(state, name, peer_address, has_pools_of, above)
         }
+        RosterCommand::StandIn(node) => stand_in(state, node),
         RosterCommand::Cordon { node, on: true } => set_duty(state, node, Duty::Cordoned),
         RosterCommand::Cordon { node, on: false } => set_duty(state, node, Duty::Serving),
         RosterCommand::Drain(node) => set_duty(state, node, Duty::Draining),
@@ -82,6 +83,19 @@ fn join(
         (record.member, record.replacing) = (Some(member), true);
     }
     record.last_granted = Some(member);
+    Ok(Outcome { reply: Reply::Joined { node, member }, changed: true })
+}
+
+fn stand_in(state: &mut ClusterState, node: NodeId) -> Result<Outcome, Refusal> {
+    let name = node_mut(state, node)?.name.clone();
+    if state.pools_on(node).all(|it| it.shard == ShardId(0) || it.state == PoolState::Lost) {
+        return Err(RosterRefusal::NoFurtherPool { name }.into());
+    }
+    let member = ReplicaId(state.next_replica);
+    state.next_replica += 1;
+    node_mut(state, node)?.stand_in = Some(member);
+    let first = state.pools.values_mut().filter(|it| it.place() == node.first_shard());
+    first.filter(|it| it.state == PoolState::Ok).for_each(|it| it.state = PoolState::Failed);
     Ok(Outcome { reply: Reply::Joined { node, member }, changed: true })
 }
 

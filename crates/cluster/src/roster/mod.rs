@@ -46,6 +46,9 @@ pub enum RosterCommand {
         /// A new node's id is above this one, which a configuration file may list.
         above: NodeId,
     },
+    /// Gives a node whose first pool does not open the id of a [`crate::Node::stand_in`], and marks
+    /// that pool as failed.
+    StandIn(NodeId),
     /// Cordons a node, or ends that. Either ends a drain.
     Cordon {
         /// The node.

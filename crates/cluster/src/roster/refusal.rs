@@ -23,6 +23,8 @@ pub enum RosterRefusal {
         node.0
     )]
     Removed { node: NodeId },
+    #[error("node {name} has no other pool that could serve without its first one")]
+    NoFurtherPool { name: String },
     #[error("node {name} is being removed: `ballastctl status` says what that waits for")]
     Leaving { name: String },
     #[error("node {name} can't be removed: no other node with a pool would stay; add one first")]

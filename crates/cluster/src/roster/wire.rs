@@ -8,7 +8,7 @@ use crate::codec::StateProblem;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct RosterRecord {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     kind: Option<Kind>,
 }
 
@@ -28,6 +28,8 @@ enum Kind {
     Drain(u32),
     #[prost(bool, tag = "7")]
     PausePlanner(bool),
+    #[prost(uint32, tag = "8")]
+    StandIn(u32),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -78,6 +80,7 @@ impl From<RosterCommand> for RosterRecord {
                 Kind::Voters(Nodes { nodes: nodes.iter().map(|node| node.0).collect() })
             }
             RosterCommand::Remove(node) => Kind::Remove(node.0),
+            RosterCommand::StandIn(node) => Kind::StandIn(node.0),
             RosterCommand::Drain(node) => Kind::Drain(node.0),
             RosterCommand::PausePlanner(on) => Kind::PausePlanner(on),
         };
@@ -98,6 +101,7 @@ impl TryFrom<RosterRecord> for RosterCommand {
             Kind::Leave(it) => Self::Leave { node: NodeId(it.node), dead: it.flag },
             Kind::Voters(it) => Self::Voters(it.nodes.into_iter().map(NodeId).collect()),
             Kind::Remove(node) => Self::Remove(NodeId(node)),
+            Kind::StandIn(node) => Self::StandIn(NodeId(node)),
             Kind::Drain(node) => Self::Drain(NodeId(node)),
             Kind::PausePlanner(on) => Self::PausePlanner(on),
         })

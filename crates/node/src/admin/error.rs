@@ -60,8 +60,9 @@ pub enum AdminError {
     /// The cluster can't hold more volumes or snapshots.
     #[error(
         "the cluster has {volumes} volumes and {snapshots} snapshots, and its state {bytes} bytes: \
-         from {limit} on it takes no more volumes, snapshots or leases of snapshots; delete some, or \
-         make a second cluster"
+         from {limit} on it takes no more volumes, snapshots or leases of snapshots; delete some, \
+         enlarge the smallest of the nodes' first pools (docs/reference/limits.md), or make a \
+         second cluster"
     )]
     StateFull {
         /// How many there are.

@@ -10,6 +10,7 @@ mod notices;
 mod replicas;
 mod rewrites;
 mod snapshots;
+mod state_room;
 mod verify;
 mod volumes;
 
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 use crate::cluster_group::{ClusterGroup, Members};
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
+use crate::error::StartNodeError;
 use crate::groups::{Cover, Groups, NodeReportV1, ReportAskV1};
 use crate::hosts::Hosts;
 use crate::peers::calls::refused;
@@ -79,7 +81,9 @@ pub struct Admin {
     begun: Instant,
     opened_in: Duration,
     is_new: bool,
+    stands_in: Option<Rc<StartNodeError>>,
     disk: Cell<DiskNow>,
+    state_room: state_room::StateRoom,
     watch: RefCell<Option<WatchV1>>,
     recovery: RecoveryReport,
     stopping: watch::Sender<bool>,
@@ -111,7 +115,9 @@ impl Admin {
             begun: context.begun,
             opened_in: context.opened_in,
             is_new: context.is_new,
+            stands_in: context.stands_in.clone(),
             disk: Cell::default(),
+            state_room: Default::default(),
             watch: RefCell::default(),
             recovery: context.recovery.clone(),
             stopping: context.stopping.clone(),
@@ -257,6 +263,9 @@ impl Admin {
             let (differing, unrepaired) = self.repair.scrubs().found(ReplicaId(replica.replica));
             let unserved = self.groups.unserved().count(GroupId(replica.group_id));
             (replica.differing, replica.unrepaired) = (differing, unrepaired.max(unserved));
+        }
+        if let Some(error) = &self.stands_in {
+            report.pool_failure = error.to_string();
         }
         report.watch = self.watch.borrow().clone();
         let disk = self.disk.get();

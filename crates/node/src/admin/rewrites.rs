@@ -15,7 +15,6 @@ use ballast_cluster::{
 
 use super::Admin;
 use super::error::AdminError;
-use super::volumes::check_state_size;
 use crate::groups::Cover;
 use crate::groups::rewrite_cost::{self, check_room_beside, running_beside};
 
@@ -79,7 +78,7 @@ impl Admin {
         // One that takes the place of another is the way out of a mixture, so nothing refuses it.
         if known.rewrites.rolling_back().is_none() {
             if !ask.discard {
-                check_state_size(&self.cluster_state())?;
+                self.state_room.check(&self.cluster_state())?;
             }
             self.check_room(&known, to.data_bytes, Some((to.id, ask.discard))).await?;
         }

@@ -16,7 +16,7 @@ use ballast_cluster::{
 
 use super::Admin;
 use super::error::AdminError;
-use super::volumes::{Placing, check_state_size};
+use super::volumes::Placing;
 
 /// Longest wait for a volume's group to delete a snapshot. Timing out is safe: the request
 /// stays in the cluster's state.
@@ -69,7 +69,7 @@ impl Admin {
         let volume = self.surely(|state| volume_to_cut(state, volume, name)).await?;
         let mut absent = Vec::new();
         if self.cluster_state().snapshot_by_name(name).is_none() {
-            check_state_size(&self.cluster_state())?;
+            self.state_room.check(&self.cluster_state())?;
             absent = self.before_snapshot(volume, ready_max / 2).await;
         }
         let command = Command::CreateSnapshot(CreateSnapshot {
@@ -147,7 +147,7 @@ impl Admin {
         self.need(Feature::Snapshots, "snapshots").await?;
         let known = self.find_snapshot_surely(name_or_id).await?;
         if known.lease(host).is_none() {
-            check_state_size(&self.cluster_state())?;
+            self.state_room.check(&self.cluster_state())?;
         }
         let (snapshot, at_ms) = (known.id, self.env.wall_ms());
         let leased = loop {
@@ -213,7 +213,7 @@ impl Admin {
         let source = self.surely(|state| source_to_clone(state, &source, &name)).await?;
         let mut absent = self.absent();
         if self.cluster_state().volume_by_name(&name).is_none() {
-            check_state_size(&self.cluster_state())?;
+            self.state_room.check(&self.cluster_state())?;
             if let Source::Volume(volume) = source {
                 absent.extend(self.before_snapshot(volume, ready_max / 2).await);
             }

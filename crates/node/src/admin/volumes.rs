@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{DiskClass, Feature, NodeId, NodeShard, VolumeId};
 use ballast_cluster::disks;
 use ballast_cluster::health::Role;
@@ -35,16 +34,6 @@ pub struct Placing {
     pub disks: Option<DiskClass>,
 }
 
-/// Refuses a new record once the cluster state is as large as members can transfer to each other. A
-/// request for an existing one is a retry, and must not be checked.
-pub(super) fn check_state_size(state: &ClusterState) -> Result<(), AdminError> {
-    // Events have a limit of their own, and take no room from volumes.
-    let limit = CLUSTER_STATE_BYTES_MAX + state.notices().length_at_most();
-    let Some(bytes) = state.length_from(limit) else { return Ok(()) };
-    let (volumes, snapshots) = (state.volumes().count(), state.snapshots().count());
-    Err(AdminError::StateFull { volumes, snapshots, bytes, limit })
-}
-
 impl Admin {
     /// Creates a volume and waits until it can be used.
     ///
@@ -74,7 +63,7 @@ impl Admin {
     ) -> Result<Volume, AdminError> {
         self.need_classes(disks).await?;
         if self.cluster_state().volume_by_name(name).is_none() {
-            check_state_size(&self.cluster_state())?;
+            self.state_room.check(&self.cluster_state())?;
         }
         let env = &self.env;
         let end = env.now().after(ready_max);

@@ -37,13 +37,35 @@ pub(crate) async fn answer(cluster: &ClusterGroup, links: &Links, inquiry: Inqui
         is_outdated: asker.is_some_and(|(it, _)| is_outdated(&cluster.state(), &it)),
         ..AnswerV1::default()
     };
-    if let Some(asked) = inquiry.join {
-        match join(cluster, asked).await {
-            Ok(ids) => (answer.node, answer.member) = ids,
-            Err(refusal) => answer.refusal = refusal,
-        }
+    let granted = match (inquiry.join, inquiry.stand_in) {
+        (Some(asked), _) => join(cluster, asked).await,
+        (None, Some(node)) => stand_in(cluster, links, NodeId(node)).await,
+        (None, None) => return answer,
+    };
+    match granted {
+        Ok(ids) => (answer.node, answer.member) = ids,
+        Err(refusal) => answer.refusal = refusal,
     }
     answer
+}
+
+async fn stand_in(
+    cluster: &ClusterGroup,
+    links: &Links,
+    node: NodeId,
+) -> Result<(u32, u64), String> {
+    if node == links.identity().node || links.peer(node.first_shard()).is_some() {
+        return Err(format!("{node} is still heard: does another machine have its name?"));
+    }
+    grant(cluster, RosterCommand::StandIn(node)).await
+}
+
+async fn grant(cluster: &ClusterGroup, command: RosterCommand) -> Result<(u32, u64), String> {
+    match cluster.propose(&Command::Roster(command)).await.map_err(|it| it.to_string())? {
+        Reply::Joined { node, member } => Ok((node.0, member.0)),
+        Reply::Refused(refusal) => Err(refusal.to_string()),
+        reply => unreachable!("a request for a member id was answered {reply:?}"),
+    }
 }
 
 async fn join(cluster: &ClusterGroup, asked: JoinV1) -> Result<(u32, u64), String> {
@@ -60,14 +82,9 @@ async fn join(cluster: &ClusterGroup, asked: JoinV1) -> Result<(u32, u64), Strin
         has_pools_of: asked.has_pools_of.map(NodeId),
         above: cluster.members().ids().max().unwrap_or_default(),
     };
-    match cluster.propose(&Command::Roster(command)).await.map_err(|it| it.to_string())? {
-        Reply::Joined { node, member } => {
-            tracing::info!(name = asked.name, address = asked.address, id = node.0, "a node joins");
-            Ok((node.0, member.0))
-        }
-        Reply::Refused(refusal) => Err(refusal.to_string()),
-        reply => unreachable!("a join was answered {reply:?}"),
-    }
+    let (id, member) = grant(cluster, command).await?;
+    tracing::info!(name = asked.name, address = asked.address, id, "a node joins");
+    Ok((id, member))
 }
 
 fn is_outdated(state: &ClusterState, asker: &Identity) -> bool {

@@ -75,6 +75,7 @@ impl Groups {
             watch: None,
             write_micros: None,
             pool_outgrown: false,
+            is_stand_in: self.links.identity().is_stand_in,
             leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
             not_accepted: self.not_accepted().unwrap_or_default(),
         }

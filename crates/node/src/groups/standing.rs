@@ -15,7 +15,7 @@ use ballast_cluster::{
 
 use super::{Groups, report};
 use crate::cluster_group::ClusterFoundingV1;
-use crate::peers::admission::superseded;
+use crate::peers::admission::{OUTLIVED, is_outlived, superseded};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a start that the cluster group refused is announced again.
@@ -33,6 +33,14 @@ pub(super) enum Standing {
 
 /// Registers this node, and this start of its pool, with the cluster.
 pub(super) async fn announce(groups: &Rc<Groups>) {
+    let own = groups.links.identity();
+    if own.is_stand_in {
+        // Its grant was its announcement.
+        if groups.cluster.state().node(own.node).is_some_and(|it| it.stand_in == own.member) {
+            groups.standing.replace(Standing::Accepted);
+        }
+        return;
+    }
     if !may_announce(groups).await {
         return;
     }
@@ -225,6 +233,8 @@ pub(crate) fn check_is_latest(groups: &Rc<Groups>) {
     };
     if groups.is_accepted() && known.as_ref().is_some_and(is_later) {
         groups.refuse(&superseded(own.pool));
+    } else if own.is_stand_in && is_outlived(&groups.cluster.state(), &own) {
+        groups.refuse(OUTLIVED);
     }
 }
 

@@ -124,6 +124,7 @@ fn is_hasty(groups: &Groups) -> bool {
 fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
     let member = |it: &Node| Some((roster::member_of(state, it.id)?.0, Member::on(it.id)));
     let mut wanted: BTreeMap<u64, Member> = state.nodes().filter_map(member).collect();
+    wanted.extend(state.nodes().filter_map(|it| Some((it.stand_in?.0, Member::on(it.id)))));
     let gone: BTreeSet<u64> = members.learner_ids().filter(|id| !wanted.contains_key(id)).collect();
     if !gone.is_empty() {
         return Some(Step::RemoveLearners(gone));

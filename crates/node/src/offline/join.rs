@@ -55,9 +55,23 @@ pub async fn join(
     config: &NodeConfig,
     has_pools_of: Option<NodeId>,
 ) -> Result<Grant, JoinError> {
-    let mut inquiry = InquiryV1::about(config.cluster);
+    let join = config.own().map(|own| JoinV1 {
+        name: own.name.clone(),
+        address: own.peer_address.to_string(),
+        has_pools_of: has_pools_of.map(|node| node.0),
+    });
+    ask(env, config, &config.join, InquiryV1 { join, ..InquiryV1::about(config.cluster) }).await
+}
+
+/// Puts `request` to the one of `places` that knows most.
+pub(super) async fn ask(
+    env: &Env,
+    config: &NodeConfig,
+    places: &[Address],
+    request: InquiryV1,
+) -> Result<Grant, JoinError> {
     let (mut nodes, mut failures, mut stranger) = (Vec::new(), Vec::new(), None);
-    for (address, answered) in inquiry.ask_all(env, &config.join).await {
+    for (address, answered) in InquiryV1::about(config.cluster).ask_all(env, places).await {
         match answered {
             Ok((peer, Some(it))) => {
                 nodes.push(((it.applied_term, it.applied_index), peer, address))
@@ -76,12 +90,7 @@ pub async fn join(
     if let Some((.., other)) = nodes.iter().find(|(_, peer, _)| peer.creation != best.creation) {
         return Err(JoinError::Refused(format!("{address} and {other}: {OTHER_CREATION}")));
     }
-    inquiry.join = config.own().map(|own| JoinV1 {
-        name: own.name.clone(),
-        address: own.peer_address.to_string(),
-        has_pools_of: has_pools_of.map(|node| node.0),
-    });
-    match inquiry.ask(env, address).await {
+    match request.ask(env, address).await {
         Ok((_, Some(it))) if it.node == 0 => Err(JoinError::Refused(it.refusal)),
         Ok((peer, Some(it))) => {
             let (node, member) = (NodeId(it.node), ReplicaId(it.member));

@@ -3,4 +3,5 @@
 pub mod format;
 pub mod join;
 pub mod recover;
+pub(crate) mod stand_in;
 pub mod trial;

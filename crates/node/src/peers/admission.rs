@@ -83,6 +83,9 @@ impl Admission {
             .into());
         }
         let known = known_pool(state, peer)?;
+        if peer.is_stand_in {
+            return Ok(());
+        }
         if let Some(pool) = known {
             if pool.state == PoolState::Lost {
                 let text = format!("pool {} is lost and never serves again; {REMEDY}", peer.pool);
@@ -175,6 +178,16 @@ fn prove_copy(admission: &Rc<Admission>, later: Identity, earlier: u64) {
     });
 }
 
+/// Why a stand-in must stop.
+pub(crate) const OUTLIVED: &str = "another process runs this node, with its first pool or in its \
+    place: find out which one is to stay, and restart it";
+
+/// Whether the cluster has gone on from this stand-in. A state that predates it can't tell.
+pub(crate) fn is_outlived(state: &ClusterState, stand_in: &Identity) -> bool {
+    let recorded = state.node(stand_in.node).and_then(|it| it.stand_in);
+    stand_in.member.is_none_or(|id| state.has_given_out(id) && recorded != Some(id))
+}
+
 /// The refusal sent to a process that a later start of its pool has superseded.
 pub(crate) fn superseded(pool: PoolId) -> String {
     format!(
@@ -186,6 +199,12 @@ pub(crate) fn superseded(pool: PoolId) -> String {
 /// The cluster's record of the peer's pool. Refuses an unexpected pool, because it would bring a
 /// member of the cluster group that has forgotten everything.
 pub(crate) fn known_pool(state: &ClusterState, peer: &Identity) -> Result<Option<Pool>, Refusal> {
+    if peer.is_stand_in {
+        return match is_outlived(state, peer) {
+            true => Err(Refusal::ForGood(OUTLIVED.to_owned())),
+            false => Ok(None),
+        };
+    }
     let of_shard = || state.pools_of(peer.node, peer.shard);
     if let Some(pool) = of_shard().find(|pool| pool.id == peer.pool) {
         return Ok(Some(*pool));

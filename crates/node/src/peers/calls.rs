@@ -125,6 +125,8 @@ pub enum Tag {
     RewriteCost = 35,
     /// Whether the receiver's maps have lost a block.
     HasLost = 36,
+    /// A part of an offered state that is too large for the offer.
+    StatePart = 37,
 }
 
 impl Tag {
@@ -163,6 +165,7 @@ impl Tag {
             Portal,
             RewriteCost,
             HasLost,
+            StatePart,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

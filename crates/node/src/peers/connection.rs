@@ -5,7 +5,7 @@
 //! caller. Entries come from `crates/node/src/peers/append_sender.rs`, forwarded reads and writes
 //! from `crates/node/src/hosts/client.rs`; both continue in `crates/node/src/peers/wire.rs`.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::identity::Identity;
 use super::wire::{Frame, Kind, OutQueue};
-use crate::limits::PEER_QUEUE_BYTES_MAX;
+use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUES_BYTES_MAX};
 
 /// A peer that can't be asked, or did not answer.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -61,6 +61,8 @@ enum Waiting {
 
 struct State {
     out: OutQueue,
+    /// The bytes in all queues of the shard.
+    queued: Rc<Cell<usize>>,
     writer: Option<Waker>,
     waiting: BTreeMap<u64, Waiting>,
     next_id: u64,
@@ -68,6 +70,28 @@ struct State {
     last_heard: Instant,
     /// The peer's shard and incarnation, once it is admitted.
     peer: Option<(NodeShard, u64)>,
+}
+
+impl State {
+    /// Changes the queue, and the shard's sum with it.
+    fn with_out<T>(&mut self, change: impl FnOnce(&mut OutQueue) -> T) -> T {
+        let before = self.out.bytes();
+        let result = change(&mut self.out);
+        self.queued.set(self.queued.get() + self.out.bytes() - before);
+        result
+    }
+
+    /// A connection with nothing queued always takes a frame, so slow peers starve no other.
+    fn has_room(&self, bytes: usize) -> bool {
+        self.out.bytes() + bytes <= PEER_QUEUE_BYTES_MAX
+            && (self.out.is_empty() || self.queued.get() + bytes <= PEER_QUEUES_BYTES_MAX)
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        self.with_out(OutQueue::clear);
+    }
 }
 
 /// Handle of a connection; clones share it.
@@ -79,10 +103,12 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A fresh connection; `now` counts as the first sign of life.
-    pub fn new(now: Instant) -> Self {
+    /// A fresh connection; `now` counts as the first sign of life. `queued` is the sum of the
+    /// shard's queues.
+    pub fn new(now: Instant, queued: &Rc<Cell<usize>>) -> Self {
         let state = State {
             out: OutQueue::default(),
+            queued: queued.clone(),
             writer: None,
             waiting: BTreeMap::new(),
             next_id: 1,
@@ -104,10 +130,10 @@ impl Connection {
             return Err(PeerError::ConnectionEnded);
         }
         let is_large = !frame.payload.is_empty();
-        if is_large && state.out.bytes() + frame.held_bytes() > PEER_QUEUE_BYTES_MAX {
+        if is_large && !state.has_room(frame.held_bytes()) {
             return Err(PeerError::QueueFull);
         }
-        state.out.push(frame);
+        state.with_out(|out| out.push(frame));
         if let Some(writer) = state.writer.take() {
             writer.wake();
         }
@@ -218,7 +244,7 @@ impl Connection {
         let waiting = {
             let mut state = self.state.borrow_mut();
             state.closed = true;
-            state.out.clear();
+            state.with_out(OutQueue::clear);
             if let Some(writer) = state.writer.take() {
                 writer.wake();
             }
@@ -259,7 +285,7 @@ impl Connection {
                     state.writer = Some(context.waker().clone());
                     return std::task::Poll::Pending;
                 }
-                match state.out.poll_write(writer, context) {
+                match state.with_out(|out| out.poll_write(writer, context)) {
                     std::task::Poll::Ready(Ok(())) => self.drained.notify_waiters(),
                     other => return other,
                 }
@@ -301,5 +327,28 @@ fn decode_failure(body: &[u8]) -> PeerError {
         Some((&FAILURE_REPLICA_NOT_HERE, _)) => PeerError::ReplicaNotHere,
         Some((_, text)) => PeerError::Refused(String::from_utf8_lossy(text).into_owned()),
         None => PeerError::Refused("no reason given".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn many_slow_peers_share_one_limit_and_leave_a_frame_to_each_other_one() {
+        let (queued, payload) = (Rc::default(), vec![Bytes::from(vec![0; 1 << 20])]);
+        let frame =
+            || Frame { payload: payload.clone(), ..Frame::plain(Kind::Call, 0, Bytes::new()) };
+        let all = Vec::from_iter((0..30).map(|_| Connection::new(Instant(0), &queued)));
+        let taken = all.iter().map(|it| (0..).take_while(|_| it.send(frame()).is_ok()).count());
+        let taken = Vec::from_iter(taken);
+        assert!(taken[0] > 20 && taken[29] == 1, "{taken:?}");
+        assert!(queued.get() <= PEER_QUEUES_BYTES_MAX + 30 * frame().held_bytes());
+        all[0].close();
+        assert_eq!(all[29].send(frame()), Ok(()));
+        drop(all);
+        assert_eq!(queued.get(), 0);
     }
 }

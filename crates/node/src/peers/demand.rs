@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, NodeShard};
+use ballast_block::{Feature, Level, NodeId, NodeShard};
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
 use ballast_env::spawn::OwnedTask;
@@ -50,9 +50,14 @@ impl Links {
         self.dialling.replace(Some(Dialling { links, own, handler, nodes }));
     }
 
+    /// The cluster's feature level, as far as it is known here.
+    pub(super) fn level(&self) -> Level {
+        self.dialling.borrow().as_ref().map_or(Level::FIRST, |it| it.handler.level())
+    }
+
     /// Whether shards of different numbers may link.
     pub(crate) fn has_any_pool(&self) -> bool {
-        self.dialling.borrow().as_ref().is_some_and(|it| it.handler.level().has(Feature::AnyPool))
+        self.level().has(Feature::AnyPool)
     }
 
     /// Has a link to `peer` made, or kept beyond the next sweep.
@@ -116,10 +121,11 @@ impl Links {
         Ok((connection, limit.saturating_sub(self.env.now().since(begun))))
     }
 
-    /// Whether that is this shard, or one that it has a link to. Counts as a need.
+    /// Whether that is this shard or one that it has a link to, and has its pool. Counts as a need.
     pub(crate) fn is_up(&self, peer: NodeShard) -> bool {
         self.need(peer);
-        peer == self.identity().place() || self.peer(peer).is_some()
+        let own = Some(self.identity()).filter(|it| it.place() == peer);
+        own.or_else(|| self.peer(peer)).is_some_and(|it| !it.is_stand_in)
     }
 
     /// Like [`Self::is_up`], and also true while a new link makes its first attempt.

@@ -164,7 +164,7 @@ impl Dialler {
             let stream = stream.map_err(|error| PeerError::Refused(error.to_string()))?;
             let (reader, writer) = tokio::io::split(stream);
             let mut reader = FrameReader::new(reader, self.links.buffers.clone());
-            let connection = Connection::new(env.now());
+            let connection = Connection::new(env.now(), &self.links.queued);
             let identity = Identity { level: self.handler.level(), ..self.links.identity() };
             let hello = identity.hello(&self.own, self.to.shard);
             connection.send(Frame::plain(Kind::Hello, self.lane as u64, hello))?;

@@ -28,6 +28,8 @@ pub struct Identity {
     pub marks: Marks,
     /// The pool's member of the cluster group. Only shard 0's has one.
     pub member: Option<ReplicaId>,
+    /// The pool lies in memory, and only stands in for the node's first one.
+    pub is_stand_in: bool,
     /// The highest feature level that its version supports.
     pub known: Level,
     /// The cluster's feature level, as the sender knew it during the handshake.
@@ -89,6 +91,8 @@ struct HelloV1 {
     /// The shard that is called, unless it has the caller's number.
     #[prost(uint32, optional, tag = "43")]
     to_shard: Option<u32>,
+    #[prost(bool, tag = "44")]
+    is_stand_in: bool,
 }
 
 impl Identity {
@@ -109,6 +113,7 @@ impl Identity {
             incarnation: 0,
             marks: Marks::default(),
             member: None,
+            is_stand_in: false,
             known: Level::NEWEST,
             level: Level::FIRST,
         }
@@ -145,6 +150,7 @@ impl Identity {
             address: String::new(),
             creation: self.creation,
             to_shard: None,
+            is_stand_in: self.is_stand_in,
         }
     }
 
@@ -169,6 +175,7 @@ impl Identity {
                 offered: hello.offered,
             },
             member: (hello.member != 0).then_some(ReplicaId(hello.member)),
+            is_stand_in: hello.is_stand_in,
             known: Level::from_number(hello.known),
             level: Level::from_number(hello.level),
         };

@@ -28,7 +28,7 @@ pub(super) async fn accept_one(
     from: String,
     handler: Rc<dyn Handler>,
 ) {
-    let connection = Connection::new(links.env.now());
+    let connection = Connection::new(links.env.now(), &links.queued);
     links.keep_accepted(&connection);
     let mut reader = FrameReader::new(stream, links.buffers.clone());
     let hello = tokio::select! {
@@ -98,7 +98,7 @@ pub(crate) async fn adopt_connection(
     handler: Rc<dyn Handler>,
 ) {
     let Ok((peer, _)) = Identity::decode(hello.clone()) else { return };
-    let connection = Connection::new(links.env.now());
+    let connection = Connection::new(links.env.now(), &links.queued);
     links.keep_accepted(&connection);
     serve(links, connection, stream, (peer, hello), from, handler).await;
 }

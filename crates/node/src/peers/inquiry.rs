@@ -45,6 +45,9 @@ pub struct InquiryV1 {
     /// The asker's own hello, to learn whether its pool is out of date.
     #[prost(bytes = "bytes", tag = "3")]
     pub hello: Bytes,
+    /// Asks for the member id of a stand-in for this node's first pool.
+    #[prost(uint32, optional, tag = "4")]
+    pub stand_in: Option<u32>,
 }
 
 /// See `ballast_cluster::roster::RosterCommand::Join`.
@@ -116,7 +119,8 @@ impl InquiryV1 {
             let strange = "what answers there is no node's `peer` port";
             understood.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, strange))
         };
-        let limit = if self.join.is_some() { JOIN_MAX } else { HANDSHAKE_MAX };
+        let limit =
+            if self.join.is_some() || self.stand_in.is_some() { JOIN_MAX } else { HANDSHAKE_MAX };
         timeout(env, limit, asked).await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
     }
 

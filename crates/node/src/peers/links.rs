@@ -114,6 +114,8 @@ pub struct Links {
     pub(super) env: Env,
     identity: Cell<Identity>,
     pub(super) buffers: BufferPool,
+    /// The bytes in the queues of all connections.
+    pub(super) queued: Rc<Cell<usize>>,
     /// The channels to the other shards of this node.
     pub(super) channels: Rc<ShardChannels>,
     pub(super) peers: RefCell<BTreeMap<NodeShard, Dialled>>,
@@ -143,6 +145,7 @@ impl Links {
             env,
             identity,
             buffers,
+            queued: Rc::default(),
             channels,
             peers,
             dialling: RefCell::default(),

@@ -21,5 +21,6 @@ pub mod raft_codec;
 pub(crate) mod raft_net;
 pub(crate) mod redirect;
 mod stalls;
+pub(crate) mod state_parts;
 pub(crate) mod transfers;
 pub mod wire;

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeShard, ReplicaId, ShardId};
+use ballast_block::{Feature, GroupId, NodeShard, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{Replica, SnapshotV1};
@@ -34,7 +34,7 @@ use super::connection::PeerError;
 use super::links::{Lane, Links};
 use super::transfers::{OfferV1, Transfers};
 use super::wire::{Frame, Kind};
-use super::{forgotten, raft_codec as codec};
+use super::{forgotten, raft_codec as codec, state_parts};
 
 /// Longest wait for the answer to a vote: a campaign is over by then.
 const VOTE_MAX: Duration = Duration::from_secs(1);
@@ -296,7 +296,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         cancel: impl Future<Output = ReplicationClosed> + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let GroupSnapshot::Own { pin, state, sequence } = snapshot.snapshot else {
+        let GroupSnapshot::Own { pin, mut state, sequence } = snapshot.snapshot else {
             let error = PeerError::Refused("only a group's own state can be offered".into());
             return Err(unreachable(&error).into());
         };
@@ -304,7 +304,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let (hidden, held_bytes) = (pin.hidden().encode(), pin.held_bytes());
         let transfer = self.transfers.begin(pin, self.to, self.env.now());
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
+        let is_large = state.len() > state_parts::part_bytes(&self.env)
+            && self.links.level().has(Feature::StateInParts);
+        let parts = is_large.then(|| transfer.keep_state(std::mem::take(&mut state)));
         let offer = OfferV1 {
+            parts,
             transfer: transfer.id,
             meta,
             state,

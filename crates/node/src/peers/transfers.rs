@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::stalls::{Stall, Stalls};
+use super::state_parts::PartsV1;
 
 /// Offers the sender's state.
 #[derive(Clone, PartialEq, Message)]
@@ -21,7 +22,7 @@ pub struct OfferV1 {
     /// Vote and snapshot description.
     #[prost(bytes = "bytes", tag = "2")]
     pub meta: Bytes,
-    /// The machine's state.
+    /// The machine's state, unless it comes in `parts`.
     #[prost(bytes = "bytes", tag = "3")]
     pub state: Bytes,
     /// The volume's write sequence.
@@ -39,18 +40,24 @@ pub struct OfferV1 {
     /// The terms of some committed entries, by index (hazard **forked-log**).
     #[prost(btree_map = "uint64, uint64", tag = "8")]
     pub terms: BTreeMap<u64, u64>,
+    /// Describes a state that the receiver must fetch.
+    #[prost(message, optional, tag = "9")]
+    pub parts: Option<PartsV1>,
 }
 
 /// Pins that are being pulled by peers, by transfer id.
 pub struct Transfers {
     pins: RefCell<BTreeMap<u64, Rc<Pin>>>,
+    /// The states of those that come in parts.
+    states: RefCell<BTreeMap<u64, Bytes>>,
     next: Cell<u64>,
     stalls: RefCell<Stalls>,
 }
 
 impl Default for Transfers {
     fn default() -> Self {
-        Self { pins: RefCell::default(), next: Cell::new(1), stalls: RefCell::default() }
+        let (pins, states, stalls) = Default::default();
+        Self { pins, states, next: Cell::new(1), stalls }
     }
 }
 
@@ -58,6 +65,11 @@ impl Transfers {
     /// The pin of a transfer that still runs.
     pub fn get(&self, transfer: u64) -> Option<Rc<Pin>> {
         self.pins.borrow().get(&transfer).cloned()
+    }
+
+    /// The state of a transfer that still runs, if it comes in parts.
+    pub(super) fn state(&self, transfer: u64) -> Option<Bytes> {
+        self.states.borrow().get(&transfer).cloned()
     }
 
     /// Drops pins that fill the pool, because host writes take priority over a resync. The peer
@@ -96,8 +108,18 @@ pub(super) struct RunningTransfer {
     pub(super) id: u64,
 }
 
+impl RunningTransfer {
+    /// Keeps the state for its receiver to fetch.
+    pub(super) fn keep_state(&self, state: Bytes) -> PartsV1 {
+        let parts = PartsV1::of(&state);
+        self.transfers.states.borrow_mut().insert(self.id, state);
+        parts
+    }
+}
+
 impl Drop for RunningTransfer {
     fn drop(&mut self) {
         self.transfers.pins.borrow_mut().remove(&self.id);
+        self.transfers.states.borrow_mut().remove(&self.id);
     }
 }

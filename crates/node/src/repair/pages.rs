@@ -18,6 +18,7 @@ use crate::groups::NoCopy;
 use crate::limits::RESYNC_PAGE_BYTES_MAX;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
+use crate::peers::state_parts::{self, PartAskV1, PartV1};
 use crate::peers::wire::Frame;
 
 /// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
@@ -52,6 +53,11 @@ impl Repair {
         counter::add(&self.resync_sent, bytes);
         progress::note(self, &pin, &Given { to: call.from, ask, bytes, next: page.next });
         Ok(page)
+    }
+
+    /// Returns one part of an offered state to a peer.
+    pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<PartV1, PeerError> {
+        state_parts::answer(&self.env, &self.transfers, ask)
     }
 
     /// On either side: waits if the page is of the first copy for a replica that joins. What hosts

@@ -30,9 +30,9 @@ use super::reach::Reach;
 use crate::counter;
 use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::raft_codec;
 use crate::peers::transfers::OfferV1;
 use crate::peers::wire::Frame;
+use crate::peers::{raft_codec, state_parts};
 
 /// Longest wait for a page: the leader reads it from disk.
 const PAGE_MAX: Duration = Duration::from_secs(30);
@@ -73,6 +73,7 @@ impl Repair {
         let bytes = Cell::new(0);
         let transfer = offer.transfer;
         let callee = Callee::replica(from, frame.group_id, frame.from).asked_by(frame.to);
+        let state = state_parts::state_of(&self.links, callee, &offer).await?;
         let source = Source { repair: self, callee };
         let pulling = Pulling {
             repair: self,
@@ -86,7 +87,7 @@ impl Repair {
         };
         let resync = pulling.complete(&replica).await?;
         let in_place = resync.is_in_place();
-        let state = GroupSnapshot::Incoming { resync, state: offer.state, sequence };
+        let state = GroupSnapshot::Incoming { resync, state, sequence };
         let index = meta.last_log_id;
         let snapshot = Snapshot { meta, snapshot: state };
         commit_if_held(&group, vote, index).await?;

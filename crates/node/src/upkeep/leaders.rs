@@ -72,7 +72,7 @@ impl Upkeep {
             (Returns::default(), BTreeMap::new(), BTreeMap::new());
         loop {
             self.env.sleep(ROUND).await;
-            if !self.may_act() {
+            if !self.may_act() || self.links.identity().is_stand_in {
                 continue;
             }
             for place in returns.note(self.env.now(), self.presences()) {
@@ -93,8 +93,7 @@ impl Upkeep {
     }
 
     fn may_lead(&self, place: NodeShard) -> bool {
-        let is_there = place == self.groups.place() || self.links.peer(place).is_some();
-        is_there && !stops::in_maintenance(&self.cluster.state(), place.node)
+        self.links.is_up(place) && !stops::in_maintenance(&self.cluster.state(), place.node)
     }
 
     fn should_lead(&self, place: NodeShard) -> bool {

@@ -70,13 +70,17 @@ impl Upkeep {
     fn check_members(&self, seen: &Observation) -> Result<(), NotInSync> {
         let (own, mut caught_up) = (self.links.identity(), self.readiness.caught_up.borrow_mut());
         // An older copy of the state may lack replicas.
-        if seen.state.pool(own.pool).is_none_or(|it| it.incarnation != own.incarnation) {
+        let is_known =
+            seen.state.pool(own.pool).is_some_and(|it| it.incarnation == own.incarnation);
+        if !is_known && !own.is_stand_in {
             return Err(NotInSync::Pool(self.shard));
         }
         let (now, before) = (self.env.now(), self.readiness.leaderless.take());
         let mut behind = Vec::new();
         for volume in seen.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
-            let is_here = |it: &&Replica| it.pool == own.pool;
+            let is_here = |it: &&Replica| {
+                it.pool == own.pool || own.is_stand_in && seen.state.place_of(it) == own.place()
+            };
             let Some(replica) = seen.counted(volume).find(is_here) else { continue };
             caught_up.extend(seen.is_good(replica).then_some(volume.group_id));
             let mut since = now;

@@ -49,7 +49,7 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
 fn progress(seen: &StatusReport, pool: &Pool, moves: &[Move]) -> String {
     match replicas_in_the_way(&seen.state, pool.node).any(|it| it.pool == pool.id) {
         true => seen.plan(moves.iter().filter(|it| it.concerns(&seen.state, pool))).to_string(),
-        false => "it is empty, and can be replaced".to_owned(),
+        false => "it is empty, and its disk can be taken out or replaced".to_owned(),
     }
 }
 

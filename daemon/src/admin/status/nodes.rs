@@ -32,7 +32,12 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
         };
         reasons.push(reason(severity, code, &object, message));
     }
-    for (shard, why) in &status_report.ended {
+    let state = &status_report.state;
+    let is_spare = |shard| {
+        let mut pools = state.pools_of(status_report.own, shard).peekable();
+        pools.peek().is_some() && pools.all(|pool| state.is_emptied(pool))
+    };
+    for (shard, why) in status_report.ended.iter().filter(|(shard, _)| !is_spare(**shard)) {
         let message = format!(
             "{shard} of this node has ended, its other shards go on: {why}. See to its disk and \
              restart the node, or abandon its pool: `ballastctl pool replace`"

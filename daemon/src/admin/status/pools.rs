@@ -73,6 +73,10 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
         let reason = reason(api::ClusterHealth::Degraded, code, &id, message);
         reasons.push(api::HealthReason { node: pool.node.0, ..reason });
     };
+    // Its disk may be pulled at any time.
+    if status_report.state.is_emptied(pool) {
+        return;
+    }
     match status_report.pool_state(pool) {
         PoolState::Lost
             if ballast_node::cluster::roster::is_leaving(&status_report.state, pool.node) => {}
@@ -90,6 +94,8 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
             return;
         }
         PoolState::Failed => {
+            let why = status_report.shard_report(pool.place()).filter(|it| it.is_stand_in);
+            let why = why.map(|it| format!(" ({})", it.pool_failure)).unwrap_or_default();
             let text = match status_report.is_silent(pool) && pool.state == PoolState::Ok {
                 true => format!(
                     "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
@@ -97,7 +103,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
                      status` there say which"
                 ),
                 false => format!(
-                    "pool {id} ({shard}) of {on} failed: check its disk and the node's log, then \
+                    "pool {id} ({shard}) of {on} failed{why}: check its disk and the node's log, then \
                      restart the node; if the disk is gone for good, abandon the pool: \
                      `ballastctl pool replace`"
                 ),

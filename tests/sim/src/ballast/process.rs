@@ -1,10 +1,13 @@
 //! A node's process, as `ballastd` runs it: formats its pools once, and starts its shards.
 
+use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ReplicaId, ShardId};
 use ballast_env::clock::Clock;
+use ballast_node::config::Scratch;
 use ballast_node::error::StartNodeError;
+use ballast_node::limits::STAND_IN_BYTES;
 use ballast_node::node::Node;
 use ballast_node::offline::format;
 use ballast_node::shards::{self, ShardWiring};
@@ -18,6 +21,9 @@ use crate::env::SimEnv;
 
 /// How long a node that can't start waits before it tries again, as its supervisor would.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
+/// Stands for the memory that a stand-in has its pool in.
+const SCRATCH: &str = "/scratch";
 
 /// Attempts to format an empty disk, a second apart: enough to outlast any disk fault.
 const FORMAT_TRIES: u32 = 30;
@@ -42,7 +48,14 @@ impl Ballast {
             }
         };
         env.world().note(format!("{id} started"));
-        self.0.running.borrow_mut().insert((id, ShardId(0)), node.clone());
+        if node.stands_in().is_some() {
+            // To the harness that shard is down, and the process needs a restart.
+            env.world().note(format!("{id} has a stand-in"));
+            self.0.ended.borrow_mut().insert((id, ShardId(0)));
+            self.0.stand_ins.borrow_mut().insert(id, node.clone());
+        } else {
+            self.0.running.borrow_mut().insert((id, ShardId(0)), node.clone());
+        }
         let mut failure = node.failure();
         let failed = failure.wait_for(Option::is_some).await.map(|failure| format!("{failure:?}"));
         env.world().note(format!("{id} ends: {failed:?}"));
@@ -52,26 +65,37 @@ impl Ballast {
 
     async fn start_shard(&self, env: &SimEnv, wiring: ShardWiring) -> Result<Node, StartNodeError> {
         let (id, shard) = (env.node(), wiring.shard());
-        let started = Node::start_at(env.as_env(), self.config(id, shard), wiring).await;
+        let mut config = self.config(id, shard);
+        if shard == ShardId(0) && self.0.sizes.shards > 1 {
+            env.world().disk(id).restore_file(Path::new(SCRATCH), None);
+            config.stand_in = Some(Scratch { path: SCRATCH.into(), create: Some(STAND_IN_BYTES) });
+        }
+        let started = Node::start_at(env.as_env(), config, wiring).await;
         let mut unusable = self.0.unusable.borrow_mut();
-        match &started {
-            Err(StartNodeError::OpenPool {
+        match started.as_ref().map_or_else(Some, Node::stands_in) {
+            Some(StartNodeError::OpenPool {
+                path,
                 problem:
                     OpenPoolError::Store(
                         OpenStoreError::CheckpointDamaged { .. }
                         | OpenStoreError::SuperblocksDamaged { .. },
                     ),
-                ..
-            }) => unusable.insert((id, shard)),
+            }) if path != SCRATCH => unusable.insert((id, shard)),
             _ => unusable.remove(&(id, shard)),
         };
         started
+    }
+
+    /// Shard 0 of the node on machine `id`, if it runs without its pool.
+    pub fn stand_in(&self, id: NodeId) -> Option<Node> {
+        self.0.stand_ins.borrow().get(&id).cloned()
     }
 
     /// Drops all handles to the dead process on `node`, before a new one starts there.
     pub fn drop_handles(&self, id: NodeId) {
         self.note_torn(id);
         self.0.running.borrow_mut().retain(|(node, _), _| *node != id);
+        self.0.stand_ins.borrow_mut().remove(&id);
         self.0.ended.borrow_mut().retain(|(node, _)| *node != id);
     }
 
