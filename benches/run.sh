@@ -6,6 +6,7 @@
 #   benches/run.sh --before FOLDER [...]     ratios to the ballastd in that folder instead
 #   benches/run.sh --counts [...]            system calls, allocations and waits per request
 #   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
+#   benches/run.sh --drain [...]             the hosts' 99th percentile in a drain
 #
 # `benches/run.sh --help` lists all options. Needs root for the peers' packages. Takes about
 # 9 works x 6 targets x 5 rounds x (seconds + 2), and some minutes more to set up: about
@@ -19,4 +20,5 @@ fi
 [[ " $* " != *" --before"* ]] || exec python3 benches/compare.py "$@"
 [[ " $* " != *" --counts "* ]] || exec python3 benches/counts.py "$@"
 [[ " $* " != *" --many"* ]] || exec python3 benches/volumes.py "$@"
+[[ " $* " != *" --drain "* ]] || exec python3 benches/drain.py "$@"
 exec python3 benches/bench.py "$@"

@@ -281,6 +281,8 @@ class Ours(Target):
     written in full first, so that no measured write pays for a new extent.
     """
 
+    node_count = 3
+
     def start(self):
         super().start()
         options = self.arguments
@@ -300,9 +302,9 @@ class Ours(Target):
         volumes = [word for name in self.volumes for word in ("--volume", f"{name}={mib}MiB")]
         pool_mib = options.size_mib * 10 // options.pools_per_node
         self.spawn("dev", [str(options.binaries / "ballastd"), "dev", "--data", str(self.data),
-                           "--nodes", "3", "--pools", str(options.pools_per_node),
+                           "--nodes", str(self.node_count), "--pools", str(options.pools_per_node),
                            "--pool-size", f"{pool_mib}MiB", *volumes])
-        wait_for("three nodes", 60, lambda: sum(bool(it["pid"]) for it in self.nodes()) == 3)
+        wait_for("all nodes", 60, lambda: len(self.pids()) == self.node_count)
         wait_for("the volumes", 60, self.served)
 
     def uris(self) -> list[str]:

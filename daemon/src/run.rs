@@ -44,6 +44,9 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
     if first.lists_nodes() && !first.pool.exists() && disks::further_owner(&settings).is_none() {
         return Err(DaemonError::PoolMissing(first.pool.clone()));
     }
+    if first.lists_nodes() {
+        joining::check_order(&settings)?;
+    }
     // Without its first pool the node ends, and says the same.
     for shard in (1..settings.shards.len()).filter(|_| disks::owner(settings.first()).is_some()) {
         if let Err(error) = disks::check_is_matched(&settings, shard) {
@@ -69,7 +72,7 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     for shard in &mut settings.shards {
         (shard.nbd_connections, shard.nvme_connections) = (shares.nbd, shares.nvme);
     }
-    let scratch = (settings.shards.len() > 1).then(process::scratch_file).transpose();
+    let scratch = disks::further_owner(&settings).map(|_| process::scratch_file()).transpose();
     let scratch = scratch.map_err(DaemonError::system("make a file in memory"))?;
     settings.shards[0].stand_in = scratch.as_ref().map(|(_, scratch)| scratch.clone());
     process::stay_out_of_reclaim(settings.lock_memory);

@@ -484,7 +484,8 @@ mod tests {
         for len in [0, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1, 10_000] {
             round_trip(EntryPayload::Normal(Command::control(vec![7; len].into())));
         }
-        let members = BTreeMap::from([(1001, Member::on(NodeId(1))), (1002, Member::default())]);
+        let away = Member::new(NodeId(2).first_shard(), ShardId(1));
+        let members = BTreeMap::from([(1001, Member::on(NodeId(1))), (1002, away)]);
         let configs = vec![BTreeSet::from([1001, 1002]), BTreeSet::from([1001])];
         round_trip(EntryPayload::Membership(Membership::new(configs, members).unwrap()));
     }

@@ -140,8 +140,8 @@ impl ClusterState {
 
     /// Applies a committed command, and raises the revision if anything changed. Applying a command
     /// twice in a row has the effect of applying it once. The second reply may be a refusal, if the
-    /// command names a lease revision that the first application raised. A repeated join or stand-in
-    /// uses up another member id.
+    /// command names a lease revision that the first application raised. A repeated join or
+    /// stand-in uses up another member id.
     pub fn apply(&mut self, command: Command) -> Reply {
         let before = self.counters();
         let outcome = match command {

@@ -386,6 +386,15 @@ fn roster_v11() {
 }
 
 #[test]
+fn stand_in_v11() {
+    let mut state = crate::common::cluster_of_shards(1, 2);
+    crate::common::snapshots::rise(&mut state, ballast_block::Level(6));
+    let command = Command::Roster(ballast_cluster::roster::RosterCommand::StandIn(NodeId(1)));
+    state.apply(command.clone());
+    compare_both(include_str!("golden/stand-in-v11.txt"), vec![command], state);
+}
+
+#[test]
 fn upkeep_v11() {
     use crate::stops::{end, grant, returned};
     let mut state = with_rewrites(3);

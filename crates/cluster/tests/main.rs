@@ -2,6 +2,7 @@
 //!
 //! They form one binary, because each further one would build and link the tested code again.
 
+mod any_pool;
 mod changes;
 mod clones;
 mod common;

@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_block::DiskClass::{Hdd, Ssd};
-use ballast_block::{Level, NodeId, NodeShard};
+use ballast_block::{Level, NodeId, NodeShard, ShardId};
 use ballast_cluster::changes::{Cause, Motive, Step};
 use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
 use ballast_cluster::planner::{Hold, Move, Patience, Turn, plan};
 use ballast_cluster::roster::RosterCommand;
-use ballast_cluster::{ClusterState, Command, NodeBooted, PoolState, Replica};
+use ballast_cluster::{ClusterState, Command, NodeBooted, PoolState, Replica, Reply};
 use proptest::prelude::*;
 
+use crate::any_pool::{id_of, start};
 use crate::changes::{begin, nodes, open, switch, to};
 use crate::common::snapshots::{form, rise, volume};
 use crate::common::{MIB, booted, cluster_of, create, ready_volume, report};
@@ -53,6 +54,12 @@ impl Model {
         }
     }
 
+    fn add_pool(&mut self, node: u32) {
+        let shard = self.state.pools_on(NodeId(node)).count() as u32;
+        let start = start(node, shard, id_of(node, shard), 1 << 30);
+        assert_eq!(self.state.apply(start), Reply::Done);
+    }
+
     fn answers(&self, node: NodeId) -> bool {
         !self.watch.silent_seconds.contains_key(&node.0.into())
     }
@@ -76,12 +83,10 @@ impl Model {
     }
 
     fn plan(&self) -> Vec<Move> {
-        let reports = self.state.nodes().filter(|it| self.answers(it.id)).map(|node| {
-            let replicas = self.state.replicas_on(node.id).map(|it| self.report(it)).collect();
-            (
-                node.id.first_shard(),
-                NodeReportV1 { replicas, watch: Some(self.watch.clone()), ..Default::default() },
-            )
+        let reports = self.state.pools().filter(|it| self.answers(it.node)).map(|pool| {
+            let own = self.state.replicas_on(pool.node).filter(|it| it.pool == pool.id);
+            let (replicas, watch) = (own.map(|it| self.report(it)).collect(), self.watch.clone());
+            (pool.place(), NodeReportV1 { replicas, watch: Some(watch), ..Default::default() })
         });
         let mut seen = Observation::new(NodeId(1), 0, self.state.clone());
         seen.add(reports.collect());
@@ -302,6 +307,16 @@ fn nothing_is_spread_or_balanced_to_a_slow_disk_or_another_class() {
     assert_eq!(model.plan()[0].to, Some(first(5)), "the next best place is taken");
 }
 
+#[test]
+fn a_new_disk_takes_its_share_from_the_other_disk_of_its_node() {
+    let mut model = Model::new("a a a", &[60; 8]);
+    model.add_pool(2);
+    let moves = model.settle();
+    assert_eq!(moves.len(), 4);
+    let new = NodeId(2).at(ShardId(1));
+    assert!(moves.iter().all(|it| (it.from, it.to) == (Some(first(2)), Some(new))), "{moves:?}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
@@ -314,8 +329,10 @@ proptest! {
         labels in "[abc][12]( [abc][12]){3,8}",
         sizes in prop::collection::vec(0..80_u64, 1..10),
         drained in prop::option::of(1..=4_u32),
+        more_pools in prop::collection::vec(1..=4_u32, 0..5),
     ) {
         let mut model = Model::new(&labels, &sizes);
+        more_pools.into_iter().for_each(|node| model.add_pool(node));
         drained.into_iter().for_each(|node| model.drain(node));
         let mut last = BTreeMap::new();
         for one in model.settle() {

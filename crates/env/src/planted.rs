@@ -92,6 +92,8 @@ pub enum PlantedBug {
     LeaderTrustsItsDisk,
     /// A follower counts as in sync if it lacks few entries, however old they are.
     NearIsInSync,
+    /// Balancing moves a replica although its new pool is then the fuller one.
+    BalanceOvershoots,
     /// The cluster group's only voter starts without asking whether the cluster has gone on.
     SoleVoterAsksNobody,
     /// A replica follows a leader that lacks what it has committed.

@@ -125,6 +125,11 @@ impl ShardChannels {
         self.all[&shard].is_open.store(true, Release);
     }
 
+    /// Whether the shard is still opening its pool.
+    pub(crate) fn is_starting(&self, shard: ShardId) -> bool {
+        self.all.get(&shard).is_some_and(|it| !it.is_open.load(Acquire) && !it.sender.is_closed())
+    }
+
     fn if_open(&self, shard: ShardId) -> Option<&ShardChannel> {
         self.all.get(&shard).filter(|channel| channel.is_open.load(Acquire))
     }
@@ -134,7 +139,7 @@ impl ShardChannels {
         self.all.keys().copied()
     }
 
-    /// The answer of a shard; `None` if it does not serve, or refuses. The caller sets the deadline.
+    /// A shard's answer; `None` if it does not serve, or refuses. The caller sets the deadline.
     pub(crate) async fn call(&self, to: ShardId, group_id: GroupId, body: Bytes) -> Option<Bytes> {
         let (reply, answer) = oneshot::channel();
         self.if_open(to)?.calls.send(SiblingCall { group_id, body, reply }).await.ok()?;

@@ -210,7 +210,7 @@ mod long {
         file.write_all_at(&[0; 1 << 20], 0).expect("writable");
         drop(file);
 
-        // The node rejoins, reports the failure, and serves the other shard's volumes.
+        // The node rejoins, reports the failure, and serves all volumes from its other shard.
         cluster.restart(2);
         wait::until_true("the shard's end is seen", 60, || {
             of_shard(&cluster, 2, "ballast_pool_failed", 1) == Some(1.0)
@@ -226,15 +226,10 @@ mod long {
             );
         }
         // The only writer is the load, on node 1.
-        let read = |shard| {
-            let reader = format!("{}@ro", uri(&cluster, 2, &volumes[&shard]));
-            output("qemu-io", &["-r", "-f", "raw", "-c", "read 64M 1M", &reader])
-        };
-        let served = read(0);
-        assert!(served.status.success(), "{}", String::from_utf8_lossy(&served.stderr));
-        let refused = read(1);
-        let text = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && text.contains("no pool for shard-1"), "{text}");
+        for volume in volumes.values() {
+            let reader = format!("{}@ro", uri(&cluster, 2, volume));
+            run("qemu-io", &["-r", "-f", "raw", "-c", "read 64M 1M", &reader]);
+        }
         progress(&mut loads);
         cluster.wait_in_sync(&volumes[&0]);
 
@@ -334,7 +329,9 @@ mod long {
         let status = || cluster.ballastctl(2, &["status"]);
         wait::until_true("the refusal shows", 30, || status().contains("shard-refused"));
         let said = status();
-        assert!(said.contains("pool replace") && !said.contains("pool-failed"), "{said}");
+        let mut failed = said.lines().filter(|line| line.contains("pool-failed"));
+        assert!(said.contains("pool replace"), "{said}");
+        assert!(failed.all(|line| line.contains("(shard-1) of node-2")), "{said}");
     }
 
     #[test]

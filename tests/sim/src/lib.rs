@@ -19,6 +19,7 @@ mod os_entropy;
 mod panics;
 pub mod plan;
 pub mod rng;
+pub mod scale;
 pub mod scene;
 mod sizes;
 pub mod trace;

@@ -64,6 +64,10 @@ type Script<'a> = Box<dyn FnOnce(Scene) -> LocalBoxFuture<'a, ()> + 'a>;
 
 /// Not generic, or the runtime would be compiled again for each of hundreds of scripts.
 fn play_boxed(seed: u64, sizes: Sizes, planted: Option<PlantedBug>, script: Script<'_>) {
+    if let Ok(filter) = std::env::var("BALLAST_SIM_LOG") {
+        // An earlier script of the process may have done this.
+        _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().try_init();
+    }
     run(seed, |world| async move {
         world.plant(planted);
         let scene = Scene::start(world, sizes).await;

@@ -2,6 +2,7 @@
 //!
 //! They share one binary, because each extra binary would build and link the tested code again.
 
+mod any_pool;
 mod asleep;
 mod away;
 mod claims;
@@ -43,10 +44,12 @@ mod retries;
 mod rewrites;
 mod rot;
 mod runs;
+mod scale;
 mod scrub;
 mod shards;
 mod snapshot_control;
 mod snapshots;
+mod stand_in;
 mod stops;
 mod tier;
 mod verify;

@@ -1,16 +1,18 @@
 //! Replicas move unasked: off drained and dead nodes, and over zones
 //! (docs/decisions/0029-planner.md).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::{NodeId, ReplicaId};
 use ballast_cluster::changes::Cause;
 use ballast_cluster::planner::Patience;
 use ballast_cluster::{Volume, roster};
+use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
-use ballast_sim::scene::{Scene, play};
+use ballast_sim::scene::{Scene, fails, play};
 
 use crate::away::purge_logs;
 use crate::moves::watched;
@@ -143,4 +145,28 @@ fn a_new_zone_gets_a_replica() {
         let new = scene.ballast.add_node(&scene.world, Some("east"));
         assert_eq!(until_it_moves(scene).await, new);
     });
+}
+
+/// Three pools are far fuller than the fourth, and a move would only swap them.
+async fn one_large_volume(scene: Scene) {
+    let host = scene.host();
+    host.attach(NodeId(1)).await;
+    write_blocks(&host, 0..4096).await;
+    let mut left = BTreeSet::new();
+    for _ in 0..120 {
+        scene.world.sleep_ms(500).await;
+        let (state, volume) = (state(&scene), first(&scene));
+        let node = |id: &ReplicaId| state.replica(*id).unwrap().node;
+        assert!(!volume.joining().iter().any(|it| left.contains(&node(it))), "it moves back");
+        left.extend(volume.leaving().iter().map(node));
+    }
+    assert_eq!(left, BTreeSet::new());
+}
+
+#[test]
+fn balancing_that_moves_back_is_found() {
+    let (pool_bytes, volume_blocks, move_rate) = (128 << 20, 4096, 100 << 20);
+    let sizes = Sizes { nodes: 4, pool_bytes, volume_blocks, move_rate, ..sizes(1) };
+    play(0, sizes, None, one_large_volume);
+    fails(sizes, PlantedBug::BalanceOvershoots, "it moves back", one_large_volume);
 }

@@ -75,7 +75,7 @@ async fn a_further_shard_fails(scene: Scene) {
     let second = scene.host();
     second.attach(N2).await;
     goes_on(&second, "the volume elsewhere").await;
-    assert!(!second.can_attach_reader(N1).await, "a node without the shard can't serve it");
+    assert!(!second.can_attach_reader(N1).await, "below level 6, it needs that shard");
     assert!(scene.serves(N1, FIRST) && ended());
     assert_eq!(scene.machine(N1).starts(), starts, "the process goes on");
     // Only a new process brings it back.

@@ -116,6 +116,8 @@ async fn one_has_no_majority(scene: Scene) {
     let stuck = volume_on(&scene, "stuck", [1, 2, 3]).await;
     volume_on(&scene, "well", [1, 4, 5]).await;
     [N2, N3].into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+    // Within its lease node 1 would propose the cut at once, and that entry might survive.
+    scene.world.sleep_ms(1_000).await;
     scene
         .ask(N1, |node| async move { node.admin().hear_all().await })
         .await

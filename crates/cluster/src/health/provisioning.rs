@@ -24,7 +24,7 @@ pub struct Overcommitted {
 pub struct Provisioning {
     /// The sizes of all volumes, once for each replica.
     pub provisioned: u64,
-    /// The total capacity of the pools that are not lost.
+    /// The total capacity of the pools that are not lost, or retired and empty.
     pub capacity: u64,
 }
 
@@ -33,7 +33,7 @@ impl Provisioning {
     pub fn of(state: &ClusterState) -> Self {
         let volumes = state.volumes().filter(|volume| volume.is_live());
         let provisioned = volumes.map(|it| times(it.size_bytes, it.replica_count_max()));
-        let pools = state.pools().filter(|pool| pool.state != PoolState::Lost);
+        let pools = state.pools().filter(|it| it.state != PoolState::Lost && !state.is_emptied(it));
         Self {
             provisioned: provisioned.fold(0, u64::saturating_add),
             capacity: pools.map(|pool| pool.space.capacity_bytes).fold(0, u64::saturating_add),

@@ -292,7 +292,7 @@ pub struct NodeReportV1 {
 /// What a shard has seen over time. The planner has no memory of its own.
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchV1 {
-    /// The shards that it keeps links to and does not hear, by [`ballast_block::NodeShard::number`],
+    /// The shards that it keeps links to and misses, by [`ballast_block::NodeShard::number`],
     /// and for how many seconds.
     #[prost(btree_map = "uint64, uint64", tag = "1")]
     pub silent_seconds: std::collections::BTreeMap<u64, u64>,

@@ -41,7 +41,7 @@ pub(super) fn spread(board: &mut Board<'_>) {
     }
 }
 
-pub(super) fn balance(board: &mut Board<'_>) {
+pub(super) fn balance(board: &mut Board<'_>, overshoots: bool) {
     let Some(patience) = board.patience.balance() else { return };
     let (state, hold) = (&board.seen.state, hold(board, patience));
     let emptiest = |board: &Board<'_>| board.open().filter_map(|it| board.fill(it, 0)).min();
@@ -55,7 +55,7 @@ pub(super) fn balance(board: &mut Board<'_>) {
         let is_better = |to: &Pool| {
             crowding(state, to.node, &others) <= crowding(state, from.node, &others)
                 && board.fill(from, 0) > board.fill(to.place(), 0).map(|it| it + GAP_MAX / 2)
-                && board.fill(from, -bytes) >= board.fill(to.place(), bytes)
+                && (overshoots || board.fill(from, -bytes) >= board.fill(to.place(), bytes))
         };
         if bytes > 0
             && board.fill(from, 0) > Some(least + GAP_MAX / 2)
@@ -82,7 +82,7 @@ fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
     }
     let mut trees = board.trees();
     trees.retain(|it| {
-        !it.is_wanted_there
+        (!it.is_wanted_there || board.others(it).contains(&it.place.node))
             && !it.has_diverged
             && !it.has_last_copy
             && board.fill(it.place, 0).is_some()

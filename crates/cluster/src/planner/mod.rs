@@ -130,6 +130,12 @@ pub enum Hold {
 
 /// The open changes, and then the planned ones, the most urgent first.
 pub fn plan(seen: &Observation, patience: Patience) -> Vec<Move> {
+    plan_planted(seen, patience, false)
+}
+
+/// [`plan`], where the simulator may have planted a bug: with `overshoots`, balancing may leave the
+/// new pool fuller than the old one.
+pub fn plan_planted(seen: &Observation, patience: Patience, overshoots: bool) -> Vec<Move> {
     if !seen.state.level().has(Feature::Upkeep) {
         return Vec::new();
     }
@@ -138,6 +144,6 @@ pub fn plan(seen: &Observation, patience: Patience) -> Vec<Move> {
     leaving::repairs(&mut board);
     leaving::drains(&mut board);
     balancing::spread(&mut board);
-    balancing::balance(&mut board);
+    balancing::balance(&mut board, overshoots);
     board.into_moves()
 }

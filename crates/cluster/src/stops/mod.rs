@@ -147,7 +147,8 @@ fn grant(
     }
     for id in nodes {
         let pools = state.pools_on(*id).filter(|it| it.state != PoolState::Lost);
-        let awaited = pools.map(|it| (it.shard, it.incarnation)).collect();
+        let awaited =
+            pools.filter(|it| !state.is_emptied(it)).map(|it| (it.shard, it.incarnation)).collect();
         let node = state.nodes.get_mut(id).expect("its domain was checked");
         node.maintenance = Some(Maintenance { until_ms, lasts_ms, awaited });
     }
@@ -165,17 +166,14 @@ pub(crate) fn outdate_checks(state: &mut ClusterState) {
 /// `None` if nothing has changed.
 fn note_return(state: &mut ClusterState, pool: PoolId, incarnation: u64) -> Option<()> {
     let pool = state.pools.get(&pool).filter(|it| it.incarnation == incarnation)?;
+    // A pool that has failed, is lost or was taken out may never report.
+    let working = state.pools_on(pool.node).filter(|it| it.state == PoolState::Ok);
+    let working =
+        BTreeSet::from_iter(working.filter(|it| !state.is_emptied(it)).map(|it| it.shard));
     let maintenance = &mut state.nodes.get_mut(&pool.node)?.maintenance;
     let awaited = &mut maintenance.as_mut()?.awaited;
     awaited.get(&pool.shard).filter(|&&granted| granted != incarnation)?;
-    // A pool that has failed or is lost may never report.
-    let works = |shard| {
-        state
-            .pools
-            .values()
-            .any(|it| (it.node, it.shard, it.state) == (pool.node, shard, PoolState::Ok))
-    };
-    awaited.retain(|&shard, _| shard != pool.shard && works(shard));
+    awaited.retain(|shard, _| *shard != pool.shard && working.contains(shard));
     maintenance.take_if(|it| it.awaited.is_empty());
     Some(())
 }

@@ -61,7 +61,7 @@ pub enum AdminError {
     #[error(
         "the cluster has {volumes} volumes and {snapshots} snapshots, and its state {bytes} bytes: \
          from {limit} on it takes no more volumes, snapshots or leases of snapshots; delete some, \
-         enlarge the smallest of the nodes' first pools (docs/reference/limits.md), or make a \
+         enlarge the smallest of the nodes' first pools (docs/reference/api.md), or make a \
          second cluster"
     )]
     StateFull {

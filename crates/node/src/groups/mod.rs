@@ -33,7 +33,7 @@ mod snapshot_bytes;
 mod snapshots;
 mod standing;
 mod successor;
-mod survey;
+pub(crate) mod survey;
 mod unserved;
 mod volume_groups;
 mod voters;

@@ -16,9 +16,9 @@ use ballast_raft_store::replica::Replica as Stored;
 use ballast_volume::group::Group;
 use prost::Message;
 
-use super::Groups;
 use super::leading::Leading;
 use super::{Cover, ReplicaReportV1};
+use super::{Groups, survey};
 use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::links::Lane;
@@ -173,7 +173,7 @@ struct Others {
 impl Others {
     async fn of(groups: &Groups, group_id: GroupId, replica: ReplicaId) -> Self {
         let cover = Cover::Group(group_id);
-        let reports = groups.all_reports(cover, groups.report(cover)).await;
+        let reports = survey::all_reports(groups, cover, groups.report(cover)).await;
         let members = reports.values().flat_map(|node| &node.replicas);
         let members: Vec<_> = members.filter(|it| it.group_id == group_id.0).collect();
         let leaders = members.iter().filter(|it| it.role() == Role::Leader);

@@ -162,6 +162,14 @@ impl Hosts {
         volume.shard == self.shard || self.cluster.state().level().has(Feature::AnyPool)
     }
 
+    /// The shard that a volume's new host must wait for. Served from here, its requests would be
+    /// forwarded for as long as it stays.
+    fn awaited_shard(&self, volume: &Volume) -> Option<ShardId> {
+        let shard = self.cluster.state().shard_for(self.config.node, volume);
+        let is_starting = shard != self.shard && self.channels.is_starting(shard);
+        (is_starting || !self.can_serve(volume)).then_some(shard)
+    }
+
     pub(crate) fn meters(&self) -> &Meters {
         &self.meters
     }

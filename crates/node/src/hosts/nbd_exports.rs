@@ -148,11 +148,9 @@ impl Exports<'_> {
 
     /// Refuses a volume of another shard: the connection could not be handed over.
     fn check_shard(&self, volume: &Volume) -> Result<(), OpenExportError> {
-        if self.hosts.can_serve(volume) {
-            return Ok(());
-        }
-        let error = self.hosts.channels.reserve(volume.shard).err();
-        let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
+        let Some(shard) = self.hosts.awaited_shard(volume) else { return Ok(()) };
+        let error = self.hosts.channels.reserve(shard).err();
+        let error = error.unwrap_or(HandOverError::ShardBusy(shard));
         Err(OpenExportError::NotServedHere { why: error.to_string() })
     }
 

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::checksum::crc32;
-use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{Feature, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
@@ -218,24 +218,26 @@ impl Facts {
 /// # Errors
 /// [`RecoverError`].
 pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<Plan, RecoverError> {
-    let mut pools = Vec::new();
-    for config in shards {
-        let path = config.pool.display().to_string();
-        let opened = SalvagedPool::open(env, &config.pool).await;
-        pools.push(opened.map_err(|problem| RecoverError::OpenPool { path, problem })?);
-    }
     let first = shards.first().expect("a node has a shard");
     let path = first.pool.display().to_string();
-    let of_cluster = pools[0].replicas().into_iter().find(|it| it.group_id() == GroupId::CLUSTER);
+    let first_pool = salvage(env, first).await?;
+    let of_cluster = first_pool.replicas().into_iter().find(|it| it.group_id() == GroupId::CLUSTER);
     let member = of_cluster.ok_or_else(|| RecoverError::NoClusterState(path.clone()))?;
     let state = cluster_state(first, &member)
         .await
         .map_err(|problem| RecoverError::ClusterStateDamaged { path: path.clone(), problem })?;
-    let own: BTreeSet<PoolId> = pools.iter().map(|pool| pool.info().pool).collect();
+    let mut pools = vec![(0, first_pool)];
+    for (shard, config) in shards.iter().enumerate().skip(1) {
+        match salvage(env, config).await {
+            Err(_) if is_spare(&state, first.node.at(ShardId(shard as u32)), lost) => {}
+            opened => pools.push((shard, opened?)),
+        }
+    }
+    let own: BTreeSet<PoolId> = pools.iter().map(|(_, pool)| pool.info().pool).collect();
     let facts = Facts { named: named(&state, first.node, &own, lost)?, state };
 
     let mut groups = vec![cluster_group(&facts, &member, (&path, lost)).await?];
-    for (shard, pool) in pools.iter().enumerate() {
+    for &(shard, ref pool) in &pools {
         for replica in pool.replicas() {
             groups.extend(volume_group(&facts, shard, &replica).await);
         }
@@ -266,6 +268,21 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
         members,
         has_roster,
     })
+}
+
+async fn salvage(env: &Env, config: &NodeConfig) -> Result<SalvagedPool, RecoverError> {
+    let (path, opened) = (config.pool.display().to_string(), SalvagedPool::open(env, &config.pool));
+    opened.await.map_err(|problem| RecoverError::OpenPool { path, problem })
+}
+
+/// Whether a recovery can do without the disk of that shard.
+fn is_spare(state: &ClusterState, NodeShard { node, shard }: NodeShard, lost: &[String]) -> bool {
+    let is_gone = |pool: &Pool| {
+        pool.state == PoolState::Lost
+            || state.is_emptied(pool)
+            || lost.contains(&pool.id.to_string())
+    };
+    state.pools_of(node, shard).next().is_some() && state.pools_of(node, shard).all(is_gone)
 }
 
 /// The cluster's state at the end of this copy of the log.

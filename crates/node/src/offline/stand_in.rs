@@ -17,6 +17,9 @@ use crate::context::ShardContext;
 use crate::error::StartNodeError;
 use crate::peers::inquiry::InquiryV1;
 
+/// Linux's EIO, ENXIO, ENODEV and ENOMEDIUM.
+const DISK_ERRORS: [i32; 4] = [5, 6, 19, 123];
+
 /// Opens the shard's pool, or else its stand-in. If the cluster grants none, the error is that of
 /// the pool.
 pub(crate) async fn open_or_stand_in(
@@ -57,10 +60,10 @@ fn is_of_the_disk(error: &StartNodeError) -> bool {
         return false;
     };
     match problem {
-        OpenStoreError::Io(error) => !matches!(
-            error.kind(),
-            ErrorKind::WouldBlock | ErrorKind::ResourceBusy | ErrorKind::PermissionDenied
-        ),
+        OpenStoreError::Io(error) => {
+            error.kind() == ErrorKind::NotFound
+                || error.raw_os_error().is_some_and(|it| DISK_ERRORS.contains(&it))
+        }
         OpenStoreError::NotAPool
         | OpenStoreError::SuperblocksDamaged { .. }
         | OpenStoreError::CheckpointDamaged { .. } => true,

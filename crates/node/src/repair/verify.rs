@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 
 use super::compare::{self, Difference, Member, Side, StretchAskV1};
 use super::{Repair, scrub};
-use crate::groups::Cover;
+use crate::groups::{Cover, survey};
 
 /// Target duration of a piece, so that the caller sees steady progress.
 const PIECE: Duration = Duration::from_secs(1);
@@ -208,7 +208,7 @@ async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap
     let mut members = compare::members(repair, group_id);
     members.sort_by_key(|(place, _)| *place != repair.groups.place());
     let cover = Cover::Group(group_id);
-    let reports = repair.groups.all_reports(cover, repair.groups.report(cover)).await;
+    let reports = survey::all_reports(&repair.groups, cover, repair.groups.report(cover)).await;
     let all = reports.values().flat_map(|node| &node.replicas);
     let all: Vec<_> = all.filter(|it| it.group_id == group_id.0).collect();
     let leaders = all.iter().filter(|it| it.role() == Role::Leader);

@@ -72,7 +72,11 @@ impl Upkeep {
             (Returns::default(), BTreeMap::new(), BTreeMap::new());
         loop {
             self.env.sleep(ROUND).await;
-            if !self.may_act() || self.links.identity().is_stand_in {
+            if !self.may_act() {
+                continue;
+            }
+            if self.links.identity().is_stand_in {
+                self.move_paths_away().await;
                 continue;
             }
             for place in returns.note(self.env.now(), self.presences()) {
@@ -200,10 +204,15 @@ impl Upkeep {
     async fn move_paths_away(&self) {
         let all = futures_util::stream::iter(self.hosts.volumes_written_by_nvme());
         let moved = all.for_each_concurrent(HAND_OVERS_MAX, async |id| {
-            let leader = self.groups.group(id).and_then(|group| group.leader_place());
-            if let Some(leader) =
-                leader.filter(|&it| it.node != self.config.node && self.may_lead(it))
-            {
+            let rests = stops::in_maintenance(&self.cluster.state(), self.config.node);
+            let places = match self.groups.group(id) {
+                Some(group) => Vec::from_iter(group.leader_place()),
+                // The leader is not known here, but it will follow the writer.
+                None if rests => self.groups.recorded_places(id),
+                None => Vec::new(),
+            };
+            let is_fit = |it: &NodeShard| it.node != self.config.node && self.may_lead(*it);
+            if let Some(leader) = places.into_iter().find(is_fit) {
                 self.hosts.move_paths(id, leader.node).await;
             }
         });

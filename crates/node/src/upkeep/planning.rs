@@ -11,6 +11,7 @@ use ballast_cluster::health::{WatchV1, handle};
 use ballast_cluster::planner::{self, Move, Turn};
 use ballast_cluster::roster::Duty;
 use ballast_cluster::{ClusterState, Pool, PoolState};
+use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;
 use super::events::Recorder;
@@ -45,7 +46,7 @@ impl Upkeep {
             if rounds_left > 0 && !(is_asked && rank == 0) {
                 continue;
             }
-            // The second node stands in, slowly, for a first that can't reach the cluster group.
+            // The second node takes over, slowly, from a first that can't reach the cluster group.
             let mut moves = match rank < 2 && self.may_have_work(&watch.seen) {
                 true => self.plan_and_propose(&mut recorder).await,
                 false => Vec::new(),
@@ -104,7 +105,8 @@ impl Upkeep {
 
     async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {
         let seen = self.admin.observe(Cover::All).await;
-        let moves = planner::plan(&seen, self.config.patience);
+        let overshoots = self.env.is_planted(PlantedBug::BalanceOvershoots);
+        let moves = planner::plan_planted(&seen, self.config.patience, overshoots);
         for one in &moves {
             let Turn::Due(command) = &one.turn else { continue };
             if let Err(error) = self.admin.decide(command.clone()).await {

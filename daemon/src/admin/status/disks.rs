@@ -47,9 +47,13 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
 }
 
 fn progress(seen: &StatusReport, pool: &Pool, moves: &[Move]) -> String {
-    match replicas_in_the_way(&seen.state, pool.node).any(|it| it.pool == pool.id) {
-        true => seen.plan(moves.iter().filter(|it| it.concerns(&seen.state, pool))).to_string(),
-        false => "it is empty, and its disk can be taken out or replaced".to_owned(),
+    if replicas_in_the_way(&seen.state, pool.node).any(|it| it.pool == pool.id) {
+        return seen.plan(moves.iter().filter(|it| it.concerns(&seen.state, pool))).to_string();
+    }
+    // A first pool also has the node's vote.
+    match seen.state.is_emptied(pool) {
+        true => "it is empty, and its disk can be taken out or replaced".to_owned(),
+        false => "it is empty, and can be replaced with `ballastctl pool replace`".to_owned(),
     }
 }
 

@@ -93,23 +93,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
             add("pool-lost", text);
             return;
         }
-        PoolState::Failed => {
-            let why = status_report.shard_report(pool.place()).filter(|it| it.is_stand_in);
-            let why = why.map(|it| format!(" ({})", it.pool_failure)).unwrap_or_default();
-            let text = match status_report.is_silent(pool) && pool.state == PoolState::Ok {
-                true => format!(
-                    "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
-                     opened, or was refused, or has failed; that node's log and `ballastctl \
-                     status` there say which"
-                ),
-                false => format!(
-                    "pool {id} ({shard}) of {on} failed{why}: check its disk and the node's log, then \
-                     restart the node; if the disk is gone for good, abandon the pool: \
-                     `ballastctl pool replace`"
-                ),
-            };
-            add("pool-failed", text);
-        }
+        PoolState::Failed => add("pool-failed", failed(status_report, pool)),
         _ => {}
     }
     let name = match status_report.state.pools_on(pool.node).all(|other| other.shard == shard) {
@@ -138,6 +122,24 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
     } else if free < pool.space.capacity_bytes / 100 * NEARLY_FULL_PERCENT {
         let (free, remedy) = (show_size(free), "delete or trim (USED in `ballastctl volume list`)");
         add("pool-nearly-full", format!("{name} has {free} left: {remedy}{held}"));
+    }
+}
+
+fn failed(status_report: &StatusReport, pool: &Pool) -> String {
+    let (id, on, shard) = (pool.id, status_report.name_of(pool.node), pool.shard);
+    let why = status_report.shard_report(pool.place()).filter(|it| it.is_stand_in);
+    let why = why.map(|it| format!(" ({})", it.pool_failure)).unwrap_or_default();
+    match status_report.is_silent(pool) && pool.state == PoolState::Ok {
+        true => format!(
+            "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
+             opened, or was refused, or has failed; that node's log and `ballastctl \
+             status` there say which"
+        ),
+        false => format!(
+            "pool {id} ({shard}) of {on} failed{why}: check its disk and the node's log, then \
+             restart the node; if the disk is gone for good, abandon the pool: \
+             `ballastctl pool replace`"
+        ),
     }
 }
 

@@ -29,6 +29,10 @@ struct Options {
     /// Run seeds for so many hours, from --first on.
     #[arg(long, conflicts_with = "seeds")]
     hours: Option<f64>,
+    /// Instead of seeds, fill that many nodes with 100 volumes each. Fails if idle nodes then take
+    /// more CPU time than with a fifth of the volumes, beyond half as much again.
+    #[arg(long, value_name = "NODES", conflicts_with_all = ["seed", "seeds", "hours"])]
+    scale: Option<u32>,
     /// First seed of --hours.
     #[arg(long, default_value_t = 0)]
     first: u64,
@@ -227,10 +231,22 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    match options.seed {
-        Some(seed) => one(seed, &options),
-        None => many(&options),
+    match (options.seed, options.scale) {
+        (Some(seed), _) => one(seed, &options),
+        (None, Some(nodes)) => scale(nodes),
+        (None, None) => many(&options),
     }
+}
+
+fn scale(nodes: u32) -> ExitCode {
+    let (begun, mut times) = (Instant::now(), Vec::new());
+    ballast_sim::scale::run(nodes, 100 * nodes as usize, |idle| {
+        println!("{nodes} nodes, after {:.0?}: {idle:?}", begun.elapsed());
+        times.push(idle.cpu.as_secs_f64());
+    });
+    let growth = times[1] / times[0];
+    println!("five times the volumes take {growth:.2} times the CPU time");
+    if growth <= 1.5 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn one(seed: u64, options: &Options) -> ExitCode {

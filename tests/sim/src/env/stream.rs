@@ -190,10 +190,8 @@ impl Connection {
         let link = world.net().link(from, to);
         let now = world.now_ms();
         let length = if let Piece::Data(bytes) = &piece { bytes.len() } else { 0 };
-        let delay = match from == to {
-            true => 0,
-            false => world.net().rng.between(link.delay_min_ms, link.delay_max_ms),
-        };
+        // Also within a machine: if no time passed, a shard could ask its sibling for ever.
+        let delay = world.net().rng.between(link.delay_min_ms, link.delay_max_ms);
         let mut pipe = self.pipes[end].borrow_mut();
         let carried = (length as u64).checked_div(link.bytes_per_ms).unwrap_or(0);
         let arrival = (now + delay).max(pipe.last_arrival_ms) + carried;

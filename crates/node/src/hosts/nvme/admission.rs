@@ -72,7 +72,7 @@ fn target(hosts: &Hosts, subsystem: Subsystem, host: &str) -> Result<Target, Con
     if *hosts.stopping.borrow() {
         return Err(ConnectError::NotNow("this node stops"));
     }
-    if !hosts.can_serve(volume) {
+    if hosts.awaited_shard(volume).is_some() {
         return Err(ConnectError::NotNow("the volume's pool does not serve on this node"));
     }
     if hosts.env.is_planted(PlantedBug::PathNeedsReplica)
