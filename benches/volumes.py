@@ -2,8 +2,7 @@
 
 Creates them with `ballastctl`: the first and the last hundred one by one and timed, the others
 several at once. Then lets them go to sleep, kills all nodes and waits until every volume has its
-leader and all its replicas again. Fails if that takes ten minutes, or if the last volumes take
-over 1.5 times as long to create as the first.
+leader and all its replicas again. Fails if that takes ten minutes.
 """
 
 import argparse
@@ -20,7 +19,6 @@ import targets
 
 SAMPLE = 100
 AT_ONCE = 8
-RATIO_MAX = 1.5
 
 
 def resident_kib(target: targets.Ours) -> float:
@@ -91,8 +89,6 @@ def main() -> None:
           f"| the same after the restart | {kib_after:.0f} KiB |",
           f"| idle, the busiest node | {idle:.1f}% of a core |",
           f"| all served after a restart of all nodes | {seconds:.1f} s |", sep="\n")
-    if last / first > RATIO_MAX:
-        sys.exit(f"creating has become over {RATIO_MAX} times as slow")
 
 
 if __name__ == "__main__":

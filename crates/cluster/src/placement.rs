@@ -112,39 +112,78 @@ fn suitable(
 /// replicas, and id.
 pub fn pick<K: Ord>(
     state: &ClusterState,
-    mut left: Vec<Rank>,
+    ranks: Vec<Rank>,
     wanted: usize,
-    mut pools: Vec<PoolId>,
+    pools: Vec<PoolId>,
     wish: impl Fn(&Rank) -> K,
 ) -> Vec<Rank> {
     // Older programs apply the same log, and ignore labels and partners.
     let spreads = state.level().has(Feature::Upkeep);
+    // Every node runs this in apply, so each pool is looked up only once.
+    let look_up = |rank: Rank| (wish(&rank), Closeness::default(), rank, Site::of(state, rank.3));
+    let (mut left, mut taken) = (Vec::from_iter(ranks.into_iter().map(look_up)), pools);
     let next = || {
-        let nodes = Vec::from_iter(pools.iter().map(|id| state.pools[id].node));
-        let spread = |&(.., node, pool): &Rank| {
-            (domains::crowding(state, node, &nodes), excess_partners(state, pool, &pools))
-        };
+        for id in taken.drain(..).filter(|_| spreads) {
+            let other = Site::of(state, id);
+            let partners = Vec::from_iter(state.replicas.partners_of(id));
+            left.iter_mut().for_each(|(_, close, _, site)| close.add(site, &other, &partners));
+        }
         // Among equal pools, a volume keeps to one shard number.
-        let key = |it @ &(free, replicas, node, pool): &Rank| {
-            let rank = (free, replicas, node, state.pools[&pool].shard, pool);
-            (wish(it), spreads.then(|| spread(it)), rank)
-        };
-        let best = left.iter().copied().min_by_key(key)?;
-        left.retain(|it| it.2 != best.2);
-        pools.push(best.3);
+        let keys = left.iter().map(|(wish, close, rank, site)| {
+            (wish, close, (rank.0, rank.1, rank.2, site.pool.shard), rank)
+        });
+        let best = *keys.min()?.3;
+        left.retain(|(_, _, rank, _)| rank.2 != best.2);
+        taken.push(best.3);
         Some(best)
     };
     std::iter::from_fn(next).take(wanted).collect()
 }
 
+/// What placement needs to know of a pool.
+struct Site<'a> {
+    pool: &'a Pool,
+    domain: [&'a str; 2],
+    has_enough_partners: bool,
+}
+
+impl<'a> Site<'a> {
+    fn of(state: &'a ClusterState, id: PoolId) -> Self {
+        let pool = &state.pools[&id];
+        let has_enough_partners = state.replicas.partners_of(id).len() >= POOL_PARTNERS_MAX;
+        Self { pool, domain: domains::of(&state.nodes[&pool.node]), has_enough_partners }
+    }
+}
+
+/// How a pool stands to the others of a volume. Less is better.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Closeness {
+    in_zone: usize,
+    in_rack: usize,
+    excess_partners: usize,
+}
+
+impl Closeness {
+    /// Counts `other`, which has these `partners`, for the pool of `site`.
+    fn add(&mut self, site: &Site<'_>, other: &Site<'_>, partners: &[PoolId]) {
+        self.in_zone += usize::from(site.domain[0] == other.domain[0]);
+        self.in_rack += usize::from(site.domain == other.domain);
+        let space = site.pool.space;
+        let has_room = space.used_bytes < space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX;
+        let is_partner = has_room && partners.contains(&site.pool.id);
+        let has_enough = site.has_enough_partners || other.has_enough_partners;
+        self.excess_partners += usize::from(has_enough && !is_partner);
+    }
+}
+
 /// How many of `others` would become partners of `pool` although one of the two has enough. A pool
 /// that is nearly full gains nothing by being a partner already.
 pub fn excess_partners(state: &ClusterState, pool: PoolId, others: &[PoolId]) -> usize {
-    let has_enough = |id| state.replicas.partners_of(id).len() >= POOL_PARTNERS_MAX;
-    let space = state.pools[&pool].space;
-    let has_room = space.used_bytes < space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX;
-    let is_partner = |id| has_room && state.replicas.partners_of(pool).any(|it| it == id);
-    others.iter().filter(|&&id| (has_enough(pool) || has_enough(id)) && !is_partner(id)).count()
+    let (site, mut closeness) = (Site::of(state, pool), Closeness::default());
+    for &id in others {
+        closeness.add(&site, &Site::of(state, id), &Vec::from_iter(state.replicas.partners_of(id)));
+    }
+    closeness.excess_partners
 }
 
 /// Chooses a pool for one more replica of a volume, by the same ranking. `None` if the volume has

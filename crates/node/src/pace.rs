@@ -27,6 +27,10 @@ const IDLE: Duration = Duration::from_secs(1);
 /// Longest wait of one page, however many moves were asked for: well within a call's time-out.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// A page has what the rate allows in this time, so a slow copy has small pages and not rare ones.
+const PAGE_TIME: Duration = Duration::from_millis(8);
+const PAGE_BYTES_MIN: usize = 64 << 10;
+
 /// One shard's budget for moves. Rates are bytes a second.
 pub(crate) struct Pace {
     rate_max: f64,
@@ -68,14 +72,23 @@ impl Pace {
         }
     }
 
-    /// Charges a page, and returns how long it must wait. A repair gets a quarter of the full rate
-    /// at least, because its volume lacks a replica.
-    pub(crate) fn charge(&self, now: Instant, bytes: u64, is_repair: bool) -> Duration {
-        let rate = match is_recent(self.last_command.get(), now) {
+    /// A repair gets a quarter of the full rate at least, because its volume lacks a replica.
+    fn rate_at(&self, now: Instant, is_repair: bool) -> f64 {
+        match is_recent(self.last_command.get(), now) {
             true if is_repair => self.rate.get().max(self.rate_max / 4.0),
             true => self.rate.get(),
             false => self.rate_max,
-        };
+        }
+    }
+
+    /// How large the next page should be at most. A command may have to wait for a whole one.
+    pub(crate) fn page_bytes(&self, now: Instant, is_repair: bool) -> usize {
+        ((self.rate_at(now, is_repair) * PAGE_TIME.as_secs_f64()) as usize).max(PAGE_BYTES_MIN)
+    }
+
+    /// Charges a page, and returns how long it must wait.
+    pub(crate) fn charge(&self, now: Instant, bytes: u64, is_repair: bool) -> Duration {
+        let rate = self.rate_at(now, is_repair);
         let cost = Duration::from_secs_f64(bytes as f64 / rate.max(self.rate_min()));
         let pay = |paid_at: &Cell<Option<Instant>>| {
             let wait = paid_at.get().map_or(Duration::ZERO, |at| at.since(now)).min(WAIT_MAX);
@@ -116,6 +129,14 @@ mod tests {
         let waits =
             [false, true, true, false].map(|it| pace.charge(Instant(0), 1 << 20, it).as_secs());
         assert_eq!(waits, [0, 0, 1, 3]);
+    }
+
+    #[test]
+    fn pages_are_small_while_hosts_hold_the_rate_down() {
+        let pace = Pace::new(200 << 20);
+        assert!(pace.page_bytes(Instant(0), false) > 1 << 20);
+        pace.note_command(Instant(0), Duration::from_micros(100));
+        assert_eq!(pace.page_bytes(Instant(0), false) >> 10, 65);
     }
 
     #[test]

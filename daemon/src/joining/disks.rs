@@ -34,12 +34,6 @@ pub fn further_owner(settings: &Settings) -> Option<NodeId> {
     settings.shards[1..].iter().find_map(owner)
 }
 
-/// Whether the first disk is missing or unreadable, and not just new.
-pub(super) fn is_first_gone(settings: &Settings) -> bool {
-    let is_to_be_made = settings.new_pools[0].create.is_some() && !settings.first().pool.exists();
-    !is_to_be_made && matches!(wipe::look(&settings.first().pool), Err(_) | Ok(Holds::Remains))
-}
-
 /// The shards that have no pool of this cluster.
 pub(super) fn missing(settings: &Settings) -> Vec<usize> {
     (0..settings.shards.len()).filter(|&it| owner(&settings.shards[it]).is_none()).collect()
@@ -82,8 +76,13 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
 
 /// Enlarges the pool files that are under their entries' `size`. One that can't be keeps serving.
 pub fn enlarge_files(settings: &Settings) {
-    for (config, new) in settings.shards.iter().zip(&settings.new_pools) {
-        let is_due = |&bytes: &u64| disk::size(&config.pool) < bytes && owner(config).is_some();
+    for ((shard, config), new) in (0..).map(ShardId).zip(&settings.shards).zip(&settings.new_pools)
+    {
+        // A file that was cut short must not get its length back, or it would open.
+        let is_due = |&bytes: &u64| {
+            disk::size(&config.pool) < bytes
+                && owner(config).is_some_and(|id| super::opens(config, id, shard))
+        };
         if let Some(Err(error)) = new.create.filter(is_due).map(|it| enlarge(&config.pool, it)) {
             tracing::warn!(path = ?config.pool, %error,
                 "the pool's file is not enlarged: free space in its directory, or lower `size`");

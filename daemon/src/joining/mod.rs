@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxShard;
+use ballast_node::config::NodeConfig;
 use ballast_node::error::StartNodeError;
-use ballast_node::offline::join::{self, Grant};
+use ballast_node::offline::join::{self, Grant, JoinError};
 use ballast_node::offline::trial::{Trial, try_start};
 use tokio::sync::{oneshot, watch};
 
@@ -145,37 +146,53 @@ fn wait(
         return Ok(id);
     }
     check_order(settings)?;
-    if let Some(id) = disks::further_owner(settings).filter(|_| disks::is_first_gone(settings)) {
-        return Ok(id);
-    }
+    // With further pools the node has its id, and serves them on a stand-in for the first.
+    let known = disks::further_owner(settings);
     // Before the cluster is asked, or it would list a node that never comes.
     let missing = disks::missing(settings);
-    missing.iter().try_for_each(|&shard| disks::check_is_empty(settings, shard))?;
+    if let Err(error) = missing.iter().try_for_each(|&it| disks::check_is_empty(settings, it)) {
+        let Some(id) = known else { return Err(error) };
+        tracing::warn!(%error, "no new first pool can be made");
+        return Ok(id);
+    }
     let by_itself = missing.iter().all(|&shard| settings.new_pools[shard].by_itself);
-    loop {
-        let why = match by_itself.then(|| ask(settings)) {
-            Some(Ok(grant)) => return disks::format_missing(settings, &grant).map(|()| grant.node),
-            Some(Err(error)) => error.to_string(),
-            None => AWAITS_COMMAND.to_owned(),
+    let id = loop {
+        let (why, may_stand_in) = match by_itself.then(|| ask(settings)) {
+            Some(Ok(grant)) => {
+                break disks::format_missing(settings, &grant).map(|()| grant.node)?;
+            }
+            Some(Err(error)) => {
+                (error.to_string(), matches!(error, DaemonError::Join(JoinError::Refused(_))))
+            }
+            None => (AWAITS_COMMAND.to_owned(), true),
         };
         let why = format!("this node has no pool, and waits to join: {why}");
-        if tell.send_replace(Err(why.clone())) != Err(why.clone()) {
+        if let Some(id) = known.filter(|_| may_stand_in) {
+            drop(tell.send_replace(Ok(id)));
+        } else if tell.borrow().is_err() && tell.send_replace(Err(why.clone())) != Err(why.clone())
+        {
             tracing::warn!("{why}");
         }
         // Whoever has stopped waiting may have asked another node since.
         if let Some(request) = asked.recv_timeout(PAUSE).ok().filter(|it| !it.is_closed()) {
             let _ = request.send(create(settings).map_err(|error| error.to_string()));
         }
-        if let Some(id) = disks::owner(settings.first()).filter(|&id| is_finished(settings, id)) {
-            return Ok(id);
+        // `ballastd format` may still be at it.
+        let is_finished = |&id: &NodeId| opens(settings.first(), id, ShardId(0));
+        if let Some(id) = disks::owner(settings.first()).filter(is_finished) {
+            break id;
         }
+    };
+    match tell.borrow().is_ok() {
+        true => Err(DaemonError::NodeEnded("the node has a first pool again: start it".into())),
+        false => Ok(id),
     }
 }
 
-/// Whether the first pool opens. `ballastd format` may still be at it.
-fn is_finished(settings: &Settings, id: NodeId) -> bool {
-    let config = settings.first().with_id(id);
-    let tried = LinuxShard::run(async |env| try_start(&env, &config, ShardId(0)).await);
+/// Whether a pool would open. Writes nothing.
+fn opens(config: &NodeConfig, id: NodeId, shard: ShardId) -> bool {
+    let config = &if config.lists_nodes() { config.clone() } else { config.with_id(id) };
+    let tried = LinuxShard::run(async |env| try_start(&env, config, shard).await);
     matches!(tried, Ok(Ok(Trial::Opens { .. })))
 }
 

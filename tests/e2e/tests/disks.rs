@@ -250,5 +250,13 @@ mod long {
             plain.io(1, "db", "read -P 7 0 1M");
         }
         assert!(plain.process(1).log().contains("the pool's file is not enlarged"));
+
+        plain.stop(1);
+        let pool = plain.scratch.file("host-1/pool");
+        run("truncate", &["-s", "58M", &pool]);
+        let file = shared_file(&plain).replace("256MiB", "512MiB");
+        start_with(&mut plain, 1, &file);
+        until_true("it refuses", 60, || plain.process(1).log().contains("of the disk is missing"));
+        assert_eq!(std::fs::metadata(pool).unwrap().len(), 58 << 20);
     }
 }

@@ -215,6 +215,39 @@ mod long {
     }
 
     #[test]
+    fn a_node_serves_its_second_disk_until_it_has_made_a_new_first_pool() {
+        let mut plain = created("first-disk", 3);
+        until_voters(&plain, 1, 3);
+        plain.stop(3);
+        let second = "[[disks]]\ndirectory = \"more\"\nsize = \"160MiB\"\nformat = true\n[listen]";
+        let (file, mut shell) = (shared_file(&plain).replace("[listen]", second), shell(&plain, 1));
+        shell.run("mkdir host-3/more");
+        shell.run(&format!("ballastd {}", line(&plain, 3, "format --shard 1", &file)));
+        start_with(&mut plain, 3, &file);
+        plain.wait_well(1, 4);
+        let pools = plain.json(1, "pool list --node host-3")["pools"].take();
+        let id = |shard: u32| {
+            let pool = pools.as_array().unwrap().iter().find(|it| it["shard"] == shard);
+            pool.unwrap()["id"].as_str().unwrap().to_owned()
+        };
+        plain.say(1, "volume create db --size 8MiB --replicas 1 --prefer host-1 --wait");
+        plain.say(1, &format!("volume move db --from host-1 --to-pool {} --wait", id(1)));
+        plain.io(1, "db", "write -P 7 0 1M");
+
+        plain.stop(3);
+        shell.run("rm host-3/pool");
+        start_with(&mut plain, 3, &file);
+        plain.wait_status(1, "can't open pool");
+        plain.io(3, "db", "read -P 7 0 1M");
+        plain.say(1, &format!("pool replace --node host-3 --pool {} --yes", id(0)));
+        until_true("it ends", 60, || plain.process(3).log().contains("has a first pool again"));
+        plain.kill(3);
+        start_with(&mut plain, 3, &file);
+        plain.wait_well(1, 4);
+        plain.io(3, "db", "read -P 7 0 1M");
+    }
+
+    #[test]
     fn a_pattern_finds_its_pool_under_any_name_and_beside_a_later_entry() {
         let mut plain = Plain::described("patterns-again", 0);
         let mut shell = shell(&plain, 1);

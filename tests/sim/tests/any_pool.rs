@@ -285,6 +285,32 @@ fn a_recovery_does_without_a_disk_that_was_retired_and_taken_out() {
 }
 
 #[test]
+fn two_replicas_that_a_recovery_leaves_on_one_node_are_parted() {
+    play(0, sizes(3), None, async |scene: Scene| {
+        with_data(&scene).await;
+        begin_swap(&scene, N3).await;
+        let is_joint = |shard| {
+            let member = scene.shard(N3, shard).volume_group(volume(&scene).group_id);
+            member.is_some_and(|it| {
+                it.group().replica().last_membership().get_joint_config().len() > 1
+            })
+        };
+        scene.until("it switches", || is_joint(FIRST) && is_joint(SECOND)).await;
+        scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+        let plan = scene.recover(N3, &[N1, N2]).await.expect("node 3 has all");
+        scene.start_node(N3);
+        let has_two = || scene.is_ready(N3) && shards_on(&scene, N3).len() == 2;
+        scene.until("both count", has_two).await;
+        [N1, N2].into_iter().for_each(|id| scene.give_new_disks(id, &plan));
+        scene.heal();
+        let is_spread = || scene.nodes().into_iter().all(|id| shards_on(&scene, id).len() == 1);
+        scene.until("each node has one", is_spread).await;
+        settle(&scene).await;
+        scene.end().await;
+    });
+}
+
+#[test]
 fn links_between_shards_end_with_the_last_volume_that_they_share() {
     play(0, sizes(3), None, async |scene: Scene| {
         let settled = async || {

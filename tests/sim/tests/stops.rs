@@ -13,7 +13,7 @@ use ballast_sim::ballast::{Act, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, fails, play};
 
-use crate::away::{purge_logs, slow_down};
+use crate::away::{purge_logs, replace_disk, slow_down};
 use crate::moves::watched;
 use crate::nvme_device::Device;
 use crate::snapshots::write_blocks;
@@ -59,6 +59,20 @@ pub async fn maintain(scene: &Scene, id: NodeId, seconds: u64) {
     ask(scene, id, seconds).await.unwrap();
     let is_idle = || seen(scene).leads_to_hand_over(&[id].into()) == 0 && may_stop(scene, id);
     scene.until_within(5_000, "its leaders move", is_idle).await;
+}
+
+#[test]
+fn a_maintenance_in_which_the_first_disk_is_replaced_ends_with_its_vote() {
+    holds(sizes(1), async |scene: Scene| {
+        let id = NodeId(3);
+        maintain(&scene, id, 3_600).await;
+        replace_disk(&scene, id).await;
+        scene.start_node(id);
+        scene.until("the maintenance ends", || !rests(&scene, id)).await;
+        scene.machine(NodeId(2)).crash(Crash::PowerLoss);
+        scene.ask(id, async |it: Node| it.admin().hear_all().await).await.expect("two vote");
+        scene.end().await;
+    });
 }
 
 async fn until_caught_up(scene: &Scene, id: NodeId) {

@@ -88,7 +88,7 @@ pub enum ChangeRefusal {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum Obstacle {
-    #[error("has a replica of it already")]
+    #[error("has a replica of it already (`--to-pool` moves one within its node)")]
     HasReplica,
     #[error("has yet to delete an earlier replica of it, which it does as soon as it runs")]
     StillRemoving,

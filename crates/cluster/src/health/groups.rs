@@ -1,5 +1,7 @@
 //! Which replicas count and are in sync, and what follows for their volume or the cluster group.
 
+use std::collections::BTreeSet;
+
 use ballast_block::{Feature, GroupId, NodeId, PoolId, ShardId};
 
 use super::{Observation, ReplicaReportV1, Role, StallV1, of_group};
@@ -113,8 +115,8 @@ impl Observation {
             return VolumeHealth::Unavailable;
         }
         let replicas = self.counted(volume);
-        let good = replicas.filter(|it| self.is_good(it));
-        match good.count() >= volume.replica_count as usize {
+        let good = BTreeSet::from_iter(replicas.filter(|it| self.is_good(it)).map(|it| it.node));
+        match good.len() >= volume.replica_count as usize {
             true => VolumeHealth::Ok,
             false => VolumeHealth::Degraded,
         }

@@ -137,6 +137,17 @@ impl Observation {
                 }
             }
         }
+        // A sleeping leader goes by its links, and may have missed an election among their ends.
+        let all = self.reports.values().flat_map(BTreeMap::values).flat_map(|it| &it.replicas);
+        for member in all.filter(|it| !it.diverged) {
+            let is_deposed = |it: &ReplicaReportV1| {
+                it.asleep && it.term < member.term && it.voters.contains(&member.replica)
+            };
+            let group_id = GroupId(member.group_id);
+            if leaders.get(&group_id).is_some_and(|&place| is_deposed(self.at(place))) {
+                leaders.remove(&group_id);
+            }
+        }
         leaders
     }
 }

@@ -28,10 +28,8 @@ pub(super) fn spread(board: &mut Board<'_>) {
     let racks = BTreeMap::from_iter(racks);
     for tree in free_trees(board, Motive::Spread) {
         let (from, others) = (tree.place.node, board.others(&tree));
-        // A recovery in the middle of a move within a node can leave both replicas there.
-        let shares_node = others.contains(&from);
         let now = crowding(state, from, &others);
-        let is_better = |to: NodeId| shares_node || crowding(state, to, &others) < now;
+        let is_better = |to: NodeId| crowding(state, to, &others) < now;
         if racks.values().any(|&to| is_better(to))
             && !board.has_move(tree.volume)
             && board.best_place(&tree, Motive::Spread).is_some_and(|to| is_better(to.node))
@@ -82,7 +80,7 @@ fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
     }
     let mut trees = board.trees();
     trees.retain(|it| {
-        (!it.is_wanted_there || board.others(it).contains(&it.place.node))
+        !it.is_wanted_there
             && !it.has_diverged
             && !it.has_last_copy
             && board.fill(it.place, 0).is_some()

@@ -44,9 +44,10 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     let is_silent = |it: &Replica| silence(board, volume, it) >= Some(board.patience.brief());
     let is_gone =
         |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it));
+    let is_sound = |it| board.seen.is_good(it) && !is_second_on_node(board, volume, it);
     match volume.change()?.motive {
         Motive::Asked => None,
-        Motive::Repair if stays(old) && board.seen.is_good(old) => Some(Cause::NotNeeded),
+        Motive::Repair if stays(old) && is_sound(old) => Some(Cause::NotNeeded),
         Motive::Drain if stays(old) => Some(Cause::NotNeeded),
         // A volume has one change at a time, and its repair comes first.
         Motive::Spread | Motive::Balance if board.seen.counted(volume).any(is_gone) => {
@@ -55,6 +56,11 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
         _ if !stays(new) => Some(Cause::NotNeeded),
         _ => is_silent(new).then_some(Cause::Silent),
     }
+}
+
+/// A recovery in the middle of a move within a node keeps both replicas there.
+fn is_second_on_node(board: &Board<'_>, volume: &Volume, replica: &Replica) -> bool {
+    board.seen.counted(volume).any(|it| it.node == replica.node && it.id < replica.id)
 }
 
 /// How long the volume's leader has not heard the shard of a replica that does not answer. The
@@ -96,6 +102,9 @@ pub(super) fn repairs(board: &mut Board<'_>) {
 /// `None` if the tree needs no repair.
 fn time_to_repair(board: &Board<'_>, tree: &Tree<'_>) -> Option<Duration> {
     let (state, node) = (&board.seen.state, tree.replica.node);
+    if is_second_on_node(board, tree.volume, tree.replica) {
+        return Some(Duration::ZERO);
+    }
     let patience = match (duty(state, tree.replica), state.pools[&tree.replica.pool].state) {
         (Duty::Leaving, _) => return Some(Duration::ZERO),
         _ if in_maintenance(state, node) => None,

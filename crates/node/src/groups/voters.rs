@@ -95,13 +95,15 @@ impl Voters {
             let behind_since = self.behind_since.get(&member);
             // Neither gains nor loses a vote, because it is about to stop and to return.
             let rests = record.is_some_and(|it| it.maintenance.is_some());
+            // But a new first pool takes over its node's vote, which the maintenance waits for.
+            let may_gain = !rests || record.is_some_and(|it| it.votes);
             Candidate {
                 member,
                 node,
                 zone: record.and_then(|it| it.labels.get(ZONE_LABEL)).map_or("", |zone| zone),
                 votes: members.voter_ids().any(|voter| voter == id),
                 leads: member == group.replica().id(),
-                is_caught_up: behind_since.is_none() && !rests || is_hasty(groups),
+                is_caught_up: behind_since.is_none() && may_gain || is_hasty(groups),
                 is_unfit: roster::member_of(state, node) != Some(member)
                     || behind_since.is_some_and(is_long) && !rests,
                 is_leaving: roster::is_leaving(state, node),

@@ -60,16 +60,18 @@ impl Repair {
         state_parts::answer(&self.env, &self.transfers, ask)
     }
 
-    /// On either side: waits if the page is of the first copy for a replica that joins. What hosts
-    /// have changed since is not paced, or the replica might never catch up.
+    /// `None` unless a page is of the first copy for a replica that joins. What hosts have changed
+    /// since is not paced, or the replica might never catch up.
+    fn is_paced_repair(&self, to: ReplicaId, since: Sequence) -> Option<bool> {
+        let state = self.cluster.state();
+        let change = state.volume_of_group(state.replica(to)?.group_id)?.change()?;
+        (change.add.contains(&to) && since == Sequence(0)).then(|| change.motive == Motive::Repair)
+    }
+
+    /// On either side: waits if the page is paced.
     pub(super) async fn pace_page(&self, to: ReplicaId, since: Sequence, bytes: u64) {
-        let motive = {
-            let state = self.cluster.state();
-            let change =
-                state.replica(to).and_then(|it| state.volume_of_group(it.group_id)?.change());
-            change.filter(|it| it.add.contains(&to) && since == Sequence(0)).map(|it| it.motive)
-        };
-        let wait = motive.map(|it| self.pace.charge(self.env.now(), bytes, it == Motive::Repair));
+        let wait =
+            self.is_paced_repair(to, since).map(|it| self.pace.charge(self.env.now(), bytes, it));
         if let Some(wait) = wait.filter(|it| !it.is_zero()) {
             self.env.sleep(wait).await;
         }
@@ -86,6 +88,9 @@ impl Repair {
         if ask.holes {
             return replica.diff_holes(pin, since, from, page_max).await;
         }
+        let paced = self.is_paced_repair(to, since);
+        let page_max =
+            paced.map_or(page_max, |it| self.pace.page_bytes(self.env.now(), it).min(page_max));
         let takes_damaged = ask.history && self.pool.level().has(Feature::History);
         let mut hopeless = Vec::new();
         for _ in 0..REPAIR_ROUNDS_MAX {

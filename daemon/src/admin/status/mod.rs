@@ -141,9 +141,10 @@ fn counts(status_report: &StatusReport) -> api::Counts {
     let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
     let missing = status_report.members.all().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
-    let working = || state.pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
+    let pools = || state.pools().filter(|pool| !disks::is_taken_out(status_report, pool));
+    let working = || pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
     let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
-    let known = state.pools().filter(|pool| pool.state != PoolState::Lost).count();
+    let known = pools().filter(|pool| pool.state != PoolState::Lost).count();
     api::Counts {
         nodes: count(state.nodes().count() + missing),
         nodes_up: count(up),

@@ -38,9 +38,13 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
         pools.peek().is_some() && pools.all(|pool| state.is_emptied(pool))
     };
     for (shard, why) in status_report.ended.iter().filter(|(shard, _)| !is_spare(**shard)) {
+        let remedy = match state.pools_of(status_report.own, *shard).next() {
+            Some(_) => "or abandon its pool: `ballastctl pool replace`".to_owned(),
+            None => format!("after `ballastd format --shard {}` if the disk is new", shard.0),
+        };
         let message = format!(
             "{shard} of this node has ended, its other shards go on: {why}. See to its disk and \
-             restart the node, or abandon its pool: `ballastctl pool replace`"
+             restart the node, {remedy}"
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
     }

@@ -1,8 +1,8 @@
 //! What is wrong with pools, and with their space.
 
 use ballast_api::v1 as api;
-use ballast_block::ShardId;
 use ballast_block::show::show_size;
+use ballast_block::{Feature, ShardId};
 use ballast_node::cluster::health::{Provisioning, Role};
 use ballast_node::cluster::{Pool, PoolState, Replica, ReplicaState};
 
@@ -35,6 +35,11 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
     }
     if gone.is_empty() && left.is_empty() {
         let volumes = serving.join(", ");
+        if status_report.state.level().has(Feature::Upkeep) {
+            return "its replicas are yet to be replaced: see `ballastctl plan`, and the volumes \
+                    that are changing"
+                .to_owned();
+        }
         return format!(
             "new replicas of {volumes} are made from feature level 2 on: `ballastctl cluster level --raise`"
         );

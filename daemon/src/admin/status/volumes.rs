@@ -1,5 +1,6 @@
 //! What is wrong with volumes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_api::v1 as api;
@@ -57,6 +58,11 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 
 /// Describes a volume's missing or lagging replicas and their progress.
 fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
+    let mut nodes = BTreeSet::new();
+    if let Some(second) = status_report.counted(volume).find(|it| !nodes.insert(it.node)) {
+        let (name, on) = (handle(volume), status_report.name_of(second.node));
+        return format!("volume {name} has two replicas on {on}: see `ballastctl plan`");
+    }
     let describe = |replica: &Replica| {
         let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
             _ if status_report.report(replica).is_some_and(|it| it.diverged) => "has diverged".to_owned(),
