@@ -317,6 +317,22 @@ fn a_new_disk_takes_its_share_from_the_other_disk_of_its_node() {
     assert!(moves.iter().all(|it| (it.from, it.to) == (Some(first(2)), Some(new))), "{moves:?}");
 }
 
+/// It has links to a majority, and has heard nothing of their election.
+#[test]
+fn a_sleeping_leader_does_not_count_once_a_voter_has_a_later_term() {
+    let model = Model::new("a a a", &[1]);
+    let group_id = volume(&model.state, 1).group_id;
+    for (terms, leads) in [([4, 4, 4], true), ([4, 4, 5], false)] {
+        let reports = model.state.replicas_of(group_id).zip(terms).map(|(it, term)| {
+            let replicas = vec![ReplicaReportV1 { term, asleep: true, ..model.report(it) }];
+            (it.node.first_shard(), NodeReportV1 { replicas, ..Default::default() })
+        });
+        let mut seen = Observation::new(NodeId(1), 0, model.state.clone());
+        seen.add(reports.collect());
+        assert_eq!(seen.leader(group_id).is_some(), leads);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,

@@ -127,6 +127,8 @@ fn nodes_with_1_2_and_8_disks_share_volumes_and_outlive_a_first_disk() {
     std::fs::rename(&first, &aside).unwrap();
     plain.start(2);
     plain.wait_status(1, "pool-2-0");
+    until_true("it is ready", 60, || plain.page(2, "/readyz").0 == 200);
+    plain.wait_status(2, "10 of 11 ok");
     (1..=3).for_each(|node| plain.io(node, "lone", "read -P 9 0 1M"));
     plain.io(2, "lone", "write -P 10 0 1M");
     for (pattern, name) in names.iter().enumerate() {

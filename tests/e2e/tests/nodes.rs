@@ -238,6 +238,8 @@ mod long {
         shell.run("rm host-3/pool");
         start_with(&mut plain, 3, &file);
         plain.wait_status(1, "can't open pool");
+        until_true("it is ready", 60, || plain.page(3, "/readyz").0 == 200);
+        plain.wait_status(3, "3 of 4 ok");
         plain.io(3, "db", "read -P 7 0 1M");
         plain.say(1, &format!("pool replace --node host-3 --pool {} --yes", id(0)));
         until_true("it ends", 60, || plain.process(3).log().contains("has a first pool again"));

@@ -74,6 +74,6 @@ mod long {
         load.finish().assert_ok();
         plain.say(4, "volume verify db");
         let refusal = shell.run_failing("ballastctl node drain host-2 --wait --timeout 2");
-        assert!(refusal.contains("add a node"), "{refusal}");
+        assert!(refusal.contains("add a disk or a node"), "{refusal}");
     }
 }

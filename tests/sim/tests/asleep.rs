@@ -231,21 +231,3 @@ async fn a_suspect_is_asked_to_sleep(scene: Scene) {
 fn a_suspect_keeps_its_group_awake() {
     play(0, Sizes::default(), None, a_suspect_is_asked_to_sleep);
 }
-
-/// It keeps links to a majority, and hears nothing of the election.
-#[test]
-fn a_sleeping_leader_that_was_deposed_is_not_called_in_sync() {
-    let sleep_after = std::time::Duration::from_secs(1);
-    let sizes = Sizes { nodes: 5, replicas: 5, sleep_after, ..Sizes::default() };
-    play(0, sizes, None, async |scene: Scene| {
-        let old = NodeId(1);
-        scene.move_leader(old).await;
-        scene.until("it sleeps", || scene.member(old).group().is_asleep()).await;
-        scene.set_cut(&[(1, 2), (2, 1), (1, 3), (3, 1)], true);
-        scene.until("another leads", || scene.leader().is_some_and(|it| it != old)).await;
-        let seen = scene.ballast.observation(&scene.world, old).expect("it runs");
-        assert!(scene.member(old).group().is_asleep());
-        assert!(!seen.in_sync(seen.state.replica(scene.replica(old)).unwrap()));
-        scene.end().await;
-    });
-}

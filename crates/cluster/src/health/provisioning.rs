@@ -102,10 +102,12 @@ pub fn check_replicas(
 }
 
 fn check(state: &ClusterState, percent: Option<u64>, more: u64) -> Result<(), Overcommitted> {
+    // The sum takes time for every volume.
+    let Some(percent) = percent else { return Ok(()) };
     let now = Provisioning::of(state);
     let then = Provisioning { provisioned: now.provisioned.saturating_add(more), ..now };
-    match percent.filter(|&percent| then.is_beyond(percent)) {
-        None => Ok(()),
-        Some(percent) => Err(Overcommitted { then, percent }),
+    match then.is_beyond(percent) {
+        false => Ok(()),
+        true => Err(Overcommitted { then, percent }),
     }
 }

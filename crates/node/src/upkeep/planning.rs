@@ -10,7 +10,7 @@ use ballast_cluster::changes::Motive;
 use ballast_cluster::health::{WatchV1, handle};
 use ballast_cluster::planner::{self, Move, Turn};
 use ballast_cluster::roster::Duty;
-use ballast_cluster::{ClusterState, Pool, PoolState};
+use ballast_cluster::{ClusterState, Pool, PoolState, Volume};
 use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;
@@ -100,7 +100,13 @@ impl Upkeep {
         let is_due = is_over(watch.settled_seconds, patience.balance())
             || state.pools().filter(is_going).any(|it| state.replica_count_of(it.id) > 0);
         let mut movable = state.volumes().filter(|it| it.replicas.len() < places);
-        movable.any(|it| is_due || it.change().is_some_and(|it| it.motive != Motive::Asked))
+        let shares_node = |volume: &Volume| {
+            let mut nodes = BTreeSet::new();
+            !state.replicas_of(volume.group_id).all(|it| nodes.insert(it.node))
+        };
+        let is_moved =
+            |volume: &Volume| volume.change().is_some_and(|it| it.motive != Motive::Asked);
+        movable.any(|it| is_due || is_moved(it) || shares_node(it))
     }
 
     async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {
