@@ -180,9 +180,9 @@ impl ClusterState {
         state.level = Level::from_number(record.level);
         state.next_group = record.next_group;
         state.next_replica = record.next_replica;
-        state.removed = record.removed.into_iter().map(NodeId).collect();
+        *state.removed = record.removed.into_iter().map(NodeId).collect();
         state.weakened_at = record.weakened_at;
-        state.notices = record.notices.unwrap_or_default().into();
+        *state.notices = record.notices.unwrap_or_default().into();
         state.is_planner_paused = record.is_planner_paused;
         for node in record.nodes {
             let node = Node::try_from(node)?;

@@ -8,6 +8,7 @@ use std::ops::Deref;
 use ballast_block::{GroupId, PoolId, ReplicaId};
 
 use crate::records::{Replica, ReplicaState};
+use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 
 /// It reads like a map. A replica counts until it is removed.
@@ -17,7 +18,7 @@ pub(crate) struct ReplicaTable {
     /// The pools of each group's replicas that count, sorted.
     groups: SharedMap<GroupId, Vec<PoolId>>,
     /// The pools that have a replica that counts.
-    loads: SharedMap<PoolId, Load>,
+    loads: SharedMap<PoolId, Shared<Load>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,7 +78,7 @@ impl ReplicaTable {
     fn count(&mut self, &Replica { group_id, pool, .. }: &Replica) {
         let mut pools = self.groups.get(&group_id).cloned().unwrap_or_default();
         if self.loads.get(&pool).is_none() {
-            self.loads.insert(pool, Load::default());
+            self.loads.insert(pool, Shared::default());
         }
         self.load(pool).replicas += 1;
         for (one, other) in pairs(pool, &pools) {

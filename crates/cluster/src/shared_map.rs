@@ -9,8 +9,9 @@ use std::fmt;
 use std::ops::Index;
 use std::sync::Arc;
 
-/// Entries above which a chunk is split.
-const CHUNK_ENTRIES_MAX: usize = 64;
+/// A chunk is split above this size, but has at least and at most these numbers of entries then.
+const CHUNK_BYTES_MAX: usize = 4096;
+const CHUNK_ENTRIES: (usize, usize) = (24, 64);
 
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
@@ -76,13 +77,23 @@ impl<K: Ord, V: PartialEq> SharedMap<K, V> {
     /// The values that `older` lacks, or has otherwise.
     pub(crate) fn changed_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = &'a V> {
         // Both lists are sorted, so one pass finds the shared chunks, and reads none of them.
-        let mut theirs = older.chunks.iter().peekable();
-        let mut is_shared = move |chunk: &Chunk<K, V>| {
-            while theirs.next_if(|it| !Arc::ptr_eq(it, chunk) && it[0].0 <= chunk[0].0).is_some() {}
-            theirs.next_if(|it| Arc::ptr_eq(it, chunk)).is_some()
-        };
-        let entries = self.chunks.iter().filter(move |it| !is_shared(it)).flat_map(|it| it.iter());
-        entries.filter(|(key, value)| older.get(key) != Some(value)).map(|(_, value)| value)
+        let (mut theirs, mut changed) = (&older.chunks[..], Vec::new());
+        let ours = if Arc::ptr_eq(&self.chunks, &older.chunks) { &[] } else { &self.chunks[..] };
+        for chunk in ours {
+            let is_before =
+                |it: &Chunk<K, V>| !Arc::ptr_eq(it, chunk) && it[it.len() - 1].0 < chunk[0].0;
+            theirs = &theirs[theirs.iter().take_while(|it| is_before(it)).count()..];
+            if theirs.first().is_some_and(|it| Arc::ptr_eq(it, chunk)) {
+                theirs = &theirs[1..];
+                continue;
+            }
+            let mut old = theirs.iter().flat_map(|it| it.iter()).peekable();
+            for entry in chunk.iter() {
+                while old.next_if(|it| it.0 < entry.0).is_some() {}
+                changed.extend((old.peek() != Some(&entry)).then_some(&entry.1));
+            }
+        }
+        changed.into_iter()
     }
 }
 
@@ -113,8 +124,9 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
             Err(place) => chunk.insert(place, (key, value)),
         }
         self.len += 1;
-        if chunk.len() > CHUNK_ENTRIES_MAX {
-            let upper = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
+        let most = (CHUNK_BYTES_MAX / size_of::<(K, V)>()).clamp(CHUNK_ENTRIES.0, CHUNK_ENTRIES.1);
+        if chunk.len() > most {
+            let upper = chunk.split_off(most / 2);
             chunks.insert(at + 1, Arc::new(upper));
         }
         None
@@ -170,7 +182,11 @@ mod tests {
             steps in prop::collection::vec((0..400_u16, any::<Option<u8>>()), 1..900),
         ) {
             let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
-            for (key, value) in steps {
+            let (mut early, half) = (map.clone(), steps.len() / 2);
+            for (step, (key, value)) in steps.into_iter().enumerate() {
+                if step == half {
+                    early = map.clone();
+                }
                 let (copy, before) = (map.clone(), entries(&map));
                 match value {
                     Some(value) => prop_assert_eq!(map.insert(key, value), model.insert(key, value)),
@@ -181,6 +197,8 @@ mod tests {
                 prop_assert!(map.changed_since(&copy).copied().eq(changed));
                 prop_assert_eq!((map.len(), map.get(&key)), (model.len(), model.get(&key)));
             }
+            let changed = model.iter().filter(|(key, it)| early.get(*key) != Some(*it));
+            prop_assert!(map.changed_since(&early).eq(changed.map(|(_, value)| value)));
             prop_assert!(entries(&map).into_iter().eq(model));
         }
     }

@@ -13,6 +13,7 @@ use crate::leases::are_sound;
 use crate::notices::Notices;
 use crate::records::{Node, Pool, PoolState, Replica, Volume};
 use crate::replica_table::ReplicaTable;
+use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
 use crate::{changes, disks, roster, stops};
@@ -33,14 +34,14 @@ pub struct ClusterState {
     pub(crate) level: Level,
     pub(crate) next_group: u64,
     pub(crate) next_replica: u64,
-    pub(crate) nodes: BTreeMap<NodeId, Node>,
+    pub(crate) nodes: Shared<BTreeMap<NodeId, Node>>,
     /// The ids of the nodes that were removed. None is ever used again.
-    pub(crate) removed: BTreeSet<NodeId>,
+    pub(crate) removed: Shared<BTreeSet<NodeId>>,
     /// The revision at which maintenance was last granted, or a pool lost.
     pub(crate) weakened_at: u64,
-    pub(crate) notices: Notices,
+    pub(crate) notices: Shared<Notices>,
     pub(crate) is_planner_paused: bool,
-    pub(crate) pools: BTreeMap<PoolId, Pool>,
+    pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: ReplicaTable,
     /// Derived from `volumes`: the names in use.
@@ -123,12 +124,12 @@ impl ClusterState {
             level: Level::FIRST,
             next_group: FIRST_GROUP,
             next_replica: FIRST_REPLICA,
-            nodes: BTreeMap::new(),
-            removed: BTreeSet::new(),
+            nodes: Shared::default(),
+            removed: Shared::default(),
             weakened_at: 0,
-            notices: Notices::default(),
+            notices: Shared::default(),
             is_planner_paused: false,
-            pools: BTreeMap::new(),
+            pools: Shared::default(),
             volumes: SharedMap::default(),
             replicas: ReplicaTable::default(),
             names: SharedMap::default(),
@@ -236,6 +237,12 @@ impl ClusterState {
         volumes.chain(self.replicas.changed_since(&older.replicas).map(|it| it.group_id)).collect()
     }
 
+    /// Whether `other` has the same level, nodes and pools. Quick if it is a copy with those.
+    pub fn has_machines_of(&self, other: &Self) -> bool {
+        (self.level, &self.nodes, &self.removed, &self.pools)
+            == (other.level, &other.nodes, &other.removed, &other.pools)
+    }
+
     /// Its events, and the muted reasons of its status.
     pub fn notices(&self) -> &Notices {
         &self.notices
@@ -310,6 +317,11 @@ impl ClusterState {
     /// All replicas, by id, also those being removed (tombstones).
     pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.values()
+    }
+
+    /// How many [`Self::replicas`] there are.
+    pub fn replica_count(&self) -> usize {
+        self.replicas.len()
     }
 
     /// One replica.
