@@ -35,8 +35,9 @@ const PAGE_BYTES_MIN: usize = 64 << 10;
 pub(crate) struct Pace {
     rate_max: f64,
     rate: Cell<f64>,
-    /// The hosts' 99th percentile in seconds, without moves or with the slowest.
-    usual: Cell<Option<f64>>,
+    /// The hosts' 99th percentile in seconds, without moves or with the slowest: of writes, and of
+    /// reads. Among writes, a read that takes three times as long would not stand out.
+    usual: [Cell<Option<f64>>; 2],
     last_command: Cell<Option<Instant>>,
     /// When all that was copied so far is paid for.
     paid_at: Cell<Option<Instant>>,
@@ -56,11 +57,12 @@ impl Pace {
     }
 
     /// Notes a host's command that has just ended.
-    pub(crate) fn note_command(&self, now: Instant, took: Duration) {
+    pub(crate) fn note_command(&self, now: Instant, took: Duration, is_read: bool) {
         self.last_command.set(Some(now));
         // An estimate of zero could never grow.
         let took = took.max(Duration::from_micros(1)).as_secs_f64();
-        let (usual, least) = (self.usual.get().unwrap_or(took), self.rate_min());
+        let known = &self.usual[usize::from(is_read)];
+        let (usual, least) = (known.get().unwrap_or(took), self.rate_min());
         let step = |(above, below), limit| if took > limit { above } else { below };
         let rate = match is_recent(self.paid_at.get(), now) {
             true => self.rate.get() * step(RATE_STEPS, usual * SLOW),
@@ -68,7 +70,7 @@ impl Pace {
         };
         self.rate.set(rate.clamp(least / DEBT_MAX, self.rate_max));
         if rate <= least {
-            self.usual.set(Some(usual * step(PERCENTILE_STEPS, usual)));
+            known.set(Some(usual * step(PERCENTILE_STEPS, usual)));
         }
     }
 
@@ -117,7 +119,7 @@ mod tests {
                 next = now.after(pace.charge(now, 1 << 20, is_repair));
                 (pages, hit) = (pages + 1, victims);
             }
-            pace.note_command(now, Duration::from_micros(if hit > 0 { 900 } else { 100 }));
+            pace.note_command(now, Duration::from_micros(if hit > 0 { 900 } else { 100 }), false);
             hit = hit.saturating_sub(1);
         }
         pages / 60
@@ -135,8 +137,21 @@ mod tests {
     fn pages_are_small_while_hosts_hold_the_rate_down() {
         let pace = Pace::new(200 << 20);
         assert!(pace.page_bytes(Instant(0), false) > 1 << 20);
-        pace.note_command(Instant(0), Duration::from_micros(100));
+        pace.note_command(Instant(0), Duration::from_micros(100), false);
         assert_eq!(pace.page_bytes(Instant(0), false) >> 10, 65);
+    }
+
+    #[test]
+    fn slow_reads_count_though_writes_take_longer_anyway() {
+        let pace = Pace::new(200 << 20);
+        for tick in 0..40_000 {
+            let (now, is_read) = (Instant(tick * 1_000_000), tick % 2 == 0);
+            let is_hit = pace.rate.get() > (20 << 20) as f64 && tick % 10 == 0;
+            let micros = if !is_read { 1_000 } else { [100, 300][usize::from(is_hit)] };
+            pace.charge(now, 1, false);
+            pace.note_command(now, Duration::from_micros(micros), is_read);
+        }
+        assert!((15..=21).contains(&(pace.rate.get() as u64 >> 20)), "{}", pace.rate.get());
     }
 
     #[test]

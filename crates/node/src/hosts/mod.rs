@@ -186,17 +186,19 @@ impl Hosts {
         ask: OperateV1,
     ) -> Result<(operate::OperateReplyV1, Vec<bytes::Bytes>), PeerError> {
         let start = self.env.now();
+        let mut is_read = true;
         let result = if let Some((snapshot, query)) = operate::decode_query(&ask)? {
             self.query_here(frame.group_id, snapshot, query).await
         } else {
             let (origin, operation) = operate::decode(&ask, &frame.payload)?;
+            is_read = only_reads(&operation);
             match self.groups.volume_group(frame.group_id) {
                 Some(member) => self.execute_forwarded(&member, origin, operation).await,
                 None => Err(ExecuteError::Stopped),
             }
         };
         let now = self.env.now();
-        self.pace.note_command(now, now.since(start));
+        self.pace.note_command(now, now.since(start), is_read);
         Ok(operate::encode_reply(result))
     }
 
@@ -206,7 +208,7 @@ impl Hosts {
         origin: Origin,
         operation: Operation,
     ) -> Result<OperationReply, ExecuteError> {
-        let is_read = matches!(operation, Operation::Read(_) | Operation::Status(_));
+        let is_read = only_reads(&operation);
         if is_read && origin.holder == self.config.node {
             // The volume would trust its leader lease for this node's writer. But that one is on
             // another shard, and may have had answers from a newer leader.
@@ -236,4 +238,8 @@ impl Hosts {
             SnapshotQuery::Status(range) => member.snapshot_status(snapshot, range).await,
         }
     }
+}
+
+fn only_reads(operation: &Operation) -> bool {
+    matches!(operation, Operation::Read(_) | Operation::Status(_))
 }

@@ -31,12 +31,13 @@ impl VolumeClient {
     /// [`IoError`].
     pub async fn run(&self, command: IoCommand) -> Result<IoReply, IoError> {
         let kind = meters::kind_of(&command);
+        let is_read = matches!(command, IoCommand::Read { .. } | IoCommand::BlockStatus { .. });
         let env = &self.hosts.env;
         let start = env.now();
         let result = self.execute(command).await;
         let now = env.now();
         self.hosts.meters.note(&self.meter, kind, result.is_ok(), now.since(start));
-        self.hosts.pace.note_command(now, now.since(start));
+        self.hosts.pace.note_command(now, now.since(start), is_read);
         result
     }
 
