@@ -20,7 +20,7 @@ use crate::admin::Admin;
 use crate::config::{Contact, NodeConfig};
 use crate::context::check;
 use crate::error::StartNodeError;
-use crate::groups::linking;
+use crate::groups::{Rota, linking};
 use crate::modules::Modules;
 use crate::offline::stand_in::open_or_stand_in;
 use crate::peers::identity::Identity;
@@ -139,7 +139,8 @@ impl Node {
 
     /// The loops that follow the cluster's records visit only the groups on their agenda
     /// (`crates/node/src/groups/agenda.rs`). Retention, repair and usage poll the pool, which does
-    /// not signal what they wait for. The pool's level follows events, and the rest are timers.
+    /// not signal what they wait for (`crates/node/src/groups/rota.rs`). The pool's level follows
+    /// events, and the rest are timers.
     fn run_background(&self) {
         let Modules { upkeep, admin, hosts, repair, groups, space, cluster, context, .. } =
             &*self.modules;
@@ -157,7 +158,8 @@ impl Node {
             self.spawn(repair.clone().run_scrub(period));
         }
         self.spawn(groups.clone().run_membership());
-        self.spawn(space.clone().run_usage());
+        let (known, mut rota) = (groups.clone(), Rota::default());
+        self.spawn(space.clone().run_usage(move || rota.replicas(&known)));
         if context.stands_in.is_none() {
             self.spawn(groups.clone().run_renewal());
             self.spawn(upkeep.clone().run_maintenance());

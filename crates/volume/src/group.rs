@@ -11,7 +11,7 @@
 //! `raft-store/src/log/mod.rs` (the local log) and `crates/node/src/peers/raft_net.rs` (the
 //! followers).
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -212,6 +212,7 @@ pub(crate) struct Inner {
     /// When the group last received a request.
     pub(crate) used: Cell<Instant>,
     pub(crate) sleep: Cell<Sleep>,
+    pub(crate) when_woken: OnceCell<Box<dyn Fn()>>,
     _tasks: RefCell<Vec<OwnedTask>>,
 }
 
@@ -270,6 +271,7 @@ impl Group {
             heard: Cell::new(start),
             used: Cell::new(start),
             sleep: Cell::new(Sleep::Awake),
+            when_woken: OnceCell::new(),
             _tasks: RefCell::default(),
         };
         let group = Self { inner: Rc::new(inner) };

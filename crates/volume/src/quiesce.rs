@@ -82,6 +82,9 @@ impl Group {
         if self.inner.sleep.replace(Sleep::Awake) == Sleep::Awake {
             return false;
         }
+        if let Some(tell) = self.inner.when_woken.get() {
+            tell();
+        }
         let raft = self.inner.raft.clone();
         raft.runtime_config().heartbeat(true);
         raft.runtime_config().tick(true);
@@ -90,6 +93,11 @@ impl Group {
             let _ = raft.trigger().heartbeat().await;
         });
         true
+    }
+
+    /// Has `tell` called whenever the group wakes.
+    pub fn when_woken(&self, tell: impl Fn() + 'static) {
+        assert!(self.inner.when_woken.set(Box::new(tell)).is_ok(), "a group has one owner");
     }
 
     /// Whether the group sleeps here.

@@ -39,13 +39,17 @@ use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX, SILENCE_SECONDS
 const REQUEST_MAX: Duration = Duration::from_secs(45);
 /// The resolution of "since when" times. Each poll asks all nodes about all their replicas.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
+/// Each so many volumes add one interval to the time between two polls.
+const VOLUMES_PER_INTERVAL: u32 = 1000;
 
 /// Polls the status in the background, to record when each problem began.
 async fn watch_status(service: Arc<Service>) {
+    let mut volumes = 0;
     loop {
-        tokio::time::sleep(STATUS_INTERVAL).await;
+        tokio::time::sleep(STATUS_INTERVAL * (1 + volumes / VOLUMES_PER_INTERVAL)).await;
         // Fails while the node is starting or stopping.
-        let _ = service.status().await;
+        let counts = service.status().await.ok().and_then(|it| it.counts);
+        volumes = counts.map_or(volumes, |it| it.volumes);
     }
 }
 

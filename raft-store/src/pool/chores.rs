@@ -28,7 +28,7 @@ pub(crate) struct Situation {
     pub wants_merge: bool,
     /// Dirty map pages have reached their limit.
     pub is_dirty_full: bool,
-    /// A replica has snapshots or a base.
+    /// A replica has snapshots or a base. Only looked for if `is_dirty_full`.
     pub shares_blocks: bool,
     /// A checkpoint was requested, or would free the payload of an unused map.
     pub checkpoint_is_asked: bool,

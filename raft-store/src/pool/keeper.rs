@@ -98,12 +98,13 @@ impl Shared {
         let (meta, meta_live) = segments.meta();
         let meta_needed = 2 * meta_live.div_ceil(u64::from(segments.geometry().segment_blocks));
         let shares = |one: &Rc<ReplicaInner>| one.base_blocks() > 0 || one.map().has_snapshots();
+        let is_dirty_full = self.is_dirty_full();
         Situation {
             pressure: self.pressure(),
             is_full: self.is_full() || segments.counts().live_blocks >= self.budget.capacity_blocks,
             wants_merge: self.wants_merge(),
-            is_dirty_full: self.is_dirty_full(),
-            shares_blocks: self.replicas.borrow().values().any(shares),
+            is_dirty_full,
+            shares_blocks: is_dirty_full && self.replicas.borrow().values().any(shares),
             checkpoint_is_asked: self.requests.is_due(self.streams.env().now())
                 || self.unused_maps.hold_space(),
             log_bytes: self.streams.log_since_checkpoint(),

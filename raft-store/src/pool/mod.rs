@@ -25,6 +25,7 @@ pub(crate) mod shared;
 mod types;
 pub(crate) mod unused_maps;
 
+use std::ops::Bound::{Excluded, Unbounded};
 use std::path::Path;
 use std::rc::Rc;
 
@@ -186,6 +187,13 @@ impl Pool {
         self.shared().all().into_iter().map(|inner| Replica { inner }).collect()
     }
 
+    /// Up to `most` replicas, by id from the one after `last`, and then from the first again.
+    pub fn replicas_after(&self, last: ReplicaId, most: usize) -> Vec<Replica> {
+        let all = self.shared().replicas.borrow();
+        let in_turn = all.range((Excluded(last), Unbounded)).chain(all.range(..=last));
+        in_turn.take(most).map(|(_, inner)| Replica { inner: inner.clone() }).collect()
+    }
+
     /// The replica with that id. Never creates one.
     pub fn replica(&self, id: ReplicaId) -> Option<Replica> {
         self.shared().replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
@@ -261,6 +269,11 @@ impl Pool {
     /// The log that all replicas retain, in bytes. The time grows with their number.
     pub fn retained_bytes(&self) -> u64 {
         self.shared().retained_bytes()
+    }
+
+    /// How much log has been written since the pool was opened, in bytes.
+    pub fn log_age(&self) -> u64 {
+        self.shared().log_age()
     }
 
     /// Current space usage.

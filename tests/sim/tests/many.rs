@@ -177,3 +177,21 @@ fn a_write_of_a_host_that_is_attached_already_wakes_its_group() {
         scene.end().await;
     });
 }
+
+/// A round of polling visits four of the forty in turn.
+#[test]
+fn polling_visits_a_volume_in_each_round_once_it_has_woken() {
+    play(0, Sizes::default(), None, async |scene| {
+        many_volumes(&scene).await;
+        let writer = scene.host();
+        writer.attach(N1).await;
+        let replica = scene.member(N1).group().replica().clone();
+        for written in [8, 12, 16] {
+            scene.until("it sleeps", || scene.member(N1).group().is_asleep()).await;
+            writer.must_write(BlockRange::new(written - 4, 4)).await;
+            let is_counted = || replica.used_bytes() == written << 12;
+            scene.until_within(1_200, "its blocks are counted", is_counted).await;
+        }
+        scene.end().await;
+    });
+}

@@ -33,8 +33,9 @@ impl Members {
         };
         let mut all = config.listed.clone();
         all.retain(|it| it.node == own || counts(it.node));
+        let listed = all.len();
         for Node { id, name, peer_address, .. } in state.nodes().filter(|_| has_roster) {
-            match all.iter_mut().find(|it| it.node == *id) {
+            match all[..listed].iter_mut().find(|it| it.node == *id) {
                 Some(_) if config.lists_nodes() => {}
                 // A node keeps the name that it joined with, whatever its machine is called now.
                 Some(own) => own.name.clone_from(name),

@@ -4,7 +4,7 @@
 //! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. It asks only
 //! if the pools have room for the copy at that time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use ballast_raft_store::replica::Goal;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::Groups;
-use super::agenda::{Agenda, Due};
+use super::agenda::{Agenda, Due, SAFETY_PASS};
 use super::rewrite_cost::{COUNT_MAX, check_room_beside, running_beside};
 
 /// Time between two polls of all clones.
@@ -55,22 +55,13 @@ pub(crate) async fn run_flattening(groups: Rc<Groups>) {
 
 /// Acts as soon as a deep clone is ready, before it has a snapshot that would keep the chain.
 async fn shorten_chains(groups: &Groups) {
-    let (mut changes, agenda) = (groups.cluster.changes(), Agenda::new(ROUND));
+    let (mut changes, agenda) = (groups.cluster.changes(), Agenda::new(SAFETY_PASS));
     let mut counts = BTreeMap::new();
     loop {
         changes.seen();
-        let is_deep = |volume: &&Volume| volume.depth() >= CLONE_DEPTH_MAX;
-        let deep: Vec<GroupId> = {
-            let state = groups.cluster.state();
-            counts.retain(|id, _| state.volume_of_group(*id).filter(is_deep).is_some());
-            match agenda.take(&state, groups.env.now()) {
-                Due::All => state.volumes().filter(is_deep).map(|it| it.group_id).collect(),
-                Due::Only(mut ids) => {
-                    ids.retain(|id| state.volume_of_group(*id).filter(is_deep).is_some());
-                    ids.into_iter().collect()
-                }
-            }
-        };
+        let is_deep = |volume: &Volume| volume.depth() >= CLONE_DEPTH_MAX;
+        let deep = own_volumes(groups, &agenda, is_deep);
+        counts.retain(|id, _| deep.contains(id));
         for (member, clone) in deep.into_iter().filter_map(|id| candidate(groups, id)) {
             if serves_a_reader(&groups.cluster.state(), &clone) {
                 continue;
@@ -92,6 +83,21 @@ async fn shorten_chains(groups: &Groups) {
     }
 }
 
+/// The volumes that are `such`, and have a replica on this pool. They stay on the agenda.
+fn own_volumes(groups: &Groups, agenda: &Agenda, such: fn(&Volume) -> bool) -> BTreeSet<GroupId> {
+    let (state, pool) = (groups.cluster.state(), groups.pool.id());
+    let mut ids = match agenda.take(&state, groups.env.now()) {
+        Due::All => state.volumes().filter(|it| such(it)).map(|it| it.group_id).collect(),
+        Due::Only(ids) => ids,
+    };
+    ids.retain(|&id| {
+        state.volume_of_group(id).is_some_and(such)
+            && state.members_of(id).any(|it| it.pool == pool)
+    });
+    ids.iter().for_each(|&id| agenda.keep(id));
+    ids
+}
+
 /// Whether it may be the copy through which a host mounts a volume for reading. That lasts only as
 /// long as the mount, and gets no deeper.
 fn serves_a_reader(state: &ClusterState, clone: &Volume) -> bool {
@@ -104,16 +110,16 @@ fn serves_a_reader(state: &ClusterState, clone: &Volume) -> bool {
 }
 
 async fn free_bases(groups: &Groups) {
-    let mut counts = BTreeMap::new();
+    let (mut counts, agenda) = (BTreeMap::new(), Agenda::new(SAFETY_PASS));
     loop {
         groups.env.sleep(ROUND).await;
-        let on_deleted: Vec<GroupId> = {
+        let clones = own_volumes(groups, &agenda, Volume::can_be_flattened);
+        counts.retain(|id, _| clones.contains(id));
+        let on_deleted = clones.into_iter().filter(|&id| {
             let state = groups.cluster.state();
-            let clones = state.volumes().filter(|clone| deleted_base(&state, clone).is_some());
-            counts.retain(|id, _| state.volume_of_group(*id).is_some_and(Volume::can_be_flattened));
-            clones.map(|clone| clone.group_id).collect()
-        };
-        for (member, clone) in on_deleted.into_iter().filter_map(|id| candidate(groups, id)) {
+            state.volume_of_group(id).is_some_and(|clone| deleted_base(&state, clone).is_some())
+        });
+        for (member, clone) in on_deleted.filter_map(|id| candidate(groups, id)) {
             let kept = kept_for(groups, &groups.cluster.state(), &clone);
             let Some(most) = worth_copying(kept, !clone.snapshots.is_empty()) else { continue };
             if let Some(bytes) = count(groups, &member, most, &mut counts).await {

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, NodeShard, ShardId};
+use ballast_block::{Feature, Level, NodeId, NodeShard, ShardId};
+use ballast_cluster::ClusterState;
 use ballast_cluster::roster::{self, RosterRefusal};
 use ballast_env::network::Address;
 
@@ -27,17 +28,48 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(60);
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
 
+/// What a round depends on. It takes time for every node, and most changes are of volumes only.
+struct Basis {
+    state: ClusterState,
+    pool_level: Level,
+    is_accepted: bool,
+    heard_of: Vec<NodeId>,
+}
+
+impl Basis {
+    fn of(groups: &Groups) -> Self {
+        Self {
+            state: groups.cluster.state().clone(),
+            pool_level: groups.pool.level(),
+            is_accepted: groups.is_accepted(),
+            heard_of: groups.links.addresses.nodes(),
+        }
+    }
+
+    fn is_like(&self, other: &Self) -> bool {
+        self.state.has_machines_of(&other.state)
+            && (self.pool_level, self.is_accepted) == (other.pool_level, other.is_accepted)
+            && self.heard_of == other.heard_of
+    }
+}
+
 pub(crate) async fn run_links(groups: Rc<Groups>, own: Address, handler: Rc<dyn Handler>) {
     let mut changes = groups.cluster.changes();
     let mut sweep_at = groups.env.now().after(SWEEP_PAUSE);
+    let mut last = None;
     while groups.refusal().is_none() {
         changes.seen();
         let node = groups.config.node;
         if roster::is_removed(&groups.cluster.state(), node) {
             return groups.refuse(&RosterRefusal::Removed { node }.to_string());
         }
-        round(&groups, &own, &handler);
-        if groups.env.now() >= sweep_at {
+        let (now, is_sweep_due) = (Basis::of(&groups), groups.env.now() >= sweep_at);
+        match last.as_ref().is_some_and(|it| now.is_like(it)) && !is_sweep_due {
+            true => partners(&groups).into_iter().for_each(|peer| groups.links.need(peer)),
+            false => round(&groups, &own, &handler),
+        }
+        last = Some(now);
+        if is_sweep_due {
             groups.links.sweep().into_iter().for_each(|peer| handler.link_down(peer));
             sweep_at = groups.env.now().after(SWEEP_PAUSE);
         }

@@ -29,6 +29,7 @@ mod renewal;
 mod report;
 mod report_messages;
 pub(crate) mod rewrite_cost;
+mod rota;
 mod snapshot_bytes;
 mod snapshots;
 mod standing;
@@ -78,6 +79,7 @@ pub(crate) use self::quiesce::answer_sleep;
 pub(crate) use self::raft_server::serve_append_stream;
 pub use self::report_messages::Cover;
 pub(crate) use self::report_messages::ReportAskV1;
+pub(crate) use self::rota::Rota;
 pub(crate) use self::snapshot_bytes::SnapshotBytesAskV1;
 pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
@@ -98,6 +100,8 @@ pub(crate) struct Groups {
     cluster: Rc<ClusterGroup>,
     space: Rc<Space>,
     volume_groups: RefCell<BTreeMap<GroupId, VolumeGroup>>,
+    /// The volume groups that are awake, and some that have since fallen asleep or stopped.
+    woken: Rc<RefCell<BTreeSet<GroupId>>>,
     /// Inactive replicas that have already been reported in a log message.
     logged_as_inactive: RefCell<BTreeSet<ReplicaId>>,
     /// Volume groups that are being started right now.
@@ -146,6 +150,7 @@ impl Groups {
             cluster: cluster.clone(),
             space: space.clone(),
             volume_groups: RefCell::default(),
+            woken: Rc::default(),
             logged_as_inactive: RefCell::default(),
             changing: RefCell::default(),
             started: Notify::new(),
@@ -158,7 +163,6 @@ impl Groups {
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),
             told: Cell::new(None),
-
             not_accepted: RefCell::default(),
         })
     }

@@ -61,8 +61,9 @@ impl Groups {
 
     /// The volume groups that are awake here.
     pub(crate) fn awake(&self) -> Vec<VolumeGroup> {
-        let all = self.volume_groups.borrow();
-        all.values().filter(|member| !member.group().is_asleep()).cloned().collect()
+        let (all, mut woken) = (self.volume_groups.borrow(), self.woken.borrow_mut());
+        woken.retain(|id| all.get(id).is_some_and(|member| !member.group().is_asleep()));
+        woken.iter().map(|id| all[id].clone()).collect()
     }
 
     pub(super) fn awake_max(&self) -> usize {

@@ -28,6 +28,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A full pass takes time for every group, so with more than this many it comes more seldom.
 const FULL_PASS_GROUPS_PER_ROUND: usize = 128;
 
+/// The same for the replicas of the whole cluster, among which it finds those of this pool.
+const FULL_PASS_RECORDS_PER_ROUND: usize = 2048;
+
 /// How long start-up waits for peers to resolve entries in doubt. Later rounds keep trying.
 const PEERS_THERE_MAX: Duration = Duration::from_secs(1);
 
@@ -146,6 +149,7 @@ fn due_replicas(groups: &Groups, agenda: &Agenda) -> Vec<(Replica, Option<Volume
         agenda.add_all();
     }
     let rounds = groups.volume_groups.borrow().len().div_ceil(FULL_PASS_GROUPS_PER_ROUND).max(1);
+    let rounds = rounds.max(state.replica_count().div_ceil(FULL_PASS_RECORDS_PER_ROUND));
     agenda.set_full_pass_every(ROUND_MAX * u32::try_from(rounds).expect("a pool has few replicas"));
     let own = match agenda.take(&state, groups.env.now()) {
         Due::Only(ids) => {

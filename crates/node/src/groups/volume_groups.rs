@@ -123,6 +123,10 @@ impl Groups {
                 tracing::info!(family = %group_id, volume = member.founding().name, "volume group started");
                 let controlled = member.group().controlled();
                 self.env.spawn(feed_agendas(Rc::downgrade(self), group_id, controlled));
+                let woken = self.woken.clone();
+                let note = move || _ = woken.borrow_mut().insert(group_id);
+                note();
+                member.group().when_woken(note);
                 let before = self.volume_groups.borrow_mut().insert(group_id, member);
                 assert!(before.is_none(), "{group_id} has two members on one shard");
                 self.started.notify_waiters();

@@ -37,6 +37,9 @@ pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
 /// The report interval while writers could use up the credit in about one normal interval.
 pub const TELL_INTERVAL_SHORT: Duration = Duration::from_millis(50);
 
+/// How often an idle pool repeats its report: three times before that no longer counts.
+const TELL_INTERVAL_IDLE: Duration = Duration::from_millis(600);
+
 /// How often a waiting write rescans the queue: a report may have arrived, or pacing may admit the
 /// next write.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
@@ -139,6 +142,7 @@ impl Space {
     /// logs when the pool is full.
     pub(crate) async fn run_reports(self: Rc<Self>, partners: impl Fn() -> BTreeSet<NodeShard>) {
         let (mut was_full, mut held) = (false, false);
+        let (mut last, mut repeat_at) = (None, self.env.now());
         loop {
             let env = &self.env;
             let is_held = self.table.held() > 0;
@@ -157,16 +161,26 @@ impl Space {
                 (true, false) => tracing::info!("the pool has space again: writes continue"),
                 _ => {}
             }
-            for &peer in partners().union(&self.leaders.borrow()) {
-                let frame = report.frame(Callee::shard(peer));
-                if let Some(connection) = self.links.existing(peer, SpaceReportV1::LANE) {
-                    // Ignore failure and reply: the next report supersedes this one.
-                    let _ = connection.send(frame);
-                }
+            let mut peers = partners();
+            peers.extend(self.leaders.borrow().iter());
+            // A report also renews the credit that leaders have used up, so any write calls for one.
+            let now = (report, self.pool.log_age(), peers);
+            if last.as_ref() != Some(&now) || env.now() >= repeat_at {
+                now.2.iter().for_each(|&peer| self.tell(peer, report));
+                (last, repeat_at) = (Some(now), env.now().after(TELL_INTERVAL_IDLE));
             }
             let short = report.full || report.credit < CREDIT_SHORT;
             let pause = if short { TELL_INTERVAL_SHORT } else { TELL_INTERVAL };
-            timeout(env, pause, self.is_due.notified()).await;
+            if timeout(env, pause, self.is_due.notified()).await.is_some() {
+                last = None;
+            }
+        }
+    }
+
+    fn tell(&self, peer: NodeShard, report: SpaceReportV1) {
+        if let Some(connection) = self.links.existing(peer, SpaceReportV1::LANE) {
+            // Ignore failure and reply: the next report supersedes this one.
+            let _ = connection.send(report.frame(Callee::shard(peer)));
         }
     }
 }

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_raft_store::replica::Replica;
+
 use super::Space;
 use crate::limits::RECOUNT_TIME_ONE_IN;
 
@@ -15,11 +17,12 @@ const ROUND: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 impl Space {
-    pub(crate) async fn run_usage(self: Rc<Self>) {
+    /// `due` gives the replicas of a round.
+    pub(crate) async fn run_usage(self: Rc<Self>, mut due: impl FnMut() -> Vec<Replica>) {
         loop {
             let env = &self.env;
             let begun = env.now();
-            let mut waiting = VecDeque::from(self.pool.replicas());
+            let mut waiting = VecDeque::from(due());
             while let Some(replica) = waiting.pop_front() {
                 if !replica.needs_recount() {
                     continue;
