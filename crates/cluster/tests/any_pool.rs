@@ -39,7 +39,9 @@ fn cluster(pools: &[u32], bytes: u64, level: u32) -> ClusterState {
 
 fn add_volumes(state: &mut ClusterState, numbers: std::ops::Range<u128>) {
     for number in numbers {
-        let Command::CreateVolume(it) = create(&format!("v{number}"), 0, 3) else { unreachable!() };
+        let Command::CreateVolume(it) = create(&format!("v{number:062}"), 0, 3) else {
+            unreachable!()
+        };
         let volume = VolumeId::from_bytes((number + 1).to_le_bytes());
         created(state.apply(Command::CreateVolume(CreateVolume { volume, ..it })));
     }
@@ -145,4 +147,19 @@ fn the_state_may_grow_with_the_smallest_first_pool() {
     let limit = |bytes, level| cluster(&[2, 2, 2], bytes, level).length_limit() as u64 / MIB;
     assert_eq!([limit(96 * MIB, 6), limit(1 << 30, 6), limit(1 << 40, 6)], [3, 8, 32]);
     assert_eq!(limit(1 << 40, 5), 3);
+}
+
+#[test]
+fn a_first_pool_that_can_not_hold_the_state_is_refused() {
+    let mut state = cluster(&[8, 8, 8], 1 << 40, 6);
+    for first in (0..).step_by(2_000) {
+        add_volumes(&mut state, first..first + 2_000);
+        if state.length_from(5 << 20).is_some() {
+            break;
+        }
+    }
+    assert_eq!(state.apply(register(4)), Reply::Done);
+    let refusal = refusal_of(&mut state, start(4, 0, id_of(4, 0), 96 * MIB));
+    assert!(refusal.contains("is too small to be a node's first one"), "{refusal}");
+    assert_eq!(state.apply(start(4, 0, id_of(4, 0), 1 << 30)), Reply::Done);
 }

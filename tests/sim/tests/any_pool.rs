@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use ballast_block::{BlockRange, NodeId, NodeShard, ShardId};
+use ballast_cluster::LeaseMode;
 use ballast_cluster::changes::Wish;
 use ballast_cluster::planner::Patience;
-use ballast_cluster::{LeaseMode, Volume};
 use ballast_node::node::Node;
-use ballast_sim::ballast::{Sizes, pool_of, volume_name};
+use ballast_sim::ballast::{Sizes, pool_of};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
 use crate::away::purge_logs;
-use crate::moves::watched;
+use crate::moves::{volume, watched, work_through_change};
 use crate::nodes::{settle, state};
 use crate::nvme_device::Device;
 use crate::snapshots::write_blocks;
@@ -42,10 +42,6 @@ fn holds(sizes: Sizes, script: impl AsyncFn(&Scene)) {
         scene.end().await;
     };
     seeds(3).for_each(|seed| play(seed, sizes, None, |it| watched(it, &whole)));
-}
-
-fn volume(scene: &Scene) -> Volume {
-    state(scene).volume_by_name(&volume_name(scene.volume())).expect("it is there").clone()
 }
 
 /// Where the current volume's replicas on that node are.
@@ -95,15 +91,7 @@ fn a_replica_moves_to_another_pool_of_its_node_and_back_under_its_host() {
             let host = with_data(scene).await;
             for _ in 0..2 {
                 let to = begin_swap(scene, N1).await;
-                let working = async {
-                    while volume(scene).change().is_some() {
-                        let range = BlockRange::new(scene.world.now_ms() % 500, 2);
-                        host.must_write(range).await;
-                        assert!(host.read(range).within(5_000).await.flatten().is_some());
-                        host.pause(15).await;
-                    }
-                };
-                scene.in_time("the change ends", working).await;
+                work_through_change(scene, &host).await;
                 settle(scene).await;
                 assert_eq!(shards_on(scene, N1), [to.shard]);
                 host.must_write(BLOCKS).await;
@@ -210,6 +198,26 @@ fn a_host_on_another_shard_than_its_leader_reads_its_own_writes() {
             scene.move_leader(N1).await;
         }
     });
+}
+
+/// A leader that is cut off has its lease for a while yet.
+#[test]
+fn only_a_writer_on_the_shard_of_its_leader_reads_without_a_majority() {
+    for is_on_sibling in [false, true] {
+        holds(sizes(3), async |scene| {
+            let host = with_data(scene).await;
+            if is_on_sibling {
+                swap(scene, N1).await;
+                scene.move_leader(N1).await;
+            }
+            host.must_write(BLOCKS).await;
+            scene.set_isolated(N1, true);
+            let read = host.read(BLOCKS);
+            assert_eq!(read.within(150).await.is_none(), is_on_sibling);
+            scene.set_isolated(N1, false);
+            scene.until("it is answered", || !is_on_sibling || read.is_answered()).await;
+        });
+    }
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn finds(bug: PlantedBug, expected: &str, script: impl AsyncFnOnce(Scene) + Send
 }
 
 /// The current volume, also if it is deleted and stays for its clones.
-fn volume(scene: &Scene) -> Volume {
+pub fn volume(scene: &Scene) -> Volume {
     let state = scene.ballast.newest_state(&scene.world).expect("a node runs");
     let found = state.volumes().find(|it| it.name == volume_name(scene.volume()));
     found.expect("it is there").clone()
@@ -112,6 +112,11 @@ pub async fn move_replica(scene: &Scene, old: NodeId, new: NodeId) {
 /// Carries a change out while the host writes and reads.
 async fn change(scene: &Scene, host: &ScriptHost, wish: Wish) {
     begin(scene, wish).await;
+    work_through_change(scene, host).await;
+    settle(scene).await;
+}
+
+pub async fn work_through_change(scene: &Scene, host: &ScriptHost) {
     let working = async {
         while stage(scene).is_some() {
             let range = BlockRange::new(scene.world.now_ms() % 500, 2);
@@ -121,7 +126,6 @@ async fn change(scene: &Scene, host: &ScriptHost, wish: Wish) {
         }
     };
     scene.in_time("the change ends", working).await;
-    settle(scene).await;
 }
 
 /// A host on node 5, whose writes are no longer in any log.
