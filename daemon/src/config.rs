@@ -191,6 +191,8 @@ pub struct Moves {
     pub spread_after_seconds: Option<u32>,
     /// Most bytes a second for each pool.
     pub rate: Option<Size>,
+    /// Least bytes a second, however much that slows hosts.
+    pub least_rate: Option<Size>,
 }
 
 /// How volumes behave.
@@ -391,6 +393,7 @@ mod tests {
         assert_eq!(plain.retention_bytes, settings.retention_bytes);
         assert_eq!(plain.leader_follows_writer, settings.leader_follows_writer);
         assert_eq!((plain.patience, plain.move_rate), (settings.patience, settings.move_rate));
+        assert_eq!(plain.move_rate_min, settings.move_rate_min);
         assert_eq!(plain.leases, settings.leases);
         assert_eq!(plain.no_space_patience, settings.no_space_patience);
         assert_eq!(plain.request_memory, settings.request_memory);

@@ -364,8 +364,11 @@ fn set_moves(node: &mut NodeConfig, moves: Moves) -> Result<(), ConfigError> {
     node.patience.repair = moves.repair_after_seconds.map_or(node.patience.repair, time);
     node.patience.spread = moves.spread_after_seconds.map_or(node.patience.spread, time);
     node.move_rate = moves.rate.map_or(node.move_rate, |Size(bytes)| bytes);
-    if node.move_rate < 1 << 20 {
-        return setting("moves.rate", "is under 1MiB: to stop moves, use `ballastctl plan pause`");
+    node.move_rate_min = moves.least_rate.map_or(node.move_rate_min, |Size(bytes)| bytes);
+    for (key, rate) in [("moves.rate", node.move_rate), ("moves.least_rate", node.move_rate_min)] {
+        if rate < 1 << 20 {
+            return setting(key, "is under 1MiB: to stop moves, use `ballastctl plan pause`");
+        }
     }
     Ok(())
 }

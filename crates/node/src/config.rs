@@ -11,7 +11,7 @@ use ballast_env::network::Address;
 use ballast_volume::group::RaftSettings;
 
 use crate::limits::{
-    GROUP_RETENTION_BYTES_MAX, MOVE_RATE, NBD_CONNECTIONS_MAX, NO_SPACE_SECONDS_MAX,
+    GROUP_RETENTION_BYTES_MAX, MOVE_RATE, MOVE_RATE_MIN, NBD_CONNECTIONS_MAX, NO_SPACE_SECONDS_MAX,
     NVME_CONNECTIONS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
 };
 
@@ -67,6 +67,8 @@ pub struct NodeConfig {
     pub patience: Patience,
     /// Most bytes a second that moves copy into this pool and out of it.
     pub move_rate: u64,
+    /// What moves copy however much hosts are slowed, unless `move_rate` is lower.
+    pub move_rate_min: u64,
     /// Where to listen for peers, if not at this node's own address.
     pub peer_listen: Option<Address>,
     /// Where to listen for NBD clients.
@@ -121,6 +123,7 @@ impl NodeConfig {
             voter_patience: VOTER_PATIENCE,
             patience: Patience::default(),
             move_rate: MOVE_RATE,
+            move_rate_min: MOVE_RATE_MIN,
             peer_listen: None,
             nbd_listen: Vec::new(),
             nvme_listen: None,

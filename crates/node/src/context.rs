@@ -67,7 +67,7 @@ impl ShardContext {
         // A version without marks settles none, so its pools are told by their volumes.
         let is_new = pool.lineage().settled_boot == 0
             && pool.replicas().iter().all(|replica| replica.group_id() == GroupId::CLUSTER);
-        let pace = Rc::new(Pace::new(config.move_rate));
+        let pace = Rc::new(Pace::new(config.move_rate_min, config.move_rate));
         Ok(Self {
             env,
             config,

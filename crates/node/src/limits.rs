@@ -18,8 +18,9 @@ pub const SLOW_DISK_SECONDS: u64 = 3600;
 /// link.
 pub const MOVE_RATE: u64 = 200 << 20;
 
-/// What moves copy however much hosts are slowed, in bytes a second: a TiB in a day and a half.
-pub const MOVE_RATE_MIN: u64 = 8 << 20;
+/// What moves copy however much hosts are slowed, in bytes a second: a TiB in twelve days. With
+/// more, a weak disk doubles the 99th percentile of reads.
+pub const MOVE_RATE_MIN: u64 = 1 << 20;
 
 /// Events a minute that a shard records of nodes, and as many of moves, so that a large drain does
 /// not push all others out at once. The log has the rest.

@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use ballast_env::clock::Instant;
 
-use crate::limits::MOVE_RATE_MIN;
-
 /// A command is slow if it takes this many times the usual 99th percentile.
-const SLOW: f64 = 1.25;
+const SLOW: f64 = 1.15;
 
 /// Factors for a command above a limit, and for one below. One of the first and 99 of the second
 /// cancel, so what they scale rests where one command in a hundred is above.
@@ -20,6 +18,13 @@ const RATE_STEPS: (f64, f64) = (0.8, 1.002_257);
 /// How far under the least rate the wanted one may fall. A deep queue is slow in bursts, and all of
 /// a burst must count.
 const DEBT_MAX: f64 = 1024.0;
+
+/// In a move, slow commands become the usual ones only this far under the least rate. Otherwise
+/// each burst would raise the measure of the next.
+const DEBT_TO_LEARN: f64 = 256.0;
+
+/// What a move begins with while hosts are active.
+const RATE_AT_FIRST: f64 = (4 << 20) as f64;
 
 /// Hosts, or moves, count as idle after this long.
 const IDLE: Duration = Duration::from_secs(1);
@@ -33,6 +38,7 @@ const PAGE_BYTES_MIN: usize = 64 << 10;
 
 /// One shard's budget for moves. Rates are bytes a second.
 pub(crate) struct Pace {
+    rate_min: f64,
     rate_max: f64,
     rate: Cell<f64>,
     /// The hosts' 99th percentile in seconds, without moves or with the slowest: of writes, and of
@@ -46,14 +52,11 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    pub(crate) fn new(rate_max: u64) -> Self {
+    pub(crate) fn new(rate_min: u64, rate_max: u64) -> Self {
         let (usual, last_command, paid_at, repairs_paid_at) = Default::default();
-        let (rate_max, rate) = (rate_max as f64, Cell::new(0.0));
-        Self { rate_max, rate, usual, last_command, paid_at, repairs_paid_at }
-    }
-
-    fn rate_min(&self) -> f64 {
-        self.rate_max.min(MOVE_RATE_MIN as f64)
+        let (rate_min, rate_max) = (rate_min.min(rate_max) as f64, rate_max as f64);
+        let rate = Cell::new(0.0);
+        Self { rate_min, rate_max, rate, usual, last_command, paid_at, repairs_paid_at }
     }
 
     /// Notes a host's command that has just ended.
@@ -62,14 +65,15 @@ impl Pace {
         // An estimate of zero could never grow.
         let took = took.max(Duration::from_micros(1)).as_secs_f64();
         let known = &self.usual[usize::from(is_read)];
-        let (usual, least) = (known.get().unwrap_or(took), self.rate_min());
+        let (usual, least) = (known.get().unwrap_or(took), self.rate_min);
         let step = |(above, below), limit| if took > limit { above } else { below };
-        let rate = match is_recent(self.paid_at.get(), now) {
+        let is_moving = is_recent(self.paid_at.get(), now);
+        let rate = match is_moving {
             true => self.rate.get() * step(RATE_STEPS, usual * SLOW),
-            false => least,
+            false => RATE_AT_FIRST.max(least),
         };
         self.rate.set(rate.clamp(least / DEBT_MAX, self.rate_max));
-        if rate <= least {
+        if !is_moving || rate <= least / DEBT_TO_LEARN {
             known.set(Some(usual * step(PERCENTILE_STEPS, usual)));
         }
     }
@@ -91,7 +95,7 @@ impl Pace {
     /// Charges a page, and returns how long it must wait.
     pub(crate) fn charge(&self, now: Instant, bytes: u64, is_repair: bool) -> Duration {
         let rate = self.rate_at(now, is_repair);
-        let cost = Duration::from_secs_f64(bytes as f64 / rate.max(self.rate_min()));
+        let cost = Duration::from_secs_f64(bytes as f64 / rate.max(self.rate_min));
         let pay = |paid_at: &Cell<Option<Instant>>| {
             let wait = paid_at.get().map_or(Duration::ZERO, |at| at.since(now)).min(WAIT_MAX);
             paid_at.set(Some(now.after(wait + cost)));
@@ -109,11 +113,12 @@ fn is_recent(moment: Option<Instant>, now: Instant) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::MOVE_RATE_MIN;
 
     /// MiB a second over a minute, beside 10,000 commands a second, if each MiB slows `victims`.
     fn rate_with(victims: u32, is_repair: bool) -> u32 {
         let (pace, mut next, mut pages, mut hit) =
-            (Pace::new(200 << 20), Instant(1_000_000_000), 0, 0);
+            (Pace::new(1 << 20, 200 << 20), Instant(1_000_000_000), 0, 0);
         for now in (0..610_000).map(|tick| Instant(tick * 100_000)) {
             if now >= next {
                 next = now.after(pace.charge(now, 1 << 20, is_repair));
@@ -127,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_repair_does_not_wait_for_other_moves() {
-        let pace = Pace::new(1 << 20);
+        let pace = Pace::new(1 << 20, 1 << 20);
         let waits =
             [false, true, true, false].map(|it| pace.charge(Instant(0), 1 << 20, it).as_secs());
         assert_eq!(waits, [0, 0, 1, 3]);
@@ -135,15 +140,15 @@ mod tests {
 
     #[test]
     fn pages_are_small_while_hosts_hold_the_rate_down() {
-        let pace = Pace::new(200 << 20);
+        let pace = Pace::new(1 << 20, 200 << 20);
         assert!(pace.page_bytes(Instant(0), false) > 1 << 20);
         pace.note_command(Instant(0), Duration::from_micros(100), false);
-        assert_eq!(pace.page_bytes(Instant(0), false) >> 10, 65);
+        assert_eq!(pace.page_bytes(Instant(0), false) >> 10, 64);
     }
 
     #[test]
     fn slow_reads_count_though_writes_take_longer_anyway() {
-        let pace = Pace::new(200 << 20);
+        let pace = Pace::new(1 << 20, 200 << 20);
         for tick in 0..40_000 {
             let (now, is_read) = (Instant(tick * 1_000_000), tick % 2 == 0);
             let is_hit = pace.rate.get() > (20 << 20) as f64 && tick % 10 == 0;
@@ -152,6 +157,27 @@ mod tests {
             pace.note_command(now, Duration::from_micros(micros), is_read);
         }
         assert!((15..=21).contains(&(pace.rate.get() as u64 >> 20)), "{}", pace.rate.get());
+    }
+
+    /// One command in 500 is slow anyway, and each 8 MiB/s add the usual time to all.
+    #[test]
+    fn a_move_on_a_weak_disk_adds_less_than_half_unless_its_least_rate_is_raised() {
+        let [by_default, hurried] = [MOVE_RATE_MIN, 16 << 20].map(|least| {
+            let (pace, mut times) = (Pace::new(least, 200 << 20), Vec::new());
+            for tick in 0..100_000 {
+                let (now, mut micros) = (Instant(tick * 1_000_000), 100.0);
+                if tick >= 10_000 {
+                    pace.charge(now, 1, false);
+                    micros += 100.0 * pace.rate.get().max(pace.rate_min) / f64::from(8 << 20);
+                }
+                let micros = if tick % 500 == 499 { 1_000 } else { micros as u64 };
+                pace.note_command(now, Duration::from_micros(micros), false);
+                times.push(micros);
+            }
+            times.sort_unstable();
+            times[99_000]
+        });
+        assert!(by_default < 150 && hurried >= 300, "{by_default} and {hurried}");
     }
 
     #[test]
