@@ -143,7 +143,8 @@ pub fn pick<K: Ord>(
 /// What placement needs to know of a pool.
 struct Site<'a> {
     pool: &'a Pool,
-    domain: [&'a str; 2],
+    /// `None` for the empty name: on some processors, `memcmp` is very slow for empty strings.
+    domain: [Option<&'a str>; 2],
     has_enough_partners: bool,
 }
 
@@ -151,7 +152,8 @@ impl<'a> Site<'a> {
     fn of(state: &'a ClusterState, id: PoolId) -> Self {
         let pool = &state.pools[&id];
         let has_enough_partners = state.replicas.partners_of(id).len() >= POOL_PARTNERS_MAX;
-        Self { pool, domain: domains::of(&state.nodes[&pool.node]), has_enough_partners }
+        let domain = domains::of(&state.nodes[&pool.node]).map(|it| (!it.is_empty()).then_some(it));
+        Self { pool, domain, has_enough_partners }
     }
 }
 

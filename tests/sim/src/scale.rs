@@ -18,7 +18,7 @@ use crate::scene::{Scene, play};
 const POOLS: u32 = 4;
 
 /// Volumes that are created at a time.
-const AT_ONCE: usize = 20;
+const AT_ONCE: usize = 100;
 
 /// Time in which new volumes go to sleep and unused links end, in milliseconds.
 const CALM_MS: u64 = 130_000;
