@@ -1,21 +1,28 @@
 """What a drain costs the hosts: `benches/run.sh --drain`.
 
 Four nodes, and a full volume that a host reads and writes at a fixed rate. Each round measures it
-at rest, and while a node with one of its replicas is drained. Fails if the median round raises the
-99th percentile of reads or writes by half.
+at rest, and from the start to the end of a drain of a node with one of its replicas. Fails if the
+median round raises the 99th percentile of reads or writes by half.
 """
 
 import json
+import signal
 import statistics
+import subprocess
 import sys
+import threading
+import time
+from collections.abc import Callable
 
 import bench
 import targets
 
 RATIO_MAX = 1.5
 LOAD = ["--rw=randrw", "--bs=4k", "--iodepth=4", "--rate_iops=500", "--time_based=1",
-        "--randrepeat=0", "--norandommap=1", "--percentile_list=99"]
+        "--runtime=600", "--randrepeat=0", "--norandommap=1", "--percentile_list=99"]
 SIDES = ("read", "write")
+POLL_SECONDS = 2
+START_SECONDS = 1
 
 
 class Four(targets.Ours):
@@ -24,37 +31,48 @@ class Four(targets.Ours):
     def shown(self) -> dict:
         return json.loads(self.ctl("volume", "show", self.volumes[0], "-o", "json"))
 
-    def p99_us(self) -> dict[str, float]:
-        job, _ = bench.fio([*LOAD, f"--runtime={self.arguments.seconds}", *self.fio_jobs()])
-        return {side: job[side]["clat_ns"]["percentile"]["99.000000"] / 1000 for side in SIDES}
+    def p99_us(self, is_over: Callable[[set[int]], bool]) -> dict[str, float]:
+        """Of a load that lasts until `is_over` with the nodes that have the volume."""
+        words = ["fio", "--output-format=json", "--name=global", *LOAD, *self.fio_jobs()]
+        with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as fio:
+            try:
+                while not is_over({it["node"] for it in self.shown()["replicas"]}):
+                    if fio.poll() is not None:
+                        raise RuntimeError("the load has ended too early")
+                    time.sleep(POLL_SECONDS)
+            finally:
+                fio.send_signal(signal.SIGINT)
+            output, _ = fio.communicate()
+        job = json.loads(output[output.find("{"):])["jobs"][0]
+        times = {side: job[side]["clat_ns"]["percentile"]["99.000000"] / 1000 for side in SIDES}
+        return {**times, "seconds": job["read"]["runtime"] / 1000}
 
-    def is_moving(self) -> bool:
-        return bool(json.loads(self.ctl("plan", "-o", "json"))["moves"])
+    def at_rest(self) -> dict[str, float]:
+        end = time.monotonic() + self.arguments.seconds
+        return self.p99_us(lambda _: time.monotonic() >= end)
 
-    def p99_us_in_drain(self) -> dict[str, float]:
+    def in_drain(self) -> dict[str, float]:
         shown = self.shown()
-        nodes = {it["node"] for it in shown["replicas"]} - {shown["volume"]["leader_node"]}
-        node = str(max(nodes))
-        self.ctl("node", "drain", node)
-        targets.wait_for("the copy", 30, lambda: len(self.shown()["replicas"]) > 3)
-        during = self.p99_us()
-        if not self.is_moving():
-            raise RuntimeError("the drain has ended too early: raise --size-mib")
-        targets.wait_for("the end of the drain", 600, lambda: not self.is_moving())
-        self.ctl("node", "uncordon", node)
+        node = max({it["node"] for it in shown["replicas"]} - {shown["volume"]["leader_node"]})
+        # Without a load, the copy would be over before fio has started.
+        start = threading.Timer(START_SECONDS, self.ctl, ["node", "drain", str(node)])
+        start.start()
+        during = self.p99_us(lambda nodes: node not in nodes)
+        self.ctl("node", "uncordon", str(node))
         return during
 
 
 def main() -> None:
     words = [it for it in sys.argv[1:] if it != "--drain"]
-    options = bench.arguments_from(["--size-mib", "512", "--seconds", "5", *words])
+    options = bench.arguments_from(["--size-mib", "96", "--seconds", "20", *words])
     target, rounds = Four("ours", options), []
     try:
         target.start()
-        bench.fio(["--rw=write", "--bs=1m", "--iodepth=4", *target.fio_jobs()])
+        # More than the log keeps, like any volume that has been in use for a while.
+        bench.fio(["--rw=write", "--bs=1m", "--iodepth=4", "--io_size=512m", *target.fio_jobs()])
         for _ in range(options.rounds):
             bench.settle(options.quiet)
-            rounds.append((target.p99_us(), target.p99_us_in_drain()))
+            rounds.append((target.at_rest(), target.in_drain()))
             print(rounds[-1], file=sys.stderr)
     finally:
         target.stop()

@@ -1,8 +1,9 @@
 """What many volumes cost: `benches/run.sh --many 2000`.
 
 Creates them with `ballastctl`: the first and the last hundred one by one and timed, the others
-several at once. Then lets them go to sleep, kills all nodes and waits until every volume has its
-leader and all its replicas again. Fails if that takes ten minutes.
+several at once. Both hundreds begin with all volumes asleep. Then kills all nodes and waits until
+every volume has its leader and all its replicas again. Fails if that takes ten minutes, or if the
+last hundred take over 1.5 times as long as the first.
 """
 
 import argparse
@@ -19,6 +20,7 @@ import targets
 
 SAMPLE = 100
 AT_ONCE = 8
+RATIO_MAX = 1.5
 
 
 def resident_kib(target: targets.Ours) -> float:
@@ -37,9 +39,11 @@ def create_one(target: targets.Ours, number: int) -> float:
 def create(target: targets.Ours, count: int) -> tuple[float, float]:
     """The median times of the first and of the last volumes, in ms."""
     last_from = max(count - SAMPLE, SAMPLE)
+    time.sleep(bench.ASLEEP_AFTER)
     first = [create_one(target, number) for number in range(SAMPLE)]
     with ThreadPoolExecutor(AT_ONCE) as threads:
         list(threads.map(lambda number: create_one(target, number), range(SAMPLE, last_from)))
+    time.sleep(bench.ASLEEP_AFTER)
     last = [create_one(target, number) for number in range(last_from, count)]
     return statistics.median(first), statistics.median(last or first)
 
@@ -89,6 +93,8 @@ def main() -> None:
           f"| the same after the restart | {kib_after:.0f} KiB |",
           f"| idle, the busiest node | {idle:.1f}% of a core |",
           f"| all served after a restart of all nodes | {seconds:.1f} s |", sep="\n")
+    if last > first * RATIO_MAX:
+        sys.exit(f"creating takes over {RATIO_MAX} times as long in the end")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
 
 slices=(
     simulator processes kubernetes seeds faults conformance fuzz csi kubernetes-faults guest conformance-multi release
-    sources packages long-run volumes kubernetes-life kubernetes-turnover
+    sources packages long-run volumes scale kubernetes-life kubernetes-turnover
 )
 of_operator=(kubernetes-life kubernetes-turnover)
 of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conformance-multi)
@@ -28,6 +28,7 @@ slices_for() {
         tools/src/bin/ballastctl/map.rs) echo csi guest ;;
         crates/api/* | crates/pattern/* | daemon/* | tools/*) echo processes faults ;;
         crates/*) echo simulator seeds faults ;;
+        tests/sim/src/scale.rs) echo simulator scale ;;
         tests/sim/*) echo simulator seeds ;;
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi ;;
@@ -38,7 +39,7 @@ slices_for() {
         tests/e2e/tests/*csi*) echo csi ;;
         tests/e2e/tests/*chart* | tests/e2e/tests/deploy.rs) echo sources ;;
         tests/e2e/tests/package.rs) echo packages ;;
-        benches/volumes.py | benches/nodes.py) echo volumes ;;
+        benches/volumes.py | benches/nodes.py | benches/drain.py) echo volumes ;;
         tests/e2e/*) echo processes faults csi ;;
     esac
 }
@@ -175,6 +176,12 @@ run_volumes() {
     # A pool holds 4,096 replicas.
     check volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
     check nodes python3 benches/nodes.py --nodes 30
+    check drain python3 benches/drain.py
+}
+
+run_scale() {
+    build_simulator
+    check scale target/sim/simulate --scale 100
 }
 
 run_sources() {
