@@ -73,7 +73,7 @@ impl Pace {
             false => RATE_AT_FIRST.max(least),
         };
         self.rate.set(rate.clamp(least / DEBT_MAX, self.rate_max));
-        if !is_moving || rate <= least / DEBT_TO_LEARN {
+        if !is_moving || known.get().is_none() || rate <= least / DEBT_TO_LEARN {
             known.set(Some(usual * step(PERCENTILE_STEPS, usual)));
         }
     }
@@ -157,6 +157,17 @@ mod tests {
             pace.note_command(now, Duration::from_micros(micros), is_read);
         }
         assert!((15..=21).contains(&(pace.rate.get() as u64 >> 20)), "{}", pace.rate.get());
+    }
+
+    #[test]
+    fn reads_that_begin_in_a_move_can_slow_it() {
+        let pace = Pace::new(1 << 20, 200 << 20);
+        for tick in 0..20 {
+            let took = Duration::from_micros(if tick < 2 { 100 } else { 900 });
+            pace.note_command(Instant(tick), took, tick > 0);
+            pace.charge(Instant(tick), 1, false);
+        }
+        assert!(pace.rate.get() < pace.rate_min);
     }
 
     /// One command in 500 is slow anyway, and each 8 MiB/s add the usual time to all.

@@ -1,6 +1,6 @@
 //! Which replicas a polling loop visits in a round: all that are awake, and some others in turn.
 //!
-//! Little happens to a replica that sleeps, so a round's time need not grow with their number.
+//! Little happens to a replica that sleeps, so a round need not visit them all.
 
 use std::collections::BTreeMap;
 

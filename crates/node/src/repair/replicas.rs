@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{NodeId, NodeShard, ReplicaId};
+use ballast_raft_store::limits::CLEANER_STUCK_SECONDS;
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::LogId;
 use ballast_volume::group::Group;
@@ -22,6 +23,11 @@ use super::{Repair, resync};
 use crate::groups::{MoveLeaderV1, Moved, Rota, Told};
 
 const ROUND: Duration = Duration::from_secs(2);
+
+/// Rounds after which the blocks of all replicas have had their turn. The cleaner also finds damage
+/// in those that sleep, and may abandon it if it is still there at its next attempt.
+const FULL_PASS_ROUNDS: u64 = CLEANER_STUCK_SECONDS / 3 / ROUND.as_secs();
+
 const FETCH_MAX: Duration = Duration::from_secs(5);
 
 /// How many blocks a refill fetches in about the time of a leadership transfer.
@@ -64,9 +70,10 @@ impl Repair {
     /// because it may have to wait for space.
     pub(crate) async fn run_block_repair(self: Rc<Self>) {
         let mut rota = Rota::default();
-        loop {
+        for round in (0..FULL_PASS_ROUNDS).cycle() {
             let env = &self.env;
-            for replica in rota.replicas(&self.groups) {
+            let due = if round == 0 { self.pool.replicas() } else { rota.replicas(&self.groups) };
+            for replica in due {
                 for block in replica.take_damaged() {
                     self.repair_blocks(&replica, vec![block]).await;
                 }

@@ -31,7 +31,7 @@ use self::queue::Waiter;
 pub(crate) use self::table::SpaceReportV1;
 use self::table::SpaceTable;
 
-/// How often a node sends its space report.
+/// How often a pool that is written to sends its space report.
 pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The report interval while writers could use up the credit in about one normal interval.
@@ -163,7 +163,7 @@ impl Space {
             }
             let mut peers = partners();
             peers.extend(self.leaders.borrow().iter());
-            // A report also renews the credit that leaders have used up, so any write calls for one.
+            // A report also renews the credit that leaders have used up, so a write needs one.
             let now = (report, self.pool.log_age(), peers);
             if last.as_ref() != Some(&now) || env.now() >= repeat_at {
                 now.2.iter().for_each(|&peer| self.tell(peer, report));

@@ -1,7 +1,7 @@
 //! Reserves space in the pools of this node and its peers (hazard **full-follower**). A write comes
 //! here from `crates/node/src/space/mod.rs`, and continues in `crates/volume/src/admission.rs`.
 //!
-//! Every node reports its credit to its peers a few times a second. Before a leader proposes a
+//! Every node reports its credit to its peers at least once a second. Before a leader proposes a
 //! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted
 //! write is never refused. As a pool's credit runs low, writers are slowed to the rate at which its
 //! keeper frees space. At zero they queue (`crates/node/src/space/queue.rs`).

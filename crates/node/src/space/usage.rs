@@ -1,6 +1,6 @@
 //! Keeps each replica's count of used space current, using a small share of the shard's time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,10 +19,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 impl Space {
     /// `due` gives the replicas of a round.
     pub(crate) async fn run_usage(self: Rc<Self>, mut due: impl FnMut() -> Vec<Replica>) {
+        // They stay due, because a replica may fall asleep long before it is counted.
+        let mut unfinished = BTreeMap::new();
         loop {
             let env = &self.env;
             let begun = env.now();
-            let mut waiting = VecDeque::from(due());
+            unfinished.extend(due().into_iter().map(|it| (it.id(), it)));
+            let mut waiting = VecDeque::from_iter(unfinished.values().cloned());
             while let Some(replica) = waiting.pop_front() {
                 if !replica.needs_recount() {
                     continue;
@@ -35,6 +38,7 @@ impl Space {
                 let pause = env.now().since(step) * RECOUNT_TIME_ONE_IN;
                 env.sleep(pause.clamp(PAUSE_MIN, ROUND)).await;
             }
+            unfinished.retain(|_, it| it.needs_recount());
             env.sleep(ROUND.saturating_sub(env.now().since(begun))).await;
         }
     }
