@@ -188,6 +188,8 @@ fn polling_visits_a_volume_in_each_round_once_it_has_woken() {
         let replica = scene.member(N1).group().replica().clone();
         for written in [8, 12, 16] {
             scene.until("it sleeps", || scene.member(N1).group().is_asleep()).await;
+            // Until the next round it still counts as woken.
+            scene.world.sleep_ms(3_000).await;
             writer.must_write(BlockRange::new(written - 4, 4)).await;
             let is_counted = || replica.used_bytes() == written << 12;
             scene.until_within(1_200, "its blocks are counted", is_counted).await;
