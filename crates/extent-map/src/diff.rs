@@ -84,7 +84,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 }
                 let step = match pinned.sequences[..] {
                     [only] => state
-                        .diff_step(only, since.0, at.block, loaded)?
+                        .diff_step(only, since.0, at.block, max_blocks, loaded)?
                         .map(|(next, runs)| (next.into(), runs)),
                     ref held => state.history_step(held, since.0, at, max_blocks, loaded)?,
                 };
@@ -117,8 +117,15 @@ impl State {
     }
 
     /// The changes that sequence `at` shows in the next range at or after `block` that may have
-    /// any.
-    pub(crate) fn diff_step(&self, at: u64, since: u64, block: u64, loaded: &Loaded) -> Step<u64> {
+    /// any, up to `most` blocks of data.
+    pub(crate) fn diff_step(
+        &self,
+        at: u64,
+        since: u64,
+        block: u64,
+        most: usize,
+        loaded: &Loaded,
+    ) -> Step<u64> {
         let Some(range) = self.next_changed(range_of(block), since) else { return Ok(None) };
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
         let window = Window { range, first, last: u8::MAX };
@@ -132,9 +139,16 @@ impl State {
             crc,
             block,
         });
-        let mut runs = runs_in(window, versions.collect());
+        let mut versions: Vec<Version> = versions.collect();
+        let mut next = window.block(u8::MAX) + 1;
+        let mut data = versions.iter().enumerate().filter(|(_, it)| !it.is_tombstone());
+        if let Some((nth, left_out)) = data.nth(most) {
+            next = window.block(left_out.block);
+            versions.truncate(nth);
+        }
+        let mut runs = runs_in(window, versions);
         runs.sort_unstable_by_key(|run| run.start);
-        Ok(Some((window.block(u8::MAX) + 1, runs)))
+        Ok(Some((next, runs)))
     }
 
     /// At most `most` of the versions above `since` that any of the `held` sequences shows, from

@@ -52,8 +52,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// # Errors
     /// [`MapError`].
     pub async fn next_range(&self, from: u64) -> Result<Option<(u64, Vec<DiffRun>)>, MapError> {
-        let found = self.with_pages(|state, loaded| state.diff_step(HEAD, 0, from, loaded)).await?;
-        Ok(found.map(|(next, mut runs)| {
+        let found =
+            self.with_pages(|state, loaded| state.diff_step(HEAD, 0, from, usize::MAX, loaded));
+        Ok(found.await?.map(|(next, mut runs)| {
             runs.retain(|run| run.data.is_some());
             (next, runs)
         }))

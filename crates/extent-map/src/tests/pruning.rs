@@ -1,5 +1,5 @@
 //! What pruning reads after a snapshot or pin has gone, and pages of a diff that end inside a
-//! block.
+//! range or a block.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -142,5 +142,22 @@ fn a_block_with_more_versions_than_a_page_holds_comes_in_several() {
         let wanted: BTreeSet<_> = (11..=50).flat_map(|nth| [(7, 2 * nth), (8, 2 * nth)]).collect();
         given.sort_unstable();
         assert!(given.iter().eq(&wanted), "each once, although the snapshots are deleted");
+    });
+}
+
+#[test]
+fn a_page_of_a_diff_ends_inside_a_range_once_it_has_enough_data() {
+    run(async {
+        let mut volume = Nightly::new();
+        volume.write(0, 256);
+        volume.sequence += 1;
+        volume.map.trim(Sequence(volume.sequence), 10, 200);
+        let pin = volume.map.pin(Sequence(volume.sequence));
+        let (mut next, mut ends) = (Some(0), Vec::new());
+        while let Some(from) = next {
+            next = volume.map.diff(pin, Sequence(0), from, 16).await.unwrap().next;
+            ends.extend(next);
+        }
+        assert_eq!(ends, [216, 232, 248]);
     });
 }
