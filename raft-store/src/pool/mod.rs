@@ -194,6 +194,11 @@ impl Pool {
         in_turn.take(most).map(|(_, inner)| Replica { inner: inner.clone() }).collect()
     }
 
+    /// How many replicas it has.
+    pub fn replica_count(&self) -> usize {
+        self.shared().replicas.borrow().len()
+    }
+
     /// The replica with that id. Never creates one.
     pub fn replica(&self, id: ReplicaId) -> Option<Replica> {
         self.shared().replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })

@@ -26,7 +26,7 @@ const ROUND: Duration = Duration::from_secs(2);
 
 /// Rounds after which the blocks of all replicas have had their turn. The cleaner also finds damage
 /// in those that sleep, and may abandon it if it is still there at its next attempt.
-const FULL_PASS_ROUNDS: u64 = CLEANER_STUCK_SECONDS / 3 / ROUND.as_secs();
+const PASS_ROUNDS: usize = (CLEANER_STUCK_SECONDS / 3 / ROUND.as_secs()) as usize;
 
 const FETCH_MAX: Duration = Duration::from_secs(5);
 
@@ -69,11 +69,10 @@ impl Repair {
     /// Repairs blocks that the cleaner found damaged or that a crash tore. Runs as its own task,
     /// because it may have to wait for space.
     pub(crate) async fn run_block_repair(self: Rc<Self>) {
-        let mut rota = Rota::default();
-        for round in (0..FULL_PASS_ROUNDS).cycle() {
+        let mut rota = Rota::within(PASS_ROUNDS);
+        loop {
             let env = &self.env;
-            let due = if round == 0 { self.pool.replicas() } else { rota.replicas(&self.groups) };
-            for replica in due {
+            for replica in rota.replicas(&self.groups) {
                 for block in replica.take_damaged() {
                     self.repair_blocks(&replica, vec![block]).await;
                 }
