@@ -34,7 +34,18 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A page has what the rate allows in this time, so a slow copy has small pages and not rare ones.
 const PAGE_TIME: Duration = Duration::from_millis(8);
-const PAGE_BYTES_MIN: usize = 64 << 10;
+const PAGE_BYTES_MIN: usize = 32 << 10;
+
+/// What a page is copied for.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Copying {
+    /// A volume that lacks a replica.
+    Repair,
+    /// A move, which may go as slowly as hosts need.
+    Move,
+    /// What hosts wrote during a move: at so many bytes a second at least, or it might never end.
+    Changes(f64),
+}
 
 /// One shard's budget for moves. Rates are bytes a second.
 pub(crate) struct Pace {
@@ -78,23 +89,28 @@ impl Pace {
         }
     }
 
-    /// A repair gets a quarter of the full rate at least, because its volume lacks a replica.
-    fn rate_at(&self, now: Instant, is_repair: bool) -> f64 {
-        match is_recent(self.last_command.get(), now) {
-            true if is_repair => self.rate.get().max(self.rate_max / 4.0),
+    /// A repair gets a quarter of the full rate at least.
+    fn rate_at(&self, now: Instant, copying: Copying) -> f64 {
+        let allowed = match is_recent(self.last_command.get(), now) {
             true => self.rate.get(),
             false => self.rate_max,
-        }
+        };
+        allowed.max(match copying {
+            Copying::Repair => self.rate_max / 4.0,
+            Copying::Move => 0.0,
+            Copying::Changes(least) => least,
+        })
     }
 
     /// How large the next page should be at most. A command may have to wait for a whole one.
-    pub(crate) fn page_bytes(&self, now: Instant, is_repair: bool) -> usize {
-        ((self.rate_at(now, is_repair) * PAGE_TIME.as_secs_f64()) as usize).max(PAGE_BYTES_MIN)
+    pub(crate) fn page_bytes(&self, now: Instant, copying: Copying) -> usize {
+        let rate = self.rate_at(now, copying).max(self.rate_min);
+        ((rate * PAGE_TIME.as_secs_f64()) as usize).max(PAGE_BYTES_MIN)
     }
 
     /// Charges a page, and returns how long it must wait.
-    pub(crate) fn charge(&self, now: Instant, bytes: u64, is_repair: bool) -> Duration {
-        let rate = self.rate_at(now, is_repair);
+    pub(crate) fn charge(&self, now: Instant, bytes: u64, copying: Copying) -> Duration {
+        let rate = self.rate_at(now, copying);
         let cost = Duration::from_secs_f64(bytes as f64 / rate.max(self.rate_min));
         let pay = |paid_at: &Cell<Option<Instant>>| {
             let wait = paid_at.get().map_or(Duration::ZERO, |at| at.since(now)).min(WAIT_MAX);
@@ -102,7 +118,12 @@ impl Pace {
             wait
         };
         let behind_all = pay(&self.paid_at);
-        if is_repair { pay(&self.repairs_paid_at) } else { behind_all }
+        match copying {
+            Copying::Move => behind_all,
+            Copying::Repair => pay(&self.repairs_paid_at),
+            // Behind other copies it might never gain on its hosts.
+            Copying::Changes(_) => cost,
+        }
     }
 }
 
@@ -112,16 +133,17 @@ fn is_recent(moment: Option<Instant>, now: Instant) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::Copying::{Changes, Move, Repair};
     use super::*;
     use crate::limits::MOVE_RATE_MIN;
 
     /// MiB a second over a minute, beside 10,000 commands a second, if each MiB slows `victims`.
-    fn rate_with(victims: u32, is_repair: bool) -> u32 {
+    fn rate_with(victims: u32, copying: Copying) -> u32 {
         let (pace, mut next, mut pages, mut hit) =
             (Pace::new(1 << 20, 200 << 20), Instant(1_000_000_000), 0, 0);
         for now in (0..610_000).map(|tick| Instant(tick * 100_000)) {
             if now >= next {
-                next = now.after(pace.charge(now, 1 << 20, is_repair));
+                next = now.after(pace.charge(now, 1 << 20, copying));
                 (pages, hit) = (pages + 1, victims);
             }
             pace.note_command(now, Duration::from_micros(if hit > 0 { 900 } else { 100 }), false);
@@ -131,19 +153,21 @@ mod tests {
     }
 
     #[test]
-    fn a_repair_does_not_wait_for_other_moves() {
+    fn repairs_and_changes_do_not_wait_for_other_moves() {
         let pace = Pace::new(1 << 20, 1 << 20);
-        let waits =
-            [false, true, true, false].map(|it| pace.charge(Instant(0), 1 << 20, it).as_secs());
-        assert_eq!(waits, [0, 0, 1, 3]);
+        let all = [Move, Changes(0.0), Repair, Repair, Changes(0.0), Move];
+        assert_eq!(
+            all.map(|it| pace.charge(Instant(0), 1 << 20, it).as_secs()),
+            [0, 1, 0, 1, 1, 5]
+        );
     }
 
     #[test]
     fn pages_are_small_while_hosts_hold_the_rate_down() {
         let pace = Pace::new(1 << 20, 200 << 20);
-        assert!(pace.page_bytes(Instant(0), false) > 1 << 20);
+        assert!(pace.page_bytes(Instant(0), Move) > 1 << 20);
         pace.note_command(Instant(0), Duration::from_micros(100), false);
-        assert_eq!(pace.page_bytes(Instant(0), false) >> 10, 64);
+        assert_eq!(pace.page_bytes(Instant(0), Move) >> 10, 32);
     }
 
     #[test]
@@ -153,7 +177,7 @@ mod tests {
             let (now, is_read) = (Instant(tick * 1_000_000), tick % 2 == 0);
             let is_hit = pace.rate.get() > (20 << 20) as f64 && tick % 10 == 0;
             let micros = if !is_read { 1_000 } else { [100, 300][usize::from(is_hit)] };
-            pace.charge(now, 1, false);
+            pace.charge(now, 1, Move);
             pace.note_command(now, Duration::from_micros(micros), is_read);
         }
         assert!((15..=21).contains(&(pace.rate.get() as u64 >> 20)), "{}", pace.rate.get());
@@ -165,7 +189,7 @@ mod tests {
         for tick in 0..20 {
             let took = Duration::from_micros(if tick < 2 { 100 } else { 900 });
             pace.note_command(Instant(tick), took, tick > 0);
-            pace.charge(Instant(tick), 1, false);
+            pace.charge(Instant(tick), 1, Move);
         }
         assert!(pace.rate.get() < pace.rate_min);
     }
@@ -178,7 +202,7 @@ mod tests {
             for tick in 0..100_000 {
                 let (now, mut micros) = (Instant(tick * 1_000_000), 100.0);
                 if tick >= 10_000 {
-                    pace.charge(now, 1, false);
+                    pace.charge(now, 1, Move);
                     micros += 100.0 * pace.rate.get().max(pace.rate_min) / f64::from(8 << 20);
                 }
                 let micros = if tick % 500 == 499 { 1_000 } else { micros as u64 };
@@ -193,9 +217,10 @@ mod tests {
 
     #[test]
     fn a_move_slows_about_one_command_in_a_hundred() {
-        assert!((195..=200).contains(&rate_with(0, false)));
-        assert!((90..=110).contains(&rate_with(1, false)));
-        assert!((20..=30).contains(&rate_with(4, false)));
-        assert!(rate_with(4, true) >= 49);
+        assert!((195..=200).contains(&rate_with(0, Move)));
+        assert!((90..=110).contains(&rate_with(1, Move)));
+        assert!((20..=30).contains(&rate_with(4, Move)));
+        assert!(rate_with(4, Repair) >= 49);
+        assert!(rate_with(4, Changes(f64::from(300 << 20))) >= 285);
     }
 }

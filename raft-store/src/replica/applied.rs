@@ -16,6 +16,8 @@ pub(crate) type StateSource = Rc<dyn Fn() -> Bytes>;
 pub(crate) struct Applied {
     id: Cell<Option<LogId>>,
     sequence: Cell<Sequence>,
+    /// The blocks of all writes since the pool was opened.
+    written: Cell<u64>,
     membership: RefCell<StoredMembership>,
     /// The last entry of a term and the first of the next, oldest first. Only in memory.
     term_edges: RefCell<Vec<[LogId; 2]>>,
@@ -32,6 +34,7 @@ impl Applied {
         Self {
             id: Cell::new(None),
             sequence: Cell::new(sequence),
+            written: Cell::new(0),
             membership: RefCell::default(),
             term_edges: RefCell::default(),
             source: RefCell::new(None),
@@ -48,6 +51,16 @@ impl Applied {
     /// The highest sequence applied so far.
     pub fn sequence(&self) -> Sequence {
         self.sequence.get()
+    }
+
+    /// The blocks of all writes that were applied since the pool was opened.
+    pub fn written(&self) -> u64 {
+        self.written.get()
+    }
+
+    /// Counts a write.
+    pub fn note_written(&self, blocks: u64) {
+        self.written.set(self.written.get() + blocks);
     }
 
     /// The last applied membership.

@@ -36,6 +36,7 @@ impl ReplicaInner {
         let blocks = u64::from(range.count);
         drop(log);
         self.note_changed(blocks);
+        self.applied.note_written(blocks);
         self.advance(id, Some(sequence));
     }
 

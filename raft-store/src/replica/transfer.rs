@@ -35,6 +35,8 @@ pub struct Pin {
     losses: u64,
     /// The pool's live blocks when the pin was taken.
     live_blocks: u64,
+    /// The replica's count of written blocks then.
+    written: u64,
 }
 
 impl Pin {
@@ -79,6 +81,11 @@ impl Pin {
         let share = u128::from(blocks.end.min(end).saturating_sub(blocks.start));
         let history = (u128::from(history) * share / u128::from(end)) as u64;
         (self.map.mapped_in_changed(since, blocks) + history) * BLOCK_SIZE as u64
+    }
+
+    /// How many bytes hosts have written to the volume since the pin was taken.
+    pub fn bytes_written_since(&self) -> u64 {
+        (self.replica.inner.applied.written() - self.written) * BLOCK_SIZE as u64
     }
 
     /// Whether the pool has filled up, perhaps with overwritten blocks or deleted snapshots that
@@ -129,6 +136,7 @@ impl Replica {
             lost,
             losses,
             live_blocks,
+            written: self.inner.applied.written(),
         }
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{BlockRange, NodeId, ReplicaId};
 use ballast_cluster::changes::Cause;
 use ballast_cluster::planner::Patience;
 use ballast_cluster::{Volume, roster};
@@ -63,6 +63,32 @@ async fn drain(scene: &Scene) {
 async fn until_empty(scene: &Scene) {
     let is_empty = || roster::replicas_in_the_way(&state(scene), OLD).next().is_none();
     scene.until_within(120_000, "it is empty", is_empty).await;
+}
+
+/// The first copy takes as long as 800 writes, which would all follow at full speed.
+#[test]
+fn a_move_copies_what_its_host_wrote_meanwhile_before_it_turns_to_the_log() {
+    holds(Sizes { volume_blocks: 4096, ..sizes(1) }, async |scene| {
+        drain(scene).await;
+        let (new, host) = (until_it_moves(scene).await, scene.host());
+        host.attach(NodeId(1)).await;
+        let sequence = |id| {
+            let member = scene.node(id).volume_group(first(scene).group_id);
+            member.map_or(0, |it| it.group().replica().applied_sequence().0)
+        };
+        let (mut block, before) = (0, sequence(NodeId(1)));
+        while sequence(new) < before {
+            let next = scene.world.now_ms() + 20;
+            // One in eight replaces a block that was copied, and the others are appended.
+            let at = if block % 8 == 0 { block % 1024 } else { 1024 + block };
+            host.must_write(BlockRange::new(at, 1)).await;
+            scene.world.sleep_ms(next.saturating_sub(scene.world.now_ms())).await;
+            block += 1;
+        }
+        let copied = scene.node(new).admin().resyncs().received;
+        assert!(copied > 6 << 20 && block < 1300, "{copied} bytes in the time of {block} writes");
+        until_empty(scene).await;
+    });
 }
 
 #[test]

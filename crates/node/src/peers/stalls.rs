@@ -105,6 +105,11 @@ impl Stalls {
         }
     }
 
+    /// The replica has all of one round of a move, and the next begins at its first block again.
+    pub(crate) fn ended_round(&mut self, to: (GroupId, ReplicaId)) {
+        self.0.remove(&to);
+    }
+
     /// Forgets the resyncs that nobody attempts any more.
     pub(super) fn forget(&mut self, runs: impl Fn(u64) -> bool, now: Instant) {
         self.0.retain(|_, it| runs(it.transfer) || now.since(it.active_at) < FORGOTTEN_AFTER);

@@ -13,6 +13,7 @@ mod refill;
 mod replicas;
 mod resync;
 mod retention;
+mod rounds;
 mod scrub;
 mod verify;
 
@@ -39,6 +40,7 @@ pub(crate) use self::messages::encode_page;
 use self::progress::Rebuilds;
 use self::refill::LentPins;
 use self::resync::Incoming;
+use self::rounds::Rounds;
 pub use self::scrub::ScrubNow;
 use self::scrub::Scrubs;
 pub(crate) use self::verify::Layer;
@@ -74,6 +76,7 @@ pub(crate) struct Repair {
     scrubs: Scrubs,
     /// The resyncs that peers are pulling from here.
     rebuilds: Rebuilds,
+    rounds: RefCell<Rounds>,
     /// Resync bytes that local replicas received.
     resync_received: Cell<u64>,
     /// Resync bytes that peers pulled from here.
@@ -104,6 +107,7 @@ impl Repair {
             awaited: Awaited::default(),
             scrubs: Scrubs::default(),
             rebuilds: Rebuilds::default(),
+            rounds: RefCell::default(),
             resync_received: Cell::new(0),
             resync_sent: Cell::new(0),
             resyncs: Cell::new(0),

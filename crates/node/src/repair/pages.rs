@@ -16,6 +16,7 @@ use super::progress::{self, Given};
 use crate::counter;
 use crate::groups::NoCopy;
 use crate::limits::RESYNC_PAGE_BYTES_MAX;
+use crate::pace::Copying;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
 use crate::peers::state_parts::{self, PartAskV1, PartV1};
@@ -28,6 +29,9 @@ const REPAIR_ROUNDS_MAX: u32 = 3;
 /// The refusal of a page whose pin was dropped. Part of the wire format: the receiver matches on
 /// this text.
 pub(super) const PIN_DROPPED: &str = "transfer is over";
+
+/// The same between two rounds of a move ([`super::rounds`]). It contains that text.
+pub(super) const ROUND_OVER: &str = "transfer is over: another round follows";
 
 impl Repair {
     /// Returns one page of a pin to a peer.
@@ -46,12 +50,17 @@ impl Repair {
         if !ask.history && !pin.snapshots().is_empty() {
             return Err(refused("the volume has snapshots: upgrade the node that asks"));
         }
-        let page = self.read_page(&pin, call.from, ask).await;
+        let copying = self.copying(&pin, call.from, ask);
+        let page = self.read_page(&pin, call.from, ask, copying).await;
         let page = page.map_err(|error| refused(ResyncError::Read(error)))?;
+        if page.next.is_none() && copying.is_some() && self.ends_round(&pin, call.from) {
+            return Err(refused(ROUND_OVER));
+        }
         let bytes = page_bytes(&page);
-        self.pace_page(call.from, Sequence(ask.since), bytes).await;
+        self.pace_page(copying, bytes).await;
         counter::add(&self.resync_sent, bytes);
         progress::note(self, &pin, &Given { to: call.from, ask, bytes, next: page.next });
+        self.rounds.borrow_mut().note_sent(call.from, bytes);
         Ok(page)
     }
 
@@ -60,18 +69,46 @@ impl Repair {
         state_parts::answer(&self.env, &self.transfers, ask)
     }
 
-    /// `None` unless a page is of the first copy for a replica that joins. What hosts have changed
-    /// since is not paced, or the replica might never catch up.
-    fn is_paced_repair(&self, to: ReplicaId, since: Sequence) -> Option<bool> {
+    /// Why a replica joins its volume, if it does.
+    pub(super) fn motive_of(&self, to: ReplicaId) -> Option<Motive> {
         let state = self.cluster.state();
         let change = state.volume_of_group(state.replica(to)?.group_id)?.change()?;
-        (change.add.contains(&to) && since == Sequence(0)).then(|| change.motive == Motive::Repair)
+        change.add.contains(&to).then_some(change.motive)
+    }
+
+    /// `None` unless a page is of the first copy for a replica that joins.
+    pub(super) fn first_copy(&self, to: ReplicaId, since: Sequence) -> Option<Copying> {
+        let motive = self.motive_of(to).filter(|_| since == Sequence(0))?;
+        Some(if motive == Motive::Repair { Copying::Repair } else { Copying::Move })
+    }
+
+    /// How the sender paces a page, if at all. Only it knows how fast hosts write.
+    fn copying(&self, pin: &Pin, to: ReplicaId, ask: ResyncPageAskV1) -> Option<Copying> {
+        let is_offered = !ask.holes && self.transfers.get(ask.transfer).is_some();
+        let first = self.first_copy(to, Sequence(ask.since));
+        if self.motive_of(to).filter(|_| is_offered)? == Motive::Repair {
+            return first;
+        }
+        let (now, mut rounds) = (self.env.now(), self.rounds.borrow_mut());
+        if first.is_some() && ask.from_block == 0 {
+            rounds.note_start(to);
+        }
+        rounds.enter(to, ask.transfer, now).copying(first.is_some(), pin.bytes_written_since(), now)
+    }
+
+    /// At the last page of a pin: whether a newer one is to be offered before the install.
+    fn ends_round(&self, pin: &Pin, to: ReplicaId) -> bool {
+        let written = pin.bytes_written_since();
+        let ends = self.rounds.borrow_mut().ends_early(to, written, self.env.now());
+        if ends {
+            self.transfers.stalls().ended_round((pin.replica().group_id(), to));
+        }
+        ends
     }
 
     /// On either side: waits if the page is paced.
-    pub(super) async fn pace_page(&self, to: ReplicaId, since: Sequence, bytes: u64) {
-        let wait =
-            self.is_paced_repair(to, since).map(|it| self.pace.charge(self.env.now(), bytes, it));
+    pub(super) async fn pace_page(&self, copying: Option<Copying>, bytes: u64) {
+        let wait = copying.map(|it| self.pace.charge(self.env.now(), bytes, it));
         if let Some(wait) = wait.filter(|it| !it.is_zero()) {
             self.env.sleep(wait).await;
         }
@@ -82,15 +119,15 @@ impl Repair {
         pin: &Pin,
         to: ReplicaId,
         ask: ResyncPageAskV1,
+        copying: Option<Copying>,
     ) -> Result<DiffPage, ReadError> {
         let (replica, since, from) = (pin.replica(), Sequence(ask.since), ask.from());
         let page_max = self.env.knob(Knob::ResyncPageBytes, RESYNC_PAGE_BYTES_MAX);
         if ask.holes {
             return replica.diff_holes(pin, since, from, page_max).await;
         }
-        let paced = self.is_paced_repair(to, since);
         let page_max =
-            paced.map_or(page_max, |it| self.pace.page_bytes(self.env.now(), it).min(page_max));
+            copying.map_or(page_max, |it| self.pace.page_bytes(self.env.now(), it).min(page_max));
         let takes_damaged = ask.history && self.pool.level().has(Feature::History);
         let mut hopeless = Vec::new();
         for _ in 0..REPAIR_ROUNDS_MAX {

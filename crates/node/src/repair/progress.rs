@@ -20,6 +20,8 @@ struct Progress {
     group_id: GroupId,
     to: ReplicaId,
     begun: Instant,
+    /// In the earlier rounds of a move.
+    sent_before: u64,
     sent: u64,
     pass: Pass,
 }
@@ -41,7 +43,7 @@ impl Progress {
         let milliseconds = now.since(self.begun).as_millis() as u64;
         RebuildV1 {
             replica: self.to.0,
-            done_bytes: self.sent,
+            done_bytes: self.sent_before + self.sent,
             left_bytes: (bound_left as f64 * share) as u64,
             // Average over at least a second: the first page alone gives no useful rate.
             bytes_per_second: self.sent * 1000 / milliseconds.max(1000),
@@ -72,7 +74,8 @@ pub(crate) fn note(repair: &Repair, pin: &Pin, page: &Given) {
     }
     let (group_id, begun) = (pin.replica().group_id(), repair.env.now());
     repair.transfers.stalls().gave((group_id, to), ask.from_block, next.is_none(), begun);
-    let new = Progress { group_id, to, begun, sent: 0, pass: Pass::default() };
+    let sent_before = repair.rounds.borrow().get(to).map_or(0, |round| round.sent);
+    let new = Progress { group_id, to, begun, sent_before, sent: 0, pass: Pass::default() };
     let Progress { sent, pass, .. } = all.entry(ask.transfer).or_insert(new);
     let since = Sequence(ask.since);
     if pass.since != Some(since) {

@@ -25,7 +25,7 @@ use openraft::storage::Snapshot;
 use super::Repair;
 use super::fit::Share;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
-use super::pages::{PIN_DROPPED, page_bytes};
+use super::pages::{PIN_DROPPED, ROUND_OVER, page_bytes};
 use super::reach::Reach;
 use crate::counter;
 use crate::peers::calls::{Callee, refused};
@@ -169,6 +169,8 @@ pub(crate) struct Incoming {
     sequence: Sequence,
     /// When an interrupted resync is dropped, unless it has resumed.
     kept_until: Instant,
+    /// The sender has ended a round, and paces the others alone.
+    is_later_round: bool,
 }
 
 impl Incoming {
@@ -181,14 +183,19 @@ impl Incoming {
         let lost = replica.lost().filter(|_| resync.is_in_place());
         let (reach, applied) = (Reach::new(resync.since(), lost.as_ref()), replica.applied());
         let holes_from = resync.is_in_place().then_some(0);
-        Ok(Self { resync, base, applied, reach, holes_from, sequence, kept_until: Instant(0) })
+        let (kept_until, is_later_round) = (Instant(0), false);
+        Ok(Self { resync, base, applied, reach, holes_from, sequence, kept_until, is_later_round })
     }
 }
 
 /// Keeps an interrupted resync so that it can resume. An in-place resync needs only its progress
 /// kept.
 fn keep(repair: &Repair, replica: &Replica, mut incoming: Incoming, error: &PeerError) {
-    tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach, "the resync was interrupted");
+    match error {
+        PeerError::Refused(why) if why.contains(ROUND_OVER) => incoming.is_later_round = true,
+        _ => tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach,
+            "the resync was interrupted"),
+    }
     incoming.kept_until = repair.env.now().after(KEPT_MAX);
     repair.broken.borrow_mut().insert(replica.id(), incoming);
 }
@@ -326,7 +333,8 @@ impl Pulling<'_> {
             incoming.reach.filled(gap, page.next, self.sequence);
             let next = incoming.reach.gap(self.sequence).map_or(u64::MAX, |gap| gap.from);
             incoming.resync.found(0..next);
-            self.repair.pace_page(replica.id(), gap.since, more).await;
+            let copying = self.repair.first_copy(replica.id(), gap.since);
+            self.repair.pace_page(copying.filter(|_| !incoming.is_later_round), more).await;
         }
         Ok(())
     }

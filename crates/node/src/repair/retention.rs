@@ -20,6 +20,7 @@ impl Repair {
             let keep = self.config.retention_bytes;
             self.transfers.evict();
             self.lent_pins.evict(env.now());
+            self.rounds.borrow_mut().retain(|to| self.motive_of(to).is_some());
             let groups = if is_wanted { self.groups.all() } else { rota.groups(&self.groups) };
             let all = self.pool.retained_bytes();
             let wanted = self.pool.purge_wanted();

@@ -1,0 +1,137 @@
+//! Copies a volume that moves in rounds, each with what hosts wrote during the one before.
+//!
+//! What is left after the last round follows from the log at full speed, which hosts notice. So the
+//! sender ends a long round before its last page, and the receiver resumes from a newer pin. Each
+//! round must be clearly shorter than the one before, or the rest is not paced. So a move ends.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_block::ReplicaId;
+use ballast_env::clock::Instant;
+
+use crate::pace::Copying;
+
+/// A later round may copy this many times as fast as hosts write, however slow it makes them.
+const LEAD: f64 = 4.0;
+
+/// The log may bring what hosts write in this time, or so many bytes.
+const SHORT: Duration = Duration::from_secs(2);
+const LITTLE_BYTES: u64 = 1 << 20;
+
+/// A round that took more than this part of the time of the one before is the last.
+const SHRINK: f64 = 2.0 / 3.0;
+
+/// The round in which one replica is.
+#[derive(Clone, Copy)]
+pub(super) struct Round {
+    transfer: u64,
+    begun: Instant,
+    /// How long the last one took that was ended for another.
+    before: Option<Duration>,
+    /// A round has not gained enough on the hosts.
+    has_failed: bool,
+    /// Bytes of all rounds since the copy last began.
+    pub(super) sent: u64,
+}
+
+impl Round {
+    /// How to pace a page, if hosts have `written` so many bytes since the round began. What they
+    /// append is new to the receiver, so a later round may ask for it as for a first copy.
+    pub(super) fn copying(
+        &self,
+        is_first_copy: bool,
+        written: u64,
+        now: Instant,
+    ) -> Option<Copying> {
+        if self.has_failed {
+            return is_first_copy.then_some(Copying::Move);
+        }
+        if is_first_copy && self.before.is_none() {
+            return Some(Copying::Move);
+        }
+        let age = now.since(self.begun).max(SHORT / 8);
+        Some(Copying::Changes(LEAD * written as f64 / age.as_secs_f64()))
+    }
+}
+
+/// The rounds of the replicas that this shard fills.
+#[derive(Default)]
+pub(super) struct Rounds(BTreeMap<ReplicaId, Round>);
+
+impl Rounds {
+    pub(super) fn get(&self, to: ReplicaId) -> Option<Round> {
+        self.0.get(&to).copied()
+    }
+
+    /// The round of `transfer`, which begins now if it is new.
+    pub(super) fn enter(&mut self, to: ReplicaId, transfer: u64, now: Instant) -> Round {
+        let first = Round { transfer, begun: now, before: None, has_failed: false, sent: 0 };
+        let round = self.0.entry(to).or_insert(first);
+        if round.transfer != transfer {
+            (round.transfer, round.begun) = (transfer, now);
+        }
+        *round
+    }
+
+    /// The receiver has nothing, or has lost what it had.
+    pub(super) fn note_start(&mut self, to: ReplicaId) {
+        self.0.entry(to).and_modify(|round| round.sent = 0);
+    }
+
+    pub(super) fn note_sent(&mut self, to: ReplicaId, bytes: u64) {
+        self.0.entry(to).and_modify(|round| round.sent += bytes);
+    }
+
+    /// At a round's last page: whether another is to follow.
+    pub(super) fn ends_early(&mut self, to: ReplicaId, written: u64, now: Instant) -> bool {
+        let Some(round) = self.0.get_mut(&to) else { return false };
+        let took = now.since(round.begun);
+        round.has_failed |= round.before.is_some_and(|before| took > before.mul_f64(SHRINK));
+        let is_worth_it = took > SHORT && written > LITTLE_BYTES && !round.has_failed;
+        if is_worth_it {
+            round.before = Some(took);
+        }
+        is_worth_it
+    }
+
+    pub(super) fn retain(&mut self, is_filling: impl Fn(ReplicaId) -> bool) {
+        self.0.retain(|to, _| is_filling(*to));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TO: ReplicaId = ReplicaId(7);
+
+    /// How many of the rounds of these lengths are followed by another.
+    fn followed(seconds: &[u64], written: u64) -> usize {
+        let (mut rounds, mut now) = (Rounds::default(), Instant(0));
+        let is_followed = |&(transfer, &seconds): &(u64, &u64)| {
+            rounds.enter(TO, transfer, now);
+            now = now.after(Duration::from_secs(seconds));
+            rounds.ends_early(TO, written, now)
+        };
+        (0..).zip(seconds).take_while(is_followed).count()
+    }
+
+    #[test]
+    fn rounds_end_once_one_is_short_or_hardly_shorter_or_hosts_write_little() {
+        assert_eq!(followed(&[90, 30, 10, 3, 1, 1], 8 << 20), 4);
+        assert_eq!(followed(&[90, 30, 25, 3], 8 << 20), 2);
+        assert_eq!(followed(&[90, 30], 1 << 20), 0);
+    }
+
+    #[test]
+    fn later_rounds_outrun_hosts_that_append_and_are_not_paced_once_one_has_failed_to() {
+        let (mut rounds, at) = (Rounds::default(), |it| Instant(0).after(Duration::from_secs(it)));
+        assert_eq!(rounds.enter(TO, 1, at(0)).copying(true, 50, at(5)), Some(Copying::Move));
+        assert!(rounds.ends_early(TO, 8 << 20, at(10)));
+        let second = rounds.enter(TO, 2, at(10));
+        assert_eq!(second.copying(true, 50, at(15)), Some(Copying::Changes(40.0)));
+        assert!(!rounds.ends_early(TO, 8 << 20, at(19)));
+        assert_eq!(rounds.enter(TO, 3, at(20)).copying(false, 50, at(25)), None);
+    }
+}
