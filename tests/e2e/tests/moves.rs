@@ -41,6 +41,7 @@ fn replicas_are_changed_as_the_guide_says() {
     let cloned = db.clone();
     db.write(&cluster, 2, MIB, 4 * MIB);
 
+    assert!(shell.run("ballastctl node drain 3 --dry-run").contains("db (and 1 clone)"));
     shell.follow(&mut Section::of("replicas", "Move a replica"), 1);
     is_on(&cluster, "db-test", &[1, 2, 5]);
     let mut clones = Section::of("replicas", "Clones");

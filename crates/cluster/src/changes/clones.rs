@@ -52,7 +52,7 @@ pub fn clones_in_the_way<'a>(
 }
 
 /// The groups of `volume` and of all clones that follow when its replica on `node` moves.
-pub(super) fn moving_with(state: &ClusterState, volume: &Volume, node: NodeId) -> Vec<GroupId> {
+pub fn moving_with(state: &ClusterState, volume: &Volume, node: NodeId) -> Vec<GroupId> {
     let is_there = |it: &&Volume| state.members_of(it.group_id).any(|it| it.node == node);
     let clones = clones_of(state, volume).into_iter().filter(is_there);
     clones.flat_map(|clone| moving_with(state, clone, node)).chain([volume.group_id]).collect()

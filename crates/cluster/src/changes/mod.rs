@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use ballast_block::{PoolId, ReplicaId, VolumeId};
 
 pub use self::apply::check_cancel;
-pub use self::clones::{clones_in_the_way, has_majority, source_of};
+pub use self::clones::{clones_in_the_way, has_majority, moving_with, source_of};
 pub(crate) use self::clones::{offered, offers_base, width};
 pub(crate) use self::plan::check_places;
 pub use self::plan::{Observed, Wish, plan, plan_for_clone};

@@ -2,6 +2,7 @@
 
 use ballast_api::v1 as api;
 use ballast_block::NodeShard;
+use ballast_node::cluster::changes::moving_with;
 use ballast_node::cluster::health::handle;
 use ballast_node::cluster::planner::{self, Hold, Move, Turn};
 
@@ -40,8 +41,10 @@ impl StatusReport {
                 new.and_then(|&id| self.rebuild(self.state.replica(id)?)).unwrap_or_default();
             plan.left_bytes += one.bytes.saturating_sub(copy.done_bytes).max(copy.left_bytes);
             plan.bytes_per_second += copy.bytes_per_second;
+            let with = one.from.map_or(1, |it| moving_with(&self.state, volume, it.node).len());
             plan.moves.push(api::PlannedMove {
                 volume: handle(volume),
+                clones: with as u32 - 1,
                 from_node: one.from.unwrap_or_default().node.0,
                 from_shard: one.from.and_then(shard),
                 to_node: one.to.unwrap_or_default().node.0,

@@ -89,6 +89,7 @@ pub struct Plan {
 #[derive(Serialize)]
 struct Move {
     volume: String,
+    clones: u32,
     from_node: Option<u32>,
     to_node: Option<u32>,
     from_shard: Option<u32>,
@@ -107,9 +108,10 @@ impl From<v1::GetPlanResponse> for Plan {
         let moves = moves.into_iter().map(|it| {
             let [from_node, to_node] = [it.from_node, it.to_node].map(|id| (id != 0).then_some(id));
             let v1::PlannedMove { volume, reason, bytes, running, blocked, progress, .. } = it;
-            let (from_shard, to_shard) = (it.from_shard, it.to_shard);
+            let v1::PlannedMove { from_shard, to_shard, clones, .. } = it;
             Move {
                 volume,
+                clones,
                 from_node,
                 to_node,
                 from_shard,
@@ -138,7 +140,11 @@ impl Answer for Plan {
                 or_dash(node.map(|id| node_name(id) + &shard))
             });
             [
-                it.volume.clone(),
+                match it.clones {
+                    0 => it.volume.clone(),
+                    1 => format!("{} (and 1 clone)", it.volume),
+                    clones => format!("{} (and {clones} clones)", it.volume),
+                },
                 it.reason.clone(),
                 from,
                 to,
