@@ -1,6 +1,7 @@
 //! What ends the program, and its exit code.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -43,6 +44,12 @@ pub enum DaemonError {
         /// What was probably meant.
         remedy: String,
     },
+    /// `cluster create` went to several nodes at once.
+    #[error(
+        "this node creates no cluster, because the one at {0} may be doing that, too: if \
+         `ballastctl status` finds none in a moment, give the command again, on one node only"
+    )]
+    CreatedElsewhere(SocketAddr),
     /// The disk to format holds recognisable foreign data.
     #[error(
         "{path} is not empty ({holds}); `ballastd format --overwrite-foreign` destroys what it holds"

@@ -115,6 +115,12 @@ fn check_is_no_own_pool(
         return Ok(());
     }
     let remedy = match settings.shards.iter().position(|other| !is_own_pool(other)) {
+        _ if arguments.replacement.is_some() && settings.new_pools[0].by_itself => {
+            "with `format = true` the node makes its new pool by itself, and this may be it: \
+             `ballastd wipe` it only if `ballastctl status` still reports the pool as lost while \
+             the node runs"
+                .to_owned()
+        }
         _ if arguments.replacement.is_some() => {
             "if it is the one that was abandoned, `ballastd wipe` frees its disk".to_owned()
         }

@@ -142,7 +142,7 @@ fn new_disks(plan: &Plan) -> String {
     let line = |(node, number): &(String, ReplicaId)| {
         format!(
             "\n{node} gets a new disk: `ballastd format --config FILE --replacement {}` (with --create SIZE, too, \
-             where the pool is a file), then start it.",
+             where the pool is a file), then start it. With `join` and `format = true`, only start it.",
             number.0
         )
     };

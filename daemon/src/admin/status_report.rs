@@ -286,12 +286,14 @@ impl StatusReport {
             None => report.replicas.iter().filter(|replica| leads(replica)).count(),
         };
         let leaders = self.reports_of(node.id).map(led).sum();
-        let working = self.state.pools_on(node.id).filter(|pool| pool.state == PoolState::Ok);
+        let works = |pool: &&Pool| self.pool_state(pool) == PoolState::Ok;
+        let working = self.state.pools_on(node.id).filter(works);
         let (capacity, used) = working.fold((0, 0), |(capacity, used), pool| {
             (capacity + pool.space.capacity_bytes, used + self.used_bytes(pool))
         });
         let version = self.node_report(node.id).map_or("", |report| &report.version);
         let pools = self.state.pools_on(node.id).filter(|pool| pool.state != PoolState::Lost);
+        let pools = pools.filter(|pool| !super::status::is_taken_out(self, pool));
         let nbd = self.node_report(node.id).into_iter().flat_map(|report| &report.nbd_addresses);
         api::Node {
             id: node.id.0,

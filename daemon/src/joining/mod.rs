@@ -1,6 +1,7 @@
 //! How a node with `join` gets its id: from its first pool, or else from the cluster, for which it
 //! waits. Only an administrator's request makes a new cluster.
 
+mod claim;
 pub mod disks;
 mod matching;
 
@@ -16,6 +17,7 @@ use ballast_node::offline::join::{self, Grant, JoinError};
 use ballast_node::offline::trial::{Trial, try_start};
 use tokio::sync::{oneshot, watch};
 
+use self::claim::Claim;
 use crate::cli::Overrides;
 use crate::config::ConfigError;
 use crate::error::DaemonError;
@@ -202,6 +204,10 @@ fn create(settings: &Settings) -> Result<(), DaemonError> {
             "this node can only join its cluster. If that never had a volume, empty the disk";
         return Err(DaemonError::OwnPool { path: further.pool.clone(), remedy: remedy.to_owned() });
     }
-    let granted = LinuxShard::run(async |env| join::create(&env, settings.first()).await);
-    disks::format_missing(settings, &granted.map_err(DaemonError::system("start a shard"))??)
+    let granted = LinuxShard::run(async |env| {
+        let claim = Claim::take(settings.first(), env.random_u64())?;
+        Ok::<_, DaemonError>((claim, join::create(&env, settings.first()).await?))
+    });
+    let (_claim, grant) = granted.map_err(DaemonError::system("start a shard"))??;
+    disks::format_missing(settings, &grant)
 }

@@ -188,6 +188,10 @@ mod long {
         list_pools(&plain, 3, 1);
         plain.start(3);
         until_true("all is well", 60, || plain.ctl(1, &["status", "--exit-code"]).status.success());
+        let [two, three] = [2, 3].map(|node| plain.json(1, &format!("node show {node}")));
+        for field in ["pools", "capacity_bytes"] {
+            assert_eq!(three["node"][field].as_u64().unwrap(), two["node"][field], "{field}");
+        }
         load.progress(100, 60);
         load.finish().assert_ok();
         plain.say(1, "volume verify db");

@@ -93,7 +93,8 @@ fn nodes_join_and_are_removed_under_load_as_the_guide_says() {
     until_it_says(&plain, 1, "was removed");
     until_voters(&plain, 3, 3);
     let removed = format!("localhost:{}", plain.ports(1).grpc);
-    for list in ["node list", "pool list", "volume list", "lease list", "volume show db"] {
+    let lists = ["node list", "pool list", "volume list", "lease list", "volume show db"];
+    for list in lists.into_iter().chain(["snapshot create late --volume db"]) {
         let said =
             shell.run_failing(&format!("ballastctl --endpoint {removed} --timeout 1 {list}"));
         assert!(said.contains("was removed"), "{list}: {said}");
@@ -322,7 +323,30 @@ mod long {
         until_it_says(&plain, 1, "mount its disk");
         assert!(shell(&plain, 1).run_failing("ballastctl cluster create").contains("exists"));
         assert!(!fs::exists(plain.scratch.file("host-1/pool")).unwrap());
-        plain.say(2, "pool replace --node host-1 --yes");
+        let steps = plain.say(2, "pool replace --node host-1 --yes");
+        assert!(steps.contains("needs no `format`"), "{steps}");
+        plain.wait_well(1, 3);
+        let format = line(&plain, 1, "format --replacement 1004", &shared_file(&plain));
+        let said = shell(&plain, 1).run_failing(&format!("ballastd {format}"));
+        assert!(said.contains("makes its new pool by itself"), "{said}");
+    }
+
+    #[test]
+    fn creating_a_cluster_on_all_nodes_at_once_makes_one_at_most() {
+        let mut plain = Plain::described("created-at-once", 0);
+        (1..=3).for_each(|node| start(&mut plain, node));
+        (1..=3).for_each(|node| until_it_says(&plain, node, "ballastctl cluster create"));
+        let all = [1, 2, 3].map(|node| {
+            let endpoint = format!("--endpoint localhost:{}", plain.ports(node).grpc);
+            format!("ballastctl {endpoint} cluster create 2>&1 &")
+        });
+        let said = shell(&plain, 1).run(&format!("{} wait", all.join(" ")));
+        let created = said.matches("created the cluster").count();
+        assert!(created <= 1, "{said}");
+        if created == 0 {
+            assert!(said.contains("on one node only"), "{said}");
+            plain.say(2, "cluster create");
+        }
         plain.wait_well(1, 3);
     }
 

@@ -13,7 +13,8 @@ pub enum DiskRefusal {
     #[error(
         "volume {volume:?} needs {wanted} of the nodes to have {} that are not retired, and \
          {found} do: see `ballastctl pool list`; add disks, ask for \
-         others, or run `ballastctl pool retire --cancel`",
+         others, set their class (docs/guide/pools.md), or use a retired one again with \
+         `ballastctl pool retire --node NODE --cancel`",
         in_words(*disks)
     )]
     TooFew { volume: String, disks: Option<DiskClass>, wanted: u32, found: u32 },

@@ -85,6 +85,7 @@ impl Service {
         F: FnOnce(Node) -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, Status>> + 'static,
     {
+        self.check_is_not_refused().await?;
         let near = async move |node: Node| {
             let state = node.admin().cluster_state();
             Some(Near::to(&state, node.identity().node, find(&state)?))

@@ -20,6 +20,7 @@ use ballast_node::config::Contact;
 
 use super::ancestry::listed;
 use super::status_report::{StatusReport, count};
+pub use disks::is_taken_out;
 pub use nodes::removal_waits_for;
 use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
@@ -202,6 +203,15 @@ mod tests {
         assert_eq!(said(2, 0, 0), ["replicas-differ"]);
         assert_eq!(said(0, 1, 0), ["blocks-damaged"]);
         assert_eq!(said(0, 0, 60_000), ["writes-wait"]);
+    }
+
+    #[test]
+    fn a_removal_does_not_promise_to_rebuild_a_lost_volume() {
+        let mut state = leased(1, 0);
+        assert!(removal_waits_for(&state, NodeId(1)).contains("to be rebuilt elsewhere"));
+        let (pool, space) = (PoolId::from_bytes([1; 16]), PoolSpace::default());
+        state.apply(Command::ReportPool { pool, space, state: PoolState::Lost });
+        assert!(removal_waits_for(&state, NodeId(1)).contains("can't be rebuilt"));
     }
 
     #[test]

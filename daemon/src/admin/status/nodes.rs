@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
+use ballast_node::cluster::changes::has_majority;
 use ballast_node::cluster::health::handle;
 use ballast_node::cluster::roster::{self, Duty};
 use ballast_node::cluster::{ClusterState, NodeState, Volume};
@@ -182,6 +183,10 @@ pub fn removal_waits_for(state: &ClusterState, node: NodeId) -> String {
         Some((new, volume)) if roster::never_forms_without(state, new, node) => format!(
             "`ballastctl volume delete {volume}`: that volume lost most of its disks before it \
              was ready; for a clone, see `creation-waits` in docs/guide/trouble.md before that"
+        ),
+        Some((lost, volume)) if !has_majority(state, lost) => format!(
+            "volume {volume}, which can't be rebuilt because most of its replicas are lost: \
+             recover what is left (docs/guide/recover.md), or delete it"
         ),
         Some((_, volume)) => format!(
             "its replicas to be rebuilt elsewhere, first that of volume {volume}. If that does not \

@@ -62,7 +62,7 @@ fn next_pool(status_report: &StatusReport, pool: &Pool) -> String {
     match node.filter(|node| node.replacing) {
         Some(node) => format!(
             "it was abandoned; on {}, with the disk that is to take its place: `ballastd format --config FILE --replacement \
-             {}`, then start the node",
+             {}`, then start the node; with `join` and `format = true`, only start it",
             node.name,
             node.cluster_member().0
         ),

@@ -84,7 +84,7 @@ impl Answer for Done {
                 format!("node {leaving} is abandoned, and its removal waits for {waits_for}\n")
             }
             Self::Removed { removed } => format!(
-                "removed node {removed}: stop it, and take it out of `join` and all endpoints\n"
+                "removed node {removed}: stop it if it runs, and take it out of `join` and all endpoints\n"
             ),
         }
     }

@@ -160,7 +160,8 @@ impl Answer for PoolReplaced {
         format!(
             "pool {pool} is abandoned. On {node}, with the disk that is to take its place:\n  \
              ballastd format --config FILE{number}\n\
-             (with --create SIZE, too, where the pool is a file); then restart the node; its replicas are brought back from the other nodes.\n{least}"
+             (with --create SIZE, too, where the pool is a file); then restart the node; its replicas are brought back from the other nodes.\n\
+             A node with `join` and `format = true` needs no `format`: it takes an empty first disk by itself.\n{least}"
         )
     }
 }

@@ -49,7 +49,7 @@ pub struct Set {
     /// How many replicas it is to have: 1, 3 or 5
     #[arg(long, value_name = "COUNT")]
     replicas: u32,
-    /// For a clone: first give its sources as many, and wait for that
+    /// For a clone: first give as many to those of its sources that have fewer, and wait for that
     #[arg(long)]
     with_source: bool,
     /// Drop replicas without verifying the volume first
@@ -163,7 +163,11 @@ pub async fn relocate(cli: &Cli, client: &Client, it: &Move) -> Result<String, F
             if !begun.changing && it.to_pool.is_some() {
                 eprintln!("nothing to move: that pool has a replica of volume {}", it.volume);
             } else if !begun.changing {
-                eprintln!("nothing to move: {from} has no replica of volume {}", it.volume);
+                eprintln!(
+                    "nothing to move: {from} has no replica of volume {}; it has moved already, or \
+                     --from and --to are swapped",
+                    it.volume
+                );
             }
             let after = follow(cli, client, &begun, it.wait).await?;
             if it.with_source && it.wait { get(cli, client, &it.volume).await? } else { after }

@@ -81,7 +81,8 @@ pub enum Failure {
     StillLeaving(String, String),
     /// `ok-to-stop` has found groups that need the nodes. Holds the list to print.
     #[error(
-        "not safe to stop: name fewer nodes, drain them, or repair what `ballastctl status` shows"
+        "not safe to stop: name fewer nodes, move those volumes or give them more replicas, or see \
+         `ballastctl status` for nodes that are down or in maintenance"
     )]
     Needed(String),
     /// Maintenance was granted, and stopping would still be noticed.
