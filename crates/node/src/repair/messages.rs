@@ -34,6 +34,9 @@ pub struct ResyncPageAskV1 {
     /// The asker has the versions of `from_block` up to this sequence.
     #[prost(uint64, optional, tag = "6")]
     pub partly: Option<u64>,
+    /// How many more bytes the asker can stage. Without them it gets no further round of a move.
+    #[prost(uint64, tag = "7")]
+    pub room: u64,
 }
 
 impl Call for ResyncPageAskV1 {
@@ -46,7 +49,7 @@ impl ResyncPageAskV1 {
     /// Asks for the data and trims of a pin since `since`, from `from` on.
     pub fn new(transfer: u64, since: Sequence, from: DiffCursor) -> Self {
         let (from_block, partly) = (from.block, from.partly.map(|sequence| sequence.0));
-        Self { transfer, since: since.0, from_block, holes: false, history: true, partly }
+        Self { transfer, since: since.0, from_block, holes: false, history: true, partly, room: 0 }
     }
 
     /// Where the page begins.

@@ -53,7 +53,7 @@ impl Repair {
         let copying = self.copying(&pin, call.from, ask);
         let page = self.read_page(&pin, call.from, ask, copying).await;
         let page = page.map_err(|error| refused(ResyncError::Read(error)))?;
-        if page.next.is_none() && copying.is_some() && self.ends_round(&pin, call.from) {
+        if page.next.is_none() && copying.is_some() && self.ends_round(&pin, call.from, ask.room) {
             return Err(refused(ROUND_OVER));
         }
         let bytes = page_bytes(&page);
@@ -91,15 +91,14 @@ impl Repair {
         }
         let (now, mut rounds) = (self.env.now(), self.rounds.borrow_mut());
         if first.is_some() && ask.from_block == 0 {
-            rounds.note_start(to);
+            rounds.note_start(to, now);
         }
         rounds.enter(to, ask.transfer, now).copying(first.is_some(), pin.bytes_written_since(), now)
     }
 
     /// At the last page of a pin: whether a newer one is to be offered before the install.
-    fn ends_round(&self, pin: &Pin, to: ReplicaId) -> bool {
-        let written = pin.bytes_written_since();
-        let ends = self.rounds.borrow_mut().ends_early(to, written, self.env.now());
+    fn ends_round(&self, pin: &Pin, to: ReplicaId, room: u64) -> bool {
+        let ends = self.rounds.borrow_mut().ends_early(to, changed(pin), room, self.env.now());
         if ends {
             self.transfers.stalls().ended_round((pin.replica().group_id(), to));
         }
@@ -162,6 +161,12 @@ impl Repair {
             NoCopy::InReach
         })
     }
+}
+
+/// About how many bytes a round after this pin's would copy. A block may be written many times.
+pub(super) fn changed(pin: &Pin) -> u64 {
+    let replica = pin.replica();
+    pin.bytes_written_since().min(replica.used_bytes_max() + replica.history_bytes())
 }
 
 /// The payload of a page, in bytes.

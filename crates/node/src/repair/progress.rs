@@ -13,6 +13,7 @@ use ballast_raft_store::replica::Pin;
 
 use super::Repair;
 use super::messages::ResyncPageAskV1;
+use super::pages::changed;
 use crate::groups::{RebuildV1, StallV1};
 
 /// One running resync. Sizes are in bytes.
@@ -20,9 +21,9 @@ struct Progress {
     group_id: GroupId,
     to: ReplicaId,
     begun: Instant,
-    /// In the earlier rounds of a move.
-    sent_before: u64,
     sent: u64,
+    /// What hosts have changed, for the next round of a move.
+    later: u64,
     pass: Pass,
 }
 
@@ -43,8 +44,8 @@ impl Progress {
         let milliseconds = now.since(self.begun).as_millis() as u64;
         RebuildV1 {
             replica: self.to.0,
-            done_bytes: self.sent_before + self.sent,
-            left_bytes: (bound_left as f64 * share) as u64,
+            done_bytes: self.sent,
+            left_bytes: (bound_left as f64 * share) as u64 + self.later,
             // Average over at least a second: the first page alone gives no useful rate.
             bytes_per_second: self.sent * 1000 / milliseconds.max(1000),
         }
@@ -74,9 +75,11 @@ pub(crate) fn note(repair: &Repair, pin: &Pin, page: &Given) {
     }
     let (group_id, begun) = (pin.replica().group_id(), repair.env.now());
     repair.transfers.stalls().gave((group_id, to), ask.from_block, next.is_none(), begun);
-    let sent_before = repair.rounds.borrow().get(to).map_or(0, |round| round.sent);
-    let new = Progress { group_id, to, begun, sent_before, sent: 0, pass: Pass::default() };
-    let Progress { sent, pass, .. } = all.entry(ask.transfer).or_insert(new);
+    let round = repair.rounds.borrow().get(to);
+    let (begun, sent) = round.map_or((begun, 0), |it| (it.start, it.sent));
+    let new = Progress { group_id, to, begun, sent, later: 0, pass: Pass::default() };
+    let Progress { sent, later, pass, .. } = all.entry(ask.transfer).or_insert(new);
+    *later = round.map_or(0, |_| changed(pin));
     let since = Sequence(ask.since);
     if pass.since != Some(since) {
         let bound_left = pin.resync_bound(since, ask.from_block..u64::MAX);

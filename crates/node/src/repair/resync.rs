@@ -10,7 +10,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeShard, Sequence};
+use ballast_block::{BLOCK_SIZE, Feature, NodeShard, Sequence};
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
     DiffChange, DiffCursor, DiffPage, Hidden, HiddenV1, Replica, Resync, ResyncBase, ResyncError,
@@ -359,7 +359,11 @@ impl Pulling<'_> {
         is_first: bool,
         holes: bool,
     ) -> Result<DiffPage, Stopped> {
-        let ask = ResyncPageAskV1 { holes, ..ResyncPageAskV1::new(self.transfer, since, from) };
+        let pool = &self.repair.pool;
+        let room =
+            (pool.budget().aside_blocks * BLOCK_SIZE as u64).saturating_sub(pool.space().live);
+        let ask =
+            ResyncPageAskV1 { holes, room, ..ResyncPageAskV1::new(self.transfer, since, from) };
         match self.source.pull(ask).await {
             Err(PeerError::Refused(reason))
                 if is_first && since > Sequence(0) && !reason.contains(PIN_DROPPED) =>

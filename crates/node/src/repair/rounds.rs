@@ -31,7 +31,8 @@ pub(super) struct Round {
     before: Option<Duration>,
     /// A round has not gained enough on the hosts.
     has_failed: bool,
-    /// Bytes of all rounds since the copy last began.
+    /// When the copy last began, and the bytes of all rounds since.
+    pub(super) start: Instant,
     pub(super) sent: u64,
 }
 
@@ -66,7 +67,8 @@ impl Rounds {
 
     /// The round of `transfer`, which begins now if it is new.
     pub(super) fn enter(&mut self, to: ReplicaId, transfer: u64, now: Instant) -> Round {
-        let first = Round { transfer, begun: now, before: None, has_failed: false, sent: 0 };
+        let first =
+            Round { transfer, begun: now, before: None, has_failed: false, start: now, sent: 0 };
         let round = self.0.entry(to).or_insert(first);
         if round.transfer != transfer {
             (round.transfer, round.begun) = (transfer, now);
@@ -75,20 +77,28 @@ impl Rounds {
     }
 
     /// The receiver has nothing, or has lost what it had.
-    pub(super) fn note_start(&mut self, to: ReplicaId) {
-        self.0.entry(to).and_modify(|round| round.sent = 0);
+    pub(super) fn note_start(&mut self, to: ReplicaId, now: Instant) {
+        self.0.entry(to).and_modify(|round| (round.start, round.sent) = (now, 0));
     }
 
     pub(super) fn note_sent(&mut self, to: ReplicaId, bytes: u64) {
         self.0.entry(to).and_modify(|round| round.sent += bytes);
     }
 
-    /// At a round's last page: whether another is to follow.
-    pub(super) fn ends_early(&mut self, to: ReplicaId, written: u64, now: Instant) -> bool {
+    /// At a round's last page: whether another is to follow. That needs `room` beside the blocks
+    /// that it replaces, or the receiver would drop all that it has staged.
+    pub(super) fn ends_early(
+        &mut self,
+        to: ReplicaId,
+        changed: u64,
+        room: u64,
+        now: Instant,
+    ) -> bool {
         let Some(round) = self.0.get_mut(&to) else { return false };
         let took = now.since(round.begun);
         round.has_failed |= round.before.is_some_and(|before| took > before.mul_f64(SHRINK));
-        let is_worth_it = took > SHORT && written > LITTLE_BYTES && !round.has_failed;
+        let is_worth_it =
+            took > SHORT && (LITTLE_BYTES..room / 2).contains(&changed) && !round.has_failed;
         if is_worth_it {
             round.before = Some(took);
         }
@@ -105,6 +115,7 @@ mod tests {
     use super::*;
 
     const TO: ReplicaId = ReplicaId(7);
+    const ROOM: u64 = 100 << 20;
 
     /// How many of the rounds of these lengths are followed by another.
     fn followed(seconds: &[u64], written: u64) -> usize {
@@ -112,26 +123,27 @@ mod tests {
         let is_followed = |&(transfer, &seconds): &(u64, &u64)| {
             rounds.enter(TO, transfer, now);
             now = now.after(Duration::from_secs(seconds));
-            rounds.ends_early(TO, written, now)
+            rounds.ends_early(TO, written, ROOM, now)
         };
         (0..).zip(seconds).take_while(is_followed).count()
     }
 
     #[test]
-    fn rounds_end_once_one_is_short_or_hardly_shorter_or_hosts_write_little() {
+    fn rounds_end_once_one_is_short_or_hardly_shorter_or_hosts_write_little_or_too_much() {
         assert_eq!(followed(&[90, 30, 10, 3, 1, 1], 8 << 20), 4);
         assert_eq!(followed(&[90, 30, 25, 3], 8 << 20), 2);
-        assert_eq!(followed(&[90, 30], 1 << 20), 0);
+        assert_eq!(followed(&[90, 30], 1 << 19), 0);
+        assert_eq!(followed(&[90, 30], ROOM / 2), 0);
     }
 
     #[test]
     fn later_rounds_outrun_hosts_that_append_and_are_not_paced_once_one_has_failed_to() {
         let (mut rounds, at) = (Rounds::default(), |it| Instant(0).after(Duration::from_secs(it)));
         assert_eq!(rounds.enter(TO, 1, at(0)).copying(true, 50, at(5)), Some(Copying::Move));
-        assert!(rounds.ends_early(TO, 8 << 20, at(10)));
+        assert!(rounds.ends_early(TO, 8 << 20, ROOM, at(10)));
         let second = rounds.enter(TO, 2, at(10));
         assert_eq!(second.copying(true, 50, at(15)), Some(Copying::Changes(40.0)));
-        assert!(!rounds.ends_early(TO, 8 << 20, at(19)));
+        assert!(!rounds.ends_early(TO, 8 << 20, ROOM, at(19)));
         assert_eq!(rounds.enter(TO, 3, at(20)).copying(false, 50, at(25)), None);
     }
 }
