@@ -270,6 +270,11 @@ impl StatusReport {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
+    /// Whether a retired pool is empty, and its node runs without it.
+    pub fn is_taken_out(&self, pool: &Pool) -> bool {
+        self.state.is_emptied(pool) && self.pool_state(pool) != PoolState::Ok
+    }
+
     /// A node.
     pub fn node(&self, node: &Node) -> api::Node {
         let state = match node.state {
@@ -293,7 +298,7 @@ impl StatusReport {
         });
         let version = self.node_report(node.id).map_or("", |report| &report.version);
         let pools = self.state.pools_on(node.id).filter(|pool| pool.state != PoolState::Lost);
-        let pools = pools.filter(|pool| !super::status::is_taken_out(self, pool));
+        let pools = pools.filter(|pool| !self.is_taken_out(pool));
         let nbd = self.node_report(node.id).into_iter().flat_map(|report| &report.nbd_addresses);
         api::Node {
             id: node.id.0,

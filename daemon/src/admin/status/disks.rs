@@ -17,7 +17,7 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
     let moves = std::cell::LazyCell::new(|| seen.moves());
     let (mut reasons, mut notes) = (Vec::new(), Vec::new());
     for pool in
-        seen.state.pools().filter(|it| it.state != PoolState::Lost && !is_taken_out(seen, it))
+        seen.state.pools().filter(|it| it.state != PoolState::Lost && !seen.is_taken_out(it))
     {
         let about = |severity, code, message| api::HealthReason {
             node: pool.node.0,
@@ -46,11 +46,6 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
         notes.extend(found.into_iter().filter_map(note));
     }
     (reasons, notes)
-}
-
-/// Whether a retired pool is empty, and its node runs without it.
-pub fn is_taken_out(seen: &StatusReport, pool: &Pool) -> bool {
-    seen.state.is_emptied(pool) && seen.pool_state(pool) != PoolState::Ok
 }
 
 fn progress(seen: &StatusReport, pool: &Pool, moves: &[Move]) -> String {

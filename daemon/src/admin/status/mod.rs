@@ -20,7 +20,6 @@ use ballast_node::config::Contact;
 
 use super::ancestry::listed;
 use super::status_report::{StatusReport, count};
-pub use disks::is_taken_out;
 pub use nodes::removal_waits_for;
 use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
@@ -142,7 +141,7 @@ fn counts(status_report: &StatusReport) -> api::Counts {
     let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
     let missing = status_report.members.all().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
-    let pools = || state.pools().filter(|pool| !disks::is_taken_out(status_report, pool));
+    let pools = || state.pools().filter(|pool| !status_report.is_taken_out(pool));
     let working = || pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
     let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
     let known = pools().filter(|pool| pool.state != PoolState::Lost).count();
