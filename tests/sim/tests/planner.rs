@@ -12,7 +12,7 @@ use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
-use ballast_sim::scene::{Scene, fails, play};
+use ballast_sim::scene::{Scene, ScriptHost, fails, play};
 
 use crate::away::purge_logs;
 use crate::moves::watched;
@@ -33,12 +33,16 @@ fn sizes(volumes: usize) -> Sizes {
 }
 
 fn holds(sizes: Sizes, script: impl AsyncFn(&Scene)) {
+    holds_with_host(sizes, async |scene, _| script(scene).await);
+}
+
+fn holds_with_host(sizes: Sizes, script: impl AsyncFn(&Scene, &ScriptHost)) {
     let whole = async |scene: Scene| {
         let host = scene.host();
         host.attach(NodeId(1)).await;
         write_blocks(&host, 0..1024).await;
         purge_logs(&scene).await;
-        script(&scene).await;
+        script(&scene, &host).await;
         scene.heal();
         settle(&scene).await;
         scene.end().await;
@@ -68,10 +72,9 @@ async fn until_empty(scene: &Scene) {
 /// The first copy takes as long as 800 writes, which would all follow at full speed.
 #[test]
 fn a_move_copies_what_its_host_wrote_meanwhile_before_it_turns_to_the_log() {
-    holds(Sizes { volume_blocks: 4096, ..sizes(1) }, async |scene| {
+    holds_with_host(Sizes { volume_blocks: 4096, ..sizes(1) }, async |scene, host| {
         drain(scene).await;
-        let (new, host) = (until_it_moves(scene).await, scene.host());
-        host.attach(NodeId(1)).await;
+        let new = until_it_moves(scene).await;
         let sequence = |id| {
             let member = scene.node(id).volume_group(first(scene).group_id);
             member.map_or(0, |it| it.group().replica().applied_sequence().0)
