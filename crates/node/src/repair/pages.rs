@@ -13,6 +13,7 @@ use ballast_raft_store::replica::{
 use super::Repair;
 use super::messages::ResyncPageAskV1;
 use super::progress::{self, Given};
+use super::rounds;
 use crate::counter;
 use crate::groups::NoCopy;
 use crate::limits::RESYNC_PAGE_BYTES_MAX;
@@ -98,7 +99,8 @@ impl Repair {
 
     /// At the last page of a pin: whether a newer one is to be offered before the install.
     fn ends_round(&self, pin: &Pin, to: ReplicaId, room: u64) -> bool {
-        let ends = self.rounds.borrow_mut().ends_early(to, changed(pin), room, self.env.now());
+        let would_help = rounds::would_help(changed(pin), self.page_max() as u64, room);
+        let ends = self.rounds.borrow_mut().ends_early(to, would_help, self.env.now());
         if ends {
             self.transfers.stalls().ended_round((pin.replica().group_id(), to));
         }
@@ -113,6 +115,10 @@ impl Repair {
         }
     }
 
+    fn page_max(&self) -> usize {
+        self.env.knob(Knob::ResyncPageBytes, RESYNC_PAGE_BYTES_MAX)
+    }
+
     async fn read_page(
         &self,
         pin: &Pin,
@@ -121,7 +127,7 @@ impl Repair {
         copying: Option<Copying>,
     ) -> Result<DiffPage, ReadError> {
         let (replica, since, from) = (pin.replica(), Sequence(ask.since), ask.from());
-        let page_max = self.env.knob(Knob::ResyncPageBytes, RESYNC_PAGE_BYTES_MAX);
+        let page_max = self.page_max();
         if ask.holes {
             return replica.diff_holes(pin, since, from, page_max).await;
         }

@@ -1,7 +1,7 @@
 //! Copies a volume that moves in rounds, each with what hosts wrote during the one before.
 //!
 //! What is left after the last round follows from the log at full speed, which hosts notice. So the
-//! sender ends a long round before its last page, and the receiver resumes from a newer pin. Each
+//! sender ends a round before its last page, and the receiver resumes from a newer pin. Each
 //! round must be clearly shorter than the one before, or the rest is not paced. So a move ends.
 
 use std::collections::BTreeMap;
@@ -15,11 +15,10 @@ use crate::pace::Copying;
 /// A later round may copy this many times as fast as hosts write, however slow it makes them.
 const LEAD: f64 = 4.0;
 
-/// The log may bring what hosts write in this time, or so many bytes.
-const SHORT: Duration = Duration::from_secs(2);
-const LITTLE_BYTES: u64 = 1 << 20;
+/// The rate of hosts' writes is averaged over at least this time.
+const AGE_MIN: Duration = Duration::from_millis(250);
 
-/// A round that took more than this part of the time of the one before is the last.
+/// A round that took this part of the time of the one before, or more, is the last.
 const SHRINK: f64 = 2.0 / 3.0;
 
 /// The round in which one replica is.
@@ -51,7 +50,7 @@ impl Round {
         if is_first_copy && self.before.is_none() {
             return Some(Copying::Move);
         }
-        let age = now.since(self.begun).max(SHORT / 8);
+        let age = now.since(self.begun).max(AGE_MIN);
         Some(Copying::Changes(LEAD * written as f64 / age.as_secs_f64()))
     }
 }
@@ -85,24 +84,16 @@ impl Rounds {
         self.0.entry(to).and_modify(|round| round.sent += bytes);
     }
 
-    /// At a round's last page: whether another is to follow. That needs `room` beside the blocks
-    /// that it replaces, or the receiver would drop all that it has staged.
-    pub(super) fn ends_early(
-        &mut self,
-        to: ReplicaId,
-        changed: u64,
-        room: u64,
-        now: Instant,
-    ) -> bool {
+    /// At a round's last page: whether another is to follow, if it `would_help`.
+    pub(super) fn ends_early(&mut self, to: ReplicaId, would_help: bool, now: Instant) -> bool {
         let Some(round) = self.0.get_mut(&to) else { return false };
         let took = now.since(round.begun);
-        round.has_failed |= round.before.is_some_and(|before| took > before.mul_f64(SHRINK));
-        let is_worth_it =
-            took > SHORT && (LITTLE_BYTES..room / 2).contains(&changed) && !round.has_failed;
-        if is_worth_it {
+        round.has_failed |= round.before.is_some_and(|before| took >= before.mul_f64(SHRINK));
+        let ends = would_help && !round.has_failed;
+        if ends {
             round.before = Some(took);
         }
-        is_worth_it
+        ends
     }
 
     pub(super) fn retain(&mut self, is_filling: impl Fn(ReplicaId) -> bool) {
@@ -110,40 +101,47 @@ impl Rounds {
     }
 }
 
+/// Whether a round for so many `changed` bytes is of use. The log may bring less than a page. And
+/// they need `room` beside the blocks that they replace, or the receiver drops all that it has.
+pub(super) fn would_help(changed: u64, page_bytes: u64, room: u64) -> bool {
+    (page_bytes..room / 2).contains(&changed)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const TO: ReplicaId = ReplicaId(7);
-    const ROOM: u64 = 100 << 20;
 
     /// How many of the rounds of these lengths are followed by another.
-    fn followed(seconds: &[u64], written: u64) -> usize {
+    fn followed(seconds: &[u64]) -> usize {
         let (mut rounds, mut now) = (Rounds::default(), Instant(0));
         let is_followed = |&(transfer, &seconds): &(u64, &u64)| {
             rounds.enter(TO, transfer, now);
             now = now.after(Duration::from_secs(seconds));
-            rounds.ends_early(TO, written, ROOM, now)
+            rounds.ends_early(TO, true, now)
         };
         (0..).zip(seconds).take_while(is_followed).count()
     }
 
     #[test]
-    fn rounds_end_once_one_is_short_or_hardly_shorter_or_hosts_write_little_or_too_much() {
-        assert_eq!(followed(&[90, 30, 10, 3, 1, 1], 8 << 20), 4);
-        assert_eq!(followed(&[90, 30, 25, 3], 8 << 20), 2);
-        assert_eq!(followed(&[90, 30], 1 << 19), 0);
-        assert_eq!(followed(&[90, 30], ROOM / 2), 0);
+    fn rounds_end_once_one_is_hardly_shorter() {
+        assert_eq!([&[90, 30, 10, 3][..], &[90, 30, 25, 3], &[0, 0, 0]].map(followed), [4, 2, 1]);
+    }
+
+    #[test]
+    fn a_round_helps_with_a_page_or_more_for_which_the_receiver_has_room() {
+        assert_eq!([9, 10, 49, 50].map(|it| would_help(it, 10, 100)), [false, true, true, false]);
     }
 
     #[test]
     fn later_rounds_outrun_hosts_that_append_and_are_not_paced_once_one_has_failed_to() {
         let (mut rounds, at) = (Rounds::default(), |it| Instant(0).after(Duration::from_secs(it)));
         assert_eq!(rounds.enter(TO, 1, at(0)).copying(true, 50, at(5)), Some(Copying::Move));
-        assert!(rounds.ends_early(TO, 8 << 20, ROOM, at(10)));
+        assert!(rounds.ends_early(TO, true, at(10)));
         let second = rounds.enter(TO, 2, at(10));
         assert_eq!(second.copying(true, 50, at(15)), Some(Copying::Changes(40.0)));
-        assert!(!rounds.ends_early(TO, 8 << 20, ROOM, at(19)));
+        assert!(!rounds.ends_early(TO, true, at(19)));
         assert_eq!(rounds.enter(TO, 3, at(20)).copying(false, 50, at(25)), None);
     }
 }
