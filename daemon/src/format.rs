@@ -99,9 +99,10 @@ fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
     all
 }
 
-fn is_own_pool(config: &NodeConfig) -> bool {
-    let own = (config.cluster, config.node);
-    matches!(wipe::look(&config.pool), Ok(Holds::Pool { cluster, node, .. }) if (cluster, node) == own)
+/// The id of the pool on a shard's disk, if it is one of this node.
+fn own_pool(config: &NodeConfig) -> Option<PoolId> {
+    let Ok(Holds::Pool { pool, cluster, node }) = wipe::look(&config.pool) else { return None };
+    ((cluster, node) == (config.cluster, config.node)).then_some(pool)
 }
 
 /// Refuses the node's own pool, which is most likely in use, and says what was meant instead.
@@ -111,24 +112,20 @@ fn check_is_no_own_pool(
     shard: u32,
 ) -> Result<(), DaemonError> {
     let config = &settings.shards[shard as usize];
-    if !is_own_pool(config) {
-        return Ok(());
-    }
-    let remedy = match settings.shards.iter().position(|other| !is_own_pool(other)) {
-        _ if arguments.replacement.is_some() && settings.new_pools[0].by_itself => {
-            "with `format = true` the node makes its new pool by itself, and this may be it: \
-             `ballastd wipe` it only if `ballastctl status` still reports the pool as lost while \
-             the node runs"
-                .to_owned()
-        }
-        _ if arguments.replacement.is_some() => {
-            "if it is the one that was abandoned, `ballastd wipe` frees its disk".to_owned()
-        }
+    let Some(pool) = own_pool(config) else { return Ok(()) };
+    // Only the id tells the abandoned pool from the new one, which may hold an only replica by now.
+    let if_abandoned = format!(
+        "only if `ballastctl pool replace` has said \"pool {pool} is abandoned\", with this very id, \
+         `ballastd wipe` frees its disk"
+    );
+    let remedy = match settings.shards.iter().position(|other| own_pool(other).is_none()) {
+        _ if arguments.replacement.is_some() && settings.new_pools[0].by_itself => format!(
+            "with `format = true` the node makes its new pool by itself, and this may be it; \
+             {if_abandoned}"
+        ),
+        _ if arguments.replacement.is_some() => if_abandoned,
         Some(other) => format!("to make only the one that is missing, give --shard {other}"),
-        None if arguments.shard.is_some() => {
-            "only after `ballastctl pool replace` has abandoned it, `ballastd wipe` frees its disk"
-                .to_owned()
-        }
+        None if arguments.shard.is_some() => if_abandoned,
         None if !config.lists_nodes() => {
             "start the node; only if the cluster has removed it, `ballastd wipe` frees its disk"
                 .to_owned()

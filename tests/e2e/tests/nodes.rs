@@ -329,6 +329,11 @@ mod long {
         let format = line(&plain, 1, "format --replacement 1004", &shared_file(&plain));
         let said = shell(&plain, 1).run_failing(&format!("ballastd {format}"));
         assert!(said.contains("makes its new pool by itself"), "{said}");
+        // The words that would allow wiping the new pool are not those that were printed.
+        let condition = said.split('"').nth(1).expect(&said);
+        assert!(condition.ends_with("is abandoned") && !steps.contains(condition), "{said}");
+        let new = condition.split(' ').nth(1).unwrap();
+        assert!(plain.json(2, "pool list").to_string().contains(new), "{said}");
     }
 
     #[test]
