@@ -44,7 +44,13 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> ExitCode {
     ballast_env::linux::keep_memory();
-    let result = match Cli::parse().command {
+    let command = Cli::parse().command;
+    if matches!(command, Command::Run(_) | Command::DevNode(_)) {
+        // The first look at a disk starts a worker of io_uring, which must inherit this. The node
+        // tries again once it can log a failure.
+        let _logged_later = ballast_env::linux::mark_io_flusher();
+    }
+    let result = match command {
         Command::Run(arguments) => run::run(&arguments),
         Command::Format(arguments) => format::run(&arguments),
         Command::Check(arguments) => check::run(&arguments),
