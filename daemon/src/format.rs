@@ -126,8 +126,10 @@ fn check_is_no_own_pool(
         _ if arguments.replacement.is_some() => if_abandoned,
         Some(other) => format!("to make only the one that is missing, give --shard {other}"),
         None if arguments.shard.is_some() => if_abandoned,
+        // A node of this name may have been removed, and this be the one that joined afterwards.
         None if !config.lists_nodes() => {
-            "start the node; only if the cluster has removed it, `ballastd wipe` frees its disk"
+            "start the node; only if it then says itself that it \"was removed\", `ballastd wipe` \
+             frees its disk"
                 .to_owned()
         }
         None => "nothing is left to be formatted; start the node".to_owned(),

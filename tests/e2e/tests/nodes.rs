@@ -90,7 +90,10 @@ fn nodes_join_and_are_removed_under_load_as_the_guide_says() {
     assert_eq!(plain.json(3, "node show host-1")["node"]["state"], "active");
     shell.follow(&mut draining, 1);
     shell.follow(&mut Section::of("nodes", "Removing a node"), 1);
-    until_it_says(&plain, 1, "was removed");
+    let format = line(&plain, 1, "format", &shared_file(&plain));
+    let advice = shell.run_failing(&format!("ballastd {format}"));
+    // Only this very node's own words allow wiping its disk.
+    until_it_says(&plain, 1, advice.split('"').nth(1).expect(&advice));
     until_voters(&plain, 3, 3);
     let removed = format!("localhost:{}", plain.ports(1).grpc);
     let lists = ["node list", "pool list", "volume list", "lease list", "volume show db"];
