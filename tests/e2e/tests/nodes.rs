@@ -386,7 +386,52 @@ mod long {
         until_it_says(&plain, 2, "two clusters");
         start(&mut plain, 3);
         until_it_says(&plain, 3, "two clusters");
+        plain.wait_status(1, "This one has 0 volumes");
+        (2..=3).for_each(|node| plain.kill(node));
         plain.wait_well(1, 1);
+    }
+
+    #[test]
+    fn no_cluster_is_created_while_a_node_of_join_hangs() {
+        let mut plain = created("one-hangs", 1);
+        plain.process(1).signal(nix::sys::signal::Signal::SIGSTOP);
+        start(&mut plain, 2);
+        until_it_says(&plain, 2, "ballastctl cluster create");
+        let said = shell(&plain, 2).run_failing("ballastctl cluster create");
+        assert!(said.contains("the cluster may exist"), "{said}");
+        plain.process(1).signal(nix::sys::signal::Signal::SIGCONT);
+        plain.wait_well(2, 2);
+    }
+
+    #[test]
+    fn a_second_cluster_leaves_a_further_pool_of_the_first_alone() {
+        let mut plain = Plain::described("further-pool", 0);
+        fs::create_dir_all(plain.scratch.file("host-1/more")).unwrap();
+        let second = "[[disks]]\ndirectory = \"more\"\nsize = \"256MiB\"\nformat = true\n";
+        let (one_disk, two_disks) = (shared_file(&plain), shared_file(&plain) + second);
+        let create = |plain: &mut Plain, file: &str, pools: usize| {
+            start_with(plain, 1, file);
+            until_it_says(plain, 1, "ballastctl cluster create");
+            plain.say(1, "cluster create");
+            plain.wait_well(1, pools);
+        };
+        create(&mut plain, &two_disks, 2);
+        for volume in ["one", "other"] {
+            plain.create(1, volume, "1");
+            plain.io(1, volume, "write -P 7 0 1M");
+        }
+        plain.stop(1);
+        let (first, aside) = (plain.scratch.file("host-1/pool"), plain.scratch.file("aside"));
+        fs::rename(&first, &aside).unwrap();
+        create(&mut plain, &one_disk, 1);
+        plain.stop(1);
+        start_with(&mut plain, 1, &two_disks);
+        plain.wait_status(1, "holds replicas, and this cluster does not know it");
+        plain.stop(1);
+        fs::rename(&aside, &first).unwrap();
+        start_with(&mut plain, 1, &two_disks);
+        plain.wait_well(1, 2);
+        ["one", "other"].iter().for_each(|volume| plain.io(1, volume, "read -P 7 0 1M"));
     }
 
     #[test]

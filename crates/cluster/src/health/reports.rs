@@ -287,6 +287,9 @@ pub struct NodeReportV1 {
     /// Of shard 0: its pool does not open, and the figures are those of its stand-in.
     #[prost(bool, tag = "45")]
     pub is_stand_in: bool,
+    /// It meets nodes of another cluster that has the same id.
+    #[prost(bool, tag = "46")]
+    pub meets_other_cluster: bool,
 }
 
 /// What a shard has seen over time. The planner has no memory of its own.

@@ -154,7 +154,7 @@ async fn ask(Groups { env, links, config, .. }: &Groups, at: &Address) {
     let Ok((peer, Some(answer))) = InquiryV1::about(config.cluster).ask(env, at).await else {
         return;
     };
-    if peer.creation != links.identity().creation {
+    if links.note_creation(&peer) {
         return tracing::error!(address = %at, "{OTHER_CREATION}");
     }
     for (node, address) in answer.addresses.iter().map(|(&id, it)| (NodeId(id), it)) {

@@ -76,6 +76,7 @@ impl Groups {
             write_micros: None,
             pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,
+            meets_other_cluster: self.links.meets_other_creation(),
             leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
             not_accepted: self.not_accepted().unwrap_or_default(),
         }

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, PoolId};
+use ballast_block::{Feature, PoolId, ShardId};
 use ballast_cluster::{
     ClusterState, Command, NodeBooted, Past, Pool, PoolSpace, PoolState, Refusal, RegisterNode,
     Reply,
@@ -57,6 +57,9 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         let refusal = Refusal::PoolShardDiffers { pool, known, reported };
         return groups.refuse(&refusal.to_string());
     }
+    if is_stranger(groups) {
+        return keep_out(groups).await;
+    }
     // A joined node is registered already. Its address counts only once its pool is accepted.
     let registers = groups.config.lists_nodes() || is_creating(groups);
     // The first handshake with a peer may raise the pool, so read its level only after registering.
@@ -82,6 +85,34 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
     groups.standing.replace(Standing::Accepted);
     groups.not_accepted.take();
     tracing::info!(node = %identity.node, "node is part of the cluster");
+}
+
+/// Whether this is a further pool that holds replicas, and that the cluster does not know.
+///
+/// Only a first pool tells two clusters with one id apart. The wrong one would accept any other as
+/// new, after which its own cluster refuses it. A recovery may really have lost a pool's record.
+fn is_stranger(groups: &Groups) -> bool {
+    let state = groups.cluster.state();
+    groups.shard != ShardId(0)
+        && state.pool(groups.pool.id()).is_none()
+        && state.generation() == 1
+        && !groups.pool.replicas().is_empty()
+}
+
+/// Not for good: this copy of the state may only be behind.
+async fn keep_out(groups: &Groups) {
+    if groups.cluster.state().node(groups.config.node).is_some() {
+        let reason = format!(
+            "pool {} holds replicas, and this cluster does not know it. If that lasts, it was \
+             abandoned, or belongs to another cluster with the same `cluster`: it is left as it is \
+             (docs/guide/trouble.md)",
+            groups.pool.id()
+        );
+        if groups.not_accepted.replace(Some(reason.clone())).as_ref() != Some(&reason) {
+            tracing::warn!(reason, "this pool waits");
+        }
+    }
+    groups.env.sleep(RETRY_PAUSE).await;
 }
 
 /// Whether `cluster create` has made this pool, and the new cluster has yet to accept it.

@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use crate::cluster_group::cluster_replica;
 use crate::config::NodeConfig;
-use crate::peers::inquiry::{InquiryV1, JoinV1, resolve};
+use crate::peers::inquiry::{InquiryV1, JoinV1, Silent, resolve};
 use crate::peers::links::OTHER_CREATION;
 
 /// What a first pool is formatted with. It must be used for one pool only.
@@ -38,6 +38,12 @@ pub enum JoinError {
     /// A cluster was to be created.
     #[error("the cluster exists: one of its nodes answers at {0}, and this one can only join it")]
     Exists(Address),
+    /// A cluster was to be created.
+    #[error(
+        "the cluster may exist: {0} accepts connections and does not answer, as a node does that \
+         hangs. See to it, or take it out of `join` if it is no node"
+    )]
+    MayExist(Address),
     /// Most likely a typing error.
     #[error("{0} is a node of cluster {1}, and this file says {2}: correct `cluster`, or `join`")]
     OtherCluster(Address, ClusterId, ClusterId),
@@ -111,6 +117,9 @@ pub async fn create(env: &Env, config: &NodeConfig) -> Result<Grant, JoinError> 
         match answered.map(|(peer, _)| peer.cluster) {
             Ok(cluster) if cluster == config.cluster => return Err(JoinError::Exists(address)),
             Ok(other) => return Err(JoinError::OtherCluster(address, other, config.cluster)),
+            Err(error) if error.get_ref().is_some_and(|it| it.is::<Silent>()) => {
+                return Err(JoinError::MayExist(address));
+            }
             Err(_) => is_in_join |= addresses.contains(&address) || is_own_name(&address, own),
         }
     }

@@ -15,6 +15,7 @@ use ballast_env::network::Address;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
+use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 
 use super::identity::Identity;
@@ -90,6 +91,11 @@ pub struct AnswerV1 {
     pub refusal: String,
 }
 
+/// Inside the error of an inquiry whose connection was accepted: most likely by a node that hangs.
+#[derive(Debug, Error)]
+#[error("it accepts connections, and does not answer")]
+pub(crate) struct Silent;
+
 /// Who has answered, and what. A node of another cluster, or an older version, adds no answer.
 pub type Answered = (Identity, Option<AnswerV1>);
 
@@ -109,8 +115,10 @@ impl InquiryV1 {
     /// The connection's; `InvalidData` if what answers is no node.
     pub async fn ask(&self, env: &Env, address: &Address) -> io::Result<Answered> {
         let added = AddedV1 { inquiry: Some(self.clone()), answer: None };
+        let mut timed_out = io::Error::from(io::ErrorKind::TimedOut);
         let asked = async {
             let mut stream = env.connect(address).await?;
+            timed_out = io::Error::new(io::ErrorKind::TimedOut, Silent);
             stream.write_all(&frame(Kind::Hello, &Identity::nobody(), &added)).await?;
             let reply = FrameReader::new(stream, BufferPool::default()).next().await;
             let understood = reply.ok().and_then(|Frame { body, .. }| {
@@ -121,7 +129,8 @@ impl InquiryV1 {
         };
         let limit =
             if self.join.is_some() || self.stand_in.is_some() { JOIN_MAX } else { HANDSHAKE_MAX };
-        timeout(env, limit, asked).await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+        let answered = timeout(env, limit, asked).await;
+        answered.unwrap_or(Err(timed_out))
     }
 
     /// Asks at once at every address that `places` stand for.

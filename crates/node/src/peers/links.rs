@@ -42,7 +42,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why two nodes with the same `cluster` have no link.
 pub const OTHER_CREATION: &str = "two clusters were made with the same `cluster`, and the nodes are of \
-    different ones: stop those of the unwanted cluster, and empty their disks (docs/guide/nodes.md)";
+    different ones: ask a node of each for `ballastctl volume list`, and keep the cluster that has \
+    your volumes (docs/guide/trouble.md)";
+
+/// How long a node of such a cluster is reported after it was last met. It calls every second.
+const OTHER_CREATION_TOLD: Duration = Duration::from_secs(10);
 
 /// The two connections of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +131,8 @@ pub struct Links {
     /// Each caller's last refusal and its time. Callers that are not dialled share the key
     /// `None`.
     turned_away: RefCell<BTreeMap<Option<NodeShard>, (String, Instant)>>,
+    /// When a node of another creation of the cluster was last met.
+    met_other_creation: Cell<Option<Instant>>,
     /// Connections that peers dialled, to be closed with the rest.
     accepted: RefCell<Vec<Connection>>,
 }
@@ -152,6 +158,7 @@ impl Links {
             tried: Notify::new(),
             addresses: Addresses::default(),
             turned_away: RefCell::default(),
+            met_other_creation: Cell::default(),
             accepted,
         })
     }
@@ -284,6 +291,21 @@ impl Links {
         alike.filter_map(|(&place, peer)| Some((place.node, why(place, peer)?))).collect()
     }
 
+    /// Whether `peer` is of another creation of this cluster. If so, it is remembered.
+    pub(crate) fn note_creation(&self, peer: &Identity) -> bool {
+        let is_other = peer.creation != self.identity().creation;
+        if is_other {
+            self.met_other_creation.set(Some(self.env.now()));
+        }
+        is_other
+    }
+
+    /// Whether a node of another creation of this cluster was met lately.
+    pub(crate) fn meets_other_creation(&self) -> bool {
+        let met = self.met_other_creation.get();
+        met.is_some_and(|at| self.env.now().since(at) < OTHER_CREATION_TOLD)
+    }
+
     /// Records that a peer connected and was admitted.
     pub(super) fn let_in(&self, peer: NodeShard, announced: Option<Address>) {
         self.turned_away.borrow_mut().remove(&Some(peer));
@@ -399,7 +421,7 @@ impl Links {
                 peer.cluster, own.node, own.cluster
             ));
         }
-        if peer.creation != own.creation {
+        if self.note_creation(peer) {
             return Err(OTHER_CREATION.to_owned());
         }
         if expected.is_some_and(|expected| expected.node != peer.node) {

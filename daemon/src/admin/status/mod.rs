@@ -55,6 +55,7 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
     if !status_report.refused.contains_key(&ShardId(0)) {
         // List causes before their effects.
         quorum(status_report, &mut reasons);
+        nodes::other_cluster(status_report, &mut reasons);
         nodes::configured(status_report, &mut reasons);
         nodes::absent(status_report, &mut reasons);
         nodes::links(status_report, &mut reasons);

@@ -115,6 +115,21 @@ pub fn links(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>)
     }
 }
 
+/// Reports a second cluster with the same id. Both report it, as neither can tell which is wanted.
+pub fn other_cluster(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let mut reports = status_report.reports().get(&ShardId(0)).into_iter().flatten();
+    if let Some((&node, _)) = reports.find(|(_, report)| report.meets_other_cluster) {
+        let message = format!(
+            "two clusters were made with the same `cluster`, and hosts may reach either: node {} \
+             meets nodes of the other. This one has {} volumes; ask the other's nodes, too, and keep \
+             the cluster that has yours (docs/guide/trouble.md)",
+            status_report.name_of(node),
+            status_report.state.volumes().filter(|volume| !volume.headless).count()
+        );
+        reasons.push(reason(api::ClusterHealth::Degraded, "two-clusters", "", message));
+    }
+}
+
 /// Why this node has no link to a node that accepts its connections.
 fn refusal(status_report: &StatusReport, node: NodeId) -> Option<&str> {
     status_report.node_report(status_report.own)?.refusals.get(&node.0).map(String::as_str)
