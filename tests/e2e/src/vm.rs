@@ -4,9 +4,11 @@
 //! [`HOST`]; tests reach its shell and the CSI driver's socket through forwarded ports. Its console
 //! goes to a file, which is printed when a test fails.
 
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::ops::Deref;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
@@ -42,7 +44,8 @@ pub struct Guest {
     qemu: Running,
     shell: u16,
     relay: u16,
-    console: PathBuf,
+    /// Kept open, because its folder is removed after the boot.
+    console: File,
 }
 
 /// One test's exclusive use of the guest. A failing test kills it, and the next boots a new one.
@@ -148,7 +151,9 @@ impl Guest {
 
     /// What it wrote on its console so far.
     pub fn console(&self) -> String {
-        let console = std::fs::read(&self.console).unwrap_or_default();
+        let bytes = self.console.metadata().expect("it is open").len();
+        let mut console = vec![0; usize::try_from(bytes).expect("it fits into memory")];
+        self.console.read_exact_at(&mut console, 0).expect("it only grows");
         String::from_utf8_lossy(&console).into_owned()
     }
 }
@@ -158,12 +163,13 @@ fn boot() -> Guest {
     let folder = scratch::binaries().parent().expect("it lies in target").join("kernel-guest");
     let initrd = scratch.file("initrd");
     make(&folder, &initrd);
-    let console = folder.join("console.log");
-    // Use a new file: another guest may still be writing to the old one.
-    let _ = std::fs::remove_file(&console);
+    // Not in `folder`, which the guests of all processes share.
+    let (console_path, log) = (scratch.file("console"), scratch.path().join("qemu.log"));
+    let console = File::create(&console_path).and_then(|_| File::open(&console_path));
+    let console = console.expect("a file can be made");
     let [relay, shell] = free_ports();
-    let words = command(&folder, &initrd, &console, relay, shell);
-    let mut guest = Guest { qemu: start(folder.join("qemu.log"), words), shell, relay, console };
+    let words = command(&folder, &initrd, &console_path, relay, shell);
+    let mut guest = Guest { qemu: start(log, words), shell, relay, console };
     wait::until_true("the guest", BOOT, || {
         let running = guest.qemu.is_running();
         assert!(running, "QEMU ended: {}\n{}", guest.qemu.log(), guest.console());
@@ -189,11 +195,11 @@ fn free_ports() -> [u16; 2] {
     listeners.map(|listener| listener.local_addr().expect("it is bound").port())
 }
 
-fn command(folder: &Path, initrd: &str, console: &Path, relay: u16, shell: u16) -> Vec<String> {
+fn command(folder: &Path, initrd: &str, console: &str, relay: u16, shell: u16) -> Vec<String> {
     let forward = |port: u16, to: u16| format!("hostfwd=tcp:127.0.0.1:{port}-:{to}");
     let network = format!("user,id=net,{},{}", forward(relay, RELAY), forward(shell, SHELL));
     let kernel = folder.join("vmlinuz").display().to_string();
-    let console = format!("file,id=console,path={}", console.display());
+    let console = format!("file,id=console,path={console}");
     // Always emulate, so that the machine is the same everywhere. Use one thread: with more, QEMU
     // 7.2 mishandles self-modifying code. `no_timer_check`: on a busy host the kernel would see too
     // few ticks while it tests its timer, and panic.
