@@ -193,14 +193,19 @@ async fn a_paused_node_wakes_beside_its_successor(scene: Scene) {
     scene.set_isolated(paused, true);
     scene.until("another path opens", || device.open().iter().any(|&node| node != paused)).await;
     assert_eq!(device.open().len(), 2, "the host still has the first");
-    let writes = futures_util::future::join_all((0..8).map(|_| device.write(2, 100))).await;
+    let writes = [(); 8].map(|()| device.begin(Command::Write { offset: 0, data: vec![2; 4096] }));
+    let answers = futures_util::future::join_all(writes.iter().map(|it| it.within(100))).await;
     scene.machine(paused).resume();
-    if writes.contains(&Some(Ok(Vec::new()))) {
+    if answers.contains(&Some(Ok(Vec::new()))) {
         let read = || device.run(Command::Read { offset: 0, length: 4096 }, 100);
         let reads = futures_util::future::join_all((0..8).map(|_| read())).await;
         assert!(reads.into_iter().flatten().all(|data| data.unwrap()[0] == 2), "a stale read");
     }
-    device.must_write(3, 10_000, "in the end").await;
+    // The host repeats a write that has no answer, and that may land after a later one.
+    let open = writes.iter().zip(answers).filter(|(_, answer)| answer.is_none());
+    let late = futures_util::future::join_all(open.map(|(write, _)| write.within(9_000))).await;
+    assert!(late.iter().all(|answer| *answer == Some(Ok(Vec::new()))), "{late:?}");
+    device.must_write(3, 1_000, "in the end").await;
 }
 
 #[test]
