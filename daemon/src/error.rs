@@ -50,6 +50,15 @@ pub enum DaemonError {
          `ballastctl status` finds none in a moment, give the command again, on one node only"
     )]
     CreatedElsewhere(SocketAddr),
+    /// `cluster create` went to a node that has had an answer from its cluster.
+    #[error(
+        "the cluster exists: it has answered this node before, which can only join it. If that \
+         cluster is gone for good, restart this node first"
+    )]
+    ClusterMet,
+    /// The client of `cluster create` gave up before anything was formatted.
+    #[error("no cluster was created: nobody waits for it any more")]
+    CreationGivenUp,
     /// The disk to format holds recognisable foreign data.
     #[error(
         "{path} is not empty ({holds}); `ballastd format --overwrite-foreign` destroys what it holds"

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxShard;
+use ballast_node::cluster::roster::RosterRefusal;
 use ballast_node::config::NodeConfig;
 use ballast_node::error::StartNodeError;
 use ballast_node::offline::join::{self, Grant, JoinError};
@@ -31,6 +32,11 @@ const STARTING: &str = "the node is starting";
 
 const AWAITS_COMMAND: &str = "its file does not allow formatting: run `ballastd format`, or set \
     `format = true` in [[disks]]. Only if the cluster is new, run `ballastctl cluster create`";
+
+/// Only a first pool tells two clusters apart, and both number their nodes from 1.
+const MAY_BE_OTHERS: &str = "But without its first pool the node can't tell whose answer that is: \
+    a second cluster from the same file may have removed its own node of that number. Empty no \
+    disk before `ballastctl volume list` at the nodes of `join` has shown your volumes";
 
 /// A request to create a cluster, with the way to its answer.
 type Request = oneshot::Sender<Result<(), String>>;
@@ -136,7 +142,13 @@ pub fn check_order(settings: &Settings) -> Result<(), DaemonError> {
 pub fn ask(settings: &Settings) -> Result<Grant, DaemonError> {
     let owner = settings.shards.iter().find_map(disks::owner);
     let asked = LinuxShard::run(async |env| join::join(&env, settings.first(), owner).await);
-    Ok(asked.map_err(DaemonError::system("start a shard"))??)
+    let removed = owner.map(|node| RosterRefusal::Removed { node }.to_string());
+    match asked.map_err(DaemonError::system("start a shard"))? {
+        Err(JoinError::Refused(why)) if Some(&why) == removed.as_ref() => {
+            Err(JoinError::Refused(format!("{why}. {MAY_BE_OTHERS}")).into())
+        }
+        answer => Ok(answer?),
+    }
 }
 
 fn wait(
@@ -158,13 +170,16 @@ fn wait(
         return Ok(id);
     }
     let by_itself = missing.iter().all(|&shard| settings.new_pools[shard].by_itself);
+    let mut has_met_cluster = false;
     let id = loop {
         let (why, may_stand_in) = match by_itself.then(|| ask(settings)) {
             Some(Ok(grant)) => {
                 break disks::format_missing(settings, &grant).map(|()| grant.node)?;
             }
             Some(Err(error)) => {
-                (error.to_string(), matches!(error, DaemonError::Join(JoinError::Refused(_))))
+                let is_refused = matches!(error, DaemonError::Join(JoinError::Refused(_)));
+                has_met_cluster |= is_refused;
+                (error.to_string(), is_refused)
             }
             None => (AWAITS_COMMAND.to_owned(), true),
         };
@@ -177,7 +192,12 @@ fn wait(
         }
         // Whoever has stopped waiting may have asked another node since.
         if let Some(request) = asked.recv_timeout(PAUSE).ok().filter(|it| !it.is_closed()) {
-            let _ = request.send(create(settings).map_err(|error| error.to_string()));
+            let created = match has_met_cluster {
+                true => Err(DaemonError::ClusterMet),
+                false => create(settings, &request),
+            };
+            has_met_cluster |= matches!(created, Err(DaemonError::Join(JoinError::Exists(_))));
+            let _ = request.send(created.map_err(|error| error.to_string()));
         }
         // `ballastd format` may still be at it.
         let is_finished = |&id: &NodeId| opens(settings.first(), id, ShardId(0));
@@ -198,7 +218,7 @@ fn opens(config: &NodeConfig, id: NodeId, shard: ShardId) -> bool {
     matches!(tried, Ok(Ok(Trial::Opens { .. })))
 }
 
-fn create(settings: &Settings) -> Result<(), DaemonError> {
+fn create(settings: &Settings, request: &Request) -> Result<(), DaemonError> {
     if let Some(further) = settings.shards.iter().find(|it| disks::owner(it).is_some()) {
         let remedy =
             "this node can only join its cluster. If that never had a volume, empty the disk";
@@ -209,5 +229,9 @@ fn create(settings: &Settings) -> Result<(), DaemonError> {
         Ok::<_, DaemonError>((claim, join::create(&env, settings.first()).await?))
     });
     let (_claim, grant) = granted.map_err(DaemonError::system("start a shard"))??;
+    // The search may have taken long, and ended only because a hanging node was killed since.
+    if request.is_closed() {
+        return Err(DaemonError::CreationGivenUp);
+    }
     disks::format_missing(settings, &grant)
 }

@@ -386,7 +386,7 @@ mod long {
         until_it_says(&plain, 2, "two clusters");
         start(&mut plain, 3);
         until_it_says(&plain, 3, "two clusters");
-        plain.wait_status(1, "This one has 0 volumes");
+        plain.wait_status(1, "Volumes in this one: 0");
         (2..=3).for_each(|node| plain.kill(node));
         plain.wait_well(1, 1);
     }
@@ -401,6 +401,48 @@ mod long {
         assert!(said.contains("the cluster may exist"), "{said}");
         plain.process(1).signal(nix::sys::signal::Signal::SIGCONT);
         plain.wait_well(2, 2);
+    }
+
+    #[test]
+    fn a_node_that_has_met_its_cluster_creates_none_when_that_is_down() {
+        let mut plain = created("has-met", 1);
+        let file = shared_file(&plain).replace("format = true", "format = false");
+        start_with(&mut plain, 2, &file);
+        until_it_says(&plain, 2, "ballastctl cluster create");
+        assert!(shell(&plain, 2).run_failing("ballastctl cluster create").contains("answers at"));
+        plain.kill(1);
+        let said = shell(&plain, 2).run_failing("ballastctl cluster create");
+        assert!(said.contains("has answered this node before"), "{said}");
+    }
+
+    #[test]
+    fn a_creation_that_nobody_waits_for_is_not_carried_out() {
+        let mut plain = Plain::described("given-up", 0);
+        let hanging = std::net::TcpListener::bind(("127.0.0.1", plain.ports(1).peer)).unwrap();
+        let file = shared_file(&plain).replace("format = true", "format = false");
+        start_with(&mut plain, 2, &file);
+        until_it_says(&plain, 2, "ballastctl cluster create");
+        shell(&plain, 2).run_failing("ballastctl --timeout 1 cluster create");
+        until_true("the request has ended", 60, || plain.process(2).log().contains("nobody waits"));
+        drop(hanging);
+        let said = plain.say(2, "cluster create");
+        assert!(said.contains("created the cluster"), "{said}");
+    }
+
+    #[test]
+    fn a_node_without_its_first_pool_doubts_that_it_was_removed() {
+        let mut plain = created("removed-elsewhere", 1);
+        fs::create_dir_all(plain.scratch.file("host-2/more")).unwrap();
+        let second = "[[disks]]\ndirectory = \"more\"\nsize = \"256MiB\"\nformat = true\n";
+        let file = shared_file(&plain) + second;
+        start_with(&mut plain, 2, &file);
+        plain.wait_well(1, 3);
+        plain.say(1, "node remove host-2 --yes");
+        plain.kill(2);
+        fs::remove_file(plain.scratch.file("host-2/pool")).unwrap();
+        let format = line(&plain, 2, "format --shard 0", &file);
+        let said = shell(&plain, 1).run_failing(&format!("ballastd {format}"));
+        assert!(said.contains("was removed") && said.contains("Empty no disk before"), "{said}");
     }
 
     #[test]

@@ -121,7 +121,7 @@ pub fn other_cluster(status_report: &StatusReport, reasons: &mut Vec<api::Health
     if let Some((&node, _)) = reports.find(|(_, report)| report.meets_other_cluster) {
         let message = format!(
             "two clusters were made with the same `cluster`, and hosts may reach either: node {} \
-             meets nodes of the other. This one has {} volumes; ask the other's nodes, too, and keep \
+             meets nodes of the other. Volumes in this one: {}; ask the other's nodes, too, and keep \
              the cluster that has yours (docs/guide/trouble.md)",
             status_report.name_of(node),
             status_report.state.volumes().filter(|volume| !volume.headless).count()

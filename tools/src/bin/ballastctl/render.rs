@@ -157,11 +157,18 @@ impl Answer for PoolReplaced {
                 show_size(bytes)
             )
         });
+        let by_itself = match shard {
+            0 => {
+                "A node with `join` and `format = true` needs no `format`: it takes an empty first \
+                 disk by itself.\n"
+            }
+            _ => "",
+        };
         format!(
             "pool {pool} is abandoned. On {node}, with the disk that is to take its place:\n  \
              ballastd format --config FILE{number}\n\
              (with --create SIZE, too, where the pool is a file); then restart the node; its replicas are brought back from the other nodes.\n\
-             A node with `join` and `format = true` needs no `format`: it takes an empty first disk by itself.\n{least}"
+             {by_itself}{least}"
         )
     }
 }
