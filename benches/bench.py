@@ -6,6 +6,7 @@ work, each target once. CPU is that of whole processes, read from /proc before a
 
 import argparse
 import csv
+import itertools
 import json
 import os
 import resource
@@ -35,6 +36,13 @@ WORKS = {
 
 # Before these works the whole region is rewritten sequentially, so they read it in log order.
 REWRITTEN = {"r128k-seq", "r128k-seq-qd1"}
+
+# These come after all rounds of the others, because writing in order makes a pool young again.
+IN_ORDER = {"w128k-seq", *REWRITTEN}
+
+# Random writes that age a pool, in pool sizes. The cleaner has a steady load by then.
+AGEING = 1.5
+RANDOM = ["--norandommap", "--randrepeat=0", "--random_generator=tausworthe64"]
 
 # The work whose latency is broken down by stage.
 SPLIT_WORK = "w4k-qd1"
@@ -166,6 +174,13 @@ def fill(target):
         time.sleep(FILL_PAUSE)
 
 
+def age(target: targets.Target) -> None:
+    """Overwrites random blocks until each segment of Ballast's pools is partly dead."""
+    log(f"ageing {target.name}")
+    mib = round(AGEING * target.arguments.pool_mib)
+    fio([*WORKS["w4k-qd32"][0], *RANDOM, f"--io_size={mib}m", *target.fio_jobs()])
+
+
 def rewrite(target):
     """Rewrites the region sequentially, so that a log-structured target stores it in order."""
     options, _ = WORKS["w128k-seq"]
@@ -201,10 +216,13 @@ def arguments_from(words):
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=3, help="of each fio run")
     parser.add_argument("--size-mib", type=int, default=1024, help="region used on each target")
-    parser.add_argument("--targets", default="raw,nbdkit,nbdkit-uncached,qemu-nbd,ceph,ours")
+    parser.add_argument("--targets", default="raw,nbdkit,nbdkit-uncached,qemu-nbd,ceph,floor,ours")
     parser.add_argument("--works", default=",".join(WORKS))
     parser.add_argument("--pools", choices=["written", "fresh"], default="written",
                         help="whether Ballast's pool files are written in full first")
+    parser.add_argument("--pool-mib", type=int, help="of each of Ballast's pools")
+    parser.add_argument("--aged", action="store_true",
+                        help="overwrite Ballast's volume at random first; needs --pool-mib")
     parser.add_argument("--pools-per-node", type=int, default=1)
     parser.add_argument("--volumes", type=int, default=1, help="split the region; one fio each")
     parser.add_argument("--link", choices=["tcp", "unix"], default="tcp", help="to Ballast")
@@ -214,14 +232,18 @@ def arguments_from(words):
     parser.add_argument("--idle-seconds", type=int, default=20, help="0 skips the idle measurement")
     parser.add_argument("--idle-volumes", type=int, default=100)
     parser.add_argument("--binaries", type=Path, default=HERE.parent / "target" / "release")
-    return parser.parse_args(words)
+    arguments = parser.parse_args(words)
+    if arguments.aged and not arguments.pool_mib:
+        parser.error("--aged needs --pool-mib: 832 for --size-mib 384 makes the pools 70% live")
+    return arguments
 
 
 def measure(arguments, running, writer, flush, splits):
     base_us = fio_base_us()
-    for round_number in range(1, arguments.rounds + 1):
-        for work in arguments.works.split(","):
-            for target in running:
+    rounds, works = range(1, arguments.rounds + 1), arguments.works.split(",")
+    for in_order, round_number in itertools.product((False, True), rounds):
+        for work in (it for it in works if (it in IN_ORDER) == in_order):
+            for target in (it for it in running if not it.works or work in it.works):
                 if work in REWRITTEN:
                     rewrite(target)
                 before = target.stage_totals()
@@ -248,6 +270,8 @@ def main():
             running.append(target)
             target.start()
             fill(target)
+            if arguments.aged and isinstance(target, targets.Ours):
+                age(target)
         with (arguments.out / "speed.csv").open("w", newline="") as file:
             writer = csv.DictWriter(file, COLUMNS, lineterminator="\n")
             writer.writeheader()

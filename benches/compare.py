@@ -1,7 +1,7 @@
 """Compares two builds of Ballast: `benches/run.sh --before FOLDER`.
 
 A shared machine changes its speed by a quarter from one second to the next, which hides a few
-percent. So both builds have a fio of their own, and these take turns many times a second. Each
+percent. So both builds have a fio of their own, and these take turns several times a second. Each
 round has new clusters: where their pools and memory happen to lie makes a difference, too.
 `--link` applies to the current build, and `--link-before` (default: TCP) to the other one.
 """
@@ -22,7 +22,8 @@ import bench
 import report
 import targets
 
-TURN_SECONDS = 0.013
+# Shorter turns make the batching of small writes back off, and hide what it gains.
+TURN_SECONDS = 0.2
 # Longer than fio takes to start and to connect, and buffer pools and caches to fill.
 START_SECONDS = 2.0
 

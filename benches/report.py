@@ -26,9 +26,9 @@ TITLES = {
 }
 LABELS = {"ours": "Ballast, 3 replicas", "ceph": "Ceph RBD, 3 replicas", "raw": "raw file",
           "nbdkit": "nbdkit, 1 copy", "nbdkit-uncached": "nbdkit, no cache",
-          "qemu-nbd": "qemu-nbd, 1 copy"}
+          "qemu-nbd": "qemu-nbd, 1 copy", "floor": "the floor, 3 copies"}
 COLOURS = {"ours": "#0b6e4f", "ceph": "#b5541c", "raw": "#8a8f98", "nbdkit": "#4c78a8",
-           "nbdkit-uncached": "#6390bd", "qemu-nbd": "#7aa6d1"}
+           "nbdkit-uncached": "#6390bd", "qemu-nbd": "#7aa6d1", "floor": "#7fb8a4"}
 
 
 def medians(rows):
@@ -156,8 +156,8 @@ def write(folder):
     facts = json.loads(facts_file.read_text()) if facts_file.exists() else {}
     table = medians(rows)
     works = [work for work in TITLES if any(row["work"] == work for row in rows)]
-    targets = [target for target in ("ours", "ceph", "nbdkit", "nbdkit-uncached", "qemu-nbd", "raw")
-               if any(row["target"] == target for row in rows)]
+    order = ("ours", "floor", "ceph", "nbdkit", "nbdkit-uncached", "qemu-nbd", "raw")
+    targets = [target for target in order if any(row["target"] == target for row in rows)]
     lines = [*summary_table(table, works, targets), "", *idle_line(facts),
              *speed_table(table, works, targets), "", *process_table(rows, works, targets), "",
              *split_table(facts)]

@@ -2,8 +2,9 @@
 # Makes the tables, the CSV and the plot of benches/README.md: Ballast with three nodes and three
 # replicas beside its peers, all on this machine, interleaved, medians over rounds.
 #
-#   benches/run.sh [--rounds 5] [--seconds 3] [--targets raw,nbdkit,qemu-nbd,ceph,ours] [...]
+#   benches/run.sh [--rounds 5] [--seconds 3] [--targets raw,nbdkit,qemu-nbd,ceph,floor,ours] [...]
 #   benches/run.sh --before FOLDER [...]     ratios to the ballastd in that folder instead
+#   benches/run.sh --steady PART [...]       cleaner, neighbour, floor or pgbench
 #   benches/run.sh --counts [...]            system calls, allocations and waits per request
 #   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
 #   benches/run.sh --drain [...]             the hosts' 99th percentile in a drain
@@ -15,8 +16,9 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [[ " $* " != *" --help "* ]]; then
     scripts/install-test-tools.sh --bench
-    cargo build --release --locked -p ballast-daemon -p ballast-tools
+    cargo build --release --locked -p ballast-daemon -p ballast-tools -p ballast-benches
 fi
+[[ " $* " != *" --steady"* ]] || exec python3 benches/steady.py "$@"
 [[ " $* " != *" --before"* ]] || exec python3 benches/compare.py "$@"
 [[ " $* " != *" --counts "* ]] || exec python3 benches/counts.py "$@"
 [[ " $* " != *" --many"* ]] || exec python3 benches/volumes.py "$@"

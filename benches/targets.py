@@ -21,7 +21,7 @@ from pathlib import Path
 
 def make(name, arguments):
     kinds = {"raw": Raw, "nbdkit": Nbdkit, "nbdkit-uncached": NbdkitUncached, "qemu-nbd": QemuNbd,
-             "ceph": Ceph, "ours": Ours}
+             "ceph": Ceph, "floor": Floor, "ours": Ours}
     return kinds[name](name, arguments)
 
 
@@ -76,6 +76,8 @@ class Target:
     engine_is_file = False
     # How often the region is written before it is measured.
     fills = 1
+    # The only works that it can do, if it can't do all.
+    works: tuple[str, ...] = ()
 
     def __init__(self, name, arguments):
         self.name = name
@@ -175,6 +177,27 @@ class QemuNbd(NbdTarget):
         return ["qemu-nbd", "--persistent", "--shared=8", "--bind=127.0.0.1",
                 f"--port={self.port}", "--export-name=vol", "--format=raw", "--cache=none",
                 "--aio=io_uring", str(self.file)]
+
+
+class Floor(Target):
+    """The model in `src/floor`: writes with three durable copies, and nothing else."""
+
+    works = ("w4k-qd32", "w4k-qd1", "w128k-seq")
+    ports = ("10964", "10965")
+
+    def start(self) -> None:
+        super().start()
+        program, entrance = str(self.arguments.binaries / "floor"), self.folder / "socket"
+        for port in self.ports:
+            self.spawn(port, [program, "follow", str(self.folder / port), port])
+        logs = [self.folder / f"{port}.log" for port in self.ports]
+        wait_for("the followers", 20, lambda: all("listening" in it.read_text() for it in logs))
+        self.spawn("leader", [program, "lead", str(self.folder / "leader"), str(entrance),
+                              *self.ports])
+        wait_for("the leader", 20, entrance.exists)
+
+    def fio_options(self) -> list[str]:
+        return ["--ioengine=nbd", f"--uri=nbd+unix:///?socket={self.folder / 'socket'}"]
 
 
 CEPH_CONF = """[global]
@@ -277,8 +300,8 @@ class Ceph(Target):
 class Ours(Target):
     """Ballast: three nodes, three replicas, through NBD on one of them, which then leads.
 
-    A node's pools are ten times as large as the volumes. Unless `--pools fresh` is given, they are
-    written in full first, so that no measured write pays for a new extent.
+    By default a node's pools are ten times as large as the volumes. Unless `--pools fresh` is
+    given, they are written in full first, so that no measured write pays for a new extent.
     """
 
     node_count = 3
@@ -300,7 +323,7 @@ class Ours(Target):
         options = self.arguments
         mib = options.size_mib // options.volumes
         volumes = [word for name in self.volumes for word in ("--volume", f"{name}={mib}MiB")]
-        pool_mib = options.size_mib * 10 // options.pools_per_node
+        pool_mib = options.pool_mib or options.size_mib * 10 // options.pools_per_node
         self.spawn("dev", [str(options.binaries / "ballastd"), "dev", "--data", str(self.data),
                            "--nodes", str(self.node_count), "--pools", str(options.pools_per_node),
                            "--pool-size", f"{pool_mib}MiB", *volumes])
