@@ -157,8 +157,11 @@ pub const KEEPER_PERIOD_MS: u64 = 1000;
 /// At 90% it writes nine blocks to gain one.
 pub const CLEANER_VICTIM_LIVE_PERCENT_MAX: u32 = 90;
 
-/// The same threshold while there is no hurry: each block moved must gain at least one.
-pub const CLEANER_VICTIM_LIVE_PERCENT_EARLY: u32 = 50;
+/// The same threshold shortly before that: each block moved must gain at least one.
+pub const CLEANER_VICTIM_LIVE_PERCENT_LATE: u32 = 50;
+
+/// The same while there is no hurry. A fuller segment can wait, and more of it dies meanwhile.
+pub const CLEANER_VICTIM_LIVE_PERCENT_EARLY: u32 = 10;
 
 /// Segments emptied between two checkpoints, as a fraction of all segments. They become free only
 /// after the second checkpoint.
@@ -166,6 +169,10 @@ pub const CLEANER_VICTIMS_ONE_IN: u32 = 32;
 
 /// The lower bound of that number of segments.
 pub const CLEANER_VICTIMS_MIN: u32 = 4;
+
+/// Their size at most, in bytes: some seconds of a disk. Until a pass ends, writers get no space
+/// back, and no checkpoint shortens the log that a restart replays.
+pub const CLEANER_VICTIMS_BYTES_MAX: u64 = 1 << 30;
 
 /// How long the cleaner skips a segment that it could not empty, in seconds: each attempt has to
 /// read the segment.
@@ -220,8 +227,15 @@ pub const PREWRITE_BUSY_BYTES_PER_SECOND: u64 = 24 << 20;
 /// Bytes that a scrub reads at a time: what a host's request may have to wait for.
 pub const SCRUB_READ_BYTES: usize = 256 << 10;
 
-/// Bytes of a segment that the cleaner reads at a time to find batch headers.
-pub const CLEANER_READ_BYTES: usize = 256 << 10;
+/// Disk reads in flight for those bytes, if they are scattered: a sixteenth of the ring.
+pub const SCRUB_READS_MAX: usize = 16;
+
+/// Bytes of a segment that the cleaner reads at a time: the largest pooled buffer.
+pub const CLEANER_READ_BYTES: usize = 1 << 20;
+
+/// Bytes that may wait for the disk before the cleaner waits for its own earlier moves. It reads
+/// faster than a disk writes, and would otherwise keep a whole pass in memory.
+pub const CLEANER_PENDING_BYTES_MAX: u64 = BATCH_WRITE_BYTES_MAX as u64;
 
 /// Pages of the extent map cached in memory, per pool, in bytes.
 pub const MAP_CACHE_BYTES_MAX: usize = 256 << 20;

@@ -1,15 +1,16 @@
-//! The cleaner moves a resync's blocks while the install transfers them to the replica.
+//! What the cleaner costs, and how it moves a resync's blocks during their install.
 
 use std::cell::Cell;
 use std::time::Duration;
 
+use crate::full::fresh_of;
 use crate::store::{self, Machine, append, blocks, read, write};
-use crate::support::pool::{options, path};
-use crate::support::{AsEnv, MemoryEnv, run};
-use ballast_block::Sequence;
+use crate::support::{MemoryEnv, run, splitmix};
 use ballast_block::checksum::block_crcs;
+use ballast_block::{BLOCK_SIZE, Sequence};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::PoolGeometry;
+use ballast_raft_store::limits::{CLEANER_PENDING_BYTES_MAX, CLEANER_READ_BYTES};
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{DiffChange, DiffRecord, InstallState, Resync, ResyncBase};
 use ballast_raft_store::types::log_id;
@@ -61,11 +62,7 @@ async fn check(machine: &Machine, newest: &[u64]) {
 /// The cleaner has read a resync's blocks to move them. Meanwhile the resync is installed, and the
 /// blocks become the replica's own.
 async fn install_while_it_cleans(delay: u64) {
-    let env = MemoryEnv::default();
-    Pool::format(&env.as_env(), &path(), options(Some(PoolGeometry::BYTES_MIN))).await.unwrap();
-    let (pool, _) = store::open(&env, &path()).await.unwrap();
-    let replica = pool.create_replica(store::descriptor(1)).await.unwrap();
-    let machine = Machine::new(pool.clone(), replica);
+    let (env, pool, machine) = fresh_of(PoolGeometry::BYTES_MIN).await;
     let neighbour = pool.create_replica(store::descriptor(2)).await.unwrap();
     let neighbour = Machine::new(pool.clone(), neighbour);
     let mut newest: Vec<u64> = (0..OWN).collect();
@@ -125,5 +122,65 @@ fn blocks_installed_while_the_cleaner_moves_them_stay_intact() {
         for delay in 0..10 {
             install_while_it_cleans(delay * 10).await;
         }
+    });
+}
+
+/// A pool with 200 writes, all live, that the cleaner may move.
+async fn written_once() -> (MemoryEnv, Pool, Machine) {
+    let (env, pool, machine) = fresh_of(PoolGeometry::BYTES_MIN).await;
+    for index in 0..200 {
+        put(&machine, index, index).await;
+    }
+    pool.checkpoint().await.unwrap();
+    let target = machine.replica.purge_target(0).unwrap();
+    machine.replica.log().purge(target).await.unwrap();
+    (env, pool, machine)
+}
+
+#[test]
+fn the_cleaner_reads_a_segment_once_and_in_large_pieces() {
+    run(async {
+        let (env, pool, machine) = written_once().await;
+        let before = env.disk.borrow().reads;
+        pool.clean().await.unwrap();
+        let (reads, moved) = (env.disk.borrow().reads - before, pool.stats().cleaner_bytes_moved);
+        assert!(moved > 8 << 20, "{moved}");
+        // Headers and the ends of segments are read, too.
+        assert!(reads <= moved * 5 / 4 / CLEANER_READ_BYTES as u64, "{reads} reads for {moved}");
+        check(&machine, &Vec::from_iter(0..200)).await;
+    });
+}
+
+#[test]
+fn the_cleaner_does_not_outrun_the_disk() {
+    run(async {
+        let (_env, pool, _machine) = written_once().await;
+        // Reads take no time here, and writes do.
+        pool.clean().await.unwrap();
+        let stats = pool.stats();
+        assert!(stats.cleaner_bytes_moved > 2 * CLEANER_PENDING_BYTES_MAX, "{stats:?}");
+        assert!(stats.pending_bytes < CLEANER_PENDING_BYTES_MAX + (2 << 20), "{stats:?}");
+    });
+}
+
+#[test]
+fn with_seven_tenths_live_the_cleaner_moves_under_two_blocks_for_three_written() {
+    run(async {
+        let (env, pool, machine) = fresh_of(256 << 20).await;
+        let write_bytes = u64::from(BLOCKS) * BLOCK_SIZE as u64;
+        let slots = pool.space().capacity * 70 / 100 / write_bytes;
+        let mut aged = 0;
+        for index in 0..5 * slots {
+            put(&machine, index, if index < slots { index } else { splitmix(index).1 % slots })
+                .await;
+            env.disk.borrow_mut().writes.clear();
+            if index == 3 * slots {
+                aged = pool.stats().cleaner_bytes_moved;
+            }
+        }
+        let percent = (pool.stats().cleaner_bytes_moved - aged) * 100 / (2 * slots * write_bytes);
+        println!("{percent} blocks moved for 100 written");
+        assert!((1..=65).contains(&percent));
+        assert!(pool.space_report().pass.is_some());
     });
 }

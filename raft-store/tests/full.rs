@@ -28,7 +28,7 @@ async fn fresh() -> (MemoryEnv, Pool, Machine) {
     fresh_of(PoolGeometry::BYTES_MIN).await
 }
 
-async fn fresh_of(bytes: u64) -> (MemoryEnv, Pool, Machine) {
+pub async fn fresh_of(bytes: u64) -> (MemoryEnv, Pool, Machine) {
     let env = MemoryEnv::default();
     Pool::format(&env.as_env(), &path(), options(Some(bytes))).await.unwrap();
     let (pool, _) = store::open(&env, &path()).await.unwrap();

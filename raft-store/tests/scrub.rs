@@ -150,3 +150,25 @@ fn a_cancelled_repair_leaks_nothing() {
         assert_eq!(pool.count_live().await.unwrap(), Some((6, 6)));
     });
 }
+
+#[test]
+fn scattered_blocks_are_read_many_at_a_time() {
+    run(async {
+        let (env, _pool, machine) = unread(1).await;
+        // Backwards, so that no block follows its neighbour on the disk.
+        let entries = (1..=64).map(|index| write(index, 70 - index, blocks(1, index)));
+        append(&machine.replica, entries.collect()).await.unwrap();
+        for entry in machine.replica.log().try_get_log_entries(1..).await.unwrap() {
+            machine.apply_one(entry);
+        }
+        let place = env.image(&path()).place_of(&blocks(1, 30));
+        env.disk.borrow_mut().slow_reads = true;
+        let began = env.now();
+        assert!(scrub(&machine, PATIENCE).await.bytes >= 64 * BLOCK_SIZE as u64);
+        let took = env.now().since(began);
+        assert!(took < Duration::from_millis(20), "{took:?}, at a millisecond for each read");
+        env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
+        let damaged = scrub(&machine, PATIENCE).await.damaged;
+        assert_eq!(Vec::from_iter(damaged.iter().map(|it| it.block)), [40]);
+    });
+}

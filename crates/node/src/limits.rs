@@ -77,10 +77,9 @@ pub const SPACE_PLACE_MS: u64 = 1_000;
 /// than the timer's 1 ms resolution would throttle them far more than intended.
 pub const SPACE_AHEAD_MS: u64 = 20;
 
-/// Writers are paced so that the free space lasts at least this long, in milliseconds. As it runs
-/// out, they slow to the rate at which the keeper frees it instead of stopping. Longer than a pass
-/// of the keeper.
-pub const SPACE_SPREAD_MS: u64 = 1_000;
+/// Writers are paced so that a pool's credit lasts until its keeper renews it, but no longer than
+/// this, in milliseconds. As it runs out, they slow to the keeper's rate instead of stopping.
+pub const SPACE_SPREAD_MS_MAX: u64 = 1_000;
 
 /// A part of a group's state that is too large for its offer, in bytes. Hosts' entries share the
 /// connection, and wait behind one for a millisecond at 10 Gbit/s.

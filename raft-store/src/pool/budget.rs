@@ -9,9 +9,11 @@ use ballast_block::limits::{POOL_REPLICAS_MAX, POOL_RETENTION_BYTES_MAX};
 use crate::format::PoolGeometry;
 use crate::limits::{
     ASIDE_UNTIL_ONE_IN, CAPACITY_PERCENT, CHECKPOINT_LOG_BYTES, CHECKPOINT_LOG_ONE_IN,
-    MAP_DELTA_BYTES_MAX, MAP_DIRTY_BYTES_MAX, META_ONE_IN, OPEN_SEGMENTS, REPLICAS_PER_SEGMENT_MAX,
-    RESERVE_ADMITTED_ONE_IN, RETENTION_ONE_IN, RETENTION_PRESSED_ONE_IN, UNMERGED_ONE_IN,
-    WORKING_ONE_IN, WORKING_SEGMENTS_MIN,
+    CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_LATE,
+    CLEANER_VICTIM_LIVE_PERCENT_MAX, CLEANER_VICTIMS_BYTES_MAX, CLEANER_VICTIMS_MIN,
+    CLEANER_VICTIMS_ONE_IN, MAP_DELTA_BYTES_MAX, MAP_DIRTY_BYTES_MAX, META_ONE_IN, OPEN_SEGMENTS,
+    REPLICAS_PER_SEGMENT_MAX, RESERVE_ADMITTED_ONE_IN, RETENTION_ONE_IN, RETENTION_PRESSED_ONE_IN,
+    UNMERGED_ONE_IN, WORKING_ONE_IN, WORKING_SEGMENTS_MIN,
 };
 use crate::segment::Reserves;
 use crate::stream::SpaceClass;
@@ -32,6 +34,8 @@ pub struct Budget {
     pub working: u32,
     /// Free segments, beyond the reserves, below which the keeper starts cleaning cheap segments.
     pub low: u32,
+    /// Segments that the cleaner empties in one pass.
+    pub victims: u32,
     /// Log since the last checkpoint that makes the next one due, in bytes of the hot stream.
     pub checkpoint_log: u64,
     /// Retained log of all replicas together, in bytes of the hot stream.
@@ -85,6 +89,8 @@ impl Budget {
             admitted,
             working,
             low: segments / 4,
+            victims: part(CLEANER_VICTIMS_ONE_IN, CLEANER_VICTIMS_MIN)
+                .min((CLEANER_VICTIMS_BYTES_MAX / bytes) as u32),
             checkpoint_log,
             retention,
             retention_pressed,
@@ -123,6 +129,21 @@ impl Budget {
             Pressure::None
         }
     }
+
+    /// The percentage of a victim that may be live, with `free` free segments beyond the reserves.
+    ///
+    /// The later a segment is cleaned, the less of it is left to move. So real work begins only
+    /// half a pass's writes ahead of [`Pressure::Pressed`], which would cost followers their log.
+    pub(crate) fn victim_percent(&self, free: u32) -> u32 {
+        let (late, most) = (CLEANER_VICTIM_LIVE_PERCENT_LATE, CLEANER_VICTIM_LIVE_PERCENT_MAX);
+        let pressed = self.admitted + 2 * self.working;
+        match self.pressure(free) {
+            Pressure::Tight => most,
+            Pressure::Pressed => late + (most - late) * (pressed - free) / self.working,
+            _ if free < pressed + self.working / 2 => late,
+            Pressure::Low | Pressure::None => CLEANER_VICTIM_LIVE_PERCENT_EARLY,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -145,6 +166,19 @@ mod tests {
         for (total, capacity) in found {
             assert!(capacity * 100 >= total * 25, "{capacity} of {total} MiB");
         }
+    }
+
+    #[test]
+    fn victims_may_be_fuller_as_free_segments_run_out() {
+        let budget = Budget::new(PoolGeometry { segment_blocks: 512, segments: 512 });
+        let percents = [127, 48, 47, 40, 32, 24, 0].map(|free| budget.victim_percent(free));
+        assert_eq!(percents, [10, 10, 50, 50, 70, 90, 90]);
+    }
+
+    #[test]
+    fn a_pass_of_the_cleaner_does_not_grow_with_a_large_pool() {
+        let victims = |bytes| Budget::new(PoolGeometry::for_size(bytes).unwrap()).victims;
+        assert_eq!([PoolGeometry::BYTES_MIN, 64 << 30, 8 << 40].map(victims), [4, 32, 32]);
     }
 
     /// A full pool must still be within its capacity afterwards.

@@ -19,17 +19,17 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::entry::{self, Body, Command, WriteData};
-use crate::format::batch::{Batch, BatchRecord};
-use crate::format::{SegmentNumber, pool_tag};
-use crate::limits::CLEANER_READ_BYTES;
+use crate::format::batch::BatchRecord;
+use crate::limits::CLEANER_PENDING_BYTES_MAX;
 use crate::pool::shared::{Shared, count};
+use crate::pool::walk::Walk;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::DamagedBlock;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::record::{MovedEntryV1, MovedV1};
 use crate::replica::staged::ResyncState;
 use crate::segment::Victim;
-use crate::stream::{AppendError, RecordKind, SpaceClass};
+use crate::stream::{AppendError, RecordKind, SpaceClass, StreamId};
 use crate::types::EntryPayload;
 
 /// Limits a run of moved blocks to this fraction of a segment, because the rest of a segment is
@@ -45,13 +45,6 @@ pub(crate) enum Cleaned {
     Stuck,
     /// There is no segment left to move to.
     NoSpace,
-}
-
-/// Blocks of a segment, read ahead.
-#[derive(Default)]
-pub(super) struct Window {
-    first: u32,
-    bytes: Bytes,
 }
 
 /// What becomes of a live block that the disk can't read.
@@ -70,26 +63,22 @@ impl Shared {
         victim: Victim,
         unreadable: Unreadable,
     ) -> Result<Cleaned, CheckpointError> {
-        let segments = self.streams.segments().clone();
-        let first = segments.geometry().place(victim.segment, 1);
-        let _pin = self.streams.pin_segment(first);
-        let (mut window, mut block, mut read) = (Window::default(), 1, Vec::new());
-        while let Some((batch, header)) = self.batch_at(&mut window, victim.segment, block).await {
+        let (mut walk, mut read) = (Walk::new(self, victim.segment), Vec::new());
+        while let Some((batch, header)) = walk.next_batch().await {
             for record in &batch.records {
                 let place = header.plus(1 + u64::from(record.payload_first));
-                self.read_live(record, place, unreadable, &mut read).await?;
+                self.read_live(&mut walk, record, place, unreadable, &mut read).await?;
             }
             let blocks: usize = read.iter().map(|run: &ReadRun| run.crcs.len()).sum();
             if blocks >= TRANSFER_BLOCKS_MAX && !self.append_all(&mut read).await? {
                 return Ok(Cleaned::NoSpace);
             }
-            block += 1 + batch.fields.payload_blocks;
         }
         if !self.append_all(&mut read).await? {
             return Ok(Cleaned::NoSpace);
         }
         self.check().map_err(CheckpointError::Pool)?;
-        match segments.live_runs(victim.segment).is_empty() {
+        match self.streams.segments().live_runs(victim.segment).is_empty() {
             true => Ok(Cleaned::Empty),
             false => Ok(Cleaned::Stuck),
         }
@@ -97,13 +86,11 @@ impl Shared {
 
     /// Whether all live data in a segment can be found and read. Notes damaged blocks for repair.
     pub(crate) async fn can_be_emptied(&self, victim: Victim, unreadable: Unreadable) -> bool {
-        let segments = self.streams.segments().clone();
-        let _pin = self.streams.pin_segment(segments.geometry().place(victim.segment, 1));
-        let (mut window, mut block, mut found) = (Window::default(), 1, 0);
-        while let Some((batch, header)) = self.batch_at(&mut window, victim.segment, block).await {
+        let (mut walk, mut found) = (Walk::new(self, victim.segment), 0);
+        while let Some((batch, header)) = walk.next_batch().await {
             for record in &batch.records {
                 let place = header.plus(1 + u64::from(record.payload_first));
-                match self.readable(record, place, unreadable).await {
+                match self.readable(&mut walk, record, place, unreadable).await {
                     Some(live) => found += live,
                     None => return false,
                 }
@@ -111,14 +98,14 @@ impl Shared {
             if self.wants_merge() {
                 self.merge_some().await;
             }
-            block += 1 + batch.fields.payload_blocks;
         }
-        found >= segments.live_runs(victim.segment).iter().map(|run| run.1).sum()
+        found >= self.streams.segments().live_runs(victim.segment).iter().map(|run| run.1).sum()
     }
 
     /// Counts the live blocks of a record's payload; `None` if one of them can't be read.
     async fn readable(
         &self,
+        walk: &mut Walk<'_>,
         record: &BatchRecord,
         place: Place,
         unreadable: Unreadable,
@@ -133,7 +120,7 @@ impl Shared {
         if live == 0 {
             return Some(0);
         }
-        let (_, mut bad) = replica.read_payload(place, &crcs).await.ok()?;
+        let (_, mut bad) = walk.payload(&replica, place, &crcs).await.ok()?;
         bad.retain(|&nth| is_live(nth));
         for &nth in &bad {
             let block = start + nth as u64;
@@ -164,53 +151,10 @@ impl Shared {
         }
     }
 
-    /// The batch whose header is at `block` of a segment, and its place; `None` after the last
-    /// batch.
-    pub(super) async fn batch_at(
-        &self,
-        window: &mut Window,
-        segment: SegmentNumber,
-        block: u32,
-    ) -> Option<(Batch, Place)> {
-        let geometry = self.streams.segments().geometry();
-        if block >= geometry.segment_blocks || self.check().is_err() {
-            return None;
-        }
-        let header = geometry.place(segment, block);
-        let bytes = self.header_at(window, header, block).await?;
-        let batch = Batch::decode(&bytes).ok()?;
-        // What follows the last batch is old data, which a host may have made to look like a
-        // header.
-        let fields = &batch.fields;
-        let is_its = fields.pool_tag == pool_tag(self.streams.info().pool)
-            && (fields.segment, fields.block) == (segment, block)
-            && block + 1 + fields.payload_blocks <= geometry.segment_blocks;
-        is_its.then_some((batch, header))
-    }
-
-    /// Reads one block through the read-ahead window, or alone if the larger read fails.
-    async fn header_at(&self, window: &mut Window, place: Place, block: u32) -> Option<Bytes> {
-        let held = |window: &Window| {
-            let at = block.checked_sub(window.first)? as usize * BLOCK_SIZE;
-            (at < window.bytes.len()).then(|| window.bytes.slice(at..at + BLOCK_SIZE))
-        };
-        if let Some(found) = held(window) {
-            return Some(found);
-        }
-        let left = self.streams.segments().geometry().segment_blocks - block;
-        for blocks in [left.min((CLEANER_READ_BYTES / BLOCK_SIZE) as u32), 1] {
-            let buffer = self.streams.buffers().get(blocks as usize * BLOCK_SIZE);
-            if let Ok(read) = self.streams.read_blocks(place, blocks, buffer).await {
-                (window.first, window.bytes) = (block, read.freeze());
-                return held(window);
-            }
-        }
-        None
-    }
-
     /// Reads the live blocks of one record's payload.
     async fn read_live(
         &self,
+        walk: &mut Walk<'_>,
         record: &BatchRecord,
         place: Place,
         unreadable: Unreadable,
@@ -227,7 +171,8 @@ impl Shared {
         let Some((start, crcs)) = owner_of(record) else { return Ok(()) };
         let mut nth = 0;
         while nth < blocks {
-            let (count, run) = replica.read_to_move(start, &crcs, place, nth, unreadable).await?;
+            let (count, run) =
+                replica.read_to_move(walk, start, &crcs, place, nth, unreadable).await?;
             read.extend(run);
             nth += count;
         }
@@ -237,6 +182,10 @@ impl Shared {
     /// Appends the runs to the cold stream together: separately, each would cost a header block.
     /// Returns `false` if there is no space.
     async fn append_all(&self, read: &mut Vec<ReadRun>) -> Result<bool, CheckpointError> {
+        if self.streams.pending_bytes() > CLEANER_PENDING_BYTES_MAX {
+            let earlier = self.streams.position(StreamId::Cold);
+            self.streams.durable(StreamId::Cold, earlier).await.map_err(PoolFailure::from)?;
+        }
         for run in read.drain(..) {
             if !run.replica.clone().append_moved(run)? {
                 return Ok(false);
@@ -323,6 +272,7 @@ impl ReplicaInner {
     /// how many blocks to advance, and the run if it can be moved.
     async fn read_to_move(
         self: &Rc<Self>,
+        walk: &mut Walk<'_>,
         start: u64,
         crcs: &[u32],
         place: Place,
@@ -333,7 +283,7 @@ impl ReplicaInner {
         let Some((owner, blocks)) = found else { return Ok((1, None)) };
         let crcs = &crcs[nth as usize..(nth + blocks) as usize];
         let (from, block) = (place.plus(nth.into()), start + u64::from(nth));
-        let Ok((mut payload, bad)) = self.read_payload(from, crcs).await else {
+        let Ok((mut payload, bad)) = walk.payload(self, from, crcs).await else {
             return Ok((blocks, None));
         };
         if !bad.is_empty() {

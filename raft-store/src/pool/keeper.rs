@@ -14,10 +14,7 @@ use std::time::Duration;
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
-use crate::limits::{
-    CLEANER_STUCK_SECONDS, CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_MAX,
-    CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS, PRUNE_PAUSE_MS,
-};
+use crate::limits::{CLEANER_STUCK_SECONDS, KEEPER_PERIOD_MS, PRUNE_PAUSE_MS};
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
 use crate::pool::chores::{Chore, Situation, chores};
@@ -75,7 +72,11 @@ impl Shared {
                     gained && pressure < Pressure::Tight
                 }
                 Chore::MakeSpace => {
-                    gained |= self.make_space(pressure, stuck).await?;
+                    let began = self.streams.env().now();
+                    if self.make_space(pressure, stuck).await? {
+                        self.note_pass(began);
+                        gained = true;
+                    }
                     false
                 }
             };
@@ -112,6 +113,13 @@ impl Shared {
             unmerged_blocks: self.unmerged_blocks.get(),
             is_unpruned: self.unpruned.get(),
         }
+    }
+
+    /// A long pass counts at once and fades slowly, because passes that only make a checkpoint
+    /// alternate with those that clean.
+    fn note_pass(&self, began: Instant) {
+        let took = self.streams.env().now().since(began);
+        self.pass.set(Some(took.max(self.pass.get().unwrap_or_default() * 3 / 4)));
     }
 
     async fn settle(&self) {
@@ -155,14 +163,10 @@ impl Shared {
     ) -> Result<bool, CheckpointError> {
         let segments = self.streams.segments().clone();
         let geometry = segments.geometry();
-        let percent = match pressure {
-            Pressure::Tight => CLEANER_VICTIM_LIVE_PERCENT_MAX,
-            _ => CLEANER_VICTIM_LIVE_PERCENT_EARLY,
-        };
-        let most = (geometry.segments / CLEANER_VICTIMS_ONE_IN).max(CLEANER_VICTIMS_MIN) as usize;
+        let percent = self.budget.victim_percent(segments.counts().free_normal);
         let live_max = geometry.segment_blocks / 100 * percent;
         let env = self.streams.env();
-        let looked_at = most + stuck.len();
+        let looked_at = self.budget.victims as usize + stuck.len();
         let victims = segments.victims(looked_at, live_max);
         let mut available = self.space_to_move();
         // Retry at most one stuck victim per round: each retry reads the segment.

@@ -24,6 +24,7 @@ pub(crate) mod requests;
 pub(crate) mod shared;
 mod types;
 pub(crate) mod unused_maps;
+mod walk;
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::path::Path;

@@ -13,8 +13,8 @@ use prost::Message;
 use crate::format::SegmentNumber;
 use crate::format::batch::BatchRecord;
 use crate::pool::CheckpointError;
-use crate::pool::cleaner::Window;
 use crate::pool::shared::Shared;
+use crate::pool::walk::Walk;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::MovedV1;
 use crate::segment::SegmentState;
@@ -45,9 +45,8 @@ pub(super) async fn relink(shared: &Rc<Shared>) -> Result<(), CheckpointError> {
             // It has no lost move, but may have blocks that a running resync or repair owns.
             continue;
         }
-        let _pin = shared.streams.pin_segment(first);
-        let (mut window, mut block) = (Window::default(), 1);
-        while let Some((batch, header)) = shared.batch_at(&mut window, segment, block).await
+        let mut walk = Walk::new(shared, segment);
+        while let Some((batch, header)) = walk.next_batch().await
             && batch.fields.generation == segments.generation_of(first)
         {
             for record in &batch.records {
@@ -60,7 +59,6 @@ pub(super) async fn relink(shared: &Rc<Shared>) -> Result<(), CheckpointError> {
                     replica.wait_for_map_memory().await.or_else(|_| shared.check())?;
                 }
             }
-            block += 1 + batch.fields.payload_blocks;
         }
     }
     Ok(())

@@ -80,6 +80,8 @@ pub(crate) struct Shared {
     pub rung_at: Cell<u64>,
     /// Since when the keeper has freed nothing despite trying everything.
     pub useless_since: Cell<Option<Instant>>,
+    /// How long the keeper's recent passes took to free segments.
+    pub pass: Cell<Option<Duration>>,
     /// Live data reached the capacity and has not dropped well below it since.
     full: Cell<bool>,
     /// Where the hot stream stood when the pool was opened.
@@ -170,6 +172,7 @@ impl Shared {
             purge: Notify::new(),
             rung_at: Cell::new(0),
             useless_since: Cell::new(None),
+            pass: Cell::new(None),
             full: Cell::new(false),
             opened_at: streams.hot_position(),
             failure: streams.failure(),
@@ -285,7 +288,12 @@ impl Shared {
         let free = segments.counts().free_normal.saturating_sub(self.budget.admitted);
         let usable = segments.geometry().segment_bytes() - BLOCK_SIZE as u64;
         let credit = u64::from(free) * usable;
-        SpaceReport { credit, full: self.is_full(), rest: self.shared_rest() }
+        SpaceReport {
+            credit,
+            full: self.is_full(),
+            rest: self.shared_rest(),
+            pass: self.pass.get(),
+        }
     }
 
     fn shared_rest(&self) -> Option<u64> {

@@ -1,5 +1,7 @@
 //! Argument, result and error types of a pool.
 
+use std::time::Duration;
+
 use ballast_block::{GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
 use bytes::Bytes;
 use thiserror::Error;
@@ -99,6 +101,8 @@ pub struct SpaceReport {
     pub full: bool,
     /// Remaining capacity in bytes, if it is scarce and several volumes share it.
     pub rest: Option<u64>,
+    /// How long the keeper takes to renew the credit; `None` until it has had to.
+    pub pass: Option<Duration>,
 }
 
 /// Why a replica takes no more work.

@@ -22,7 +22,7 @@ mod hidden;
 mod install;
 pub(crate) mod lost;
 mod parts;
-mod read;
+pub(crate) mod read;
 mod read_ahead;
 pub(crate) mod record;
 mod repair;

@@ -21,7 +21,7 @@ use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart};
 
 /// The indexes, within a payload, of the blocks that are unreadable or fail their checksum.
-type BadBlocks = Vec<usize>;
+pub(crate) type BadBlocks = Vec<usize>;
 
 /// What is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! It checks against the map and the log, not against headers on disk, so a block holding an intact
 //! but older write counts as damaged. It reads the disk, never a cache, and retries a failed read
-//! before reporting it. It paces only single reads, and leaves the repair of payload to the caller.
+//! before reporting it. It paces only its rounds of reads, and leaves repairs to the caller.
 //! It skips what only recovery reads (superblocks, the last checkpoint, later batch headers),
 //! because each checkpoint replaces those.
 
@@ -11,8 +11,9 @@ use std::time::Duration;
 use ballast_block::Sequence;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_extent_map::{DiffRun, Place};
+use futures_util::future::join_all;
 
-use crate::limits::SCRUB_READ_BYTES;
+use crate::limits::{SCRUB_READ_BYTES, SCRUB_READS_MAX};
 use crate::pool::shared::{Shared, count};
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::bad_blocks;
@@ -96,7 +97,7 @@ impl Replica {
     }
 
     /// Like [`Self::written`], but also verifies on disk the blocks, their versions in snapshots,
-    /// and their map pages. Before each read it waits up to `patience` for host I/O to finish.
+    /// and their map pages. Each round of reads waits up to `patience` for host I/O to finish.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -204,15 +205,17 @@ impl ReplicaInner {
     ) -> Result<Vec<(usize, usize)>, ReadError> {
         let streams = &self.shared.streams;
         let _pins: Vec<_> = chunks.iter().map(|chunk| streams.pin_segment(chunk.first)).collect();
-        let mut failed = Vec::new();
-        for (number, Chunk { first, crcs }) in chunks.iter().enumerate() {
-            self.shared.give_way(patience).await;
+        let is_intact = async |Chunk { first, crcs }: &Chunk| {
             let buffer = streams.buffers().get(crcs.len() * BLOCK_SIZE);
             let read = streams.read_blocks(*first, crcs.len() as u32, buffer).await;
-            if !read.is_ok_and(|bytes| bad_blocks(&bytes, crcs).is_empty()) {
-                failed.push(number);
-            }
+            read.is_ok_and(|bytes| bad_blocks(&bytes, crcs).is_empty())
+        };
+        let mut intact = Vec::with_capacity(chunks.len());
+        while intact.len() < chunks.len() {
+            self.shared.give_way(patience).await;
+            intact.extend(join_all(next_round(&chunks[intact.len()..]).map(&is_intact)).await);
         }
+        let failed: Vec<usize> = (0..chunks.len()).filter(|&number| !intact[number]).collect();
         if failed.is_empty() {
             return Ok(Vec::new());
         }
@@ -273,6 +276,16 @@ fn cut_runs(runs: &mut Vec<DiffRun>, end: u64) {
         data.crcs.truncate(usize::try_from(end - *start).unwrap_or(usize::MAX));
         *count = data.crcs.len() as u32;
     }
+}
+
+/// The first chunks, as many as are read at the same time: at least one.
+fn next_round(chunks: &[Chunk]) -> impl Iterator<Item = &Chunk> {
+    let mut blocks = 0;
+    chunks.iter().take(SCRUB_READS_MAX).take_while(move |chunk| {
+        let is_first = blocks == 0;
+        blocks += chunk.crcs.len();
+        is_first || blocks <= READ_BLOCKS
+    })
 }
 
 fn bytes_of(chunks: &[Chunk]) -> u64 {

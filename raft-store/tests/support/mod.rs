@@ -135,6 +135,8 @@ pub struct DiskState {
     locked: BTreeMap<PathBuf, ()>,
     pub writes: Vec<WriteRecord>,
     pub events: Vec<Event>,
+    /// Reads that have begun.
+    pub reads: u64,
     /// Writes fail after this many more have succeeded.
     pub fail_write: Option<usize>,
     /// Writes never return.
@@ -262,6 +264,7 @@ impl File for MemoryFile {
     ) -> impl Future<Output = (io::Result<()>, AlignedBuf)> + 'static {
         let (disk, path) = (self.disk.clone(), self.path.clone());
         async move {
+            disk.borrow_mut().reads += 1;
             let stall = disk.borrow().read_stall;
             if let Some(stall) = stall {
                 tokio::time::sleep(stall).await;

@@ -7,6 +7,7 @@ use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_env::knobs::Knob;
 use ballast_env::planted::PlantedBug;
 use ballast_sim::ballast::{Act, Sizes};
+use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::env::network::Link;
 use ballast_sim::history::Taken;
 use ballast_sim::machine::Crash;
@@ -124,6 +125,23 @@ async fn returns_aside(scene: Scene) {
 #[test]
 fn a_replica_returns_through_snapshots_by_a_resync() {
     holds(returns_aside);
+}
+
+#[test]
+fn a_page_is_pulled_while_the_one_before_is_written() {
+    holds(async |scene: Scene| {
+        far_behind(&scene).await;
+        begins_to_pull(&scene).await;
+        // A page takes about as long on the link as on the disk.
+        let slow = DiskFaults { latency_min_ms: 85, latency_max_ms: 85, ..Default::default() };
+        scene.world.disk(N3).set_faults(slow);
+        let received = || scene.node(N3).admin().resyncs().received;
+        let (before, began) = (received(), scene.world.now_ms());
+        scene.until("it has 20 more pages", || received() >= before + 20 * (64 << 10)).await;
+        let page_ms = (scene.world.now_ms() - began) / 20;
+        assert!(page_ms < 130, "{page_ms} ms for a page");
+        is_back(scene).await;
+    });
 }
 
 #[test]

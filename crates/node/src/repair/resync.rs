@@ -11,6 +11,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, Feature, NodeShard, Sequence};
+use ballast_cluster::changes::Motive;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
     DiffChange, DiffCursor, DiffPage, Hidden, HiddenV1, Replica, Resync, ResyncBase, ResyncError,
@@ -19,6 +20,7 @@ use ballast_raft_store::replica::{
 use ballast_raft_store::types::{LogId, Vote, log_id};
 use ballast_volume::group::Group;
 use ballast_volume::raft_snapshot::GroupSnapshot;
+use futures_util::future::{OptionFuture, join};
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
@@ -26,7 +28,7 @@ use super::Repair;
 use super::fit::Share;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
 use super::pages::{PIN_DROPPED, ROUND_OVER, page_bytes};
-use super::reach::Reach;
+use super::reach::{Gap, Reach};
 use crate::counter;
 use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
@@ -316,27 +318,41 @@ impl Pulling<'_> {
     async fn all(&self, replica: &Replica, incoming: &mut Incoming) -> Result<(), Stopped> {
         incoming.resync.expect(&self.snapshots, &self.hidden, self.sequence);
         self.holes(incoming).await?;
-        let (mut is_first, mut last) = (true, None);
-        while let Some(gap) = incoming.reach.gap(self.sequence) {
-            // A page may end among the versions of one block.
-            let goes_on =
-                |(from, since): &(DiffCursor, _)| (from.block, *since) == (gap.from, gap.since);
-            let from = last.filter(goes_on).map_or(gap.from.into(), |(from, _)| from);
-            let page = self.page(gap.since, from, is_first, false).await?;
-            last = page.cursor().map(|from| (from, gap.since));
-            is_first = false;
-            let more = page_bytes(&page);
-            self.bytes.set(self.bytes.get() + more);
-            self.share.note_received(more);
-            counter::add(&self.repair.resync_received, more);
-            incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
-            incoming.reach.filled(gap, page.next, self.sequence);
-            let next = incoming.reach.gap(self.sequence).map_or(u64::MAX, |gap| gap.from);
-            incoming.resync.found(0..next);
+        let Some(mut gap) = incoming.reach.gap(self.sequence) else { return Ok(()) };
+        let mut page = self.page(gap.since, gap.from.into(), true, false).await?;
+        loop {
+            let mut reach = incoming.reach.clone();
+            reach.filled(gap, page.next, self.sequence);
+            let next = reach.gap(self.sequence).map(|next| (next, start_of(next, gap, &page)));
+            let pull = |(gap, from): (Gap, DiffCursor)| self.page(gap.since, from, false, false);
+            // The sender reads the next page while this one is written. A move is in no hurry, and
+            // spares the hosts.
+            let is_move =
+                self.repair.motive_of(replica.id()).is_some_and(|it| it != Motive::Repair);
+            let ahead = OptionFuture::from(next.filter(|_| !is_move).map(pull));
+            let more = self.note_received(&page);
+            let (ahead, stored) = join(ahead, incoming.resync.put(page.records)).await;
+            stored.map_err(Stopped::NotTaken)?;
+            incoming.reach = reach;
+            incoming.resync.found(0..next.map_or(u64::MAX, |(gap, _)| gap.from));
             let copying = self.repair.first_copy(replica.id(), gap.since);
             self.repair.pace_page(copying.filter(|_| !incoming.is_later_round), more).await;
+            let Some(next) = next else { return Ok(()) };
+            gap = next.0;
+            page = match ahead {
+                Some(page) => page?,
+                None => pull(next).await?,
+            };
         }
-        Ok(())
+    }
+
+    /// Returns the bytes of the page's payload.
+    fn note_received(&self, page: &DiffPage) -> u64 {
+        let more = page_bytes(page);
+        self.bytes.set(self.bytes.get() + more);
+        self.share.note_received(more);
+        counter::add(&self.repair.resync_received, more);
+        more
     }
 
     async fn holes(&self, incoming: &mut Incoming) -> Result<(), Stopped> {
@@ -373,6 +389,13 @@ impl Pulling<'_> {
             page => page.map_err(Stopped::Peer),
         }
     }
+}
+
+/// Where the page for `gap` begins, after `page` for `last`. That may have ended among the versions
+/// of one block.
+fn start_of(gap: Gap, last: Gap, page: &DiffPage) -> DiffCursor {
+    let goes_on = |from: &DiffCursor| (from.block, last.since) == (gap.from, gap.since);
+    page.cursor().filter(goes_on).unwrap_or(gap.from.into())
 }
 
 /// Where the pages of a pin come from.

@@ -6,6 +6,7 @@
 //! them with clock, pool and links.
 
 mod queue;
+mod report;
 mod table;
 mod usage;
 
@@ -28,14 +29,9 @@ use crate::peers::links::Links;
 
 pub(crate) use self::queue::SpaceClaim;
 use self::queue::Waiter;
-pub(crate) use self::table::SpaceReportV1;
+pub(crate) use self::report::SpaceReportV1;
+use self::report::TELL_INTERVAL;
 use self::table::SpaceTable;
-
-/// How often a pool that is written to sends its space report.
-pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The report interval while writers could use up the credit in about one normal interval.
-pub const TELL_INTERVAL_SHORT: Duration = Duration::from_millis(50);
 
 /// How often an idle pool repeats its report: three times before that no longer counts.
 const TELL_INTERVAL_IDLE: Duration = Duration::from_millis(600);
@@ -43,9 +39,6 @@ const TELL_INTERVAL_IDLE: Duration = Duration::from_millis(600);
 /// How often a waiting write rescans the queue: a report may have arrived, or pacing may admit the
 /// next write.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
-
-/// Credit below which a node reports more often, in bytes: half a second of writes to a fast disk.
-const CREDIT_SHORT: u64 = 256 << 20;
 
 /// The space reservations of one shard.
 pub(crate) struct Space {
@@ -152,7 +145,7 @@ impl Space {
                 );
             }
             held = is_held;
-            let report = SpaceReportV1::from(self.pool.space_report());
+            let report = self.report();
             match (std::mem::replace(&mut was_full, report.full), report.full) {
                 (false, true) => tracing::warn!(
                     "the pool is full: writes that add blocks are held; \
@@ -169,12 +162,15 @@ impl Space {
                 now.2.iter().for_each(|&peer| self.tell(peer, report));
                 (last, repeat_at) = (Some(now), env.now().after(TELL_INTERVAL_IDLE));
             }
-            let short = report.full || report.credit < CREDIT_SHORT;
-            let pause = if short { TELL_INTERVAL_SHORT } else { TELL_INTERVAL };
-            if timeout(env, pause, self.is_due.notified()).await.is_some() {
+            if timeout(env, report.interval(), self.is_due.notified()).await.is_some() {
                 last = None;
             }
         }
+    }
+
+    fn report(&self) -> SpaceReportV1 {
+        // This shard may lead volumes, too.
+        SpaceReportV1::new(self.pool.space_report(), self.leaders.borrow().len() as u32 + 1)
     }
 
     fn tell(&self, peer: NodeShard, report: SpaceReportV1) {
@@ -188,7 +184,7 @@ impl Space {
 /// Refreshes this node's own entry in the table from its pool.
 fn note_own_space(space: &Space) {
     let own = space.links.identity().place();
-    space.table.note(own, space.pool.space_report().into(), space.env.now());
+    space.table.note(own, space.report(), space.env.now());
 }
 
 /// On drop, marks the waiter as absent. The queue keeps its position for a while.

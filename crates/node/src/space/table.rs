@@ -22,12 +22,10 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeShard};
 use ballast_env::clock::Instant;
 use ballast_volume::volume_group::{Reservation, SpaceRequest};
-use prost::Message;
 
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
-use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_SPREAD_MS, SPACE_WAIT_MS_MAX};
-use crate::peers::calls::{Call, Tag};
-use crate::peers::links::Lane;
+use super::report::SpaceReportV1;
+use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_WAIT_MS_MAX};
 
 /// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
@@ -111,9 +109,8 @@ impl NodeSpace {
     }
 
     fn take(&mut self, bytes: u64, now: Instant) {
-        // Spread the remaining credit over `SPACE_SPREAD_MS`, so that writes slow down as it
-        // shrinks.
-        let spread = Duration::from_millis(SPACE_SPREAD_MS).as_nanos();
+        // The remaining credit is spread anew for each write, so writes slow down as it shrinks.
+        let spread = self.report.spread().as_nanos();
         let nanos = u128::from(bytes) * spread / u128::from(self.left().max(1));
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         self.next = self.next.max(now).after(pause);
@@ -301,37 +298,6 @@ fn charge(
     shares.take(claim, is_scarce);
 }
 
-/// A pool's space report.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct SpaceReportV1 {
-    /// The pool is writable: it is not full and has credit.
-    #[prost(bool, tag = "1")]
-    pub flag: bool,
-    /// Bytes that may be appended at once.
-    #[prost(uint64, tag = "2")]
-    pub credit: u64,
-    /// Live data fills the pool.
-    #[prost(bool, tag = "3")]
-    pub full: bool,
-    /// Bytes left for live data, if they are few and several volumes share them. Older versions
-    /// omit it.
-    #[prost(uint64, optional, tag = "4")]
-    pub rest: Option<u64>,
-}
-
-impl Call for SpaceReportV1 {
-    const TAG: Tag = Tag::SpaceReport;
-    const LANE: Lane = Lane::Control;
-    type Reply = ();
-}
-
-impl From<ballast_raft_store::pool::SpaceReport> for SpaceReportV1 {
-    fn from(report: ballast_raft_store::pool::SpaceReport) -> Self {
-        let flag = report.credit > 0 && !report.full;
-        Self { flag, credit: report.credit, full: report.full, rest: report.rest }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::rc::Rc;
@@ -347,7 +313,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn report(credit: u64, full: bool) -> SpaceReportV1 {
-        SpaceReportV1 { flag: credit > 0 && !full, credit, full, rest: None }
+        SpaceReportV1 { flag: credit > 0 && !full, credit, full, rest: None, spread_ms: None }
     }
 
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -490,6 +456,22 @@ mod tests {
         // Writers use 1 - 1/e of the credit in the first second, and the same share of the rest in
         // the next.
         assert!((38..44).contains(&marks[0]) && (53..58).contains(&marks[1]), "{marks:?}");
+    }
+
+    #[test]
+    fn credit_that_is_renewed_sooner_admits_more() {
+        let admitted = |spread_ms| {
+            let (table, node) = (table(), NodeId(1).first_shard());
+            let mut taken = 0;
+            for now in (0..1000).map(|ms| NOW.after(Duration::from_millis(ms))) {
+                table.note(node, SpaceReportV1 { spread_ms, ..report(64 * MIB, false) }, now);
+                while table.reserve(&[node], ask(1, 64 << 10), now) == Reservation::Taken {
+                    taken += 64 << 10;
+                }
+            }
+            (taken + 32 * MIB) / (64 * MIB)
+        };
+        assert_eq!([None, Some(250), Some(5_000)].map(admitted), [1, 4, 1]);
     }
 
     /// Waits as `wait_for_space` does.
