@@ -33,6 +33,29 @@ pub const APPEND_BYTES_MAX: usize = ENTRY_BLOCKS_MAX * BLOCK_SIZE;
 /// Bytes of one disk write of a stream: bounds how long others wait behind it.
 pub const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
 
+/// What a request costs a pool beyond its payload, in bytes: the shard's CPU time.
+pub const TURNS_REQUEST_BYTES: u64 = 16 << 10;
+
+/// The cost that a replica may have in flight without taking turns, in bytes: a database's commit.
+pub const TURNS_LIGHT_BYTES: u64 = 128 << 10;
+
+/// The least cost that the other replicas of a pool may have in flight together, in bytes: one
+/// largest write on the disk, and one to follow it.
+pub const TURNS_DEPTH_BYTES_MIN: u64 = 2 << 20;
+
+/// They may have what the pool completes in this many of its shortest flushes. That keeps a slow
+/// disk busy, and bounds by what factor they delay a light replica on any disk.
+pub const TURNS_DEPTH_FLUSHES: u32 = 4;
+
+/// Or in this time, in microseconds. A fast disk needs that much to cover the shard's own delays.
+pub const TURNS_DEPTH_US_MIN: u64 = 2_000;
+
+/// Over how long the pool's rate is measured, in milliseconds: many flushes, even on a hard disk.
+pub const TURNS_WINDOW_MS: u64 = 100;
+
+/// After this long without requests of another replica, one has the pool to itself, in seconds.
+pub const TURNS_SHARED_SECONDS: u64 = 10;
+
 /// Blocks of one replica remembered as applied with damaged payload: all that two crashes can tear.
 pub const TORN_BLOCKS_MAX: usize = 2 * BATCH_WRITE_BYTES_MAX / BLOCK_SIZE;
 

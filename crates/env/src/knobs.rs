@@ -34,4 +34,6 @@ pub enum Knob {
     GroupsAwake,
     /// Bytes of a group's state that travel in one frame.
     StatePartBytes,
+    /// The least cost of the requests that a shared pool has in flight, in bytes.
+    TurnsDepthBytes,
 }

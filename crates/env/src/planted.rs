@@ -108,6 +108,18 @@ pub enum PlantedBug {
     SegmentsUnchecked,
     /// A node calls itself caught up as soon as its pool is accepted.
     ReadyBeforeInSync,
+    /// Followers append without taking turns.
+    NoTurnOnFollowers,
+    /// A leader's write keeps its turn until it is committed.
+    TurnUntilCommit,
+    /// An unaligned write has a turn while it reads its edges.
+    TurnOverEdgeRead,
+    /// The turn of a write that is never appended does not end.
+    TurnLostWithFuture,
+    /// A replica that was idle is served first until it has had as much as the others.
+    CreditWhileIdle,
+    /// A leader does not wait for a follower on a crowded pool.
+    FollowerOutrun,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

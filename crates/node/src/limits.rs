@@ -47,6 +47,10 @@ pub const PEER_QUEUE_BYTES_MAX: usize = 32 << 20;
 /// both directions of four links at their limit.
 pub const PEER_QUEUES_BYTES_MAX: usize = 8 * PEER_QUEUE_BYTES_MAX;
 
+/// Bytes of a peer's queue whose order is settled, so that many small frames share a system call. A
+/// frame of another group waits behind them.
+pub const PEER_ORDERED_BYTES: usize = 128 << 10;
+
 /// A peer frame, in bytes: one largest entry, or one AppendEntries message, with headers.
 pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 
@@ -189,6 +193,13 @@ const _: () = assert!(CLUSTER_STATE_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MA
 /// Frames of one peer's stream that may wait for their group. At the limit, reading from the
 /// connection pauses.
 pub const STREAM_FRAMES_MAX: usize = 64;
+
+/// Frames of a stream that a leader leaves unanswered. Fewer than the above, so that a stream which
+/// waits for its turn does not stop the connection.
+pub const STREAM_UNANSWERED_FRAMES_MAX: usize = STREAM_FRAMES_MAX / 2;
+
+/// The same in bytes: 800 MB/s with a round trip of 10 ms.
+pub const STREAM_UNANSWERED_BYTES_MAX: usize = 8 << 20;
 
 /// Payload of one resync page, in bytes. It must fit one frame together with its records.
 pub const RESYNC_PAGE_BYTES_MAX: usize = 1 << 20;

@@ -144,9 +144,10 @@ impl Handler for Server {
         }
         let (groups, first) = (self.modules().map(|modules| modules.groups.clone()), first.clone());
         Box::pin(async move {
-            let group = groups?.addressed_soon(&first).await?;
+            let groups = groups?;
+            let group = groups.addressed_soon(&first).await?;
             drop(first);
-            serve_append_stream(group, frames, reply).await
+            serve_append_stream(&groups, group, frames, reply).await
         })
     }
 

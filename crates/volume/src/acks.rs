@@ -28,6 +28,10 @@ const COMMIT_STEP: Duration = Duration::from_millis(100);
 /// the call.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
 
+/// How long a member counts as crowded after it has said so. One that falls silent holds up no
+/// write for longer.
+const CROWDED_FOR: Duration = Duration::from_secs(1);
+
 /// A member's acknowledgement to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
@@ -55,6 +59,8 @@ pub struct Acks {
     told: Rc<RefCell<BTreeMap<u64, Instant>>>,
     /// The last resync that was offered to each member.
     offered: Rc<RefCell<BTreeMap<u64, Offer>>>,
+    /// When each member last said that its entries wait for their turn.
+    crowded: Rc<RefCell<BTreeMap<u64, Instant>>>,
     wanted_gone: Rc<Cell<u64>>,
     unsendable: Rc<Cell<Option<u64>>>,
     heard: Rc<Notify>,
@@ -99,6 +105,18 @@ impl Acks {
     pub fn awaits_resync(&self, member: ReplicaId, term: u64) -> bool {
         let offered = self.offered.borrow().get(&member.0).copied();
         offered.is_some_and(|(of, entry)| of == term && self.acknowledged(member, term) < entry)
+    }
+
+    /// Records that entries have waited for their turn on the pool of `member`.
+    pub fn note_crowded(&self, member: ReplicaId, now: Instant) {
+        self.crowded.borrow_mut().insert(member.0, now);
+    }
+
+    /// The index of the last entry that all members on crowded pools have; `None` without any.
+    pub fn last_of_crowded(&self, now: Instant) -> Option<u64> {
+        let (mut crowded, members) = (self.crowded.borrow_mut(), self.members.borrow());
+        crowded.retain(|_, at| now.since(*at) < CROWDED_FOR);
+        crowded.keys().filter_map(|member| Some(members.get(member)?.matched?.index)).min()
     }
 
     /// Returns at the next answer after this call.

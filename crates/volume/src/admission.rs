@@ -6,6 +6,7 @@
 //!
 //! Before and after: `crates/volume/src/write.rs`.
 
+use std::any::Any;
 use std::rc::Rc;
 
 use ballast_block::buffer::is_block_aligned;
@@ -43,6 +44,11 @@ pub(crate) struct Admitted<'a> {
     /// When it got the permits.
     taken: Instant,
     _lock: RangeLock,
+}
+
+/// The bytes that a write takes in a pool, with at most one header block.
+fn space_for(blocks: BlockRange) -> u64 {
+    (u64::from(blocks.count) + 1) * BLOCK_SIZE_U64
 }
 
 impl VolumeGroup {
@@ -124,8 +130,7 @@ impl VolumeGroup {
         blocks: BlockRange,
         adds: u64,
     ) -> Result<(), ExecuteError> {
-        // A write needs at most one header block.
-        let bytes = (u64::from(blocks.count) + 1) * BLOCK_SIZE_U64;
+        let bytes = space_for(blocks);
         let (attachment, request) = (origin.attachment, origin.request);
         let term = self.inner.group.leading_term().unwrap_or(0);
         let ask = SpaceRequest { attachment, request, bytes, adds: adds * BLOCK_SIZE_U64, term };
@@ -140,6 +145,11 @@ impl VolumeGroup {
             Reservation::Wait => Err(ExecuteError::NotAdmittedYet),
             Reservation::Full => Err(IoError::NoSpace.into()),
         }
+    }
+
+    /// Keeps the reservation of a write that has to wait, until the result is dropped.
+    pub(crate) fn keep_reserved(&self, blocks: BlockRange) -> Box<dyn Any> {
+        self.inner.services.keep_reserved(self.members(), space_for(blocks))
     }
 
     /// How many blocks a write adds to the live data: those that overwrite nothing, or what a

@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 
 use crate::group::{Group, Proposal, ProposeError};
 use crate::limits::{
-    BATCHING_BYTES_MAX, BATCHING_FREE_WRITES_MAX, BATCHING_FREE_WRITES_MIN, BATCHING_PAUSE_US_MAX,
-    BATCHING_US_MAX, BATCHING_WRITES_ENOUGH,
+    BATCHING_FREE_WRITES_MAX, BATCHING_FREE_WRITES_MIN, BATCHING_PAUSE_US_MAX, BATCHING_US_MAX,
+    BATCHING_WRITES_ENOUGH,
 };
 use crate::volume_group::Inner;
 
@@ -178,12 +178,8 @@ impl WriteBatcher {
         &self,
         group: &Group,
         command: Command,
-        bytes: usize,
         term: Option<u64>,
     ) -> Result<(LogId, ApplyReply), ProposeError> {
-        if bytes > BATCHING_BYTES_MAX {
-            return group.propose(command, term).await;
-        }
         group.wake_to_lead().await;
         let (proposal, answer) = Proposal::new(command, term);
         let (turn, arrival) = self.arrive(group.env(), proposal);

@@ -18,6 +18,7 @@ pub mod limits;
 pub mod locks;
 pub mod machine;
 pub mod offline;
+mod outrun;
 pub mod quiesce;
 pub mod raft_snapshot;
 pub mod read;

@@ -16,6 +16,13 @@ pub const GROUP_INFLIGHT_BYTES_MAX: usize = 32 << 20;
 /// milliseconds. Hosts may abandon a write that takes much longer, yet the log still carries it.
 pub const INTAKE_MS_MAX: u64 = 1_500;
 
+/// Payload that may be ahead of a follower on a crowded pool, in bytes: all that a stream has
+/// unanswered.
+pub const OUTRUN_BYTES_MAX: usize = 8 << 20;
+
+/// The same in entries: three quarters of what a replica that is in sync may lack.
+pub const OUTRUN_ENTRIES_MAX: u64 = 192;
+
 /// Largest write that is batched, in bytes. For larger ones the per-batch overhead is negligible,
 /// so they are proposed while others are in flight.
 pub const BATCHING_BYTES_MAX: usize = 16 << 10;

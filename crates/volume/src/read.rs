@@ -11,6 +11,7 @@ use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::{BASES_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
 use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
 use ballast_raft_store::entry::Origin;
+use ballast_raft_store::pool::turns::{Turn, Work};
 use ballast_raft_store::replica::{
     DamagedBlock, LostBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
 };
@@ -33,9 +34,18 @@ impl VolumeGroup {
         let blocks = blocks_of(range)?;
         let group = &self.inner.group;
         let start = group.env().now();
-        self.read_barrier(origin).await?;
+        let term = self.read_barrier(origin).await?;
+        let turn = self.turn_to_read(blocks).await;
+        if turn.was_queued() {
+            // A follower may have applied a write that the next leader has not, so a later read
+            // would lose it.
+            if group.leading_term() != Some(term) {
+                return Err(ExecuteError::NotLeader { hint: group.leader() });
+            }
+            self.check_lease(origin)?;
+        }
         let before = self.check_head()?;
-        let parts = self.read_stored(None, blocks).await?;
+        let parts = self.read_stored(None, blocks, Some(turn)).await?;
         self.check_same_head(before)?;
         stages::note(&self.inner.stages.read, start, group.env().now());
         let (parts, crcs) = cut(parts, range, blocks);
@@ -69,7 +79,9 @@ impl VolumeGroup {
     ) -> Result<OperationReply, ExecuteError> {
         self.check_snapshot_end(id, end_block(range))?;
         let blocks = blocks_of(range)?;
-        let (parts, crcs) = cut(self.read_stored(Some(id), blocks).await?, range, blocks);
+        let turn = self.turn_to_read(blocks).await;
+        let parts = self.read_stored(Some(id), blocks, Some(turn)).await?;
+        let (parts, crcs) = cut(parts, range, blocks);
         Ok(OperationReply::Data(parts, crcs))
     }
 
@@ -111,13 +123,21 @@ impl VolumeGroup {
     }
 
     /// Waits until the locally applied state may be served to the attachment of `origin`.
-    async fn read_barrier(&self, origin: &Origin) -> Result<(), ExecuteError> {
+    /// Returns the term in which this replica leads.
+    async fn read_barrier(&self, origin: &Origin) -> Result<u64, ExecuteError> {
         let group = &self.inner.group;
         let term = group.wake_and_pass_gate().await?;
         if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {
             group.gate().confirm(term).await?;
         }
-        self.check_lease(origin)
+        self.check_lease(origin).map(|()| term)
+    }
+
+    /// This comes before the look-up, or the cleaner could reuse the places meanwhile.
+    async fn turn_to_read(&self, blocks: BlockRange) -> Turn {
+        let turn = self.inner.group.replica().turns().to_read(Work::of_blocks(blocks.count));
+        turn.wait().await;
+        turn
     }
 
     /// Whether all writes come from this attachment, through the leader's own node.
@@ -156,18 +176,19 @@ impl VolumeGroup {
     /// Reads one block for a merge. The caller has passed the gate and holds the lock.
     pub(crate) async fn read_block(&self, block: u64, out: &mut [u8]) -> Result<(), ExecuteError> {
         let out = &mut out[..BLOCK_SIZE];
-        match &self.read_stored(None, BlockRange::new(block, 1)).await?[..] {
+        match &self.read_stored(None, BlockRange::new(block, 1), None).await?[..] {
             [StoredPart { content: ReadContent::Data(bytes), .. }] => out.copy_from_slice(bytes),
             _ => out.fill(0),
         }
         Ok(())
     }
 
-    /// Reads the head, or a snapshot.
+    /// Reads the head, or a snapshot. A host's `turn` ends before a repair, which waits for peers.
     pub(crate) async fn read_stored(
         &self,
         snapshot: Option<SnapshotId>,
         range: BlockRange,
+        mut turn: Option<Turn>,
     ) -> Result<Vec<StoredPart>, ExecuteError> {
         let replica = self.inner.group.replica();
         // A round repairs one replica, and a clone reads through several.
@@ -177,6 +198,7 @@ impl VolumeGroup {
                 None => replica.read(range).await,
                 Some(id) => Box::pin(replica.read_snapshot(id, range)).await,
             };
+            drop(turn.take());
             match read {
                 Ok(parts) => return Ok(parts),
                 Err(ReadError::Damaged { replica, blocks }) => {

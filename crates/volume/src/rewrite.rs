@@ -16,7 +16,9 @@ use ballast_raft_store::types::ApplyReply;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::command::{EndRewriteV1, VolumeCommand};
-use crate::limits::{FLATTEN_WINDOWS_MAX, ROLLBACK_WINDOWS_MAX, WINDOW_WRITES_MAX};
+use crate::limits::{
+    BATCHING_BYTES_MAX, FLATTEN_WINDOWS_MAX, ROLLBACK_WINDOWS_MAX, WINDOW_WRITES_MAX,
+};
 use crate::rewrites::Rewrite;
 use crate::volume_group::{ExecuteError, VolumeGroup};
 
@@ -280,7 +282,7 @@ impl<'a> Pass<'a> {
     /// Whether the head has the snapshot's bytes already. False if either can't be read.
     async fn is_same(&self, range: BlockRange) -> bool {
         let _permits = self.member.inner.intake.take(2 * range.count).await;
-        let then = self.member.read_stored(self.rewrite.target(), range).await;
+        let then = self.member.read_stored(self.rewrite.target(), range, None).await;
         let now = self.member.group().replica().read(range).await;
         then.ok().zip(now.ok()).is_some_and(|(then, now)| blocks_of(&then).eq(blocks_of(&now)))
     }
@@ -305,7 +307,7 @@ impl<'a> Pass<'a> {
     async fn copy(&self, range: BlockRange) -> Result<bool, ExecuteError> {
         self.reserve(range).await?;
         let _permits = self.member.inner.intake.take(range.count).await;
-        let parts = self.member.read_stored(self.rewrite.target(), range).await?;
+        let parts = self.member.read_stored(self.rewrite.target(), range, None).await?;
         let Some(origin) = self.origin(range).await? else { return Ok(false) };
         let is_hole = |part: &ReadPart| matches!(part.content, ReadContent::Hole);
         let mut start = range.start;
@@ -356,8 +358,10 @@ impl<'a> Pass<'a> {
         group.replica().wait_for_map_memory().await.map_err(|_gone| ExecuteError::Stopped)?;
         // A flatten stays out of the hosts' batches, which would wait for it.
         let (_, reply) = match self.rewrite.target() {
-            Some(_) => self.member.inner.batcher.propose(group, command, bytes, term).await?,
-            None => group.propose(command, term).await?,
+            Some(_) if bytes <= BATCHING_BYTES_MAX => {
+                self.member.inner.batcher.propose(group, command, term).await?
+            }
+            _ => group.propose(command, term).await?,
         };
         Ok(matches!(reply, ApplyReply::Applied(_)))
     }

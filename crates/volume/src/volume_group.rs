@@ -6,6 +6,7 @@
 //! Before: `crates/node/src/hosts/client.rs`, or `crates/node/src/hosts/mod.rs` for an operation
 //! from another node. After: `crates/volume/src/write.rs` or `crates/volume/src/read.rs`.
 
+use std::any::Any;
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::rc::Rc;
 
@@ -32,6 +33,7 @@ use crate::command::{ControlReply, VolumeCommand};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
 use crate::intake::Intake;
 use crate::locks::RangeLocks;
+use crate::outrun::Lead;
 use crate::raft_snapshot::{Checkpoint, GroupSnapshot};
 use crate::read_gate::GateShut;
 use crate::rewrite::Progress;
@@ -53,6 +55,10 @@ pub trait NodeServices: 'static {
         members: Vec<NodeShard>,
         ask: SpaceRequest,
     ) -> LocalBoxFuture<'static, Reservation>;
+
+    /// Keeps a reservation of `bytes` until the result is dropped. Otherwise it ends with each
+    /// member's next space report, which does not know of a write that still waits here.
+    fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64) -> Box<dyn Any>;
 
     /// Whether the cluster has abandoned that replica. It stays a voter until it has a successor.
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool;
@@ -155,6 +161,7 @@ pub(crate) struct Inner {
     pub(crate) state: Rc<RefCell<VolumeState>>,
     pub(crate) locks: RangeLocks,
     pub(crate) intake: Intake,
+    pub(crate) lead: Lead,
     pub(crate) buffers: BufferPool,
     pub(crate) services: Rc<dyn NodeServices>,
     pub(crate) stages: Stages,
@@ -208,6 +215,7 @@ impl VolumeGroup {
             state,
             locks: RangeLocks::default(),
             intake: Intake::default(),
+            lead: Lead::default(),
             buffers,
             services,
             stages: Stages::default(),

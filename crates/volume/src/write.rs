@@ -7,11 +7,15 @@ use ballast_block::checksum::{block_crcs, crcs_at};
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, BlockRange, ByteRange, IoError};
 use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::{Body, Command, Origin};
+use ballast_raft_store::pool::turns::Work;
 use ballast_raft_store::types::{ApplyReply, Rejection};
 use bytes::Bytes;
 
 use crate::admission::Patch;
+use crate::group::Proposal;
+use crate::limits::BATCHING_BYTES_MAX;
 use crate::stages;
 use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 
@@ -104,6 +108,9 @@ impl VolumeGroup {
         buffer: &mut AlignedBuf,
     ) -> Result<u64, ExecuteError> {
         let term = self.inner.group.wake_and_pass_gate().await?;
+        let is_planted = self.inner.group.env().is_planted(PlantedBug::TurnOverEdgeRead);
+        let turns = is_planted.then(|| self.inner.group.replica().turns());
+        let _turn = turns.map(|turns| turns.to_read(Work::of_blocks(blocks.count)));
         let last = blocks.count - 1;
         if !range.offset.is_multiple_of(BLOCK_SIZE_U64) || range.length < BLOCK_SIZE_U64 {
             self.read_block(blocks.start, &mut buffer[..BLOCK_SIZE]).await?;
@@ -122,8 +129,51 @@ impl VolumeGroup {
         blocks: BlockRange,
         term: Option<u64>,
     ) -> Result<OperationReply, ExecuteError> {
-        let group = &self.inner.group;
+        let (group, lead) = (&self.inner.group, &self.inner.lead);
+        let (bytes, work) = (blocks.count as usize * BLOCK_SIZE, Work::of_blocks(blocks.count));
+        let _passed = match lead.try_pass(group, bytes) {
+            Some(passed) => passed,
+            None => {
+                let _reserved = self.keep_reserved(blocks);
+                Box::pin(lead.pass(group, bytes)).await
+            }
+        };
         group.replica().wait_for_map_memory().await.map_err(|_gone| ExecuteError::Stopped)?;
+        if let Some(result) = self.result_without_entry(&command.origin) {
+            return result;
+        }
+        let admitted = group.env().now();
+        stages::note(&self.inner.stages.admission, began, admitted);
+        // A batch waits for followers, so its writes can't hold turns. They count once appended.
+        let turns = group.replica().turns();
+        let (_, reply) = if bytes <= BATCHING_BYTES_MAX && !turns.is_crowded_for(work) {
+            self.inner.batcher.propose(group, command, term).await?
+        } else {
+            group.wake_to_lead().await;
+            let turn = turns.to_write(work);
+            if turn.was_queued() {
+                let _reserved = self.keep_reserved(blocks);
+                turn.wait().await;
+                // Behind a stalled disk it may have fallen asleep.
+                group.wake();
+                if let Some(result) = self.result_without_entry(&command.origin) {
+                    return result;
+                }
+            }
+            let (proposal, answer) = Proposal::new(command, term);
+            group.send(proposal).await;
+            answer.wait().await?
+        };
+        stages::note(&self.inner.stages.commit, admitted, group.env().now());
+        outcome(reply)
+    }
+
+    /// The result of a write that is not to be proposed after all: it may have waited long.
+    fn result_without_entry(
+        &self,
+        origin: &Origin,
+    ) -> Option<Result<OperationReply, ExecuteError>> {
+        let group = &self.inner.group;
         // Only the leader may report a duplicate as done. A follower may have applied a write that
         // the leader, which serves the next read, has not applied yet.
         if group.leading_term().is_none() {
@@ -131,18 +181,10 @@ impl VolumeGroup {
             if group.is_dormant() {
                 group.wake();
             }
-            return Err(ExecuteError::NotLeader { hint: group.leader() });
+            return Some(Err(ExecuteError::NotLeader { hint: group.leader() }));
         }
-        // The write may have waited long. Keep it out of the log if every replica would reject it.
-        if let Some(rejection) = self.state().certain_rejection(&command.origin) {
-            return outcome(ApplyReply::Rejected(rejection));
-        }
-        let admitted = group.env().now();
-        stages::note(&self.inner.stages.admission, began, admitted);
-        let bytes = blocks.count as usize * BLOCK_SIZE;
-        let (_, reply) = self.inner.batcher.propose(group, command, bytes, term).await?;
-        stages::note(&self.inner.stages.commit, admitted, group.env().now());
-        outcome(reply)
+        let rejection = self.state().certain_rejection(origin)?;
+        Some(outcome(ApplyReply::Rejected(rejection)))
     }
 }
 

@@ -18,6 +18,7 @@ use thiserror::Error;
 
 use crate::entry::{self, Body, Command, WriteData};
 use crate::log::index::Slot;
+use crate::pool::turns::Work;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::{LogPointV1, VoteV1};
@@ -34,8 +35,10 @@ impl ReplicaInner {
     ) -> Result<(), PoolFailure> {
         self.alive()?;
         let mut end: Option<(LogId, StreamPosition)> = None;
+        let mut work = Work::default();
         for entry in entries {
             let id = entry.log_id;
+            work = work.and(Work::of_entry(&entry));
             end = Some((id, self.append_entry(entry).await?));
         }
         let Some((last, at)) = end else {
@@ -51,8 +54,10 @@ impl ReplicaInner {
             flushed.io_completed(Ok(()));
             return Ok(());
         }
+        let flush = self.turns.appended(work);
         let durable = Box::new(move |outcome: Result<(), _>| match outcome {
             Ok(()) => {
+                drop(flush);
                 self.note_durable(last);
                 flushed.io_completed(Ok(()));
             }

@@ -22,6 +22,7 @@ mod relink;
 mod replay;
 pub(crate) mod requests;
 pub(crate) mod shared;
+pub mod turns;
 mod types;
 pub(crate) mod unused_maps;
 mod walk;

@@ -22,6 +22,7 @@ use crate::pool::dropped::DroppedIds;
 use crate::pool::map_io::MapIo;
 use crate::pool::reclaim::Leaks;
 use crate::pool::requests::{Reason, Requests};
+use crate::pool::turns::Queue;
 use crate::pool::unused_maps::UnusedMaps;
 use crate::pool::{PoolFailure, Space, SpaceReport};
 use crate::replica::core::ReplicaInner;
@@ -63,6 +64,8 @@ pub(crate) struct Shared {
     pub unused_maps: UnusedMaps,
     pub leaks: Rc<Leaks>,
     pub requests: Requests,
+    /// Hosts' reads and writes that wait for the disk.
+    pub turns: Rc<RefCell<Queue>>,
     /// One checkpoint at a time.
     pub checkpointing: Mutex<()>,
     /// Notified when the keeper has work.
@@ -163,6 +166,7 @@ impl Shared {
             unused_maps: UnusedMaps::default(),
             leaks,
             requests: Requests::default(),
+            turns: Rc::new(RefCell::new(Queue::new(env.clone()))),
             checkpointing: Mutex::new(()),
             work: Notify::new(),
             freed: Notify::new(),
@@ -287,7 +291,7 @@ impl Shared {
         let segments = self.streams.segments();
         let free = segments.counts().free_normal.saturating_sub(self.budget.admitted);
         let usable = segments.geometry().segment_bytes() - BLOCK_SIZE as u64;
-        let credit = u64::from(free) * usable;
+        let credit = (u64::from(free) * usable).saturating_sub(self.turns.borrow().unappended());
         SpaceReport {
             credit,
             full: self.is_full(),

@@ -13,6 +13,7 @@ use crate::format::vote_slot::SlotNumber;
 use crate::log::index::{LogIndex, Slot};
 use crate::pool::map_io::MapIo;
 use crate::pool::shared::Shared;
+use crate::pool::turns::Turns;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::replica::applied::Applied;
 use crate::replica::health::HealthState;
@@ -61,6 +62,7 @@ pub(crate) struct ReplicaInner {
     pub losses: Losses,
     is_dropped: Cell<bool>,
     pub damage: Damage,
+    pub turns: Turns,
 
     /// Changed in `resync.rs` and `install.rs`.
     pub resync: IncomingResync,
@@ -81,6 +83,7 @@ impl ReplicaInner {
         map: Map,
     ) -> Self {
         let sequence = descriptor.first_sequence();
+        let turns = Turns::new(&shared.turns, descriptor.replica);
         let replica = Self {
             shared,
             descriptor,
@@ -98,6 +101,7 @@ impl ReplicaInner {
             checkpointed: Checkpointed::default(),
             resync: IncomingResync::default(),
             damage: Damage::default(),
+            turns,
             unmerged: Unmerged::default(),
         };
         replica.note_delta();

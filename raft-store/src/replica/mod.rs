@@ -65,6 +65,7 @@ pub use types::{
 pub use ballast_extent_map::{DiffCursor, LostBlocks};
 
 use crate::log::Log;
+use crate::pool::turns::Turns;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership, log_id};
 use core::ReplicaInner;
@@ -286,6 +287,11 @@ impl Replica {
     /// [`PoolFailure`]: nothing may be applied any more.
     pub async fn wait_for_map_memory(&self) -> Result<(), PoolFailure> {
         self.inner.wait_for_map_memory().await
+    }
+
+    /// The queue in which hosts' reads and writes wait for the pool's disk.
+    pub fn turns(&self) -> &Turns {
+        &self.inner.turns
     }
 
     /// Reads the newest version of `range`, checked.

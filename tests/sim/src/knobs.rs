@@ -9,7 +9,7 @@ use crate::rng::Rng;
 /// Knobs that differ from their production values.
 pub type Knobs = BTreeMap<Knob, u64>;
 
-const CHOICES: [(Knob, &[u64]); 14] = [
+const CHOICES: [(Knob, &[u64]); 15] = [
     (Knob::LogCacheBytes, &[0, 256 << 10]),
     (Knob::MapCacheBytes, &[0, 16 << 10]),
     (Knob::UnmergedBlocks, &[16, 128]),
@@ -24,6 +24,7 @@ const CHOICES: [(Knob, &[u64]); 14] = [
     (Knob::PrewriteStepBytes, &[256 << 10, 1 << 20]),
     (Knob::GroupsAwake, &[0, 1]),
     (Knob::StatePartBytes, &[64, 512]),
+    (Knob::TurnsDepthBytes, &[1, 256 << 10]),
 ];
 
 /// A third of the seeds override none, and the others each knob with probability 1/2. The read

@@ -13,6 +13,7 @@ mod cuts;
 mod disks;
 mod diverged;
 mod env;
+mod fairness;
 mod forgotten;
 mod forming;
 mod guarantees;

@@ -2,7 +2,7 @@
 //! that never answers must not delay a purge for long (hazard **unbounded-log**).
 
 use ballast_block::{BlockRange, NodeId};
-use ballast_node::limits::PEER_QUEUE_BYTES_MAX;
+use ballast_node::limits::{PEER_QUEUE_BYTES_MAX, STREAM_UNANSWERED_BYTES_MAX};
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
@@ -94,18 +94,24 @@ fn a_purge_does_not_wait_for_the_answer_to_a_request_without_entries() {
 }
 
 #[test]
-fn a_purge_does_not_wait_for_a_queue_that_another_volume_has_filled() {
-    play(0, Sizes { volumes: 2, ..Sizes::default() }, None, |scene: Scene| async move {
-        scene.select(1);
-        let neighbour = writer(&scene).await;
+fn a_purge_does_not_wait_for_a_queue_that_other_volumes_have_filled() {
+    let volumes = PEER_QUEUE_BYTES_MAX / STREAM_UNANSWERED_BYTES_MAX + 5;
+    play(0, Sizes { volumes, ..Sizes::default() }, None, |scene: Scene| async move {
+        let mut neighbours = Vec::new();
+        for volume in 1..volumes {
+            scene.select(volume);
+            neighbours.push(writer(&scene).await);
+        }
         scene.select(0);
         let writer = writer(&scene).await;
-        // Both streams are idle then.
+        // All streams are idle then.
         scene.world.sleep_ms(500).await;
         scene.machine(FOLLOWER).stop();
-        // The sockets take some of it.
-        for _ in 0..(PEER_QUEUE_BYTES_MAX >> 20) + 8 {
-            neighbour.must_write(LARGE).await;
+        // The last part of the queue is kept for each volume's first frame.
+        for neighbour in &neighbours {
+            for _ in 0..STREAM_UNANSWERED_BYTES_MAX >> 20 {
+                neighbour.must_write(LARGE).await;
+            }
         }
         let queued = scene.node(LEADER).admin().peer_queue_bytes();
         assert!(queued + (1 << 20) >= PEER_QUEUE_BYTES_MAX as u64, "{queued} bytes are queued");

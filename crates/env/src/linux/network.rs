@@ -9,11 +9,12 @@ use std::task::{Context, Poll};
 
 use ballast_block::limits::UNIX_PATH_BYTES_MAX;
 use nix::sys::socket::{setsockopt, sockopt};
+use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use super::LinuxEnv;
-use crate::limits::{TCP_SILENCE_SECONDS_MAX, UNIX_SEND_BYTES};
+use crate::limits::{TCP_SILENCE_SECONDS_MAX, TCP_UNSENT_BYTES_MAX, UNIX_SEND_BYTES};
 use crate::network::{Address, Listener, Network};
 
 impl Network for LinuxEnv {
@@ -111,6 +112,7 @@ impl LinuxStream {
     fn tcp(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         fail_when_silent(&stream)?;
+        setsockopt(&stream, UnsentBytesMax, &TCP_UNSENT_BYTES_MAX)?;
         Ok(Self::Tcp(stream))
     }
 
@@ -141,6 +143,15 @@ impl LinuxDetached {
         })
     }
 }
+
+sockopt_impl!(
+    /// How many unsent bytes a socket takes.
+    UnsentBytesMax,
+    Both,
+    libc::IPPROTO_TCP,
+    libc::TCP_NOTSENT_LOWAT,
+    u32
+);
 
 /// Makes the kernel probe an idle connection and drop it when the peer acknowledges nothing. The
 /// kernel's defaults are two hours for an idle connection and 15 minutes for a busy one.

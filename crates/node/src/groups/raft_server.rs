@@ -5,22 +5,30 @@
 //! suspect neither leads nor acknowledges to its old leader (hazards **amnesia**,
 //! **lost-log-tail**).
 
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::ready;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use ballast_cluster::VolumePhase;
+use ballast_cluster::disks::Condition;
 use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
+use ballast_raft_store::pool::turns::{Turn, Work};
 use ballast_raft_store::types::{Entry, EntryPayload, TypeConfig};
 use ballast_volume::group::Group;
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::mpsc;
 
 use super::Groups;
+use crate::limits::STREAM_UNANSWERED_FRAMES_MAX;
 use crate::peers::calls::{CallReply, Tag, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::raft_codec as codec;
+use crate::peers::raft_codec::{self as codec, Remark};
 use crate::peers::wire::Frame;
 
 /// Longest that a message waits for a member that is about to start.
@@ -104,7 +112,7 @@ impl Groups {
                 group.wake_for_append(arrived);
                 codec::encode_append_reply(
                     &reply.into_stream_result(previous, last),
-                    group.is_whole(),
+                    remark(&group, false),
                 )
             }
         };
@@ -114,46 +122,76 @@ impl Groups {
 
 /// Step 5 of a write on a follower: appends one leader's entries to the log, in order.
 pub(crate) async fn serve_append_stream(
+    groups: &Groups,
     group: Group,
     frames: mpsc::Receiver<Frame>,
     reply: Box<dyn Fn(Bytes)>,
 ) -> Result<(), PeerError> {
-    let stop = Rc::new(std::cell::RefCell::new(None));
-    let failed = stop.clone();
-    let member = group.clone();
-    let requests = futures_util::stream::unfold(frames, move |mut frames| {
-        let (failed, member) = (failed.clone(), member.clone());
-        async move {
-            let frame = frames.recv().await?;
-            match decode_request(&member, &frame) {
-                Ok(request) => Some((request, frames)),
-                Err(error) => {
-                    *failed.borrow_mut() = Some(error);
-                    None
-                }
-            }
-        }
+    // openraft may keep the requests' stream after this ends, but must not keep their turns.
+    let (stop, turns) = (Rc::new(Cell::new(None)), Rc::new(RefCell::new(VecDeque::new())));
+    let (member, failed, kept) = (group.clone(), stop.clone(), Rc::downgrade(&turns));
+    let requests = in_turn(&group, frames).scan((), move |(), arrived| {
+        let accepted = arrived.and_then(|(request, turn)| {
+            accept_from(&member, &request)?;
+            kept.upgrade().ok_or(PeerError::ConnectionEnded)?.borrow_mut().push_back(turn);
+            Ok(request)
+        });
+        ready(accepted.map_err(|error| failed.set(Some(error))).ok())
     });
     let mut answers = std::pin::pin!(group.raft().stream_append(requests));
     while let Some(answer) = answers.next().await {
-        reply(codec::encode_append_reply(&answer.map_err(refused)?, group.is_whole()));
+        let was_queued = turns.borrow_mut().pop_front().is_some_and(|it: Turn| it.was_queued());
+        let is_crowded = was_queued && group.replica().is_voter() && !has_bad_disk(groups);
+        reply(codec::encode_append_reply(&answer.map_err(refused)?, remark(&group, is_crowded)));
         // Wake only after the entry has shown that the leader is alive. Otherwise the member would
         // campaign on its first tick (hazard **election-on-wake**).
         group.wake_for_append(group.env().now());
     }
-    match stop.borrow_mut().take() {
-        Some(error) => Err(error),
-        None => Ok(()),
+    stop.take().map_or(Ok(()), Err)
+}
+
+/// A leader does not wait for a pool that the cluster has marked.
+fn has_bad_disk(groups: &Groups) -> bool {
+    let condition = groups.cluster.state().pool(groups.pool.id()).map(|it| it.disk.condition);
+    matches!(condition, Some(Condition::Slow | Condition::Failing))
+}
+
+fn remark(group: &Group, is_crowded: bool) -> Remark {
+    match (group.is_whole(), is_crowded) {
+        (false, _) => Remark::NotWhole,
+        (true, true) => Remark::Crowded,
+        (true, false) => Remark::Whole,
     }
 }
 
-fn decode_request(
+/// Decodes the frames, and yields each when its turn on the pool has come. All of them queue at
+/// once, or the replica would get one turn where its neighbours get many.
+fn in_turn(
     group: &Group,
-    frame: &Frame,
-) -> Result<AppendEntriesRequest<TypeConfig>, PeerError> {
-    let request = codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
-    accept_from(group, &request)?;
-    Ok(request)
+    mut frames: mpsc::Receiver<Frame>,
+) -> impl Stream<Item = Result<(AppendEntriesRequest<TypeConfig>, Turn), PeerError>> + use<> {
+    let turns = group.replica().turns().clone();
+    let is_planted = group.env().is_planted(PlantedBug::NoTurnOnFollowers);
+    let queued = futures_util::stream::poll_fn(move |context| {
+        let frame = std::task::ready!(frames.poll_recv(context));
+        Poll::Ready(frame.map(|frame| {
+            let request = codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
+            // Only an older leader sends so many. Waiting would stop its whole connection.
+            let work = match frames.len() >= STREAM_UNANSWERED_FRAMES_MAX || is_planted {
+                true => Work::default(),
+                false => {
+                    request.entries.iter().map(Work::of_entry).fold(Work::default(), Work::and)
+                }
+            };
+            Ok((request, turns.to_write(work)))
+        }))
+    });
+    let wait = async |queued: Result<(_, Turn), PeerError>| {
+        let (request, turn) = queued?;
+        turn.wait().await;
+        Ok((request, turn))
+    };
+    queued.map(wait).buffered(STREAM_UNANSWERED_FRAMES_MAX)
 }
 
 fn accept_from(group: &Group, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerError> {

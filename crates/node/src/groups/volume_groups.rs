@@ -1,5 +1,6 @@
 //! Starts, stops and removes this node's volume groups, as the cluster group directs.
 
+use std::any::Any;
 use std::rc::{Rc, Weak};
 
 use ballast_block::{GroupId, NodeId, NodeShard, Payload, ReplicaId};
@@ -34,6 +35,10 @@ impl NodeServices for Services {
     ) -> LocalBoxFuture<'static, Reservation> {
         let (space, claim) = (self.space.clone(), SpaceClaim { group_id: self.group_id, ask });
         Box::pin(async move { space.wait(claim, members).await })
+    }
+
+    fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64) -> Box<dyn Any> {
+        Box::new(self.space.keep(members, bytes))
     }
 
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! Step 5 of a write: `crates/node/src/peers/append_stream.rs` passes openraft's requests in, and
 //! the frames go to `crates/node/src/peers/connection.rs`. After a small frame the next one waits
-//! for the reply, and so carries more entries. Large frames are pipelined.
+//! for the reply, and so carries more entries. Large frames are pipelined, up to a limit.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -22,6 +22,7 @@ use super::connection::{Connection, PeerError};
 use super::raft_codec as codec;
 use super::raft_net::{Asked, RaftClient};
 use super::wire::{Frame, Kind};
+use crate::limits::{STREAM_UNANSWERED_BYTES_MAX, STREAM_UNANSWERED_FRAMES_MAX};
 
 /// Longest that a new commit index waits to piggyback on entries. This only delays apply on
 /// followers, while a separate frame would cost every node as much as an entry.
@@ -32,6 +33,11 @@ const COMMIT_HOLD: Duration = Duration::from_millis(5);
 /// of 32). Larger frames are pipelined, so that network and disk work in parallel.
 const PIPELINE_FRAME_BYTES: usize = 256 << 10;
 
+/// Least time between small frames to a follower that the majority does not need. Each of its
+/// frames then carries several writes, which saves a quarter of a lone write's CPU time. If the
+/// other follower stalls, one write takes this much longer.
+const SPARE_INTERVAL: Duration = Duration::from_millis(2);
+
 /// A frame that waits for its answer.
 pub(super) struct Sent {
     pub asked: Asked,
@@ -41,6 +47,12 @@ pub(super) struct Sent {
     pub after: u64,
     /// See [`RaftClient::skip_damaged`].
     pub skips_damaged: bool,
+}
+
+impl Sent {
+    fn is_small(&self) -> bool {
+        (1..PIPELINE_FRAME_BYTES).contains(&self.bytes)
+    }
 }
 
 /// What the two halves of a stream share.
@@ -54,18 +66,29 @@ pub(super) struct Progress {
     pub changed: tokio::sync::Notify,
     /// Notified on each reply.
     pub received: tokio::sync::Notify,
+    /// The next frame waits until then.
+    rests_until: Cell<Option<Instant>>,
 }
 
 impl Progress {
     pub fn new(now: Instant) -> Self {
-        let (unanswered, ended, error, changed, received) = Default::default();
-        Self { unanswered, ended, since: Cell::new(now), error, changed, received }
+        let (unanswered, ended, error, changed, received, rests_until) = Default::default();
+        Self { unanswered, ended, since: Cell::new(now), error, changed, received, rests_until }
+    }
+
+    /// Notes that the entries of `sent` were committed before its answer came.
+    pub fn note_spare(&self, sent: &Sent) {
+        if sent.is_small() {
+            self.rests_until.set(Some(sent.asked.sent.after(SPARE_INTERVAL)));
+        }
     }
 
     /// Whether the next frame may go.
     fn may_send(&self) -> bool {
-        let is_small = |sent: &Sent| (1..PIPELINE_FRAME_BYTES).contains(&sent.bytes);
-        !self.unanswered.borrow().iter().any(is_small)
+        let unanswered = self.unanswered.borrow();
+        !unanswered.iter().any(Sent::is_small)
+            && unanswered.len() < STREAM_UNANSWERED_FRAMES_MAX
+            && unanswered.iter().map(|sent| sent.bytes).sum::<usize>() < STREAM_UNANSWERED_BYTES_MAX
     }
 
     fn push(&self, sent: Sent) {
@@ -109,6 +132,11 @@ impl Sender {
         loop {
             while !progress.may_send() {
                 progress.received.notified().await;
+            }
+            if let Some(rest) = progress.rests_until.take().map(|it| it.since(client.env.now()))
+                && !rest.is_zero()
+            {
+                client.env.sleep(rest).await;
             }
             let Some(mut request) = requests.next(&client.env).await else { return Ok(()) };
             if waits_for(&request, client.acks.unsendable()) {
@@ -206,6 +234,19 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Requests<'_, S>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stream_leaves_only_so_much_unanswered() {
+        let sent = |bytes| {
+            let progress = Progress::new(Instant(0));
+            while progress.may_send() {
+                let asked = Asked { term: 1, sent: Instant(0), acknowledged: None };
+                progress.push(Sent { asked, bytes, after: 0, skips_damaged: false });
+            }
+            progress.unanswered.take().len()
+        };
+        assert_eq!([0, PIPELINE_FRAME_BYTES, 1 << 20].map(sent), [32, 32, 8]);
+    }
 
     #[test]
     fn only_an_unanswered_small_frame_holds_the_next_one_back() {

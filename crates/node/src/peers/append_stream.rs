@@ -113,7 +113,7 @@ impl OpenStream {
         self.progress.since.set(now);
         let sent = self.progress.unanswered.borrow_mut().pop_front();
         self.progress.received.notify_one();
-        let Some(Sent { asked, skips_damaged, .. }) = sent else {
+        let Some(sent @ Sent { asked, skips_damaged, .. }) = sent else {
             return Err(unreachable(&PeerError::Refused("an answer to nothing".into())));
         };
         self.round_trip.record(now.since(asked.sent).as_secs_f64());
@@ -123,6 +123,10 @@ impl OpenStream {
             Err(StreamAppendError::Conflict(_)) if skips_damaged => {
                 Err(unreachable(&PeerError::BehindRetention))
             }
+            Ok(matched) if self.client.has_applied(matched) => {
+                self.progress.note_spare(&sent);
+                Ok(Ok(matched))
+            }
             result => Ok(result),
         }
     }
@@ -131,6 +135,6 @@ impl OpenStream {
 impl Drop for OpenStream {
     fn drop(&mut self) {
         self.connection.close_stream(self.id);
-        let _ = self.connection.send(Frame::plain(Kind::AppendEnd, self.id, Bytes::new()));
+        let _ = self.connection.send(self.client.frame(Kind::AppendEnd, self.id, Bytes::new()));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Owns the queue's byte bound (guarantee **bounded**) and the pending calls. Leaves retries to the
 //! caller. Entries come from `crates/node/src/peers/append_sender.rs`, forwarded reads and writes
-//! from `crates/node/src/hosts/client.rs`; both continue in `crates/node/src/peers/wire.rs`.
+//! from `crates/node/src/hosts/client.rs`; both continue in [`super::out_queue`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,7 +19,8 @@ use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot};
 
 use super::identity::Identity;
-use super::wire::{Frame, Kind, OutQueue};
+use super::out_queue::OutQueue;
+use super::wire::{Frame, Kind};
 use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUES_BYTES_MAX};
 
 /// A peer that can't be asked, or did not answer.
@@ -82,8 +83,11 @@ impl State {
     }
 
     /// A connection with nothing queued always takes a frame, so slow peers starve no other.
-    fn has_room(&self, bytes: usize) -> bool {
-        self.out.bytes() + bytes <= PEER_QUEUE_BYTES_MAX
+    /// The last eighth is for groups that have no frame waiting.
+    fn has_room(&self, frame: &Frame) -> bool {
+        let bytes = frame.held_bytes();
+        let kept = if self.out.has_waiting(frame.group_id) { PEER_QUEUE_BYTES_MAX / 8 } else { 0 };
+        self.out.bytes() + bytes + kept <= PEER_QUEUE_BYTES_MAX
             && (self.out.is_empty() || self.queued.get() + bytes <= PEER_QUEUES_BYTES_MAX)
     }
 }
@@ -130,7 +134,7 @@ impl Connection {
             return Err(PeerError::ConnectionEnded);
         }
         let is_large = !frame.payload.is_empty();
-        if is_large && !state.has_room(frame.held_bytes()) {
+        if is_large && !state.has_room(&frame) {
             return Err(PeerError::QueueFull);
         }
         state.with_out(|out| out.push(frame));

@@ -198,7 +198,7 @@ impl Inbound {
     }
 
     fn start_call(&self, frame: Frame) {
-        let (connection, id) = (self.connection.clone(), frame.id);
+        let (connection, id, group_id) = (self.connection.clone(), frame.id, frame.group_id);
         let answer = self.handler.clone().call(self.peer, frame);
         self.env.spawn(async move {
             let reply = match answer.await {
@@ -207,7 +207,7 @@ impl Inbound {
             };
             // If a peer requests data faster than the network carries it, its replies wait here
             // without blocking other traffic. A closed connection needs no reply.
-            let _ = connection.send_in_turn(reply).await;
+            let _ = connection.send_in_turn(Frame { group_id, ..reply }).await;
         });
     }
 
@@ -228,15 +228,16 @@ impl Inbound {
 
     fn start_stream(&self, first: &Frame) -> mpsc::Sender<Frame> {
         let (sender, receiver) = mpsc::channel(STREAM_FRAMES_MAX);
-        let (connection, id) = (self.connection.clone(), first.id);
+        let (connection, id, group_id) = (self.connection.clone(), first.id, first.group_id);
+        let frame = move |kind, body| Frame { group_id, ..Frame::plain(kind, id, body) };
         let replies = connection.clone();
         let reply = Box::new(move |body| {
-            let _ = replies.send(Frame::plain(Kind::AppendReply, id, body));
+            let _ = replies.send(frame(Kind::AppendReply, body));
         });
         let running = self.handler.clone().stream(self.peer.place(), first, receiver, reply);
         self.env.spawn(async move {
             if let Err(error) = running.await {
-                let _ = connection.send(Frame::plain(Kind::Failed, id, encode_failure(&error)));
+                let _ = connection.send(frame(Kind::Failed, encode_failure(&error)));
             }
         });
         sender

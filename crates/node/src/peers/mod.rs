@@ -17,6 +17,7 @@ pub(crate) mod inbound;
 pub mod inquiry;
 pub(crate) mod leader_search;
 pub mod links;
+mod out_queue;
 pub mod raft_codec;
 pub(crate) mod raft_net;
 pub(crate) mod redirect;

@@ -43,6 +43,9 @@ type Decoded<T> = Result<T, DecodeMessageError>;
 /// without its map.
 const NOT_WHOLE: u8 = 1;
 
+/// In the same place: see [`Remark::Crowded`].
+const CROWDED: u8 = 2;
+
 fn put_vote(vote: &Vote, out: &mut Vec<u8>) {
     out.put_u64_le(vote.leader_id.term);
     out.put_u64_le(vote.leader_id.voted_for);
@@ -152,17 +155,29 @@ fn decode_entry(header: &[u8], blocks: &mut Bytes) -> Decoded<Entry> {
     Ok(entry)
 }
 
-/// Encodes the reply to one AppendEntries. `whole` means that the replying replica holds, and can
-/// read, everything that it ever acknowledged.
-pub fn encode_append_reply(reply: &StreamAppendResult<TypeConfig>, whole: bool) -> Bytes {
+/// What a replica says of itself when it accepts entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remark {
+    /// It holds, and can read, everything that it ever acknowledged.
+    Whole,
+    /// It does not.
+    NotWhole,
+    /// It does, and these entries have waited for their turn on its pool.
+    Crowded,
+}
+
+/// Encodes the reply to one AppendEntries.
+pub fn encode_append_reply(reply: &StreamAppendResult<TypeConfig>, remark: Remark) -> Bytes {
     let mut out = Vec::with_capacity(32);
     match reply {
         Ok(matched) => {
             out.put_u8(0);
             put_log_id(matched.as_ref(), &mut out);
-            if !whole {
-                // Placed last, where older versions ignore it.
-                out.put_u8(NOT_WHOLE);
+            // Placed last, where older versions ignore what they don't know.
+            match remark {
+                Remark::Whole => {}
+                Remark::NotWhole => out.put_u8(NOT_WHOLE),
+                Remark::Crowded => out.put_u8(CROWDED),
             }
         }
         Err(StreamAppendError::Conflict(id)) => {
@@ -181,7 +196,7 @@ pub fn encode_append_reply(reply: &StreamAppendResult<TypeConfig>, whole: bool) 
 ///
 /// # Errors
 /// [`DecodeMessageError`].
-pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(StreamAppendResult<TypeConfig>, bool)> {
+pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(StreamAppendResult<TypeConfig>, Remark)> {
     let input = &mut body;
     need(input, 1)?;
     let reply = match input.get_u8() {
@@ -193,7 +208,12 @@ pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(StreamAppendResult<TypeC
         2 => Err(StreamAppendError::HigherVote(get_vote(input)?)),
         _ => return Err(DecodeMessageError::FieldOutOfRange("append reply")),
     };
-    Ok((reply, input.first() != Some(&NOT_WHOLE)))
+    let remark = match input.first() {
+        Some(&NOT_WHOLE) => Remark::NotWhole,
+        Some(&CROWDED) => Remark::Crowded,
+        _ => Remark::Whole,
+    };
+    Ok((reply, remark))
 }
 
 /// A vote or pre-vote request.
@@ -348,10 +368,12 @@ mod tests {
             Err(StreamAppendError::HigherVote(vote())),
         ];
         for reply in replies {
-            let body = encode_append_reply(&reply, true);
-            assert_eq!(decode_append_reply(&body).unwrap(), (reply, true));
+            let body = encode_append_reply(&reply, Remark::Whole);
+            assert_eq!(decode_append_reply(&body).unwrap(), (reply, Remark::Whole));
         }
-        let body = encode_append_reply(&Ok(Some(log_id(4, 5))), false);
-        assert_eq!(decode_append_reply(&body).unwrap(), (Ok(Some(log_id(4, 5))), false));
+        for remark in [Remark::NotWhole, Remark::Crowded] {
+            let body = encode_append_reply(&Ok(Some(log_id(4, 5))), remark);
+            assert_eq!(decode_append_reply(&body).unwrap(), (Ok(Some(log_id(4, 5))), remark));
+        }
     }
 }

@@ -32,6 +32,7 @@ use super::append_stream::OpenStream;
 use super::calls::{Callee, Tag};
 use super::connection::PeerError;
 use super::links::{Lane, Links};
+use super::raft_codec::Remark;
 use super::transfers::{OfferV1, Transfers};
 use super::wire::{Frame, Kind};
 use super::{forgotten, raft_codec as codec, state_parts};
@@ -133,6 +134,11 @@ impl RaftClient {
         self.replica.group_id()
     }
 
+    /// Whether this replica of a volume has applied that entry.
+    pub(super) fn has_applied(&self, entry: Option<LogId>) -> bool {
+        self.group_id() != GroupId::CLUSTER && entry <= self.replica.applied()
+    }
+
     pub(super) fn frame(&self, kind: Kind, id: u64, body: Bytes) -> Frame {
         let plain = Frame::plain(kind, id, body);
         Frame { group_id: self.replica.group_id(), from: self.replica.id(), to: self.to, ..plain }
@@ -170,9 +176,13 @@ impl RaftClient {
         reply: &Bytes,
     ) -> Rpc<StreamAppendResult<TypeConfig>> {
         let Asked { term, sent, acknowledged } = request;
-        let (result, whole) = codec::decode_append_reply(reply).map_err(undecodable)?;
+        let (result, remark) = codec::decode_append_reply(reply).map_err(undecodable)?;
         match (&result, acknowledged) {
             (&Ok(matched), _) => {
+                if remark == Remark::Crowded {
+                    self.acks.note_crowded(self.to, self.env.now());
+                }
+                let whole = remark != Remark::NotWhole;
                 self.acks.note(self.to, Answer { term, sent, matched, whole });
             }
             (&Err(StreamAppendError::Conflict(missing)), Some(entry)) if missing <= entry => {

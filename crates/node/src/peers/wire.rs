@@ -5,17 +5,12 @@
 //! a frozen binary encoding) and a payload of whole blocks, which lands in block-aligned memory so
 //! that it goes to the disk without a copy. Never interprets a body.
 
-use std::collections::VecDeque;
-use std::io::IoSlice;
-use std::pin::Pin;
-use std::task::Poll;
-
 use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::crc32;
 use ballast_block::{GroupId, ReplicaId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::limits::PEER_FRAME_BYTES_MAX;
 
@@ -252,83 +247,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Parts of frames on their way out, written many at a time.
-#[derive(Default)]
-pub struct OutQueue {
-    /// Each with the memory that it holds.
-    parts: VecDeque<(Bytes, usize)>,
-    bytes: usize,
-}
-
-impl OutQueue {
-    /// Adds a frame.
-    pub fn push(&mut self, frame: Frame) {
-        self.bytes += frame.held_bytes();
-        self.parts.push_back((frame.encode_head(), HEADER_BYTES + frame.body.len()));
-        for part in frame.payload.into_iter().filter(|part| !part.is_empty()) {
-            let held = BufferPool::capacity_of(part.len());
-            self.parts.push_back((part, held));
-        }
-    }
-
-    /// The memory that the waiting parts hold, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Whether nothing waits.
-    pub fn is_empty(&self) -> bool {
-        self.parts.is_empty()
-    }
-
-    /// Drops what waits.
-    pub fn clear(&mut self) {
-        self.parts.clear();
-        self.bytes = 0;
-    }
-
-    /// Writes as much of the queue as one system call accepts.
-    pub fn poll_write<W: AsyncWrite + Unpin>(
-        &mut self,
-        writer: &mut W,
-        context: &mut std::task::Context<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        const SLICES_MAX: usize = 64;
-        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-        let mut used = 0;
-        for (slice, (part, _)) in slices.iter_mut().zip(&self.parts) {
-            *slice = IoSlice::new(part);
-            used += 1;
-        }
-        let written = match Pin::new(writer).poll_write_vectored(context, &slices[..used]) {
-            Poll::Pending => return Poll::Pending,
-            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-            Poll::Ready(Ok(0)) => return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into())),
-            Poll::Ready(Ok(written)) => written,
-        };
-        self.advance(written);
-        Poll::Ready(Ok(()))
-    }
-
-    fn advance(&mut self, mut written: usize) {
-        while written > 0 {
-            let (part, held) = self.parts.front_mut().expect("no more was written than waited");
-            let step = written.min(part.len());
-            part.advance(step);
-            written -= step;
-            if part.is_empty() {
-                self.bytes -= *held;
-                self.parts.pop_front();
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::future::Future;
     use std::pin::pin;
-    use std::task::{Context, Waker};
+    use std::task::{Context, Poll, Waker};
 
     use super::*;
 
@@ -361,18 +284,5 @@ mod tests {
         next(&mut reader);
         next(&mut reader);
         assert!(reader.into_inner().is_ok());
-    }
-
-    #[test]
-    fn a_queue_counts_whole_buffers_until_they_are_sent() {
-        let payload = vec![BufferPool::default().get(132 << 10).freeze()];
-        let frame = Frame { payload, ..Frame::plain(Kind::Hello, 7, Bytes::new()) };
-        let (mut queue, wire_bytes) = (OutQueue::default(), frame.wire_bytes());
-        queue.push(frame);
-        assert_eq!(queue.bytes(), HEADER_BYTES + (256 << 10));
-        queue.advance(wire_bytes - 1);
-        assert_eq!(queue.bytes(), 256 << 10);
-        queue.advance(1);
-        assert_eq!(queue.bytes(), 0);
     }
 }

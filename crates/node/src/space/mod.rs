@@ -5,6 +5,7 @@
 //! `crates/node/src/groups/volume_groups.rs`. The rules follow in [`table`]; this file connects
 //! them with clock, pool and links.
 
+mod pace;
 mod queue;
 mod report;
 mod table;
@@ -68,6 +69,14 @@ impl Space {
     pub(crate) fn reserve(&self, nodes: &[NodeShard], claim: SpaceClaim) -> Reservation {
         note_own_space(self);
         self.table.reserve(nodes, claim, self.env.now())
+    }
+
+    /// Keeps a reservation through the next reports of `nodes`, until the result is dropped.
+    pub(crate) fn keep(self: &Rc<Self>, mut nodes: Vec<NodeShard>, bytes: u64) -> Kept {
+        // This pool's own report counts the writes that wait for it.
+        nodes.retain(|node| *node != self.links.identity().place());
+        self.table.keep(&nodes, bytes);
+        Kept { space: self.clone(), nodes, bytes }
     }
 
     /// Whether one of `nodes` is nearly full.
@@ -185,6 +194,19 @@ impl Space {
 fn note_own_space(space: &Space) {
     let own = space.links.identity().place();
     space.table.note(own, space.report(), space.env.now());
+}
+
+/// The reservation of a write that waits to be proposed.
+pub(crate) struct Kept {
+    space: Rc<Space>,
+    nodes: Vec<NodeShard>,
+    bytes: u64,
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        self.space.table.let_go(&self.nodes, self.bytes);
+    }
 }
 
 /// On drop, marks the waiter as absent. The queue keeps its position for a while.

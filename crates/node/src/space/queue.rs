@@ -1,8 +1,8 @@
 //! The writes that wait for space, in order of arrival.
 //!
 //! Owns their positions and results. `crates/node/src/space/mod.rs` enqueues a write, and
-//! `crates/node/src/space/table.rs` grants it space. Writes take turns regardless of size and
-//! volume, so none starves.
+//! `crates/node/src/space/table.rs` grants it space. Writes take turns regardless of size, so none
+//! starves.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,6 +132,12 @@ impl SpaceQueue {
 
     pub(crate) fn set_awaited(&mut self, nodes: BTreeSet<NodeShard>) {
         self.awaited = nodes;
+    }
+
+    /// Whether a write of this volume has a position.
+    pub(crate) fn has(&self, group_id: GroupId) -> bool {
+        let first = self.by_key.range((group_id, AttachmentId(0), 0)..).next();
+        first.is_some_and(|((of, ..), _)| *of == group_id)
     }
 
     /// Whether a queued write waits for space on `node`.

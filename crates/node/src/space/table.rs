@@ -4,7 +4,8 @@
 //! Every node reports its credit to its peers at least once a second. Before a leader proposes a
 //! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted
 //! write is never refused. As a pool's credit runs low, writers are slowed to the rate at which its
-//! keeper frees space. At zero they queue (`crates/node/src/space/queue.rs`).
+//! keeper frees space. They queue for that (`crates/node/src/space/queue.rs`), unless their volume
+//! keeps to its share (`crates/node/src/space/pace.rs`).
 //!
 //! All volumes share the rest of a nearly full pool: none may take more than it leaves. So the
 //! volume that is filling the pool is held first, while its neighbours' small writes continue.
@@ -19,10 +20,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{GroupId, NodeShard};
 use ballast_env::clock::Instant;
 use ballast_volume::volume_group::{Reservation, SpaceRequest};
 
+use super::pace::Paces;
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
 use super::report::SpaceReportV1;
 use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_WAIT_MS_MAX};
@@ -33,11 +36,14 @@ const FRESH_MAX: Duration = Duration::from_secs(2);
 /// Minimum time between two scans of the queue.
 const SERVE_INTERVAL: Duration = Duration::from_millis(1);
 
+/// Credit that a write leaves if it overtakes others, in bytes: more than any of them needs.
+const LEFT_FOR_QUEUE: u64 = 2 * TRANSFER_BYTES_MAX as u64;
+
 /// A node's last space report, and the reservations against it.
 struct NodeSpace {
     report: SpaceReportV1,
     at: Instant,
-    /// Bytes reserved since the report.
+    /// Bytes that are reserved, and that the report does not count.
     taken: u64,
     /// When the next write is due under exact pacing.
     next: Instant,
@@ -85,6 +91,9 @@ impl Shares {
 pub struct SpaceTable {
     heard: RefCell<BTreeMap<NodeShard, NodeSpace>>,
     shares: RefCell<Shares>,
+    paces: RefCell<Paces>,
+    /// Bytes reserved on each node for writes that wait to be proposed.
+    kept: RefCell<BTreeMap<NodeShard, u64>>,
     pub(super) queue: RefCell<SpaceQueue>,
     /// When the queue was last scanned.
     served: Cell<Instant>,
@@ -108,7 +117,13 @@ impl NodeSpace {
         self.left() < bytes || self.next.since(now) > Duration::from_millis(SPACE_AHEAD_MS)
     }
 
-    fn take(&mut self, bytes: u64, now: Instant) {
+    /// Whether a write within its volume's share must wait all the same.
+    fn is_short_for_all(&self, bytes: u64) -> bool {
+        self.left() < bytes + LEFT_FOR_QUEUE
+    }
+
+    /// Returns the pause that the write adds.
+    fn take(&mut self, bytes: u64, now: Instant) -> Duration {
         // The remaining credit is spread anew for each write, so writes slow down as it shrinks.
         let spread = self.report.spread().as_nanos();
         let nanos = u128::from(bytes) * spread / u128::from(self.left().max(1));
@@ -116,14 +131,15 @@ impl NodeSpace {
         self.next = self.next.max(now).after(pause);
         self.taken += bytes;
         self.last = now;
+        pause
     }
 }
 
 impl SpaceTable {
     /// Knows of no node yet. `patience`: how long a write that adds blocks waits for a full pool.
     pub fn new(patience: Duration) -> Self {
-        let (heard, shares, queue, served) = Default::default();
-        Self { heard, shares, queue, served, patience }
+        let (heard, shares, paces, kept, queue, served) = Default::default();
+        Self { heard, shares, paces, kept, queue, served, patience }
     }
 
     /// Records a node's space report.
@@ -132,7 +148,20 @@ impl SpaceTable {
         let old = heard.get(&node);
         let (next, last) = old.map_or((now, now), |old| (old.next, old.last));
         let refuses = report.full && old.is_some_and(|old| old.refuses);
-        heard.insert(node, NodeSpace { report, at: now, taken: 0, next, last, refuses });
+        let taken = self.kept.borrow().get(&node).copied().unwrap_or(0);
+        heard.insert(node, NodeSpace { report, at: now, taken, next, last, refuses });
+    }
+
+    /// Counts `bytes` as reserved in the next reports of `nodes`, too.
+    pub(super) fn keep(&self, nodes: &[NodeShard], bytes: u64) {
+        let mut kept = self.kept.borrow_mut();
+        nodes.iter().for_each(|node| *kept.entry(*node).or_default() += bytes);
+    }
+
+    /// The reverse of [`Self::keep`].
+    pub(super) fn let_go(&self, nodes: &[NodeShard], bytes: u64) {
+        let mut kept = self.kept.borrow_mut();
+        nodes.iter().for_each(|node| *kept.get_mut(node).expect("it was kept") -= bytes);
     }
 
     /// Drops the report of a node whose link is down, so that writes do not wait for it. The node
@@ -167,22 +196,27 @@ impl SpaceTable {
     }
 
     /// Reserves space for a write on all of these nodes that have a recent report, or on none.
-    /// Never overtakes a write that is queued for one of them.
+    /// Only a volume within its share overtakes the writes that are queued for one of them.
     pub fn reserve(&self, nodes: &[NodeShard], claim: SpaceClaim, now: Instant) -> Reservation {
         let mut heard = self.heard.borrow_mut();
-        let mut shares = self.shares.borrow_mut();
+        let (mut shares, mut paces) = (self.shares.borrow_mut(), self.paces.borrow_mut());
         let queue = self.queue.borrow();
-        let ask = claim.ask;
+        let SpaceClaim { group_id, ask } = claim;
         let mut reservation = Reservation::Taken;
         for node in nodes {
             let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
             let held = ask.adds > 0 && (one.report.full || !shares.allow(claim, &one.report));
-            if held || one.is_short(ask.bytes, now) || queue.is_awaited(*node) {
+            let overtakes = || {
+                paces.is_within_share(group_id, now)
+                    && !queue.has(group_id)
+                    && !one.is_short_for_all(ask.bytes)
+            };
+            if held || (one.is_short(ask.bytes, now) || queue.is_awaited(*node)) && !overtakes() {
                 reservation = Reservation::Wait;
             }
         }
         if reservation == Reservation::Taken {
-            charge(&mut heard, &mut shares, nodes, claim, now);
+            charge(&mut heard, (&mut shares, &mut paces), nodes, claim, now);
         }
         reservation
     }
@@ -199,13 +233,13 @@ impl SpaceTable {
     fn serve(&self, now: Instant) {
         self.served.set(now);
         let mut heard = self.heard.borrow_mut();
-        let mut shares = self.shares.borrow_mut();
+        let (mut shares, mut paces) = (self.shares.borrow_mut(), self.paces.borrow_mut());
         let mut queue = self.queue.borrow_mut();
         let mut awaited = BTreeSet::new();
         queue.remove_absent(now);
         for waiter in queue.present() {
             if waiter.answer.get().is_none() {
-                let tables = (&mut *heard, &mut *shares, &mut awaited);
+                let tables = (&mut *heard, &mut *shares, &mut *paces, &mut awaited);
                 let answer = answer(tables, waiter, self.patience, now);
                 waiter.tell(answer);
             }
@@ -217,9 +251,10 @@ impl SpaceTable {
 /// Decides on one waiter; `None` if it must keep waiting. `awaited` has the nodes that earlier
 /// waiters are waiting for.
 fn answer(
-    (heard, shares, awaited): (
+    (heard, shares, paces, awaited): (
         &mut BTreeMap<NodeShard, NodeSpace>,
         &mut Shares,
+        &mut Paces,
         &mut BTreeSet<NodeShard>,
     ),
     waiter: &Waiter,
@@ -228,12 +263,15 @@ fn answer(
 ) -> Option<Reservation> {
     let SpaceRequest { bytes, adds, .. } = waiter.claim.ask;
     let (mut fits, mut in_vain) = (true, Duration::ZERO);
+    let is_within_share = paces.is_within_share(waiter.claim.group_id, now);
     let (mut full, mut short) = (Vec::new(), Vec::new());
     for node in &waiter.nodes {
         let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
         if adds > 0 && (one.report.full || !shares.allow(waiter.claim, &one.report)) {
             full.push(*node);
-        } else if one.is_short(bytes, now) || awaited.contains(node) {
+        } else if (one.is_short(bytes, now) || awaited.contains(node))
+            && (!is_within_share || one.is_short_for_all(bytes))
+        {
             short.push(*node);
             fits &= one.left() >= bytes;
             in_vain = in_vain.max(now.since(one.last.max(waiter.since)));
@@ -251,7 +289,7 @@ fn answer(
     }
     // A write that fits, and is blocked only by a larger one ahead, eventually overtakes it.
     if short.is_empty() || fits && in_vain >= Duration::from_millis(SPACE_WAIT_MS_MAX) {
-        charge(heard, shares, &waiter.nodes, waiter.claim, now);
+        charge(heard, (shares, paces), &waiter.nodes, waiter.claim, now);
         return Some(Reservation::Taken);
     }
     if in_vain >= Duration::from_secs(NO_SPACE_SECONDS_MAX) {
@@ -278,7 +316,7 @@ fn note_refusal(
 
 fn charge(
     heard: &mut BTreeMap<NodeShard, NodeSpace>,
-    shares: &mut Shares,
+    (shares, paces): (&mut Shares, &mut Paces),
     nodes: &[NodeShard],
     claim: SpaceClaim,
     now: Instant,
@@ -288,14 +326,15 @@ fn charge(
     for one in nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now)) {
         assert!(claim.ask.bytes <= one.left(), "{claim:?} exceeds the credit of {}", one.left());
     }
-    let mut is_scarce = false;
+    let (mut is_scarce, mut pause) = (false, Duration::ZERO);
     for node in nodes {
         if let Some(one) = heard.get_mut(node).filter(|one| one.counts(now)) {
-            one.take(claim.ask.bytes, now);
+            pause = pause.max(one.take(claim.ask.bytes, now));
             is_scarce |= one.report.rest.is_some();
         }
     }
     shares.take(claim, is_scarce);
+    paces.take(claim.group_id, pause, now);
 }
 
 #[cfg(test)]
@@ -472,6 +511,37 @@ mod tests {
             (taken + 32 * MIB) / (64 * MIB)
         };
         assert_eq!([None, Some(250), Some(5_000)].map(admitted), [1, 4, 1]);
+    }
+
+    #[test]
+    fn a_volume_within_its_share_does_not_wait_for_a_greedy_one() {
+        let (table, node) = (table(), NodeId(1).first_shard());
+        let small = SpaceClaim { group_id: GroupId(2), ..ask(1, 8192) };
+        let (mut greedy, mut requests) = (Vec::<Rc<Waiter>>::new(), 0..);
+        for now in (0..1000).map(|ms| NOW.after(Duration::from_millis(ms))) {
+            table.note(node, report(32 * MIB, false), now);
+            greedy.resize_with(32, || enter(&table, requests.next().unwrap(), MIB, &[1]));
+            table.serve(now);
+            let served = greedy.extract_if(.., |it| it.answer.get().is_some());
+            served.for_each(|it| table.queue.borrow_mut().remove(&it));
+            assert_eq!(table.reserve(&[node], small, now), Reservation::Taken);
+        }
+        let written = requests.start - 32;
+        assert!((22..=26).contains(&written), "{written} MiB beside the other's 8");
+        let later = NOW.after(Duration::from_secs(1));
+        let more = (0..1000).filter(|_| table.reserve(&[node], small, later) == Reservation::Taken);
+        assert!(more.count() < 50, "beyond its share it waits like the other");
+    }
+
+    #[test]
+    fn a_write_that_waits_to_be_proposed_keeps_its_space() {
+        let (table, node) = (table(), NodeId(1).first_shard());
+        table.keep(&[node], MIB);
+        table.note(node, report(MIB, false), NOW);
+        assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Reservation::Wait);
+        table.let_go(&[node], MIB);
+        table.note(node, report(MIB, false), NOW);
+        assert_eq!(table.reserve(&[node], ask(1, 8192), NOW), Reservation::Taken);
     }
 
     /// Waits as `wait_for_space` does.

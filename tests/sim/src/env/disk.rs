@@ -81,7 +81,7 @@ pub struct DiskState {
     next_write_ms: Cell<u64>,
     /// How much longer the next read takes, in milliseconds.
     next_read_ms: Cell<u64>,
-    /// When a rate-limited disk will finish its queued writes, in milliseconds of true time.
+    /// When a rate-limited disk will finish its queued transfers, in milliseconds of true time.
     busy_until_ms: Cell<u64>,
     /// Confirmed writes per file to keep undo data for, in case a later fault reverts them.
     undo_kept: Cell<usize>,
@@ -171,10 +171,10 @@ impl DiskState {
         self.next_read_ms.set(ms);
     }
 
-    /// Queues `bytes` after earlier writes, and returns the time until they are written.
-    fn transfer_ms(&self, now_ms: u64, path: &Path, bytes: u64) -> u64 {
-        let rate @ 1.. = self.faults_of(path).write_bytes_per_ms else { return 0 };
-        self.busy_until_ms.set(self.busy_until_ms.get().max(now_ms) + bytes / rate);
+    /// Queues `bytes` after earlier transfers, and returns the time until they are through.
+    fn transfer_ms(&self, now_ms: u64, bytes_per_ms: u64, bytes: usize) -> u64 {
+        let Some(ms) = (bytes as u64).checked_div(bytes_per_ms) else { return 0 };
+        self.busy_until_ms.set(self.busy_until_ms.get().max(now_ms) + ms);
         self.busy_until_ms.get() - now_ms
     }
 
@@ -486,10 +486,16 @@ impl File for SimFile {
         offset: u64,
         mut buffer: AlignedBuf,
     ) -> impl Future<Output = (io::Result<()>, AlignedBuf)> + 'static {
-        self.complete(self.disk.next_read_ms.take(), move |_, disk, content| {
-            let outcome = disk.read(content, offset, &mut buffer);
-            (outcome, buffer)
-        })
+        let (faults, now_ms) =
+            (self.disk.faults_of(&self.lock.content.path), self.env.world().now_ms());
+        let transfer_ms = self.disk.transfer_ms(now_ms, faults.read_bytes_per_ms, buffer.len());
+        self.complete(
+            self.disk.next_read_ms.take() + transfer_ms + faults.read_delay_ms,
+            move |_, disk, content| {
+                let outcome = disk.read(content, offset, &mut buffer);
+                (outcome, buffer)
+            },
+        )
     }
 
     fn write_at(
@@ -517,9 +523,9 @@ impl File for SimFile {
             content.in_flight.borrow_mut().insert(number, (offset, parts));
             self.env.process().count_effect();
         }
-        let node = self.disk.node;
+        let (node, rate) = (self.disk.node, self.disk.faults_of(&content.path).write_bytes_per_ms);
         let longer_ms = self.disk.next_write_ms.take()
-            + self.disk.transfer_ms(self.env.world().now_ms(), &content.path, length as u64);
+            + self.disk.transfer_ms(self.env.world().now_ms(), rate, length);
         self.complete(longer_ms, move |world, disk, content| {
             checked?;
             let (_, parts) = content.in_flight.borrow_mut().remove(&number).expect("in flight");

@@ -15,6 +15,10 @@ pub struct DiskFaults {
     pub tail_ms: u64,
     /// Write throughput in bytes per millisecond, shared by all writes; 0 for no limit.
     pub write_bytes_per_ms: u64,
+    /// The same for reads, which share the disk's time with the writes.
+    pub read_bytes_per_ms: u64,
+    /// How much longer than that every read takes, in milliseconds.
+    pub read_delay_ms: u64,
     /// Reads that fail.
     pub read_error_rate: u64,
     /// Writes that fail, and may be there in part.
@@ -38,6 +42,8 @@ impl Default for DiskFaults {
             tail_rate: 0,
             tail_ms: 0,
             write_bytes_per_ms: 0,
+            read_bytes_per_ms: 0,
+            read_delay_ms: 0,
             read_error_rate: 0,
             write_error_rate: 0,
             lose_completed: 0,

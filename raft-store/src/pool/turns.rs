@@ -1,0 +1,397 @@
+//! Shares a pool's disk between its volumes, by start-time fair queuing. Step 4 of a write on a
+//! leader, step 5 on a follower, and before the look-up of a host's read.
+//!
+//! A volume waits here instead of in the disk's queue, where others would wait behind it. **Who
+//! holds a turn must wait for nothing but this pool's disk**, or two pools could wait for each
+//! other. Only hosts' reads and writes take turns. docs/decisions/0034-turns.md has the reasons.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use ballast_block::ReplicaId;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_env::knobs::Knob;
+use ballast_env::planted::PlantedBug;
+
+use crate::entry::{Body, Command};
+use crate::limits::{
+    TURNS_DEPTH_BYTES_MIN, TURNS_DEPTH_FLUSHES, TURNS_DEPTH_US_MIN, TURNS_LIGHT_BYTES,
+    TURNS_REQUEST_BYTES, TURNS_SHARED_SECONDS, TURNS_WINDOW_MS,
+};
+use crate::types::{Entry, EntryPayload};
+
+/// Reads or writes that take one turn together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Work {
+    requests: u64,
+    blocks: u64,
+}
+
+impl Work {
+    /// One request.
+    pub fn of_blocks(blocks: u32) -> Self {
+        Self { requests: 1, blocks: blocks.into() }
+    }
+
+    /// The write of an entry; nothing if it is none.
+    pub fn of_entry(entry: &Entry) -> Self {
+        match &entry.payload {
+            EntryPayload::Normal(Command { body: Body::Write { range, .. }, .. }) => {
+                Self::of_blocks(range.count)
+            }
+            _ => Self::default(),
+        }
+    }
+
+    /// Both together.
+    pub fn and(self, other: Self) -> Self {
+        Self { requests: self.requests + other.requests, blocks: self.blocks + other.blocks }
+    }
+
+    fn cost(self) -> u64 {
+        self.requests * TURNS_REQUEST_BYTES + self.blocks * BLOCK_SIZE_U64
+    }
+}
+
+/// One replica's access to the queue of its pool.
+#[derive(Clone)]
+pub struct Turns {
+    queue: Rc<RefCell<Queue>>,
+    replica: ReplicaId,
+    waited: Rc<Cell<Duration>>,
+}
+
+/// A place in the queue, and then a turn. It ends when it is dropped. That of a write ends at the
+/// write's flush on this pool, however long it is kept.
+#[must_use]
+pub struct Turn {
+    turns: Turns,
+    number: u64,
+    /// It had to wait.
+    was_queued: bool,
+}
+
+/// Entries that are appended and not yet flushed.
+pub(crate) struct Flush {
+    turns: Turns,
+    cost: u64,
+    began: Instant,
+}
+
+impl Turns {
+    pub(crate) fn new(queue: &Rc<RefCell<Queue>>, replica: ReplicaId) -> Self {
+        Self { queue: queue.clone(), replica, waited: Rc::default() }
+    }
+
+    /// How long the replica's requests have waited since the pool was opened, all added up.
+    pub fn waited(&self) -> Duration {
+        self.waited.get()
+    }
+
+    /// Whether a turn for `work` would have to wait.
+    pub fn is_crowded_for(&self, work: Work) -> bool {
+        let queue = self.queue.borrow();
+        queue.must_wait(self.replica, work.cost(), queue.env.now())
+    }
+
+    /// Queues a read. A replica's turns come in the order of these calls.
+    pub fn to_read(&self, work: Work) -> Turn {
+        self.enter(work, false)
+    }
+
+    /// Queues entries that are about to be appended.
+    pub fn to_write(&self, work: Work) -> Turn {
+        self.enter(work, true)
+    }
+
+    fn enter(&self, work: Work, writes: bool) -> Turn {
+        let (number, was_queued) = self.queue.borrow_mut().enter(self.replica, work, writes);
+        Turn { turns: self.clone(), number, was_queued }
+    }
+
+    /// Counts appended entries as in flight, whether they have taken a turn or not.
+    pub(crate) fn appended(&self, work: Work) -> Flush {
+        let mut queue = self.queue.borrow_mut();
+        let (began, cost) = (queue.env.now(), work.cost());
+        if cost > 0 {
+            queue.note_request(self.replica, began);
+            let hands_over = !queue.env.is_planted(PlantedBug::TurnUntilCommit);
+            queue.change(self.replica, |flow| {
+                flow.hand_over(if hands_over { cost } else { 0 });
+                flow.in_flight += cost;
+            });
+            queue.serve(began);
+        }
+        Flush { turns: self.clone(), cost, began }
+    }
+}
+
+impl Turn {
+    /// Returns when the turn has come.
+    pub async fn wait(&self) {
+        if !self.was_queued {
+            return;
+        }
+        let now = || self.turns.queue.borrow().env.now();
+        let began = now();
+        poll_fn(|context| {
+            let mut queue = self.turns.queue.borrow_mut();
+            let waiting = queue.flows.get_mut(&self.turns.replica).map(|flow| &mut flow.waiting);
+            let Some(waiting) = waiting else { return Poll::Ready(()) };
+            let Some(at) = position(waiting, self.number) else { return Poll::Ready(()) };
+            waiting[at].waker = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await;
+        self.turns.waited.update(|waited| waited + now().since(began));
+    }
+
+    /// Whether other requests were ahead of it.
+    pub fn was_queued(&self) -> bool {
+        self.was_queued
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.turns.queue.borrow_mut().leave(self.turns.replica, self.number);
+    }
+}
+
+impl Drop for Flush {
+    fn drop(&mut self) {
+        let mut queue = self.turns.queue.borrow_mut();
+        let now = queue.env.now();
+        queue.shortest_flush = queue.shortest_flush.min(now.since(self.began));
+        if self.cost > 0 {
+            queue.change(self.turns.replica, |flow| flow.in_flight -= self.cost);
+            queue.complete(self.cost, now);
+        }
+    }
+}
+
+struct Request {
+    number: u64,
+    cost: u64,
+    /// What it will append, in bytes.
+    appends: u64,
+    waker: Option<Waker>,
+}
+
+fn position(requests: &VecDeque<Request>, number: u64) -> Option<usize> {
+    requests.binary_search_by_key(&number, |request| request.number).ok()
+}
+
+/// The requests of one replica. Amounts are costs.
+#[derive(Default)]
+struct Flow {
+    waiting: VecDeque<Request>,
+    reading: VecDeque<Request>,
+    /// Writes that have their turn, and are not appended yet.
+    writing: VecDeque<Request>,
+    /// `reading`, `writing`, and entries that wait for their flush.
+    in_flight: u64,
+    /// What `waiting` and `writing` will append, in bytes.
+    unappended: u64,
+    /// Virtual time: it grows by what the replica is served after a wait.
+    time: u64,
+}
+
+impl Flow {
+    /// What it takes of the depth: nothing while it is light.
+    fn share(&self) -> u64 {
+        let is_light = self.in_flight <= TURNS_LIGHT_BYTES && self.waiting.is_empty();
+        if is_light { 0 } else { self.in_flight }
+    }
+
+    fn begin(&mut self, request: Request) {
+        self.in_flight += request.cost;
+        if request.appends > 0 { &mut self.writing } else { &mut self.reading }.push_back(request);
+    }
+
+    /// Ends the oldest turns to write, because entries of that cost were appended.
+    fn hand_over(&mut self, mut cost: u64) {
+        while cost > 0
+            && let Some(request) = self.writing.pop_front()
+        {
+            cost = cost.saturating_sub(request.cost);
+            self.in_flight -= request.cost;
+            self.unappended -= request.appends;
+        }
+    }
+
+    /// Returns the cost of the read that has ended, if it was one.
+    fn remove(&mut self, number: u64) -> u64 {
+        let take = |from: &mut VecDeque<Request>| from.remove(position(from, number)?);
+        if let Some(read) = take(&mut self.reading) {
+            self.in_flight -= read.cost;
+            return read.cost;
+        }
+        let begun = take(&mut self.writing).inspect(|write| self.in_flight -= write.cost);
+        self.unappended -= begun.or_else(|| take(&mut self.waiting)).map_or(0, |it| it.appends);
+        0
+    }
+}
+
+/// The queue of a pool.
+pub(crate) struct Queue {
+    env: Env,
+    flows: BTreeMap<ReplicaId, Flow>,
+    /// The replicas that wait, by their virtual time.
+    backlog: BTreeSet<(u64, ReplicaId)>,
+    /// The virtual time of the last replica that was served after a wait.
+    time: u64,
+    numbered: u64,
+    /// The cost that may be in flight, and how much of it is.
+    depth: u64,
+    taken: u64,
+    unappended: u64,
+    /// The last request, and until when more than one replica counts as active.
+    last: Option<(ReplicaId, Instant)>,
+    shared_until: Instant,
+    shortest_flush: Duration,
+    /// Since when completed cost is counted, and how much it is.
+    window: (Instant, u64),
+}
+
+impl Queue {
+    pub fn new(env: Env) -> Self {
+        Self {
+            flows: BTreeMap::new(),
+            backlog: BTreeSet::new(),
+            time: 0,
+            numbered: 0,
+            depth: env.knob(Knob::TurnsDepthBytes, TURNS_DEPTH_BYTES_MIN),
+            taken: 0,
+            unappended: 0,
+            last: None,
+            shared_until: Instant::default(),
+            shortest_flush: Duration::MAX,
+            window: (env.now(), 0),
+            env,
+        }
+    }
+
+    /// The space that the writes in this queue will take, in bytes.
+    pub fn unappended(&self) -> u64 {
+        self.unappended
+    }
+
+    /// Changes a flow, and the pool's sums and backlog with it.
+    fn change<T>(&mut self, replica: ReplicaId, change: impl FnOnce(&mut Flow) -> T) -> T {
+        let flow = self.flows.entry(replica).or_default();
+        let (share, unappended) = (flow.share(), flow.unappended);
+        if !flow.waiting.is_empty() {
+            self.backlog.remove(&(flow.time, replica));
+        }
+        let result = change(flow);
+        if !flow.waiting.is_empty() {
+            self.backlog.insert((flow.time, replica));
+        }
+        self.taken = self.taken + flow.share() - share;
+        self.unappended = self.unappended + flow.unappended - unappended;
+        result
+    }
+
+    fn note_request(&mut self, replica: ReplicaId, now: Instant) {
+        if let Some((other, at)) = self.last.replace((replica, now))
+            && other != replica
+        {
+            self.shared_until = at.after(Duration::from_secs(TURNS_SHARED_SECONDS));
+        }
+    }
+
+    fn has_room(&self, now: Instant) -> bool {
+        self.taken < self.depth || now >= self.shared_until
+    }
+
+    fn must_wait(&self, replica: ReplicaId, cost: u64, now: Instant) -> bool {
+        if cost == 0 || self.backlog.is_empty() && self.has_room(now) {
+            return false;
+        }
+        // None overtakes its own replica's: a follower's frame can't be appended before those.
+        match self.flows.get(&replica) {
+            Some(flow) => !flow.waiting.is_empty() || flow.in_flight + cost > TURNS_LIGHT_BYTES,
+            None => cost > TURNS_LIGHT_BYTES,
+        }
+    }
+
+    /// Returns the request's number, and whether it waits.
+    fn enter(&mut self, replica: ReplicaId, work: Work, writes: bool) -> (u64, bool) {
+        self.numbered += 1;
+        let (number, cost, now) = (self.numbered, work.cost(), self.env.now());
+        if cost == 0 {
+            return (number, false);
+        }
+        self.note_request(replica, now);
+        let waits = self.must_wait(replica, cost, now);
+        // Each may need a header block.
+        let appends = if writes { (work.blocks + work.requests) * BLOCK_SIZE_U64 } else { 0 };
+        let request = Request { number, cost, appends, waker: None };
+        let time = if self.env.is_planted(PlantedBug::CreditWhileIdle) { 0 } else { self.time };
+        self.change(replica, |flow| {
+            flow.unappended += appends;
+            if !waits {
+                return flow.begin(request);
+            }
+            flow.time = flow.time.max(time);
+            flow.waiting.push_back(request);
+        });
+        (number, waits)
+    }
+
+    fn leave(&mut self, replica: ReplicaId, number: u64) {
+        let Some(flow) = self.flows.get(&replica) else { return };
+        if flow.waiting.is_empty() && flow.reading.is_empty() && flow.writing.is_empty()
+            || self.env.is_planted(PlantedBug::TurnLostWithFuture)
+                && position(&flow.reading, number).is_none()
+        {
+            return;
+        }
+        let read = self.change(replica, |flow| flow.remove(number));
+        self.complete(read, self.env.now());
+    }
+
+    fn complete(&mut self, cost: u64, now: Instant) {
+        self.window.1 += cost;
+        let (since, completed) = self.window;
+        if now.since(since) >= Duration::from_millis(TURNS_WINDOW_MS) {
+            self.depth = self.depth_for(completed, now.since(since));
+            self.window = (now, 0);
+            self.flows.retain(|_, flow| flow.in_flight > 0 || !flow.waiting.is_empty());
+        }
+        self.serve(now);
+    }
+
+    /// What the pool completes in a few of its shortest flushes.
+    fn depth_for(&self, completed: u64, within: Duration) -> u64 {
+        let flushes = self.shortest_flush.checked_mul(TURNS_DEPTH_FLUSHES).unwrap_or_default();
+        let time = flushes.max(Duration::from_micros(TURNS_DEPTH_US_MIN));
+        let depth = u128::from(completed) * time.as_nanos() / within.as_nanos();
+        let least = self.env.knob(Knob::TurnsDepthBytes, TURNS_DEPTH_BYTES_MIN);
+        u64::try_from(depth).unwrap_or(u64::MAX).max(least)
+    }
+
+    /// Gives turns to the replicas with the lowest virtual time, while there is room.
+    fn serve(&mut self, now: Instant) {
+        while self.has_room(now)
+            && let Some(&(time, replica)) = self.backlog.first()
+        {
+            self.time = self.time.max(time);
+            self.change(replica, |flow| {
+                let mut request = flow.waiting.pop_front().expect("it is in the backlog");
+                flow.time += request.cost;
+                if let Some(waker) = request.waker.take() {
+                    waker.wake();
+                }
+                flow.begin(request);
+            });
+        }
+    }
+}
