@@ -30,6 +30,7 @@ mod settings;
 mod shard;
 mod shell;
 mod size;
+mod volume_times;
 mod wipe;
 
 use std::process::ExitCode;

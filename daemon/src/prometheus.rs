@@ -23,6 +23,7 @@ use crate::admin::Access;
 use crate::process::Usage;
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};
+use crate::volume_times::{self, Series};
 
 /// Bucket bounds of latency histograms, in seconds: doubling from one disk write up to a failover,
 /// then on to the hosts' timeouts.
@@ -82,7 +83,7 @@ impl Metrics {
 
     /// The page.
     pub async fn render(&self, access: &Access) -> String {
-        futures_util::future::join_all(access.shards.iter().map(collect)).await;
+        let times = futures_util::future::join_all(access.shards.iter().map(collect)).await;
         let labels = [
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("cluster", self.cluster.clone()),
@@ -90,12 +91,14 @@ impl Metrics {
         ];
         gauge!("ballast_build_info", &labels).set(1.0);
         let mut page = self.handle.render();
+        page.push_str(&volume_times::render(&Vec::from_iter(times.into_iter().flatten())));
         page.push_str(&usage(&Usage::now()));
         page
     }
 }
 
-async fn collect(shard: &Shard) {
+/// Sets the shard's gauges and counters, and returns the series that the library does not keep.
+async fn collect(shard: &Shard) -> Vec<Series> {
     let collected = shard.ask(async |node| {
         node.admin().collect_metrics();
         counter!("ballast_heap_allocations_total").absolute(CountingAllocator::allocations());
@@ -105,14 +108,17 @@ async fn collect(shard: &Shard) {
             gauge!("ballast_cluster_promised_bytes").set(provisioned as f64);
             gauge!("ballast_cluster_capacity_bytes").set(capacity as f64);
         }
+        volume_times::of(&node)
     });
-    let up = matches!(tokio::time::timeout(COLLECT_MAX, collected).await, Ok(Ok(())));
+    let times = tokio::time::timeout(COLLECT_MAX, collected).await.ok().and_then(Result::ok);
+    let up = times.is_some();
     let label = || shard.id().0.to_string();
     gauge!("ballast_shard_up", SHARD_LABEL => label()).set(if up { 1.0 } else { 0.0 });
     if matches!(shard.condition(), Condition::Ended(_)) {
         // An ended shard can't report its own failure.
         gauge!("ballast_pool_failed", SHARD_LABEL => label()).set(1.0);
     }
+    times.unwrap_or_default()
 }
 
 /// Records what one shard's thread counts, under its number.

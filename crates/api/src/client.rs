@@ -356,6 +356,8 @@ calls! {
     mute_status(MuteStatusRequest) -> MuteStatusResponse;
     /// The answering node's settings, reports, metrics and last log lines.
     get_diagnostics(GetDiagnosticsRequest) -> GetDiagnosticsResponse;
+    /// The counters of all volumes that are in use.
+    get_load(GetLoadRequest) -> GetLoadResponse;
     /// Begins to remove a node.
     remove_node(RemoveNodeRequest) -> RemoveNodeResponse;
     /// Pools of a node, or all.

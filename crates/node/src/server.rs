@@ -14,6 +14,7 @@ use openraft::raft::VoteResponse;
 use prost::Message;
 use tokio::sync::mpsc;
 
+use crate::admin::load::{self, LoadAskV1};
 use crate::cluster_group::inquiries;
 use crate::groups::{
     AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SnapshotBytesAskV1,
@@ -187,6 +188,7 @@ async fn answer_sibling(modules: &Modules, id: GroupId, body: &Bytes) -> CallRep
         }
         Tag::AttachmentAlive => call.answer(async |it| groups.attachment_alive_here(it)).await,
         Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
+        Tag::Load => call.answer(async |LoadAskV1 {}| load::of_shard(admin)).await,
         _ => Err(refused("this shard takes no part")),
     }
 }
@@ -197,6 +199,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
     let group = || groups.addressed_by(&frame);
     match call.tag {
         Tag::NodeReport => call.try_answer(|it| admin.answer_report(it)).await,
+        Tag::Load => call.answer(|LoadAskV1 {}| load::of_node(admin)).await,
         Tag::Level => call.answer(|it| admin.answer_level(it)).await,
         Tag::Operate => call.with_payload(|it| hosts.answer_operation(&frame, it)).await,
         Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_on_node(id)).await,

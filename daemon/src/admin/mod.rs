@@ -10,6 +10,7 @@ mod diagnostics;
 mod errors;
 mod in_sync;
 mod leases;
+mod load;
 mod nodes;
 mod pools;
 mod replicas;

@@ -18,7 +18,7 @@ pub use self::asking::Service;
 use self::asking::unavailable;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
-use super::{leases, nodes, pools, replicas, snapshots, verify, volumes};
+use super::{leases, load, nodes, pools, replicas, snapshots, verify, volumes};
 
 fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Volume> {
     match source {
@@ -472,6 +472,13 @@ impl Admin for Service {
         _request: Request<api::GetDiagnosticsRequest>,
     ) -> Result<Response<api::GetDiagnosticsResponse>, Status> {
         Ok(Response::new(self.diagnostics.collect(&self.access).await))
+    }
+
+    async fn get_load(
+        &self,
+        _request: Request<api::GetLoadRequest>,
+    ) -> Result<Response<api::GetLoadResponse>, Status> {
+        self.ask(load::get).await.map(Response::new)
     }
 
     async fn remove_node(

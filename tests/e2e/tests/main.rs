@@ -44,5 +44,6 @@ mod snapshots;
 mod space;
 mod stops;
 mod stored;
+mod top;
 mod upgrade;
 mod vm;

@@ -42,7 +42,7 @@ const STORE: Floors = &[
 
 const ADMIN: Floors = &[
     &["service"],
-    &["diagnostics", "in_sync", "nodes", "pools", "snapshots"],
+    &["diagnostics", "in_sync", "load", "nodes", "pools", "snapshots"],
     &["leases", "replicas", "verify", "volumes"],
     &["status"],
     &["status_report"],

@@ -13,7 +13,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
 use openraft::async_runtime::WatchReceiver;
 
-use super::Admin;
+use super::{Admin, load};
 use crate::hosts::KINDS;
 use crate::peers::links::Lane;
 
@@ -193,12 +193,7 @@ impl Admin {
 
 fn volume_name(admin: &Admin, group_id: GroupId) -> String {
     let state = admin.cluster.state();
-    match state.volume_of_group(group_id) {
-        None => group_id.to_string(),
-        // Its name may be another volume's by now.
-        Some(volume) if volume.headless => volume.id.to_string(),
-        Some(volume) => volume.name.clone(),
-    }
+    state.volume_of_group(group_id).map_or_else(|| group_id.to_string(), load::label)
 }
 
 /// Sets what snapshots hold and clones share. Volumes that have neither get no series.

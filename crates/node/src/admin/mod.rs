@@ -4,6 +4,7 @@
 mod error;
 mod leasing;
 mod level;
+pub mod load;
 mod metrics;
 mod nodes;
 mod notices;

@@ -25,6 +25,34 @@ pub(crate) fn kind_of(command: &IoCommand) -> (usize, u64) {
     }
 }
 
+/// The upper bounds of a volume's buckets of latency, in microseconds: from a cached read to a
+/// failover. Each attached volume has two series for each, so they are few.
+pub const BUCKET_BOUNDS_US: [u64; 12] =
+    [100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 200_000, 1_000_000, 5_000_000];
+
+/// How long the commands of one kind took.
+#[derive(Default)]
+pub(crate) struct Times {
+    buckets: [Cell<u64>; BUCKET_BOUNDS_US.len() + 1],
+    total: Cell<Duration>,
+}
+
+impl Times {
+    fn note(&self, took: Duration) {
+        let bucket = BUCKET_BOUNDS_US.partition_point(|&us| Duration::from_micros(us) < took);
+        add(&self.buckets[bucket], 1);
+        self.total.set(self.total.get() + took);
+    }
+
+    pub(crate) fn buckets(&self) -> [u64; BUCKET_BOUNDS_US.len() + 1] {
+        self.buckets.each_ref().map(Cell::get)
+    }
+
+    pub(crate) fn total(&self) -> Duration {
+        self.total.get()
+    }
+}
+
 /// What hosts did with one volume through this node, by kind of command.
 #[derive(Default)]
 pub(crate) struct VolumeMeter {
@@ -34,6 +62,8 @@ pub(crate) struct VolumeMeter {
     pub(crate) bytes: [Cell<u64>; KINDS.len()],
     /// Commands that were answered with an error.
     pub(crate) errors: [Cell<u64>; KINDS.len()],
+    /// For reads and writes.
+    pub(crate) times: [Times; 2],
 }
 
 /// All counters of a node.
@@ -66,9 +96,19 @@ impl Meters {
     ) {
         self.latency[kind].record(took.as_secs_f64());
         add(&volume.commands[kind], 1);
+        if let Some(times) = volume.times.get(kind) {
+            times.note(took);
+        }
         let (counter, more) =
             if good { (&volume.bytes[kind], bytes) } else { (&volume.errors[kind], 1) };
         add(counter, more);
+    }
+
+    /// The counters of the volumes that a client has open.
+    pub(crate) fn attached(&self) -> Vec<(GroupId, Rc<VolumeMeter>)> {
+        let volumes = self.volumes.borrow();
+        let attached = volumes.iter().filter(|(_, meter)| Rc::strong_count(meter) > 1);
+        attached.map(|(group_id, meter)| (*group_id, meter.clone())).collect()
     }
 
     /// The counters of all volumes that still exist.
@@ -96,6 +136,7 @@ mod tests {
         assert_eq!(seen.len(), 1);
         assert_eq!(seen[0].1.commands[1].get(), 2);
         assert_eq!((seen[0].1.bytes[1].get(), seen[0].1.errors[1].get()), (4096, 1));
+        assert_eq!(seen[0].1.times[1].buckets()[1..4], [0, 2, 0], "above 200 us, at most 500");
         assert!(meters.volumes(|_| false).is_empty());
     }
 }

@@ -43,8 +43,9 @@ use crate::peers::links::Links;
 use crate::peers::wire::Frame;
 use crate::shards::ShardChannels;
 
-pub(crate) use self::meters::KINDS;
+pub use self::meters::BUCKET_BOUNDS_US;
 use self::meters::Meters;
+pub(crate) use self::meters::{KINDS, Times};
 use self::nbd_sessions::Sessions;
 use self::nbd_sizes::SizesTold;
 pub(crate) use self::nvme::{OpenPathsV1, PortalAskV1};

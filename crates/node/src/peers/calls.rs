@@ -127,6 +127,8 @@ pub enum Tag {
     HasLost = 36,
     /// A part of an offered state that is too large for the offer.
     StatePart = 37,
+    /// The counters of the receiver's volumes: see `crates/node/src/admin/load.rs`.
+    Load = 38,
 }
 
 impl Tag {
@@ -166,6 +168,7 @@ impl Tag {
             RewriteCost,
             HasLost,
             StatePart,
+            Load,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

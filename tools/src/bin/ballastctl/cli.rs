@@ -110,6 +110,8 @@ pub enum Command {
         #[command(subcommand)]
         command: Option<crate::notices::StatusCommand>,
     },
+    /// What each attached volume reads and writes now, and how long it waits
+    Top(crate::top::Top),
     /// Which replicas are moving, and which come next
     Plan {
         #[command(subcommand)]

@@ -29,6 +29,7 @@ mod snapshots;
 mod stops;
 mod table;
 mod time;
+mod top;
 mod verify;
 
 use std::io::{self, Write};

@@ -14,7 +14,8 @@ use crate::nodes::{self, NodeCommand};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
 use crate::{
-    bundle, create, explain, find, leases, names, notices, plan, record, replicas, rewrites, verify,
+    bundle, create, explain, find, leases, names, notices, plan, record, replicas, rewrites, top,
+    verify,
 };
 
 /// Why a command failed.
@@ -231,6 +232,7 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
         Command::Plan { command } => plan::run(cli, client, command.as_ref()).await,
         Command::Explain(command) => explain::run(cli, client, command).await,
         Command::Events { follow } => notices::events(cli, client, *follow).await,
+        Command::Top(it) => top::run(cli, client, it).await,
         Command::SupportBundle => bundle::collect(cli, client).await,
         Command::Status { command: Some(command), .. } => notices::mute(cli, client, command).await,
         Command::Status { exit_code, detail, command: None } => {

@@ -1,0 +1,128 @@
+//! What hosts ask of each volume, and how long they wait: the counters behind `ballastctl top`.
+//!
+//! Only ever sums since the node's start. Whoever asks twice subtracts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_block::{GroupId, NodeId};
+use ballast_cluster::Volume;
+use futures_util::future::join_all;
+use prost::Message;
+
+use super::Admin;
+pub use crate::hosts::BUCKET_BOUNDS_US;
+use crate::hosts::Times;
+use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::links::Lane;
+
+/// Longest wait for another shard, and twice that for a node: an administrator waits for it.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+/// Asks a node for the counters of all its shards, or a shard of the same node for its own.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct LoadAskV1 {}
+
+impl Call for LoadAskV1 {
+    const TAG: Tag = Tag::Load;
+    const LANE: Lane = Lane::Control;
+    type Reply = LoadV1;
+}
+
+/// The counters of a node or shard.
+#[derive(Clone, PartialEq, Message)]
+pub struct LoadV1 {
+    /// For how long it has run, in microseconds.
+    #[prost(uint64, tag = "1")]
+    pub uptime_us: u64,
+    /// The volumes that are attached through it, or that have waited for one of its pools.
+    #[prost(message, repeated, tag = "2")]
+    pub volumes: Vec<VolumeLoadV1>,
+}
+
+/// The counters of one volume on one shard.
+#[derive(Clone, PartialEq, Message)]
+pub struct VolumeLoadV1 {
+    /// The volume's group.
+    #[prost(uint64, tag = "1")]
+    pub group_id: u64,
+    /// The shard.
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    /// `None`, like `writes`, unless the volume is attached through this shard.
+    #[prost(message, optional, tag = "3")]
+    pub reads: Option<CommandsV1>,
+    /// Hosts' writes.
+    #[prost(message, optional, tag = "4")]
+    pub writes: Option<CommandsV1>,
+    /// How long its requests have waited for their turn on this shard's pool, all added up.
+    #[prost(uint64, tag = "5")]
+    pub turn_wait_us: u64,
+}
+
+/// Answered commands of one kind.
+#[derive(Clone, PartialEq, Message)]
+pub struct CommandsV1 {
+    /// The bytes of those that succeeded.
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    /// How many fell into each bucket of [`BUCKET_BOUNDS_US`], and last how many took longer.
+    #[prost(uint64, repeated, tag = "2")]
+    pub buckets: Vec<u64>,
+    /// Their times, added up.
+    #[prost(uint64, tag = "3")]
+    pub total_us: u64,
+}
+
+/// What figures call a volume. The name of a deleted one may be another volume's by now.
+pub fn label(volume: &Volume) -> String {
+    if volume.headless { volume.id.to_string() } else { volume.name.clone() }
+}
+
+fn commands(bytes: u64, times: &Times) -> CommandsV1 {
+    CommandsV1 { bytes, buckets: times.buckets().to_vec(), total_us: micros(times.total()) }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// The counters of this shard.
+pub fn of_shard(admin: &Admin) -> LoadV1 {
+    let shard = admin.links.identity().shard.0;
+    let blank = |id: GroupId| VolumeLoadV1 { group_id: id.0, shard, ..Default::default() };
+    let mut volumes = BTreeMap::new();
+    for (id, meter) in admin.hosts.meters().attached() {
+        let [reads, writes] =
+            [0, 1].map(|kind| Some(commands(meter.bytes[kind].get(), &meter.times[kind])));
+        volumes.insert(id, VolumeLoadV1 { reads, writes, ..blank(id) });
+    }
+    for replica in admin.pool.replicas() {
+        if let waited @ 1.. = micros(replica.turns().waited()) {
+            let id = replica.group_id();
+            volumes.entry(id).or_insert_with(|| blank(id)).turn_wait_us += waited;
+        }
+    }
+    let uptime_us = micros(admin.env.now().since(admin.begun));
+    LoadV1 { uptime_us, volumes: volumes.into_values().collect() }
+}
+
+/// The counters of all shards of this node that answer.
+pub(crate) async fn of_node(admin: &Admin) -> LoadV1 {
+    let mut load = of_shard(admin);
+    let others = admin.links.ask_siblings(GroupId(0), &LoadAskV1 {}, ANSWER_MAX).await;
+    load.volumes.extend(others.into_iter().flat_map(|it| it.volumes));
+    load
+}
+
+/// The counters of each node; `None` if it does not answer.
+pub async fn of_cluster(admin: &Admin) -> Vec<(NodeId, Option<LoadV1>)> {
+    let ask = async |node: NodeId| match node == admin.config.node {
+        true => (node, Some(of_node(admin).await)),
+        false => {
+            let callee = Callee::shard(node.first_shard());
+            (node, admin.links.ask(callee, &LoadAskV1 {}, 2 * ANSWER_MAX).await.ok())
+        }
+    };
+    join_all(admin.members().ids().map(ask)).await
+}

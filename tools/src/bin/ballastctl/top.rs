@@ -1,0 +1,274 @@
+//! `ballastctl top`: what each volume does now, from the difference of two sets of counters.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+use ballast_api::{Client, v1};
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use crate::amounts::parse_seconds;
+use crate::cli::{Cli, Format};
+use crate::names::{self, node_name, some_names};
+use crate::render::Answer;
+use crate::run::{Failure, afresh, show};
+use crate::table::table;
+
+/// Clears a terminal, and moves its cursor to the top.
+const CLEAR: &str = "\x1b[2J\x1b[H";
+
+/// A pool holds a volume back if, on average, this many of its requests wait there.
+const WAITING_MIN: f64 = 0.5;
+
+/// `ballastctl top`
+#[derive(Debug, Args)]
+pub struct Top {
+    /// What comes first: the most bytes, the most commands, or the longest waits
+    #[arg(long, value_name = "ORDER", default_value = "throughput")]
+    sort: Order,
+    /// Only volumes that are attached through this node: its name or number
+    #[arg(long)]
+    node: Option<String>,
+    /// Over how long to measure
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_seconds)]
+    interval: Duration,
+    /// Print one measurement and end; otherwise JSON has one object a line
+    #[arg(long)]
+    once: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Order {
+    Throughput,
+    Iops,
+    P99,
+}
+
+#[derive(Debug, Serialize)]
+struct Loads {
+    volumes: Vec<Load>,
+    /// The volumes of these nodes are missing.
+    silent_nodes: Vec<u32>,
+}
+
+/// What hosts did with a volume through one node.
+#[derive(Debug, Serialize)]
+struct Load {
+    volume: String,
+    volume_id: String,
+    node: u32,
+    reads: Rates,
+    writes: Rates,
+    held_back_by: Option<Crowd>,
+}
+
+#[derive(Debug, Serialize)]
+struct Rates {
+    per_second: f64,
+    bytes_per_second: f64,
+    /// `null` without commands.
+    p99: Option<Bucket>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+struct Bucket {
+    above_us: u64,
+    /// `null` for the last bucket.
+    at_most_us: Option<u64>,
+}
+
+/// The pool on which a volume has waited longest for its turns.
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Crowd {
+    node: u32,
+    shard: u32,
+    /// Its requests that waited there, on average.
+    waiting: f64,
+}
+
+impl Answer for Loads {
+    fn text(&self) -> String {
+        let row = |it: &Load| {
+            let crowd = |it: Crowd| format!("shares pool {} of {}", it.shard, node_name(it.node));
+            [
+                it.volume.clone(),
+                node_name(it.node),
+                format!("{:.0}", it.reads.per_second),
+                format!("{:.0}", it.writes.per_second),
+                format!("{:.1}", it.key(Order::Throughput) / f64::from(1 << 20)),
+                show_bucket(it.reads.p99),
+                show_bucket(it.writes.p99),
+                it.held_back_by.map_or("-".to_owned(), crowd),
+            ]
+        };
+        let header =
+            ["VOLUME", "NODE", "READ/s", "WRITE/s", "MiB/s", "P99 READ", "P99 WRITE", "HELD BACK"];
+        let mut text = table(header, &Vec::from_iter(self.volumes.iter().map(row)));
+        if !self.silent_nodes.is_empty() {
+            let names = Vec::from_iter(self.silent_nodes.iter().copied().map(node_name));
+            text +=
+                &format!("Nothing is known of {}: see `ballastctl status`\n", some_names(&names));
+        }
+        text
+    }
+}
+
+fn show_bucket(bucket: Option<Bucket>) -> String {
+    match bucket {
+        None => "-".to_owned(),
+        Some(Bucket { at_most_us: Some(us), .. }) => format!("<{} ms", us as f64 / 1e3),
+        Some(Bucket { above_us, .. }) => format!(">{} ms", above_us as f64 / 1e3),
+    }
+}
+
+impl Load {
+    fn key(&self, order: Order) -> f64 {
+        let p99 = |rates: &Rates| rates.p99.map_or(-1.0, |it| it.above_us as f64);
+        match order {
+            Order::Throughput => self.reads.bytes_per_second + self.writes.bytes_per_second,
+            Order::Iops => self.reads.per_second + self.writes.per_second,
+            Order::P99 => p99(&self.reads).max(p99(&self.writes)),
+        }
+    }
+}
+
+/// Commands that were answered between two measurements.
+#[derive(Default)]
+struct Done {
+    bytes: u64,
+    buckets: Vec<u64>,
+}
+
+impl Done {
+    fn add(&mut self, before: &v1::CommandCounts, after: &v1::CommandCounts) {
+        self.bytes += after.bytes.saturating_sub(before.bytes);
+        self.buckets.resize(after.buckets.len(), 0);
+        for (sum, (old, new)) in
+            self.buckets.iter_mut().zip(before.buckets.iter().zip(&after.buckets))
+        {
+            *sum += new.saturating_sub(*old);
+        }
+    }
+
+    fn rates(&self, bounds: &[u64], seconds: f64) -> Rates {
+        let (count, mut within) = (self.buckets.iter().sum::<u64>(), 0);
+        let reaches = |more: &u64| {
+            within += more;
+            within > 0 && within * 100 >= count * 99
+        };
+        let p99 = self.buckets.iter().position(reaches).map(|at| Bucket {
+            above_us: at.checked_sub(1).and_then(|it| bounds.get(it)).copied().unwrap_or(0),
+            at_most_us: bounds.get(at).copied(),
+        });
+        let (per_second, bytes_per_second) = (count as f64 / seconds, self.bytes as f64 / seconds);
+        Rates { per_second, bytes_per_second, p99 }
+    }
+}
+
+/// A volume that was attached only after `before` counts as idle, since its counters may be old.
+fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
+    let mut loads = Loads { volumes: Vec::new(), silent_nodes: after.silent_nodes.clone() };
+    let mut crowds = BTreeMap::<&str, Crowd>::new();
+    for now in &after.nodes {
+        // A node that has restarted counts from zero again.
+        let is_same = |it: &&v1::NodeLoad| it.node == now.node && it.uptime_us < now.uptime_us;
+        let Some(then) = before.nodes.iter().find(is_same) else {
+            loads.silent_nodes.push(now.node);
+            continue;
+        };
+        let micros = (now.uptime_us - then.uptime_us) as f64;
+        let old =
+            BTreeMap::from_iter(then.volumes.iter().map(|it| ((&it.volume_id, it.shard), it)));
+        let mut attached = BTreeMap::<_, [Done; 2]>::new();
+        for new in &now.volumes {
+            let old = old.get(&(&new.volume_id, new.shard));
+            let waited = new.turn_wait_us.saturating_sub(old.map_or(0, |it| it.turn_wait_us));
+            let crowd = Crowd { node: now.node, shard: new.shard, waiting: waited as f64 / micros };
+            if crowd.waiting >= crowds.get(&*new.volume_id).map_or(WAITING_MIN, |it| it.waiting) {
+                crowds.insert(&new.volume_id, crowd);
+            }
+            let (Some(reads), Some(writes)) = (&new.reads, &new.writes) else { continue };
+            let done = attached.entry((&new.volume, &new.volume_id)).or_default();
+            done[0].add(old.and_then(|it| it.reads.as_ref()).unwrap_or(reads), reads);
+            done[1].add(old.and_then(|it| it.writes.as_ref()).unwrap_or(writes), writes);
+        }
+        loads.volumes.extend(attached.into_iter().map(|((volume, volume_id), done)| {
+            let [reads, writes] = done.map(|it| it.rates(&after.bucket_bounds_us, micros / 1e6));
+            let (volume, volume_id) = (volume.clone(), volume_id.clone());
+            Load { volume, volume_id, node: now.node, reads, writes, held_back_by: None }
+        }));
+    }
+    for load in &mut loads.volumes {
+        load.held_back_by = crowds.get(&*load.volume_id).copied();
+    }
+    loads
+}
+
+pub async fn run(cli: &Cli, client: &Client, top: &Top) -> Result<String, Failure> {
+    let mut only = None;
+    if let Some(node) = top.node.clone() {
+        let found = client.get_node(v1::GetNodeRequest { node }).await?.node;
+        only = Some(found.ok_or(Failure::AnswerIncomplete("node"))?.id);
+    }
+    names::learn(client).await;
+    let ask = async || afresh(cli, client).get_load(v1::GetLoadRequest {}).await;
+    let mut before = ask().await?;
+    loop {
+        tokio::time::sleep(top.interval).await;
+        let after = ask().await?;
+        let mut loads = between(&before, &after);
+        loads.volumes.retain(|it| only.is_none_or(|node| it.node == node));
+        loads.volumes.sort_by(|one, other| other.key(top.sort).total_cmp(&one.key(top.sort)));
+        let text = match cli.output {
+            _ if top.once => return Ok(show(cli, &loads)),
+            Format::Json => serde_json::to_string(&loads).expect("keys are strings"),
+            Format::Table if io::stdout().is_terminal() => format!("{CLEAR}{}", loads.text()),
+            Format::Table => loads.text(),
+        };
+        match writeln!(io::stdout(), "{text}") {
+            Ok(()) => before = after,
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(String::new()),
+            Err(error) => return Err(Failure::Output(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 serves the volume, and node 2 has a replica.
+    fn counters(seconds: u64, buckets: [u64; 3], waited_seconds: u64) -> v1::GetLoadResponse {
+        let writes = v1::CommandCounts { bytes: buckets[0] * 4096, buckets: buckets.to_vec() };
+        let reads = v1::CommandCounts { bytes: 0, buckets: vec![0; 3] };
+        let volume = v1::VolumeLoad { volume: "db".into(), ..Default::default() };
+        let served = v1::VolumeLoad { reads: Some(reads), writes: Some(writes), ..volume.clone() };
+        let follows = v1::VolumeLoad { turn_wait_us: waited_seconds * 1_000_000, ..volume };
+        let node =
+            |(node, it)| v1::NodeLoad { node, uptime_us: seconds * 1_000_000, volumes: vec![it] };
+        let nodes = [(1, served), (2, follows)].map(node).to_vec();
+        v1::GetLoadResponse { nodes, silent_nodes: vec![], bucket_bounds_us: vec![100, 2_000] }
+    }
+
+    #[test]
+    fn only_what_happened_between_two_measurements_counts() {
+        let before = counters(10, [5, 5, 500], 7);
+        let text = between(&before, &counters(12, [985, 20, 505], 13)).text();
+        let cells = Vec::from_iter(text.lines().nth(1).unwrap().split("  ").map(str::trim));
+        let cells = Vec::from_iter(cells.into_iter().filter(|it| !it.is_empty()));
+        assert_eq!(
+            cells,
+            ["db", "node 1", "0", "500", "1.9", "-", "<2 ms", "shares pool 0 of node 2"]
+        );
+        let slow = between(&before, &counters(12, [5, 5, 501], 7));
+        assert_eq!(show_bucket(slow.volumes[0].writes.p99), ">2 ms");
+        assert!(slow.volumes[0].held_back_by.is_none());
+    }
+
+    #[test]
+    fn a_node_that_has_restarted_is_left_out() {
+        let loads = between(&counters(10, [5, 5, 5], 0), &counters(1, [9, 9, 9], 0));
+        assert_eq!((loads.volumes.len(), loads.silent_nodes), (0, vec![1, 2]));
+    }
+}
