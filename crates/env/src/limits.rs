@@ -25,3 +25,7 @@ pub const TCP_UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// connection fails, in seconds. A host that loses power stays silent for ever, and its attachment
 /// would lock out every other host. Longer than most network partitions last.
 pub const TCP_SILENCE_SECONDS_MAX: u32 = 30;
+
+/// Turns of tasks after which a busy shard polls its sockets and its ring. A merge takes a turn of
+/// some 30 us for each range, so tokio's 61 would hold a waiting write up for 2 ms at every hop.
+pub const TASKS_BETWEEN_POLLS_MAX: u32 = 16;

@@ -203,3 +203,6 @@ pub const STREAM_UNANSWERED_BYTES_MAX: usize = 8 << 20;
 
 /// Payload of one resync page, in bytes. It must fit one frame together with its records.
 pub const RESYNC_PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Bytes that a host's connection moves before other tasks of its shard run: 100 to 300 us of CPU.
+pub const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;

@@ -113,6 +113,11 @@ impl Env {
         }
     }
 
+    /// Lets the shard poll its sockets and its disk, and run the tasks that are ready.
+    pub async fn yield_now(&self) {
+        tokio::task::yield_now().await;
+    }
+
     /// Whether the code must behave as if it had `bug`. A release build contains none of them.
     #[inline]
     pub fn is_planted(&self, bug: PlantedBug) -> bool {

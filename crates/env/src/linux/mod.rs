@@ -37,6 +37,7 @@ pub(crate) use clock::sleep;
 use ring::Ring;
 
 use crate::Env;
+use crate::limits::TASKS_BETWEEN_POLLS_MAX;
 use crate::planted::Planted;
 
 /// The real clock, disks and network, seen from one shard.
@@ -95,6 +96,7 @@ impl LinuxShard {
     ) -> io::Result<Fut::Output> {
         // A `LocalSet` would be a second scheduler, woken through the first for every event.
         let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.event_interval(TASKS_BETWEEN_POLLS_MAX);
         let runtime = builder.enable_all().build_local(tokio::runtime::LocalOptions::default())?;
         runtime.block_on(async { Ok(main(LinuxEnv::new()?).await) })
     }

@@ -21,14 +21,13 @@ use ballast_env::{AnyListener, AnyStream};
 use ballast_nbd::{
     Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,
 };
-use bytes::Buf;
 use futures_util::future::{FutureExt, LocalBoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Hosts;
 use super::nbd_exports::{Attached, Exports, Opened};
-use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, flush, poll_receive, poll_send};
+use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close, flush};
 use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
 use crate::shards::HandOver;
 
@@ -78,6 +77,7 @@ struct Connection {
     stream: AnyStream,
     from: String,
     session: Session,
+    quantum: Quantum,
     attached: Attached,
     /// Completes when another connection has ended the session that this one shares.
     others_ended: LocalBoxFuture<'static, ()>,
@@ -137,6 +137,7 @@ impl Connection {
             stream,
             from,
             session,
+            quantum: Quantum::default(),
             attached: Attached::No,
             others_ended: std::future::pending().boxed_local(),
             running: FuturesUnordered::new(),
@@ -237,6 +238,7 @@ impl Connection {
             if self.session.is_over() || matches!(self.session.want(), Want::Close) {
                 return Ok(Served::Ended);
             }
+            self.quantum.renew(&self.hosts.env).await;
             poll_fn(|context| self.poll_progress(context)).await?;
         }
     }
@@ -285,20 +287,18 @@ impl Connection {
             self.session.end();
             return Poll::Ready(Ok(()));
         }
-        while let Poll::Ready(Some((id, result))) = self.running.poll_next_unpin(context) {
+        while !self.quantum.is_used_up()
+            && let Poll::Ready(Some((id, result))) = self.running.poll_next_unpin(context)
+        {
+            self.quantum.note_result(&result);
             self.session.complete(id, result);
             progress = true;
         }
-        while self.session.replies().has_remaining() {
-            match poll_send(&mut self.stream, self.session.replies(), context) {
-                Poll::Ready(Ok(())) => progress = true,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => break,
-            }
-        }
+        progress |= self.quantum.send(&mut self.stream, self.session.replies(), context)?;
         if !progress
             && let Want::Read { first, .. } = self.session.want()
-            && let Poll::Ready(count) = poll_receive(&mut self.stream, first, context)?
+            && let Poll::Ready(count) =
+                self.quantum.poll_receive(&mut self.stream, first, context)?
         {
             self.session.received(count);
             progress = true;
@@ -320,6 +320,7 @@ impl Connection {
                 self.session.payload_buffer(self.hosts.buffers.get(length));
             }
             Event::Command { id, command } => {
+                self.quantum.note_command();
                 let handle = self.session.handle_of(id);
                 if let Attached::Shared(_, member) = &self.attached
                     && !member.may_run(handle)

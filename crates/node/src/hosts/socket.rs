@@ -9,9 +9,15 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use ballast_block::command::ReadPart;
+use ballast_block::geometry::BLOCK_SIZE;
+use ballast_block::{IoError, IoReply};
+use ballast_env::Env;
 use ballast_session::ReplyQueue;
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use crate::limits::CONNECTION_QUANTUM_BYTES;
 
 /// Pause after a failed accept, for example when file descriptors have run out.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -22,37 +28,105 @@ pub(super) const CLOSING_MAX: Duration = Duration::from_secs(1);
 /// Bytes discarded per read while waiting for a client to close its side.
 const UNREAD_BYTES: usize = 16 << 10;
 
-/// Reads into `space`, and returns how much. The end of the stream is an error.
-pub(super) fn poll_receive<S: AsyncRead + Unpin>(
-    stream: &mut S,
-    space: &mut [u8],
-    context: &mut Context<'_>,
-) -> Poll<io::Result<usize>> {
-    let mut buffer = ReadBuf::new(space);
-    ready!(Pin::new(stream).poll_read(context, &mut buffer))?;
-    Poll::Ready(match buffer.filled().len() {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        count => Ok(count),
-    })
+/// Starting or ending a command takes about as long as moving so many bytes.
+const COMMAND_STEP_BYTES: usize = 8 << 10;
+
+/// Bounds how long a busy connection has its shard's thread. While it runs, no other volume's
+/// socket or disk is polled.
+#[derive(Default)]
+pub(super) struct Quantum {
+    used: usize,
 }
 
-pub(super) fn poll_send<S: AsyncWrite + Unpin>(
+impl Quantum {
+    /// Whether the connection must call [`Self::renew`] before it does more.
+    pub fn is_used_up(&self) -> bool {
+        self.used >= CONNECTION_QUANTUM_BYTES
+    }
+
+    /// Counts the start of a command.
+    pub fn note_command(&mut self) {
+        self.used += COMMAND_STEP_BYTES;
+    }
+
+    /// Counts the end of a command. The connection's task has just verified a read's checksums,
+    /// which takes about half as long as sending its bytes.
+    pub fn note_result(&mut self, result: &Result<IoReply, IoError>) {
+        self.used += COMMAND_STEP_BYTES;
+        let Ok(IoReply::Data(parts)) = result else { return };
+        for part in parts {
+            if let ReadPart::Data(bytes) = part {
+                self.used += bytes.len() / 2;
+            }
+        }
+    }
+
+    /// Lets the shard's other tasks run if the quantum is used up.
+    pub async fn renew(&mut self, env: &Env) {
+        if self.is_used_up() {
+            self.used = 0;
+            env.yield_now().await;
+        }
+    }
+
+    /// Reads into `space`, and returns how much. The end of the stream is an error.
+    pub fn poll_receive<S: AsyncRead + Unpin>(
+        &mut self,
+        stream: &mut S,
+        space: &mut [u8],
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let most = space.len().min(CONNECTION_QUANTUM_BYTES);
+        let mut buffer = ReadBuf::new(&mut space[..most]);
+        ready!(Pin::new(stream).poll_read(context, &mut buffer))?;
+        self.used += buffer.filled().len();
+        Poll::Ready(match buffer.filled().len() {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            count => Ok(count),
+        })
+    }
+
+    /// Sends what the socket and the quantum allow. Returns whether it has sent anything.
+    pub fn send<S: AsyncWrite + Unpin>(
+        &mut self,
+        stream: &mut S,
+        replies: &mut ReplyQueue,
+        context: &mut Context<'_>,
+    ) -> io::Result<bool> {
+        let before = self.used;
+        while replies.has_remaining()
+            && !self.is_used_up()
+            && let Poll::Ready(count) = poll_send(stream, replies, context)?
+        {
+            self.used += count;
+        }
+        Ok(self.used > before)
+    }
+}
+
+/// Sends about a quantum at most, and returns how much.
+fn poll_send<S: AsyncWrite + Unpin>(
     stream: &mut S,
     replies: &mut ReplyQueue,
     context: &mut Context<'_>,
-) -> Poll<io::Result<()>> {
+) -> Poll<io::Result<usize>> {
     const SLICES_MAX: usize = 64;
     let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-    let used = replies.chunks_vectored(&mut slices);
-    let sent = Pin::new(stream).poll_write_vectored(context, &slices[..used]);
-    match sent {
-        Poll::Ready(Ok(0)) => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-        Poll::Ready(Ok(count)) => {
+    // The margin is for headers, which would otherwise leave a few bytes for a call of their own.
+    let mut left = CONNECTION_QUANTUM_BYTES + BLOCK_SIZE;
+    let mut whole = [IoSlice::new(&[]); SLICES_MAX];
+    let (found, mut used) = (replies.chunks_vectored(&mut whole), 0);
+    while used < found && left > 0 {
+        slices[used] = IoSlice::new(&whole[used][..left.min(whole[used].len())]);
+        left -= slices[used].len();
+        used += 1;
+    }
+    match ready!(Pin::new(stream).poll_write_vectored(context, &slices[..used]))? {
+        0 => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+        count => {
             replies.advance(count);
-            Poll::Ready(Ok(()))
+            Poll::Ready(Ok(count))
         }
-        Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-        Poll::Pending => Poll::Pending,
     }
 }
 

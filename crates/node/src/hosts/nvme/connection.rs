@@ -15,11 +15,10 @@ use ballast_env::{AnyListener, AnyStream};
 use ballast_nvme_tcp::names::{DISCOVERY, Subsystem};
 use ballast_nvme_tcp::{Connect, ConnectError, Event, Session, SuspendedSession};
 use ballast_session::Want;
-use bytes::Buf;
 
 use super::{admin_queue, admission, discovery, io_queue};
 use crate::hosts::Hosts;
-use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, poll_receive, poll_send};
+use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close};
 use crate::limits::{NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_ONE_IN};
 use crate::shards::HandOver;
 
@@ -68,8 +67,8 @@ impl Hosts {
         }
         self.nvme.connections.set(self.nvme.connections() + 1);
         let counted = Counted(self.clone());
-        self.env
-            .spawn(Connection { hosts: self.clone(), stream, session, from, counted }.run(asked));
+        let (hosts, quantum) = (self.clone(), Quantum::default());
+        self.env.spawn(Connection { hosts, stream, session, quantum, from, counted }.run(asked));
     }
 }
 
@@ -87,6 +86,7 @@ pub(super) struct Connection {
     pub(super) hosts: Rc<Hosts>,
     stream: AnyStream,
     pub(super) session: Session,
+    pub(super) quantum: Quantum,
     /// The host's address, for the log.
     pub(super) from: String,
     counted: Counted,
@@ -176,22 +176,18 @@ impl Connection {
                 return event;
             }
             poll_fn(|context| self.poll_socket(context)).await.ok()?;
+            self.quantum.renew(&self.hosts.env).await;
         }
     }
 
     /// Sends what can be sent, or else receives. Ready if either has happened.
     pub(super) fn poll_socket(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut has_sent = false;
-        while self.session.replies().has_remaining()
-            && poll_send(&mut self.stream, self.session.replies(), context)?.is_ready()
-        {
-            has_sent = true;
-        }
-        if has_sent {
+        if self.quantum.send(&mut self.stream, self.session.replies(), context)? {
             return Poll::Ready(Ok(()));
         }
         let Want::Read { first, .. } = self.session.want() else { return Poll::Pending };
-        poll_receive(&mut self.stream, first, context).map_ok(|count| self.session.received(count))
+        let received = self.quantum.poll_receive(&mut self.stream, first, context);
+        received.map_ok(|count| self.session.received(count))
     }
 
     /// Sends the last replies and closes the socket. Returns what must last for as long as the

@@ -59,6 +59,7 @@ impl IoQueue {
             if !self.running.is_empty() {
                 self.association.activity.note_in_flight(|| self.connection.hosts.env.now());
             }
+            self.connection.quantum.renew(&self.connection.hosts.env).await;
             if poll_fn(|context| self.poll_progress(context)).await.is_err() {
                 return Ending::HostLeft;
             }
@@ -68,7 +69,10 @@ impl IoQueue {
     /// Does whatever can be done now: completions, sending, receiving.
     fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut progress = false;
-        while let Poll::Ready(Some((id, result))) = self.running.poll_next_unpin(context) {
+        while !self.connection.quantum.is_used_up()
+            && let Poll::Ready(Some((id, result))) = self.running.poll_next_unpin(context)
+        {
+            result.iter().for_each(|result| self.connection.quantum.note_result(result));
             match result {
                 Some(result) => self.connection.session.complete(id, result),
                 None => self.connection.session.refuse(id, Status::INACCESSIBLE),
@@ -86,6 +90,9 @@ impl IoQueue {
     fn handle(&mut self, event: Event, client: Rc<VolumeClient>) {
         let hosts = &self.connection.hosts;
         self.association.note_use();
+        if !matches!(event, Event::PayloadBuffer { .. }) {
+            self.connection.quantum.note_command();
+        }
         match event {
             Event::PayloadBuffer { length } => {
                 self.connection.session.payload_buffer(hosts.buffers.get(length));
