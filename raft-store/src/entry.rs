@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::ENTRY_BLOCKS_MAX;
@@ -18,10 +19,11 @@ use ballast_extent_map::ONLY_BRANCH;
 use bytes::{Buf, BufMut, Bytes};
 use thiserror::Error;
 
+use crate::limits::{JOINED_BLOCKS_MAX, JOINED_WRITES_MAX};
 use crate::types::{Entry, EntryPayload, LogId, Member, Membership, log_id, term_of};
 
-/// The version of the encoding that this build writes, and the newest that it reads.
-pub const ENTRY_VERSION: u16 = 1;
+/// The newest version of the encoding that this build reads. Only joined writes need more than 1.
+pub const ENTRY_VERSION: u16 = 2;
 
 /// Largest encoded header, in bytes: a write of 256 blocks with a checksum each, plus a margin.
 pub const ENTRY_HEADER_BYTES_MAX: usize = 1536;
@@ -64,7 +66,7 @@ pub enum Body {
     /// Points blocks at new payload.
     Write {
         /// Which blocks.
-        range: BlockRange,
+        targets: Targets,
         /// One CRC-32 per block, taken before the payload first left memory.
         crcs: Rc<[u32]>,
         /// The payload, or a marker that it is in the store.
@@ -81,10 +83,39 @@ pub enum Body {
     Control(Bytes),
 }
 
+/// The blocks of a volume that an entry's payload is for, in the payload's order.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Targets {
+    /// Those of one write.
+    One(BlockRange),
+    /// Those of several writes of one attachment. Apply treats them as if each had its own entry.
+    Joined(Rc<[JoinedWrite]>),
+}
+
+/// One of the writes that share an entry.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct JoinedWrite {
+    /// Takes the place of [`Origin::request`].
+    pub request: u64,
+    /// Which blocks.
+    pub range: BlockRange,
+}
+
+impl Targets {
+    /// The blocks of each write.
+    pub fn ranges(&self) -> impl Iterator<Item = BlockRange> {
+        let (one, joined) = match self {
+            Targets::One(range) => (Some(*range), &[][..]),
+            Targets::Joined(writes) => (None, &writes[..]),
+        };
+        one.into_iter().chain(joined.iter().map(|write| write.range))
+    }
+}
+
 /// Where the payload of a write is.
 #[derive(Clone, PartialEq)]
 pub enum WriteData {
-    /// In memory: block-aligned, as long as the range.
+    /// In memory: block-aligned, with one block for each checksum.
     Memory(Payload),
     /// In the store, at the place that the log index has; only a sender to a peer resolves it.
     Stored,
@@ -102,7 +133,10 @@ impl fmt::Debug for WriteData {
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.body {
-            Body::Write { range, .. } => write!(f, "write {range}"),
+            Body::Write { targets, .. } => {
+                f.write_str("write")?;
+                targets.ranges().try_for_each(|range| write!(f, " {range}"))
+            }
             Body::Trim { start, count } => write!(f, "trim blocks {start}+{count}"),
             Body::Control(bytes) => write!(f, "control of {} bytes", bytes.len()),
         }
@@ -121,7 +155,55 @@ impl Command {
         assert!(!crcs.is_empty() && crcs.len() <= ENTRY_BLOCKS_MAX);
         assert_eq!(payload.len(), crcs.len() * BLOCK_SIZE);
         let range = BlockRange::new(start, u32::try_from(crcs.len()).expect("asserted"));
-        Self { origin, body: Body::Write { range, crcs, data: WriteData::Memory(payload) } }
+        let (targets, data) = (Targets::One(range), WriteData::Memory(payload));
+        Self { origin, body: Body::Write { targets, crcs, data } }
+    }
+
+    /// Whether both are small writes under the same authority, which [`Self::join`] accepts.
+    pub fn can_join(&self, other: &Self) -> bool {
+        let authority = |it: &Self| Origin { request: 0, answered_below: 0, ..it.origin };
+        self.small_write().is_some()
+            && other.small_write().is_some()
+            && authority(self) == authority(other)
+    }
+
+    fn small_write(&self) -> Option<(BlockRange, &[u32], &Payload)> {
+        match &self.body {
+            Body::Write {
+                targets: Targets::One(range),
+                crcs,
+                data: WriteData::Memory(payload),
+            } if crcs.len() <= JOINED_BLOCKS_MAX / JOINED_WRITES_MAX => {
+                Some((*range, crcs, payload))
+            }
+            _ => None,
+        }
+    }
+
+    /// One command with the effect of all `writes`, in their order. It copies their payload.
+    ///
+    /// # Panics
+    /// Unless they are 2 to [`JOINED_WRITES_MAX`], and the first [can join](Self::can_join) all.
+    pub fn join(writes: &[Self], buffers: &BufferPool) -> Self {
+        assert!((2..=JOINED_WRITES_MAX).contains(&writes.len()));
+        assert!(writes.iter().all(|write| writes[0].can_join(write)));
+        let parts = || writes.iter().filter_map(Self::small_write);
+        let mut crcs = Vec::with_capacity(JOINED_BLOCKS_MAX);
+        let mut payload = buffers.get(parts().map(|(_, _, bytes)| bytes.len()).sum());
+        for (_, own, bytes) in parts() {
+            payload[crcs.len() * BLOCK_SIZE..][..bytes.len()].copy_from_slice(bytes);
+            crcs.extend_from_slice(own);
+        }
+        let requests = writes.iter().map(|write| write.origin.request);
+        let joined =
+            requests.zip(parts()).map(|(request, (range, ..))| JoinedWrite { request, range });
+        let (targets, data) =
+            (Targets::Joined(joined.collect()), WriteData::Memory(payload.freeze()));
+        // Only the oldest report is one that each of the writes could have carried.
+        let reports = writes.iter().map(|write| write.origin.answered_below);
+        let origin =
+            Origin { answered_below: reports.min().expect("asserted"), ..writes[0].origin };
+        Self { origin, body: Body::Write { targets, crcs: crcs.into(), data } }
     }
 
     /// A control command of Ballast itself.
@@ -168,6 +250,7 @@ const KIND_MEMBERSHIP: u8 = 1;
 const KIND_WRITE: u8 = 2;
 const KIND_TRIM: u8 = 3;
 const KIND_CONTROL: u8 = 4;
+const KIND_JOINED: u8 = 5;
 
 /// Appends the encoded header of `entry` to `out`. Returns the payload that goes with it, if any,
 /// in whole blocks.
@@ -176,14 +259,15 @@ pub fn encode(entry: &Entry, out: &mut Vec<u8>) -> Option<WriteData> {
         EntryPayload::Blank => KIND_BLANK,
         EntryPayload::Membership(_) => KIND_MEMBERSHIP,
         EntryPayload::Normal(command) => match command.body {
-            Body::Write { .. } => KIND_WRITE,
+            Body::Write { targets: Targets::One(_), .. } => KIND_WRITE,
+            Body::Write { targets: Targets::Joined(_), .. } => KIND_JOINED,
             Body::Trim { .. } => KIND_TRIM,
             Body::Control(_) => KIND_CONTROL,
         },
     };
     out.put_u8(kind);
     out.put_u8(0);
-    out.put_u16_le(ENTRY_VERSION);
+    out.put_u16_le(if kind == KIND_JOINED { ENTRY_VERSION } else { 1 });
     out.put_u64_le(term_of(&entry.log_id));
     out.put_u64_le(entry.log_id.index);
     match &entry.payload {
@@ -214,10 +298,20 @@ fn encode_origin(origin: &Origin, kind: u8, out: &mut Vec<u8>) {
 
 fn encode_body(body: &Body, out: &mut Vec<u8>) -> Option<WriteData> {
     match body {
-        Body::Write { range, crcs, data } => {
-            assert_eq!(range.count as usize, crcs.len());
-            out.put_u64_le(range.start);
-            out.put_u32_le(range.count);
+        Body::Write { targets, crcs, data } => {
+            let blocks: u32 = targets.ranges().map(|range| range.count).sum();
+            assert_eq!(blocks as usize, crcs.len());
+            match targets {
+                Targets::One(range) => encode_range(*range, out),
+                Targets::Joined(writes) => {
+                    out.put_u32_le(blocks);
+                    out.put_u32_le(u32::try_from(writes.len()).expect("JOINED_WRITES_MAX"));
+                    for write in writes.iter() {
+                        out.put_u64_le(write.request);
+                        encode_range(write.range, out);
+                    }
+                }
+            }
             crcs.iter().for_each(|&crc| out.put_u32_le(crc));
             Some(data.clone())
         }
@@ -228,6 +322,11 @@ fn encode_body(body: &Body, out: &mut Vec<u8>) -> Option<WriteData> {
         }
         Body::Control(bytes) => encode_long(bytes, out),
     }
+}
+
+fn encode_range(range: BlockRange, out: &mut Vec<u8>) {
+    out.put_u64_le(range.start);
+    out.put_u32_le(range.count);
 }
 
 /// Encodes length and checksum. Short `bytes` follow inline; long ones become padded payload.
@@ -272,7 +371,7 @@ pub fn decode(mut header: &[u8], payload: Option<WriteData>) -> Result<Entry, De
         KIND_MEMBERSHIP => {
             EntryPayload::Membership(decode_membership(decode_long(input, payload)?)?)
         }
-        KIND_WRITE | KIND_TRIM | KIND_CONTROL => {
+        KIND_WRITE | KIND_JOINED | KIND_TRIM | KIND_CONTROL => {
             let origin = decode_origin(input)?;
             EntryPayload::Normal(Command { origin, body: decode_body(kind, input, payload)? })
         }
@@ -293,13 +392,13 @@ pub fn outline(header: &[u8]) -> Result<Outline, DecodeEntryError> {
         KIND_BLANK | KIND_TRIM => return Ok(Outline { payload_blocks: 0 }),
         KIND_MEMBERSHIP => FIXED,
         KIND_WRITE => FIXED + ORIGIN + 8,
-        KIND_CONTROL => FIXED + ORIGIN,
+        KIND_JOINED | KIND_CONTROL => FIXED + ORIGIN,
         unknown => return Err(DecodeEntryError::UnknownKind(unknown)),
     };
     let mut rest = header.get(skip..).ok_or(DecodeEntryError::Short)?;
     let number = u32_of(&mut rest)?;
     let payload_blocks = match kind {
-        KIND_WRITE => number,
+        KIND_WRITE | KIND_JOINED => number,
         _ if number as usize <= INLINE_BYTES_MAX => 0,
         _ => number.div_ceil(BLOCK_SIZE as u32),
     };
@@ -318,7 +417,7 @@ pub(crate) fn id_of(header: &[u8]) -> Result<LogId, DecodeEntryError> {
 
 /// Whether an encoded header is that of a write.
 pub(crate) fn is_write(header: &[u8]) -> bool {
-    header.first() == Some(&KIND_WRITE)
+    matches!(header.first(), Some(&(KIND_WRITE | KIND_JOINED)))
 }
 
 fn decode_origin(input: &mut &[u8]) -> Result<Origin, DecodeEntryError> {
@@ -343,23 +442,19 @@ fn decode_body(
     payload: Option<WriteData>,
 ) -> Result<Body, DecodeEntryError> {
     match kind {
-        KIND_WRITE => {
-            let start = u64_of(input)?;
-            let count = u32_of(input)?;
-            if count == 0 || count as usize > ENTRY_BLOCKS_MAX {
-                return Err(DecodeEntryError::FieldOutOfRange("block count"));
-            }
-            if start.checked_add(u64::from(count)).is_none() {
-                return Err(DecodeEntryError::FieldOutOfRange("start block"));
-            }
-            let crcs = (0..count).map(|_| u32_of(input)).collect::<Result<Rc<[u32]>, _>>()?;
+        KIND_WRITE | KIND_JOINED => {
+            let targets = match kind {
+                KIND_WRITE => Targets::One(decode_range(input)?),
+                _ => decode_joined(input)?,
+            };
+            let crcs = decode_crcs(input, targets.ranges().map(|it| it.count as usize).sum())?;
             let data = payload.ok_or(DecodeEntryError::PayloadMismatch)?;
             if let WriteData::Memory(bytes) = &data
-                && bytes.len() != count as usize * BLOCK_SIZE
+                && bytes.len() != crcs.len() * BLOCK_SIZE
             {
                 return Err(DecodeEntryError::PayloadMismatch);
             }
-            Ok(Body::Write { range: BlockRange::new(start, count), crcs, data })
+            Ok(Body::Write { targets, crcs, data })
         }
         KIND_TRIM => {
             let (start, count) = (u64_of(input)?, u64_of(input)?);
@@ -370,6 +465,39 @@ fn decode_body(
         }
         _ => Ok(Body::Control(decode_long(input, payload)?)),
     }
+}
+
+fn decode_range(input: &mut &[u8]) -> Result<BlockRange, DecodeEntryError> {
+    let (start, count) = (u64_of(input)?, u32_of(input)?);
+    if count == 0 || count as usize > ENTRY_BLOCKS_MAX {
+        return Err(DecodeEntryError::FieldOutOfRange("block count"));
+    }
+    if start.checked_add(u64::from(count)).is_none() {
+        return Err(DecodeEntryError::FieldOutOfRange("start block"));
+    }
+    Ok(BlockRange::new(start, count))
+}
+
+fn decode_joined(input: &mut &[u8]) -> Result<Targets, DecodeEntryError> {
+    let (blocks, count) = (u32_of(input)?, u32_of(input)? as usize);
+    if !(2..=JOINED_WRITES_MAX).contains(&count) {
+        return Err(DecodeEntryError::FieldOutOfRange("write count"));
+    }
+    let mut writes = Vec::with_capacity(count);
+    for _ in 0..count {
+        writes.push(JoinedWrite { request: u64_of(input)?, range: decode_range(input)? });
+    }
+    let sum: u32 = writes.iter().map(|write| write.range.count).sum();
+    if sum != blocks || blocks as usize > JOINED_BLOCKS_MAX {
+        return Err(DecodeEntryError::FieldOutOfRange("block count"));
+    }
+    Ok(Targets::Joined(writes.into()))
+}
+
+fn decode_crcs(input: &mut &[u8], blocks: usize) -> Result<Rc<[u32]>, DecodeEntryError> {
+    let (bytes, rest) = input.split_at_checked(blocks * 4).ok_or(DecodeEntryError::Short)?;
+    *input = rest;
+    Ok(bytes.as_chunks().0.iter().map(|crc| u32::from_le_bytes(*crc)).collect())
 }
 
 fn decode_long(input: &mut &[u8], payload: Option<WriteData>) -> Result<Bytes, DecodeEntryError> {
@@ -488,6 +616,61 @@ mod tests {
         let members = BTreeMap::from([(1001, Member::on(NodeId(1))), (1002, away)]);
         let configs = vec![BTreeSet::from([1001, 1002]), BTreeSet::from([1001])];
         round_trip(EntryPayload::Membership(Membership::new(configs, members).unwrap()));
+    }
+
+    fn small(request: u64, answered_below: u64, start: u64, blocks: usize) -> Command {
+        let mut payload = AlignedBuf::zeroed(blocks * BLOCK_SIZE);
+        payload.fill(request as u8);
+        let origin = Origin { request, answered_below, ..Origin::default() };
+        Command::write(origin, start, payload.freeze())
+    }
+
+    #[test]
+    fn joined_writes_keep_their_requests_blocks_and_bytes() {
+        let joined =
+            Command::join(&[small(8, 7, 90, 2), small(6, 5, 3, 1)], &BufferPool::default());
+        assert_eq!(joined.origin.answered_below, 5);
+        assert_eq!(
+            joined.to_string(),
+            format!("write {} {}", BlockRange::new(90, 2), BlockRange::new(3, 1))
+        );
+        let Body::Write { targets: Targets::Joined(writes), crcs, data: WriteData::Memory(bytes) } =
+            &joined.body
+        else {
+            panic!("{joined:?}")
+        };
+        assert_eq!(writes.iter().map(|it| it.request).collect::<Vec<_>>(), [8, 6]);
+        assert_eq!(bytes.chunks(BLOCK_SIZE).map(|it| it[0]).collect::<Vec<_>>(), [8, 8, 6]);
+        assert!(block_crcs(bytes).eq(crcs.iter().copied()));
+        round_trip(EntryPayload::Normal(joined));
+        let most: Vec<_> = (0..JOINED_WRITES_MAX as u64).map(|it| small(it, 0, it, 4)).collect();
+        round_trip(EntryPayload::Normal(Command::join(&most, &BufferPool::default())));
+    }
+
+    #[test]
+    fn only_small_writes_under_one_authority_are_joined() {
+        let (one, mut fenced) = (small(1, 0, 0, 1), small(2, 1, 0, 1));
+        assert!(one.can_join(&fenced));
+        fenced.origin.generation = Generation(9);
+        let trim = Command { origin: one.origin, body: Body::Trim { start: 0, count: 1 } };
+        for other in [fenced, trim, small(3, 0, 0, 5)] {
+            assert!(!one.can_join(&other) && !other.can_join(&one), "{other}");
+        }
+    }
+
+    #[test]
+    fn joined_writes_whose_counts_disagree_fail_to_decode() {
+        const BLOCKS_AT: usize = 72;
+        let joined = Command::join(&[small(1, 0, 0, 2), small(2, 0, 9, 1)], &BufferPool::default());
+        let entry = Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(joined) };
+        let mut header = Vec::new();
+        encode(&entry, &mut header);
+        for (at, value) in [(BLOCKS_AT, 2), (BLOCKS_AT + 4, 1), (BLOCKS_AT + 4, 33)] {
+            let mut wrong = header.clone();
+            wrong[at] = value;
+            let decoded = decode(&wrong, Some(WriteData::Stored));
+            assert!(matches!(decoded, Err(DecodeEntryError::FieldOutOfRange(_))), "{decoded:?}");
+        }
     }
 
     #[test]

@@ -303,3 +303,9 @@ pub const READ_ERRORS_KEPT_SECONDS: u64 = 86_400;
 
 /// Segments with failed reads that are remembered: more than it takes to call a disk failing.
 pub const READ_ERRORS_KEPT_MAX: usize = 64;
+
+/// Writes that share one entry. Its header must fit [`crate::entry::ENTRY_HEADER_BYTES_MAX`].
+pub const JOINED_WRITES_MAX: usize = 32;
+
+/// Their payload, in blocks: four each. To copy a larger write costs what its own entry would.
+pub const JOINED_BLOCKS_MAX: usize = 4 * JOINED_WRITES_MAX;

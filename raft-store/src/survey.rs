@@ -181,7 +181,7 @@ impl<F: File + 'static> Surveyor<F> {
                     (payload.place.offset(), u64::from(payload.blocks) * BLOCK_SIZE_U64);
                 let whole = match write_of(&record.body) {
                     // Verify a write against its own checksums, whatever recovery concluded.
-                    Some((_, _, crcs)) => self.has(payload.place, &crcs).await,
+                    Some((_, crcs)) => self.has(payload.place, &crcs).await,
                     None => record.payload_state == PayloadState::Good,
                 };
                 let found = of_pool(Kind::EntryNotCovered, offset, bytes, whole, detail);
@@ -217,7 +217,7 @@ impl<F: File + 'static> Surveyor<F> {
         });
         places.push(found(Kind::VoteSlot, offset, BLOCK_SIZE_U64, whole, format!("slot {slot}")));
         for packed in unpack(saved.entries).map_err(|error| refused(error.to_string()))? {
-            let Some((id, _, crcs)) = write_of(&packed.header) else { continue };
+            let Some((id, crcs)) = write_of(&packed.header) else { continue };
             let whole = self.has(packed.place, &crcs).await;
             let bytes = crcs.len() as u64 * BLOCK_SIZE_U64;
             let detail = format!("entry {}.{}", term_of(&id), id.index);
@@ -282,15 +282,15 @@ impl<F: File + 'static> Surveyor<F> {
     }
 }
 
-/// Log id, first block and checksums, if it is a write.
-fn write_of(header: &Bytes) -> Option<(LogId, u64, Vec<u32>)> {
+/// Log id and checksums, if it is a write.
+fn write_of(header: &Bytes) -> Option<(LogId, Vec<u32>)> {
     if !entry::is_write(header) {
         return None;
     }
     let entry = entry::decode(header, Some(WriteData::Stored)).ok()?;
     match entry.payload {
         EntryPayload::Normal(command) => match command.body {
-            Body::Write { range, crcs, .. } => Some((entry.log_id, range.start, crcs.to_vec())),
+            Body::Write { crcs, .. } => Some((entry.log_id, crcs.to_vec())),
             _ => None,
         },
         _ => None,

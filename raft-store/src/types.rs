@@ -52,6 +52,8 @@ pub enum ApplyReply {
     Applied(Sequence),
     /// Refused by state that is the same on every replica; nothing changed.
     Rejected(Rejection),
+    /// The result of each of the writes that share the entry.
+    Joined(Vec<Result<Sequence, Rejection>>),
     /// The answer of a control command, in the encoding of the layer that proposed it.
     Control(Bytes),
 }

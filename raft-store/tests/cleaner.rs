@@ -182,5 +182,7 @@ fn with_seven_tenths_live_the_cleaner_moves_under_two_blocks_for_three_written()
         println!("{percent} blocks moved for 100 written");
         assert!((1..=65).contains(&percent));
         assert!(pool.space_report().pass.is_some());
+        let stats = pool.stats();
+        assert!((1..stats.log_bytes_written / 4).contains(&stats.map_bytes_written), "{stats:?}");
     });
 }

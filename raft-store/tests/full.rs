@@ -13,6 +13,7 @@ use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::pool::Pool;
+use ballast_raft_store::pool::turns::Work;
 use ballast_raft_store::replica::{InstallState, ResyncBase};
 use ballast_raft_store::stream::StreamId;
 use ballast_raft_store::types::{EntryPayload, Vote, log_id};
@@ -47,6 +48,25 @@ async fn put(machine: &Machine, index: u64, slot: u64) {
     let entry = write(index, slot * u64::from(BLOCKS), blocks(BLOCKS, index));
     append(&machine.replica, vec![entry]).await.unwrap();
     step(machine).await;
+}
+
+#[test]
+fn a_log_that_waits_for_space_holds_up_no_reader_of_another_volume() {
+    run(async {
+        let (env, pool, machine) = fresh().await;
+        let reader = pool.create_replica(store::descriptor(2)).await.unwrap();
+        let large = Work::of_blocks(256);
+        drop(reader.turns().to_read(large));
+        // Nothing is applied or purged, so the log fills the pool.
+        let entries = (0..PoolGeometry::BYTES_MIN >> 18).map(|it| write(it, 0, blocks(64, it)));
+        let _behind = [(); 8].map(|()| machine.replica.turns().to_write(large));
+        let turn = reader.turns().to_read(large);
+        assert!(turn.was_queued());
+        let mut appending = pin!(append(&machine.replica, entries.collect()));
+        assert!(poll!(&mut appending).is_pending());
+        env.sleep(Duration::from_millis(100)).await;
+        assert!(poll!(pin!(turn.wait())).is_ready());
+    });
 }
 
 async fn apply_all(machine: &Machine) {

@@ -190,3 +190,25 @@ fn numbers() {
         (0..=255).filter(|&number| SegmentUse::from_number(number).is_some()).collect();
     assert_eq!(uses, [1, 2, 3, 4]);
 }
+
+#[test]
+fn joined_writes_bytes() {
+    use ballast_raft_store::entry::{self, WriteData};
+    let payload = crate::store::blocks(3, 1);
+    let crcs = ballast_block::checksum::block_crcs(&payload).flat_map(u32::to_le_bytes);
+    let joined =
+        crate::store::entry(9, crate::store::joined(&[(5, 70, 2), (4, 3, 1)], payload.clone()));
+    let mut header = Vec::new();
+    assert_eq!(entry::encode(&joined, &mut header), Some(WriteData::Memory(payload.clone())));
+    let long = |numbers: &[u64]| Vec::from_iter(numbers.iter().flat_map(|it| it.to_le_bytes()));
+    let short = |numbers: &[u32]| Vec::from_iter(numbers.iter().flat_map(|it| it.to_le_bytes()));
+    let expected = [
+        vec![5, 0, 2, 0],
+        long(&[1, 9]),
+        [long(&[0, 0, 5, 0, 0]), short(&[0, 1, 0])].concat(),
+        short(&[3, 2]),
+        [long(&[5, 70]), short(&[2]), long(&[4, 3]), short(&[1])].concat(),
+        crcs.collect(),
+    ];
+    assert_eq!(header, expected.concat());
+}

@@ -14,6 +14,7 @@ mod full;
 mod golden;
 mod history_space;
 mod in_place;
+mod joined;
 mod lost;
 mod neighbours;
 mod openraft_suite;

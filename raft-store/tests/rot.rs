@@ -18,7 +18,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 type Opened = (MemoryEnv, Pool, RecoveryReport, Machine);
 
-async fn fresh() -> (MemoryEnv, Pool, Machine) {
+pub async fn fresh() -> (MemoryEnv, Pool, Machine) {
     let env = MemoryEnv::default();
     store::format(&env, &path()).await;
     let (pool, _) = store::open(&env, &path()).await.unwrap();
@@ -26,14 +26,14 @@ async fn fresh() -> (MemoryEnv, Pool, Machine) {
     (env, pool.clone(), Machine::new(pool, replica))
 }
 
-async fn open(image: Image) -> Opened {
+pub async fn open(image: Image) -> Opened {
     let env = MemoryEnv::with_image(&path(), image);
     let (pool, report) = store::open(&env, &path()).await.unwrap();
     let machine = Machine::new(pool.clone(), pool.replica(ReplicaId(1)).unwrap());
     (env, pool, report, machine)
 }
 
-async fn apply(machine: &Machine) {
+pub async fn apply(machine: &Machine) {
     let from = machine.replica.applied().map_or(0, |id| id.index + 1);
     for entry in machine.replica.log().try_get_log_entries(from..).await.unwrap() {
         machine.apply_one(entry);

@@ -56,7 +56,7 @@ async fn salvaged(image: Image) -> Vec<Vec<Salvaged>> {
     let (next, mut sequence) = (replica.applied().unwrap().index + 1, replica.applied_sequence());
     for entry in replica.log().try_get_log_entries(next..).await.unwrap() {
         sequence = Sequence(sequence.0 + 1);
-        replica.apply_write(entry.log_id, sequence);
+        replica.apply_writes(entry.log_id, &[Some(sequence)]);
     }
     let mut ranges = Vec::new();
     for start in [0, 256] {

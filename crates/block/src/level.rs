@@ -52,6 +52,8 @@ pub enum Feature {
     AnyPool,
     /// A cluster state that is larger than a peer frame.
     StateInParts,
+    /// Small writes that share one entry.
+    JoinedWrites,
 }
 
 impl Feature {
@@ -74,7 +76,8 @@ impl Feature {
             | Feature::Upkeep
             | Feature::Disks
             | Feature::AnyPool
-            | Feature::StateInParts => Level(6),
+            | Feature::StateInParts
+            | Feature::JoinedWrites => Level(6),
         }
     }
 }

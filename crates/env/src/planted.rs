@@ -120,6 +120,8 @@ pub enum PlantedBug {
     CreditWhileIdle,
     /// A leader does not wait for a follower on a crowded pool.
     FollowerOutrun,
+    /// Writes that share an entry all count as its first request.
+    JoinedAsOneRequest,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

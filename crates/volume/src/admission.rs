@@ -66,12 +66,11 @@ impl VolumeGroup {
         self.check_end(end_block(range)).await?;
         let (env, blocks) = (self.inner.group.env(), range.covering_blocks());
         let checked = env.now();
-        let (merges, stays_hole) = match patch {
+        let (merges, is_zeroes) = match patch {
             Patch::Data(data, _) => (!range.is_block_aligned() || !is_block_aligned(data), false),
-            Patch::Zeroes => (true, self.is_known_hole(blocks).await),
+            Patch::Zeroes => (true, true),
         };
-        let adds = if stays_hole { 0 } else { self.adds(blocks).await };
-        self.reserve_space(origin, blocks, adds).await?;
+        self.reserve_to_write(origin, blocks, is_zeroes).await?;
         let (began, lock) = match merges {
             true => (env.now(), self.inner.locks.exclusive(blocks).await),
             false => (checked, self.inner.locks.shared(blocks).await),
@@ -109,7 +108,7 @@ impl VolumeGroup {
         };
         if is_scarce && freed == 0 && self.inner.group.replica().trim_hides_base(blocks) {
             // It frees nothing, and its tombstones make the map grow.
-            self.reserve_space(origin, BlockRange::new(start, 1), 1).await?;
+            self.reserve_space(self.members(), origin, BlockRange::new(start, 1), 1).await?;
         }
         Ok((self.inner.locks.shared(blocks).await, freed))
     }
@@ -122,10 +121,26 @@ impl VolumeGroup {
         }
     }
 
-    /// Reserves space in the pools of all members, waiting as long as a write may. `adds`: how many
-    /// of the blocks are new live data.
-    pub(crate) async fn reserve_space(
+    /// Reserves space for a write in the pools of all members, waiting as long as a write may.
+    pub(crate) async fn reserve_to_write(
         &self,
+        origin: Origin,
+        blocks: BlockRange,
+        is_zeroes: bool,
+    ) -> Result<(), ExecuteError> {
+        let members = self.members();
+        // The map is read only while space is scarce. Otherwise all blocks are assumed to be new.
+        if !self.inner.services.is_scarce(&members) {
+            return self.reserve_space(members, origin, blocks, blocks.count.into()).await;
+        }
+        let adds = Box::pin(self.adds(blocks, is_zeroes)).await;
+        self.reserve_space(self.members(), origin, blocks, adds).await
+    }
+
+    /// `adds`: how many of the blocks are new live data.
+    async fn reserve_space(
+        &self,
+        members: Vec<NodeShard>,
         origin: Origin,
         blocks: BlockRange,
         adds: u64,
@@ -134,7 +149,6 @@ impl VolumeGroup {
         let (attachment, request) = (origin.attachment, origin.request);
         let term = self.inner.group.leading_term().unwrap_or(0);
         let ask = SpaceRequest { attachment, request, bytes, adds: adds * BLOCK_SIZE_U64, term };
-        let members = self.members();
         let services = &self.inner.services;
         let mut reservation = services.reserve_space(&members, ask);
         if reservation == Reservation::Wait {
@@ -153,13 +167,12 @@ impl VolumeGroup {
     }
 
     /// How many blocks a write adds to the live data: those that overwrite nothing, or what a
-    /// snapshot or a base holds. They are counted only while space is scarce; otherwise all are
-    /// assumed to be new. A trim or cut in flight skews the count by the blocks that it concerns.
-    pub(crate) async fn adds(&self, blocks: BlockRange) -> u64 {
-        let count = u64::from(blocks.count);
-        match self.inner.services.is_scarce(&self.members()) {
-            true => count - self.reclaimable(blocks).await,
-            false => count,
+    /// snapshot or a base holds. Zeroes over a hole add none. A trim or cut in flight skews the
+    /// count by the blocks that it concerns.
+    async fn adds(&self, blocks: BlockRange, is_zeroes: bool) -> u64 {
+        match is_zeroes && self.is_hole(blocks).await {
+            true => 0,
+            false => u64::from(blocks.count) - self.reclaimable(blocks).await,
         }
     }
 
@@ -168,16 +181,10 @@ impl VolumeGroup {
         self.inner.group.replica().reclaimable(blocks).await.unwrap_or(0)
     }
 
-    /// Whether space is scarce, and none of `blocks` has data.
-    async fn is_known_hole(&self, blocks: BlockRange) -> bool {
-        self.inner.services.is_scarce(&self.members())
-            && self
-                .inner
-                .group
-                .replica()
-                .allocation(blocks)
-                .await
-                .is_ok_and(|runs| runs.iter().all(|(is_allocated, _)| !is_allocated))
+    /// Whether none of `blocks` has data.
+    async fn is_hole(&self, blocks: BlockRange) -> bool {
+        let runs = self.inner.group.replica().allocation(blocks).await;
+        runs.is_ok_and(|runs| runs.iter().all(|(is_allocated, _)| !is_allocated))
     }
 
     /// The shards whose space a write depends on: those of the voters that follow the log. A

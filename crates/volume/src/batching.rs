@@ -1,14 +1,15 @@
 //! Batching of small writes on the leader. Step 4 of a write, just before the proposal.
 //!
-//! Writes that are proposed together share one frame to each follower, and one disk write and
-//! answer on every node. So a small write that arrives while a batch is in flight waits for that
+//! Writes that are proposed together share one entry, one frame to each follower, and one disk
+//! write on every node. So a small write that arrives while a batch is in flight waits for that
 //! batch to finish, and then briefly for the next writes of the hosts that were just answered.
 //!
 //! A lone write does not wait, nor does a batch so large that more writes would save nothing. If
-//! the expected writes don't arrive in time, batching is disabled for a while. The batcher never
-//! refuses a write. Nor does it reorder a host's writes, which are ordered only by their replies.
+//! the expected writes don't arrive in time, only writes that arrive together are batched for a
+//! while. The batcher never refuses a write. Nor does it reorder a host's writes, which are ordered
+//! only by their replies.
 //!
-//! Before: `crates/volume/src/write.rs`. After: `crates/volume/src/group.rs`.
+//! Before: `crates/volume/src/write.rs`. After: `crates/volume/src/proposal.rs`.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -20,18 +21,19 @@ use ballast_raft_store::entry::Command;
 use ballast_raft_store::types::{ApplyReply, LogId};
 use tokio::sync::Notify;
 
-use crate::group::{Group, Proposal, ProposeError};
+use crate::group::ProposeError;
 use crate::limits::{
     BATCHING_FREE_WRITES_MAX, BATCHING_FREE_WRITES_MIN, BATCHING_PAUSE_US_MAX, BATCHING_US_MAX,
     BATCHING_WRITES_ENOUGH,
 };
+use crate::proposal::Proposal;
 use crate::volume_group::Inner;
 
 /// Batches the small writes of one volume.
 #[derive(Default)]
 pub(crate) struct WriteBatcher {
     state: RefCell<State>,
-    /// Wakes the timer task, which proposes a batch when no more writes arrive.
+    /// Wakes the timer task.
     changed: Notify,
 }
 
@@ -39,13 +41,15 @@ pub(crate) struct WriteBatcher {
 struct State {
     batches: Batches,
     held: Vec<(u64, Proposal)>,
+    /// Writes that wait for no batch, only for the task that brought them to bring the rest.
+    going: Vec<(u64, Proposal)>,
     next: u64,
 }
 
 /// What happens to an arriving write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arrival {
-    /// It is proposed by itself.
+    /// It waits for no batch.
     Goes,
     /// It waits for its batch to be complete.
     Waits,
@@ -157,7 +161,8 @@ struct Turn<'a> {
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut state = self.batcher.state.borrow_mut();
-        let State { batches, held, .. } = &mut *state;
+        let State { batches, held, going, .. } = &mut *state;
+        going.retain(|(number, _)| *number != self.number);
         match held.iter().position(|(number, _)| *number == self.number) {
             // The write was cancelled before it was proposed.
             Some(at) => {
@@ -176,16 +181,16 @@ impl WriteBatcher {
     /// Proposes `command` as part of a batch, and waits until it is applied here.
     pub(crate) async fn propose(
         &self,
-        group: &Group,
+        member: &Inner,
         command: Command,
         term: Option<u64>,
     ) -> Result<(LogId, ApplyReply), ProposeError> {
+        let group = &member.group;
         group.wake_to_lead().await;
         let (proposal, answer) = Proposal::new(command, term);
         let (turn, arrival) = self.arrive(group.env(), proposal);
-        match arrival {
-            Arrival::Goes | Arrival::Completes => self.begin(group, arrival).await,
-            Arrival::Waits => {}
+        if arrival == Arrival::Completes {
+            self.begin(member).await;
         }
         let outcome = answer.wait().await;
         drop(turn);
@@ -196,41 +201,48 @@ impl WriteBatcher {
         let mut state = self.state.borrow_mut();
         let number = state.next;
         state.next += 1;
-        state.held.push((number, proposal));
         let arrival = state.batches.arrive(env.now());
-        if arrival == Arrival::Waits && state.batches.in_flight == 0 && state.batches.held == 1 {
+        let goes = arrival == Arrival::Goes;
+        if goes { &mut state.going } else { &mut state.held }.push((number, proposal));
+        let is_first = state.batches.in_flight == 0 && state.batches.held == 1;
+        if goes || arrival == Arrival::Waits && is_first {
             self.changed.notify_one();
         }
         (Turn { batcher: self, env, number }, arrival)
     }
 
     /// Proposes all held writes.
-    async fn begin(&self, group: &Group, arrival: Arrival) {
+    async fn begin(&self, member: &Inner) {
         let held = {
             let mut state = self.state.borrow_mut();
-            if arrival != Arrival::Goes {
-                assert_eq!(state.batches.held, state.held.len(), "every held write is counted");
-                state.batches.begin();
-            }
+            assert_eq!(state.batches.held, state.held.len(), "every held write is counted");
+            state.batches.begin();
             std::mem::take(&mut state.held)
         };
-        for (_, proposal) in held {
-            group.send(proposal).await;
-        }
+        send(member, held).await;
     }
 }
 
-/// Proposes a held batch when no more writes arrive for it.
+async fn send(member: &Inner, writes: Vec<(u64, Proposal)>) {
+    let writes = writes.into_iter().map(|(_, proposal)| proposal);
+    Proposal::send_joined(writes, &member.group, member.services.level(), &member.buffers).await;
+}
+
+/// Proposes the writes that wait for no batch, and a held batch when no more writes arrive for it.
 pub(crate) async fn run_timer(member: Weak<Inner>, batcher: Rc<WriteBatcher>) {
     loop {
         batcher.changed.notified().await;
         loop {
             let Some(inner) = member.upgrade() else { return };
+            let going = std::mem::take(&mut batcher.state.borrow_mut().going);
+            if !going.is_empty() {
+                send(&inner, going).await;
+            }
             let (env, now) = (inner.group.env().clone(), inner.group.env().now());
             let due = batcher.state.borrow().batches.due(now);
             match due {
                 Due::Nothing => break,
-                Due::Now => batcher.begin(&inner.group, Arrival::Completes).await,
+                Due::Now => batcher.begin(&inner).await,
                 Due::At(limit) => {
                     drop(inner);
                     tokio::select! {

@@ -6,10 +6,6 @@
 //! - a process does not vote during its first lease period (hazard **stale-lease-read**);
 //! - a suspect does not vote for a log that may lack entries it acknowledged
 //!   (hazard **lost-log-tail**).
-//!
-//! Step 4 of a write. Before: `crates/volume/src/batching.rs`. After, through openraft:
-//! `raft-store/src/log/mod.rs` (the local log) and `crates/node/src/peers/raft_net.rs` (the
-//! followers).
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,11 +24,9 @@ use ballast_raft_store::pool::PoolFailure;
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{ApplyReply, LogId, Member, TypeConfig, Vote, log_id, term_of};
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, RaftError};
-use openraft::impls::ProgressResponder;
+use openraft::errors::{InitializeError, RaftError};
 use openraft::network::NetSnapshot;
-use openraft::raft::{ClientWriteResult, VoteRequest};
-use openraft::type_config::alias::OneshotReceiverOf;
+use openraft::raft::VoteRequest;
 use openraft::{Config, Raft, RaftNetworkFactory, SnapshotPolicy};
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
@@ -40,6 +34,7 @@ use tokio::sync::{oneshot, watch};
 use crate::acks::{Acks, NotesAcks};
 use crate::elections::{ElectionHold, guard_elections};
 use crate::machine::{DecodeStateError, Machine, StateMachine};
+use crate::proposal::Proposal;
 use crate::quiesce::Sleep;
 use crate::raft_snapshot::{Checkpoint, GroupSnapshot};
 use crate::read_gate::{self, ReadGate, Reads};
@@ -141,45 +136,6 @@ pub enum ProposeError {
     /// The group has stopped on this node.
     #[error("the group has stopped on this node")]
     Stopped,
-}
-
-type Written = ClientWriteResult<TypeConfig>;
-
-/// A command that is ready to be proposed.
-pub(crate) struct Proposal {
-    command: Command,
-    /// If set, the entry is appended in this term or not at all.
-    term: Option<u64>,
-    responder: ProgressResponder<TypeConfig, Written>,
-}
-
-/// The pending result of a proposal.
-pub(crate) struct Answer(OneshotReceiverOf<TypeConfig, Written>);
-
-impl Proposal {
-    pub(crate) fn new(command: Command, term: Option<u64>) -> (Self, Answer) {
-        let (responder, answer) = ProgressResponder::complete_only();
-        (Self { command, term, responder }, Answer(answer))
-    }
-}
-
-impl Answer {
-    /// Waits until the proposal is applied here.
-    pub(crate) async fn wait(self) -> Result<(LogId, ApplyReply), ProposeError> {
-        match self.0.await {
-            Ok(Ok(done)) => Ok((done.log_id, done.data)),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                let hint = match forward.reason {
-                    ForwardReason::LeaseExpired => None,
-                    _ => forward.leader_node,
-                };
-                Err(ProposeError::NotLeader { hint })
-            }
-            // The proposal was discarded, refused for its term, or dropped by a Raft core that
-            // stepped down or stopped. It may still commit under the next leader.
-            Ok(Err(_)) | Err(_) => Err(ProposeError::NotLeader { hint: None }),
-        }
-    }
 }
 
 /// One member of a Raft group. Clones share it.
@@ -492,19 +448,8 @@ impl Group {
     ) -> Result<(LogId, ApplyReply), ProposeError> {
         self.wake_to_lead().await;
         let (proposal, answer) = Proposal::new(command, term);
-        self.send(proposal).await;
+        proposal.send(self).await;
         answer.wait().await
-    }
-
-    /// Submits a proposal to Raft. The result arrives through its `Answer`.
-    pub(crate) async fn send(&self, proposal: Proposal) {
-        let Proposal { command, term, responder } = proposal;
-        let mut request = self.inner.raft.write(command).responder(responder);
-        if let Some(term) = term {
-            request = request.with_leader(log_id(term, 0).leader_id);
-        }
-        // A group that has stopped drops the responder.
-        let _ = request.await;
     }
 
     /// Hands leadership to another member. Shuts the read gate for the rest of the term first.

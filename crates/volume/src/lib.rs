@@ -19,6 +19,7 @@ pub mod locks;
 pub mod machine;
 pub mod offline;
 mod outrun;
+mod proposal;
 pub mod quiesce;
 pub mod raft_snapshot;
 pub mod read;

@@ -15,7 +15,7 @@ use ballast_block::Sequence;
 use ballast_raft_store::entry::{Body, Command};
 use ballast_raft_store::replica::{InstallState, Replica, SnapshotChange};
 use ballast_raft_store::types::{
-    ApplyReply, Entry, EntryPayload, LogId, StoredMembership, TypeConfig,
+    ApplyReply, Entry, EntryPayload, LogId, Rejection, StoredMembership, TypeConfig,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -39,6 +39,8 @@ pub enum Decision {
         /// The write's number.
         sequence: Sequence,
     },
+    /// Map the payload of those joined writes that have a number.
+    Joined(Vec<Result<Sequence, Rejection>>),
     /// Unmap.
     Trim {
         /// The trim's number.
@@ -136,8 +138,13 @@ impl StateMachine {
         };
         match (decision, &command.body) {
             (Decision::Write { sequence }, Body::Write { .. }) => {
-                self.replica.apply_write(id, sequence);
+                self.replica.apply_writes(id, &[Some(sequence)]);
                 Ok(ApplyReply::Applied(sequence))
+            }
+            (Decision::Joined(results), Body::Write { .. }) => {
+                let sequences: Vec<_> = results.iter().map(|result| result.ok()).collect();
+                self.replica.apply_writes(id, &sequences);
+                Ok(ApplyReply::Joined(results))
             }
             (Decision::Trim { sequence }, &Body::Trim { start, count }) => {
                 self.replica.apply_trim(id, sequence, start, count);
@@ -148,7 +155,7 @@ impl StateMachine {
                 Ok(reply)
             }
             (Decision::Nothing(reply), Body::Write { .. }) => {
-                self.replica.apply_rejected(id);
+                self.replica.apply_writes(id, &[None]);
                 Ok(reply)
             }
             (Decision::Nothing(reply), _) => {

@@ -3,20 +3,53 @@
 //!
 //! A majority commits without that follower, which would fall ever further behind and at last need
 //! a resync. So while a follower says that it waits for turns, only so many writes may be ahead of
-//! it. If it is further behind already, the volume goes on at half its pace.
+//! it: what it takes in half a second. If it is further behind already, one write passes for every
+//! two entries that it takes.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_env::clock::timeout;
+use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use tokio::sync::Mutex;
 
+use crate::acks::LEVEL_WITHIN;
 use crate::group::Group;
 use crate::limits::{BATCHING_BYTES_MAX, OUTRUN_BYTES_MAX, OUTRUN_ENTRIES_MAX};
 
 /// How often a held write looks whether the follower has fallen silent.
 const RECHECK: Duration = Duration::from_millis(100);
+
+/// A follower's pace is measured over this time, and it may lack twice as much: half of what a
+/// replica that is in sync may lack.
+const PACE_TIME: Duration = LEVEL_WITHIN.checked_div(4).expect("not 0");
+
+/// How fast a crowded follower takes entries.
+#[derive(Clone, Copy)]
+struct Pace {
+    since: Instant,
+    /// Its last entry then.
+    matched: u64,
+    /// The entries that it took in the period before.
+    before: u64,
+}
+
+impl Pace {
+    fn at(self, now: Instant, matched: u64) -> Self {
+        let elapsed = now.since(self.since);
+        if elapsed < PACE_TIME {
+            return self;
+        }
+        let taken = matched.saturating_sub(self.matched) as f64;
+        Self { since: now, matched, before: (taken * PACE_TIME.div_duration_f64(elapsed)) as u64 }
+    }
+
+    /// How many entries may be ahead of it. With fewer than two it would lose turns.
+    fn allows(self, matched: u64) -> u64 {
+        let taken = self.before.max(matched.saturating_sub(self.matched));
+        (2 * taken).clamp(2, OUTRUN_ENTRIES_MAX)
+    }
+}
 
 /// The writes of one volume that are ahead of its followers.
 #[derive(Default)]
@@ -25,6 +58,8 @@ pub(crate) struct Lead {
     passed: Cell<u64>,
     /// The follower's progress up to this index has let writes pass.
     spent: Cell<Option<u64>>,
+    /// `None` while no follower is crowded.
+    pace: Cell<Option<Pace>>,
     /// Held writes pass in the order of their arrival.
     order: Mutex<()>,
 }
@@ -57,25 +92,36 @@ impl Lead {
     }
 
     fn pass_first(&self, group: &Group, bytes: usize) -> Option<Passed<'_>> {
-        let env = group.env();
-        let crowded = group.acks().last_of_crowded(env.now());
+        let (env, now) = (group.env(), group.env().now());
+        let crowded = group.acks().last_of_crowded(now);
         match crowded.filter(|_| !env.is_planted(PlantedBug::FollowerOutrun)) {
-            None => self.spent.set(None),
+            None => {
+                self.spent.set(None);
+                self.pace.set(None);
+            }
             Some(matched) => {
+                let unknown = Pace { since: now, matched, before: OUTRUN_ENTRIES_MAX };
+                self.pace.set(Some(self.pace.get().unwrap_or(unknown).at(now, matched)));
                 let applied = group.replica().applied().map_or(0, |id| id.index);
-                self.spend(matched, applied.saturating_sub(matched), bytes)?;
+                let entries = applied.saturating_sub(matched).min(OUTRUN_ENTRIES_MAX);
+                let payload = group.replica().payload_bytes(matched + 1..matched + 1 + entries);
+                self.spend(matched, (entries, payload), bytes as u64)?;
             }
         }
         self.passed.set(self.passed.get() + 1);
         Some(Passed(self))
     }
 
-    /// `None` if the write must wait for a follower that has `matched`, and `lacks` more entries.
-    fn spend(&self, matched: u64, lacks: u64, bytes: usize) -> Option<()> {
-        let most = ((OUTRUN_BYTES_MAX / bytes) as u64).min(OUTRUN_ENTRIES_MAX);
+    /// `None` if the write must wait for a follower that has `matched`, and lacks more entries with
+    /// so much payload.
+    fn spend(&self, matched: u64, (entries, payload): (u64, u64), bytes: u64) -> Option<()> {
+        let passed = self.passed.get();
+        let most = self.pace.get().map_or(OUTRUN_ENTRIES_MAX, |pace| pace.allows(matched));
+        let is_near =
+            entries + passed < most && payload + (passed + 1) * bytes <= OUTRUN_BYTES_MAX as u64;
         // A follower takes small writes many at a time, so lone ones can't outrun it.
-        let is_lone = self.passed.get() == 0 && bytes <= BATCHING_BYTES_MAX;
-        if is_lone || lacks + self.passed.get() < most {
+        let is_lone = passed == 0 && bytes <= BATCHING_BYTES_MAX as u64;
+        if is_lone || is_near {
             self.spent.set(Some(matched));
             return Some(());
         }
@@ -90,12 +136,12 @@ impl Lead {
 mod tests {
     use super::*;
 
-    const MIB: usize = 1 << 20;
+    const MIB: u64 = 1 << 20;
 
     /// How many writes pass before one must wait.
-    fn passing(lead: &Lead, matched: u64, lacks: u64, bytes: usize) -> u64 {
+    fn passing(lead: &Lead, matched: u64, lacks: u64, bytes: u64) -> u64 {
         lead.passed.set(0);
-        while lead.spend(matched, lacks, bytes).is_some() {
+        while lead.spend(matched, (lacks, lacks * bytes), bytes).is_some() {
             lead.passed.set(lead.passed.get() + 1);
         }
         lead.passed.get()

@@ -73,7 +73,7 @@ impl Group {
         self.inner.used.set(self.inner.env.now());
         if self.wake() && self.leading_term().is_some() {
             // If this fails, the proposal reports the error.
-            let _ = self.gate().pass().await;
+            let _ = Box::pin(self.gate().pass()).await;
         }
     }
 

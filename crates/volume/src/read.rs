@@ -118,7 +118,7 @@ impl VolumeGroup {
         if is_inside() {
             return Ok(());
         }
-        self.inner.group.confirm_leadership().await?;
+        Box::pin(self.inner.group.confirm_leadership()).await?;
         if is_inside() { Ok(()) } else { Err(IoError::RangeOutside.into()) }
     }
 
@@ -128,7 +128,7 @@ impl VolumeGroup {
         let group = &self.inner.group;
         let term = group.wake_and_pass_gate().await?;
         if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {
-            group.gate().confirm(term).await?;
+            Box::pin(group.gate().confirm(term)).await?;
         }
         self.check_lease(origin).map(|()| term)
     }
@@ -203,10 +203,12 @@ impl VolumeGroup {
                 Ok(parts) => return Ok(parts),
                 Err(ReadError::Damaged { replica, blocks }) => {
                     for damaged in blocks {
-                        self.repair(replica, damaged).await?;
+                        Box::pin(self.repair(replica, damaged)).await?;
                     }
                 }
-                Err(error) => return Err(self.unreadable_in(snapshot, range, error).await),
+                Err(error) => {
+                    return Err(Box::pin(self.unreadable_in(snapshot, range, error)).await);
+                }
             }
         }
         Err(IoError::Damaged.into())

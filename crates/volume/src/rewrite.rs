@@ -342,8 +342,7 @@ impl<'a> Pass<'a> {
         let origin = Origin { request: range.start, ..Origin::default() };
         loop {
             self.check()?;
-            let adds = self.member.adds(range).await;
-            let is_reserved = self.member.reserve_space(origin, range, adds).await.is_ok();
+            let is_reserved = self.member.reserve_to_write(origin, range, false).await.is_ok();
             self.note(|it| it.waits_for_space = !is_reserved);
             if is_reserved {
                 return Ok(());
@@ -359,7 +358,7 @@ impl<'a> Pass<'a> {
         // A flatten stays out of the hosts' batches, which would wait for it.
         let (_, reply) = match self.rewrite.target() {
             Some(_) if bytes <= BATCHING_BYTES_MAX => {
-                self.member.inner.batcher.propose(group, command, term).await?
+                self.member.inner.batcher.propose(&self.member.inner, command, term).await?
             }
             _ => group.propose(command, term).await?,
         };

@@ -11,7 +11,7 @@ use std::ops::Range;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{AttachmentId, Epoch, Generation, NodeId, Sequence};
 use ballast_env::planted::PlantedBug;
-use ballast_raft_store::entry::{Body, Command, Origin};
+use ballast_raft_store::entry::{Body, Command, JoinedWrite, Origin, Targets};
 use ballast_raft_store::pool::ReplicaDescriptor;
 use ballast_raft_store::replica::SnapshotChange;
 use ballast_raft_store::types::{ApplyReply, Rejection};
@@ -34,7 +34,8 @@ use crate::writers::{WriterV1, Writers};
 const STATE_VERSION: u32 = 5;
 
 /// The planted bugs that change what apply decides.
-pub(crate) const PLANTED: [PlantedBug; 5] = [
+pub(crate) const PLANTED: [PlantedBug; 6] = [
+    PlantedBug::JoinedAsOneRequest,
     PlantedBug::StaleCut,
     PlantedBug::ServedHalfWay,
     PlantedBug::ReplacedRewriteGoesOn,
@@ -410,7 +411,19 @@ impl Machine for VolumeState {
                     None => Decision::Nothing(reply),
                 };
             }
-            Body::Write { range, .. } => range.start..range.end(),
+            Body::Write { targets: Targets::One(range), .. } => range.start..range.end(),
+            Body::Write { targets: Targets::Joined(writes), .. } => {
+                let decide = |&JoinedWrite { request, range }| {
+                    let is_planted = self.planted == Some(PlantedBug::JoinedAsOneRequest);
+                    let request = if is_planted { command.origin.request } else { request };
+                    self.admit_write(
+                        &Origin { request, ..command.origin },
+                        range.start..range.end(),
+                    )?;
+                    Ok(self.next_sequence())
+                };
+                return Decision::Joined(writes.iter().map(decide).collect());
+            }
             Body::Trim { start, count } => *start..start + count,
         };
         if let Err(rejection) = self.admit_write(&command.origin, blocks) {

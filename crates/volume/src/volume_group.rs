@@ -13,7 +13,7 @@ use std::rc::Rc;
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
 use ballast_block::{
-    AttachmentId, ByteRange, GroupId, IoError, NodeId, NodeShard, Payload, ReplicaId,
+    AttachmentId, ByteRange, GroupId, IoError, Level, NodeId, NodeShard, Payload, ReplicaId,
 };
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
@@ -59,6 +59,9 @@ pub trait NodeServices: 'static {
     /// Keeps a reservation of `bytes` until the result is dropped. Otherwise it ends with each
     /// member's next space report, which does not know of a write that still waits here.
     fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64) -> Box<dyn Any>;
+
+    /// The cluster's feature level.
+    fn level(&self) -> Level;
 
     /// Whether the cluster has abandoned that replica. It stays a voter until it has a successor.
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool;
@@ -257,15 +260,16 @@ impl VolumeGroup {
         origin: Origin,
         operation: Operation,
     ) -> Result<OperationReply, ExecuteError> {
+        // Rare paths are boxed, here and below: every command allocates and copies this future.
         match operation {
             Operation::Read(range) => self.read(&origin, range).await,
-            Operation::Status(range) => self.status(&origin, range).await,
+            Operation::Status(range) => Box::pin(self.status(&origin, range)).await,
             Operation::Write { offset, data, crcs } => {
                 let range = ByteRange::new(offset, data.len() as u64);
                 self.write(origin, range, Patch::Data(data, crcs)).await
             }
             Operation::Zero(range) => self.write(origin, range, Patch::Zeroes).await,
-            Operation::Trim { start, count } => self.trim(origin, start, count).await,
+            Operation::Trim { start, count } => Box::pin(self.trim(origin, start, count)).await,
         }
     }
 

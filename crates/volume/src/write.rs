@@ -14,8 +14,8 @@ use ballast_raft_store::types::{ApplyReply, Rejection};
 use bytes::Bytes;
 
 use crate::admission::Patch;
-use crate::group::Proposal;
 use crate::limits::BATCHING_BYTES_MAX;
+use crate::proposal::Proposal;
 use crate::stages;
 use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 
@@ -51,7 +51,7 @@ impl VolumeGroup {
         let (content, term) = match patch {
             Patch::Data(data, crcs) if !admitted.merges => (Some((data, crcs)), None),
             patch => {
-                let (merged, term) = self.read_modify_write(range, patch).await?;
+                let (merged, term) = Box::pin(self.read_modify_write(range, patch)).await?;
                 let crcs = merged.as_ref().map(|data| block_crcs(data).collect());
                 (merged.zip(crcs), Some(term))
             }
@@ -130,7 +130,7 @@ impl VolumeGroup {
         term: Option<u64>,
     ) -> Result<OperationReply, ExecuteError> {
         let (group, lead) = (&self.inner.group, &self.inner.lead);
-        let (bytes, work) = (blocks.count as usize * BLOCK_SIZE, Work::of_blocks(blocks.count));
+        let (bytes, work) = (blocks.count as usize * BLOCK_SIZE, Work::of_command(&command));
         let _passed = match lead.try_pass(group, bytes) {
             Some(passed) => passed,
             None => {
@@ -147,7 +147,7 @@ impl VolumeGroup {
         // A batch waits for followers, so its writes can't hold turns. They count once appended.
         let turns = group.replica().turns();
         let (_, reply) = if bytes <= BATCHING_BYTES_MAX && !turns.is_crowded_for(work) {
-            self.inner.batcher.propose(group, command, term).await?
+            self.inner.batcher.propose(&self.inner, command, term).await?
         } else {
             group.wake_to_lead().await;
             let turn = turns.to_write(work);
@@ -161,7 +161,7 @@ impl VolumeGroup {
                 }
             }
             let (proposal, answer) = Proposal::new(command, term);
-            group.send(proposal).await;
+            proposal.send(group).await;
             answer.wait().await?
         };
         stages::note(&self.inner.stages.commit, admitted, group.env().now());
@@ -198,6 +198,6 @@ fn outcome(reply: ApplyReply) -> Result<OperationReply, ExecuteError> {
             Err(IoError::Fenced.into())
         }
         ApplyReply::Rejected(Rejection::OutsideVolume) => Err(IoError::RangeOutside.into()),
-        ApplyReply::Control(_) => unreachable!("a write is not answered as a control command"),
+        ApplyReply::Control(_) | ApplyReply::Joined(_) => unreachable!("a write got {reply}"),
     }
 }

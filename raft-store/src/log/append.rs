@@ -80,7 +80,7 @@ impl ReplicaInner {
                     return Ok(at);
                 }
                 Err(AppendError::PoolFailed(failed)) => return Err(failed.into()),
-                Err(AppendError::OutOfSpace { .. }) => self.shared.wait_for_space().await,
+                Err(AppendError::OutOfSpace { .. }) => self.wait_to_append().await,
             }
             self.alive()?;
         }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_extent_map::Place;
 
-use crate::entry::{Body, Command};
+use crate::entry::{Body, Command, Targets};
 use crate::types::{Entry, EntryPayload, LogId, Vote};
 
 /// A retained entry.
@@ -44,11 +44,11 @@ impl Slot {
         )
     }
 
-    /// First block and checksums of a write.
-    pub fn write(&self) -> Option<(u64, Rc<[u32]>)> {
+    /// The blocks and checksums of a write.
+    pub fn write(&self) -> Option<(Targets, Rc<[u32]>)> {
         match &self.entry.payload {
-            EntryPayload::Normal(Command { body: Body::Write { range, crcs, .. }, .. }) => {
-                Some((range.start, crcs.clone()))
+            EntryPayload::Normal(Command { body: Body::Write { targets, crcs, .. }, .. }) => {
+                Some((targets.clone(), crcs.clone()))
             }
             _ => None,
         }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::entry::{self, Body, Command, WriteData};
-use crate::format::batch::BatchRecord;
+use crate::format::batch::{Batch, BatchRecord};
 use crate::limits::CLEANER_PENDING_BYTES_MAX;
 use crate::pool::shared::{Shared, count};
 use crate::pool::walk::Walk;
@@ -65,9 +65,14 @@ impl Shared {
     ) -> Result<Cleaned, CheckpointError> {
         let (mut walk, mut read) = (Walk::new(self, victim.segment), Vec::new());
         while let Some((batch, header)) = walk.next_batch().await {
-            for record in &batch.records {
-                let place = header.plus(1 + u64::from(record.payload_first));
-                self.read_live(&mut walk, record, place, unreadable, &mut read).await?;
+            for write in self.live_writes(&batch, header) {
+                let mut nth = 0;
+                while nth < write.crcs.len() as u32 {
+                    let (count, run) =
+                        write.replica.read_to_move(&mut walk, &write, nth, unreadable).await?;
+                    read.extend(run);
+                    nth += count;
+                }
             }
             let blocks: usize = read.iter().map(|run: &ReadRun| run.crcs.len()).sum();
             if blocks >= TRANSFER_BLOCKS_MAX && !self.append_all(&mut read).await? {
@@ -88,9 +93,8 @@ impl Shared {
     pub(crate) async fn can_be_emptied(&self, victim: Victim, unreadable: Unreadable) -> bool {
         let (mut walk, mut found) = (Walk::new(self, victim.segment), 0);
         while let Some((batch, header)) = walk.next_batch().await {
-            for record in &batch.records {
-                let place = header.plus(1 + u64::from(record.payload_first));
-                match self.readable(&mut walk, record, place, unreadable).await {
+            for write in self.live_writes(&batch, header) {
+                match self.readable(&mut walk, write, unreadable).await {
                     Some(live) => found += live,
                     None => return false,
                 }
@@ -102,21 +106,46 @@ impl Shared {
         found >= self.streams.segments().live_runs(victim.segment).iter().map(|run| run.1).sum()
     }
 
-    /// Counts the live blocks of a record's payload; `None` if one of them can't be read.
+    /// The writes of a batch that still have a live block.
+    fn live_writes(&self, batch: &Batch, header: Place) -> Vec<StoredWrite> {
+        let segments = self.streams.segments();
+        let is_live = |place: Place, blocks: usize| {
+            (0..blocks as u64).any(|nth| segments.is_live(place.plus(nth)))
+        };
+        let mut live = Vec::new();
+        for record in &batch.records {
+            let first = header.plus(1 + u64::from(record.payload_first));
+            if !is_live(first, record.payload_blocks as usize) {
+                continue;
+            }
+            let replica = self.replicas.borrow().get(&record.replica).cloned();
+            let (Some(replica), Some((writes, crcs))) = (replica, writes_of(record)) else {
+                continue;
+            };
+            let mut at = 0;
+            for (start, blocks) in writes {
+                let place = first.plus(at as u64);
+                if is_live(place, blocks) {
+                    let crcs = crcs[at..][..blocks].to_vec();
+                    live.push(StoredWrite { replica: replica.clone(), start, place, crcs });
+                }
+                at += blocks;
+            }
+        }
+        live
+    }
+
+    /// Counts the live blocks of a write; `None` if one of them can't be read.
     async fn readable(
         &self,
         walk: &mut Walk<'_>,
-        record: &BatchRecord,
-        place: Place,
+        write: StoredWrite,
         unreadable: Unreadable,
     ) -> Option<u32> {
+        let StoredWrite { replica, start, place, crcs } = write;
         let segments = self.streams.segments();
         let is_live = |nth: usize| segments.is_live(place.plus(nth as u64));
-        let live = (0..record.payload_blocks as usize).filter(|&nth| is_live(nth)).count() as u32;
-        let replica = self.replicas.borrow().get(&record.replica).cloned();
-        let (Some(replica), Some((start, crcs))) = (replica, owner_of(record)) else {
-            return Some(0);
-        };
+        let live = (0..crcs.len()).filter(|&nth| is_live(nth)).count() as u32;
         if live == 0 {
             return Some(0);
         }
@@ -151,34 +180,6 @@ impl Shared {
         }
     }
 
-    /// Reads the live blocks of one record's payload.
-    async fn read_live(
-        &self,
-        walk: &mut Walk<'_>,
-        record: &BatchRecord,
-        place: Place,
-        unreadable: Unreadable,
-        read: &mut Vec<ReadRun>,
-    ) -> Result<(), CheckpointError> {
-        let segments = self.streams.segments();
-        let blocks = record.payload_blocks;
-        if (0..blocks).all(|nth| !segments.is_live(place.plus(nth.into()))) {
-            return Ok(());
-        }
-        let Some(replica) = self.replicas.borrow().get(&record.replica).cloned() else {
-            return Ok(());
-        };
-        let Some((start, crcs)) = owner_of(record) else { return Ok(()) };
-        let mut nth = 0;
-        while nth < blocks {
-            let (count, run) =
-                replica.read_to_move(walk, start, &crcs, place, nth, unreadable).await?;
-            read.extend(run);
-            nth += count;
-        }
-        Ok(())
-    }
-
     /// Appends the runs to the cold stream together: separately, each would cost a header block.
     /// Returns `false` if there is no space.
     async fn append_all(&self, read: &mut Vec<ReadRun>) -> Result<bool, CheckpointError> {
@@ -202,29 +203,42 @@ pub(crate) fn map_failed(replica: ReplicaId, error: &MapError) -> CheckpointErro
     CheckpointError::Map { replica, problem: error.to_string() }
 }
 
-/// The first volume block of a record's payload, and the checksums of its blocks.
-fn owner_of(record: &BatchRecord) -> Option<(u64, Vec<u32>)> {
-    match record.kind {
+/// Blocks of a volume that lie back to back in a batch.
+struct StoredWrite {
+    replica: Rc<ReplicaInner>,
+    /// The first block of the volume.
+    start: u64,
+    place: Place,
+    crcs: Vec<u32>,
+}
+
+/// The first block in the volume and the number of blocks, for each write of a record.
+type Writes = Vec<(u64, usize)>;
+
+/// What a record's payload is made of, and the checksums of all its blocks.
+fn writes_of(record: &BatchRecord) -> Option<(Writes, Vec<u32>)> {
+    let (writes, crcs): (Writes, _) = match record.kind {
         RecordKind::Entry => {
             let entry = entry::decode(&record.body, Some(WriteData::Stored)).ok()?;
-            match entry.payload {
-                EntryPayload::Normal(Command { body: Body::Write { range, crcs, .. }, .. }) => {
-                    Some((range.start, crcs.to_vec()))
-                }
-                _ => None,
-            }
+            let EntryPayload::Normal(Command { body: Body::Write { targets, crcs, .. }, .. }) =
+                entry.payload
+            else {
+                return None;
+            };
+            (targets.ranges().map(|it| (it.start, it.count as usize)).collect(), crcs.to_vec())
         }
         RecordKind::Moved => {
             let moved = MovedV1::decode(&record.body[..]).ok()?;
-            Some((moved.block, moved.crcs))
+            (vec![(moved.block, moved.crcs.len())], moved.crcs)
         }
         RecordKind::MovedEntry => {
             let moved = MovedEntryV1::decode(&record.body[..]).ok()?;
-            Some((moved.block, moved.crcs))
+            (moved.writes(), moved.crcs)
         }
-        _ => None,
-    }
-    .filter(|(_, crcs)| crcs.len() == record.payload_blocks as usize)
+        _ => return None,
+    };
+    let blocks: usize = writes.iter().map(|(_, blocks)| blocks).sum();
+    (blocks == crcs.len() && blocks == record.payload_blocks as usize).then_some((writes, crcs))
 }
 
 /// The version that a payload belongs to, and the map in which it was found.
@@ -268,17 +282,16 @@ impl ReplicaInner {
         self.damage.note_found(bad.iter().map(name));
     }
 
-    /// Reads a run of blocks of one version, from the `nth` block of a record's payload. Returns
+    /// Reads a run of blocks of one version, from the `nth` block of a write's payload. Returns
     /// how many blocks to advance, and the run if it can be moved.
     async fn read_to_move(
         self: &Rc<Self>,
         walk: &mut Walk<'_>,
-        start: u64,
-        crcs: &[u32],
-        place: Place,
+        write: &StoredWrite,
         nth: u32,
         unreadable: Unreadable,
     ) -> Result<(u32, Option<ReadRun>), CheckpointError> {
+        let StoredWrite { start, ref crcs, place, .. } = *write;
         let found = self.run_to_move(start, crcs.len() as u32, place, nth).await?;
         let Some((owner, blocks)) = found else { return Ok((1, None)) };
         let crcs = &crcs[nth as usize..(nth + blocks) as usize];

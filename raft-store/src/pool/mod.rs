@@ -432,6 +432,7 @@ impl Pool {
             segments_free: counts.free.into(),
             log_bytes_written: written.bytes,
             log_writes: written.writes,
+            map_bytes_written: shared.streams.stats(StreamId::Meta).bytes,
             cleaner_bytes_moved: counters.cleaner_bytes_moved.get(),
             cleaner_segments: counters.cleaner_segments.get(),
             checkpoints: counters.checkpoints.get(),

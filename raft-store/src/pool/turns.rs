@@ -39,14 +39,18 @@ impl Work {
         Self { requests: 1, blocks: blocks.into() }
     }
 
-    /// The write of an entry; nothing if it is none.
+    /// The writes of an entry.
     pub fn of_entry(entry: &Entry) -> Self {
         match &entry.payload {
-            EntryPayload::Normal(Command { body: Body::Write { range, .. }, .. }) => {
-                Self::of_blocks(range.count)
-            }
+            EntryPayload::Normal(command) => Self::of_command(command),
             _ => Self::default(),
         }
+    }
+
+    /// The writes of a command.
+    pub fn of_command(command: &Command) -> Self {
+        let Body::Write { targets, crcs, .. } = &command.body else { return Self::default() };
+        Self { requests: targets.ranges().count() as u64, blocks: crcs.len() as u64 }
     }
 
     /// Both together.
@@ -84,6 +88,15 @@ pub(crate) struct Flush {
     began: Instant,
 }
 
+/// While this exists the replica's log waits for space, and its turns take none of the depth.
+pub(crate) struct Stall<'a>(&'a Turns);
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        self.0.queue.borrow_mut().change(self.0.replica, |flow| flow.stalls -= 1);
+    }
+}
+
 impl Turns {
     pub(crate) fn new(queue: &Rc<RefCell<Queue>>, replica: ReplicaId) -> Self {
         Self { queue: queue.clone(), replica, waited: Rc::default() }
@@ -113,6 +126,15 @@ impl Turns {
     fn enter(&self, work: Work, writes: bool) -> Turn {
         let (number, was_queued) = self.queue.borrow_mut().enter(self.replica, work, writes);
         Turn { turns: self.clone(), number, was_queued }
+    }
+
+    /// Call it before an append waits for space: the entries behind it may hold turns.
+    pub(crate) fn stall(&self) -> Stall<'_> {
+        let mut queue = self.queue.borrow_mut();
+        queue.change(self.replica, |flow| flow.stalls += 1);
+        let now = queue.env.now();
+        queue.serve(now);
+        Stall(self)
     }
 
     /// Counts appended entries as in flight, whether they have taken a turn or not.
@@ -201,13 +223,19 @@ struct Flow {
     unappended: u64,
     /// Virtual time: it grows by what the replica is served after a wait.
     time: u64,
+    /// Appends that wait for space.
+    stalls: u32,
 }
 
 impl Flow {
-    /// What it takes of the depth: nothing while it is light.
+    fn is_idle(&self) -> bool {
+        self.in_flight == 0 && self.waiting.is_empty() && self.stalls == 0
+    }
+
+    /// What it takes of the depth: nothing while it is light or stalled.
     fn share(&self) -> u64 {
         let is_light = self.in_flight <= TURNS_LIGHT_BYTES && self.waiting.is_empty();
-        if is_light { 0 } else { self.in_flight }
+        if is_light || self.stalls > 0 { 0 } else { self.in_flight }
     }
 
     fn begin(&mut self, request: Request) {
@@ -364,7 +392,7 @@ impl Queue {
         if now.since(since) >= Duration::from_millis(TURNS_WINDOW_MS) {
             self.depth = self.depth_for(completed, now.since(since));
             self.window = (now, 0);
-            self.flows.retain(|_, flow| flow.in_flight > 0 || !flow.waiting.is_empty());
+            self.flows.retain(|_, flow| !flow.is_idle());
         }
         self.serve(now);
     }

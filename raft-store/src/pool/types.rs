@@ -205,6 +205,8 @@ pub struct PoolStats {
     pub log_bytes_written: u64,
     /// Disk writes that carried them.
     pub log_writes: u64,
+    /// Bytes written for the maps' pages.
+    pub map_bytes_written: u64,
     /// Bytes that the cleaner moved.
     pub cleaner_bytes_moved: u64,
     /// Segments that the cleaner emptied.

@@ -7,7 +7,7 @@ use std::pin::pin;
 
 use ballast_block::Sequence;
 
-use crate::entry::Body;
+use crate::entry::{Body, Command};
 use crate::log::index::Slot;
 use crate::pool::PoolFailure;
 use crate::pool::shared::Counted;
@@ -15,29 +15,41 @@ use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership};
 
 impl ReplicaInner {
-    pub fn apply_write(&self, id: LogId, sequence: Sequence) {
+    pub fn apply_writes(&self, id: LogId, sequences: &[Option<Sequence>]) {
         let log = self.log();
         let slot = log.get(id.index).filter(|slot| slot.entry.log_id == id);
         let Some(Slot { entry, place, damaged, .. }) = slot else {
             panic!("{}: apply of {id}, which the log does not hold", self.descriptor.replica)
         };
-        let EntryPayload::Normal(command) = &entry.payload else {
+        let EntryPayload::Normal(Command { body: Body::Write { targets, crcs, .. }, .. }) =
+            &entry.payload
+        else {
             panic!("{}: apply of {id} as a write, which it is not", self.descriptor.replica)
         };
-        let Body::Write { range, crcs, .. } = &command.body else {
-            panic!("{}: apply of {id} as a write, which it is not", self.descriptor.replica)
-        };
-        let is_live = self.shared.streams.segments().is_live(*place);
-        assert!(is_live || *damaged || self.shared.salvages, "the payload of {id} was freed");
-        self.map().write(sequence, *range, *place, crcs);
-        if *damaged {
-            self.note_torn(sequence, range.start, crcs);
+        assert_eq!(targets.ranges().count(), sequences.len(), "each write of {id} is decided");
+        let (segments, map) = (self.shared.streams.segments(), self.map());
+        let (mut first, mut written) = (0, 0);
+        for (range, sequence) in targets.ranges().zip(sequences) {
+            let (place, crcs) = (place.plus(first as u64), &crcs[first..][..range.count as usize]);
+            first += crcs.len();
+            let Some(sequence) = *sequence else {
+                segments.mark_dead(place, range.count);
+                continue;
+            };
+            let is_live = segments.is_live(place);
+            assert!(is_live || *damaged || self.shared.salvages, "the payload of {id} was freed");
+            map.write(sequence, range, place, crcs);
+            if *damaged {
+                self.note_torn(sequence, range.start, crcs);
+            }
+            written += u64::from(range.count);
         }
-        let blocks = u64::from(range.count);
         drop(log);
-        self.note_changed(blocks);
-        self.applied.note_written(blocks);
-        self.advance(id, Some(sequence));
+        if written > 0 {
+            self.note_changed(written);
+            self.applied.note_written(written);
+        }
+        self.advance(id, sequences.iter().flatten().last().copied());
     }
 
     pub fn apply_trim(&self, id: LogId, sequence: Sequence, start: u64, count: u64) {
@@ -59,17 +71,6 @@ impl ReplicaInner {
         if waits {
             self.shared.work.notify_one();
         }
-    }
-
-    pub fn apply_rejected(&self, id: LogId) {
-        let log = self.log();
-        if let Some(slot) = log.get(id.index).filter(|slot| slot.entry.log_id == id)
-            && slot.is_write()
-        {
-            self.shared.streams.segments().mark_dead(slot.place, slot.blocks);
-        }
-        drop(log);
-        self.advance(id, None);
     }
 
     pub fn apply_other(

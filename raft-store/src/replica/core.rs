@@ -228,9 +228,15 @@ impl ReplicaInner {
             match self.append(class, kind, body, payload.clone(), crcs) {
                 Ok(appended) => return Ok(appended),
                 Err(AppendError::PoolFailed(failed)) => return Err(failed.into()),
-                Err(AppendError::OutOfSpace { .. }) => self.shared.wait_for_space().await,
+                Err(AppendError::OutOfSpace { .. }) => self.wait_to_append().await,
             }
         }
+    }
+
+    /// Waits until the pool may have space for the log again.
+    pub async fn wait_to_append(&self) {
+        let _stall = self.turns.stall();
+        self.shared.wait_for_space().await;
     }
 
     /// Accounts for an entry that the index holds now: its payload stays while it is retained.

@@ -227,22 +227,19 @@ impl Replica {
         self.inner.applied.replace_source(Some(source));
     }
 
-    /// Applies the write at `id`: the map points at its payload, under `sequence`. Memory only.
+    /// Applies the entry of writes at `id`. The map points at each write's payload, under its
+    /// sequence. That of a write without one, which the layer above refused, is dead. Memory only.
     ///
     /// # Panics
-    /// When `id` is not a write in the log, or not above what is applied: a bug of the caller.
-    pub fn apply_write(&self, id: LogId, sequence: Sequence) {
-        self.inner.apply_write(id, sequence);
+    /// When `id` is not so many writes in the log, or not above what is applied: a bug of the
+    /// caller.
+    pub fn apply_writes(&self, id: LogId, sequences: &[Option<Sequence>]) {
+        self.inner.apply_writes(id, sequences);
     }
 
     /// Applies a trim at `id`. Memory only, whatever its length.
     pub fn apply_trim(&self, id: LogId, sequence: Sequence, start: u64, count: u64) {
         self.inner.apply_trim(id, sequence, start, count);
-    }
-
-    /// The layer above refused the entry at `id`: its payload is dead.
-    pub fn apply_rejected(&self, id: LogId) {
-        self.inner.apply_rejected(id);
     }
 
     /// Applies an entry that has no extents: blank, membership, control. `sequence` is the volume's
@@ -254,6 +251,13 @@ impl Replica {
         sequence: Option<Sequence>,
     ) {
         self.inner.apply_other(id, membership, sequence);
+    }
+
+    /// The payload of the retained entries with these indexes, in bytes.
+    pub fn payload_bytes(&self, indexes: std::ops::Range<u64>) -> u64 {
+        let log = self.inner.log();
+        let blocks = log.range(indexes.start, indexes.end).map(|slot| u64::from(slot.blocks));
+        blocks.sum::<u64>() * BLOCK_SIZE_U64
     }
 
     /// The last entry applied.

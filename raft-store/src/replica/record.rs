@@ -3,12 +3,12 @@
 //! Entries are not here: their body is the entry header of [`crate::entry`].
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
+use ballast_block::{BlockRange, GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
 use ballast_extent_map::ONLY_BRANCH;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::entry::{DecodeEntryError, decode_membership, encode_membership};
+use crate::entry::{DecodeEntryError, Targets, decode_membership, encode_membership};
 use crate::format::vote_slot::SlotNumber;
 use crate::pool::{Base, ReplicaDescriptor};
 use crate::replica::Snapshots;
@@ -190,12 +190,42 @@ impl DescriptorV1 {
 pub(crate) struct MovedEntryV1 {
     #[prost(message, optional, tag = "1")]
     pub id: Option<LogIdV1>,
-    /// The first block that it writes.
+    /// The first block that it writes; 0 for joined writes.
     #[prost(uint64, tag = "2")]
-    pub block: u64,
+    block: u64,
     /// One CRC-32 per block.
     #[prost(fixed32, repeated, tag = "3")]
     pub crcs: Vec<u32>,
+    /// The blocks of joined writes.
+    #[prost(message, repeated, tag = "4")]
+    joined: Vec<RangeV1>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct RangeV1 {
+    #[prost(uint64, tag = "1")]
+    start: u64,
+    #[prost(uint32, tag = "2")]
+    count: u32,
+}
+
+impl MovedEntryV1 {
+    pub fn new(id: LogId, targets: &Targets, crcs: &[u32]) -> Self {
+        let stored = |range: BlockRange| RangeV1 { start: range.start, count: range.count };
+        let (block, joined) = match targets {
+            Targets::One(range) => (range.start, Vec::new()),
+            Targets::Joined(_) => (0, targets.ranges().map(stored).collect()),
+        };
+        Self { id: Some(id.into()), block, crcs: crcs.to_vec(), joined }
+    }
+
+    /// The first block and the number of blocks of each write.
+    pub fn writes(&self) -> Vec<(u64, usize)> {
+        match self.joined.is_empty() {
+            true => vec![(self.block, self.crcs.len())],
+            false => self.joined.iter().map(|it| (it.start, it.count as usize)).collect(),
+        }
+    }
 }
 
 /// Body of `Moved`: identifies the blocks that the record's payload in the cold stream belongs to.

@@ -99,7 +99,7 @@ impl ReplicaInner {
 
     /// Repairs a damaged retained entry by appending its payload to the hot stream again.
     pub async fn repair_entry(&self, id: LogId, payload: Payload) -> Result<(), RepairError> {
-        let (block, crcs) = {
+        let (targets, crcs) = {
             let log = self.log();
             match log.get(id.index).filter(|slot| slot.entry.log_id == id && slot.damaged) {
                 Some(slot) => slot.write().expect("only writes are found damaged"),
@@ -111,8 +111,7 @@ impl ReplicaInner {
         {
             return Err(RepairError::WrongEntry { index: id.index });
         }
-        let body = MovedEntryV1 { id: Some(id.into()), block, crcs: crcs.to_vec() };
-        let body = body.encode_to_vec();
+        let body = MovedEntryV1::new(id, &targets, &crcs).encode_to_vec();
         let (class, kind) = (SpaceClass::Trim, RecordKind::MovedEntry);
         let appended =
             self.append_or_wait(class, kind, &body, Some(payload.clone()), &crcs).await?;

@@ -14,7 +14,7 @@ use ballast_block::{
     AlignedBuf, BLOCK_SIZE, BlockRange, ClusterId, GroupId, NodeId, Payload, ReplicaId, Sequence,
     VolumeId,
 };
-use ballast_raft_store::entry::{Body, Command, Origin};
+use ballast_raft_store::entry::{Body, Command, Origin, Targets};
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::pool::{
     FormatOptions, OpenPoolError, Pool, PoolExpectation, RecoveryReport, ReplicaDescriptor,
@@ -135,13 +135,13 @@ impl Machine {
                 self.replica.apply_other(id, Some(membership), None);
             }
             EntryPayload::Normal(command) => match command.body {
-                // A stand-in for a fenced write.
-                Body::Write { .. } if command.origin.key == 77 => {
-                    self.replica.apply_rejected(id);
-                }
                 Body::Write { .. } => {
-                    state.sequence += 1;
-                    self.replica.apply_write(id, Sequence(state.sequence));
+                    let decide = |(_, is_accepted): (_, bool)| {
+                        state.sequence += u64::from(is_accepted);
+                        is_accepted.then_some(Sequence(state.sequence))
+                    };
+                    let sequences: Vec<_> = writes_of(&command).into_iter().map(decide).collect();
+                    self.replica.apply_writes(id, &sequences);
                 }
                 Body::Trim { start, count } => {
                     state.sequence += 1;
@@ -227,6 +227,32 @@ pub fn entry(index: u64, payload: EntryPayload) -> Entry {
 
 pub fn write(index: u64, start: u64, payload: Payload) -> Entry {
     entry(index, EntryPayload::Normal(Command::write(Origin::default(), start, payload)))
+}
+
+/// The request number of a write that the stand-in for the layer above refuses.
+pub const REFUSED: u64 = u64::MAX;
+
+/// The blocks of each write of a command, and whether it is to be applied.
+pub fn writes_of(command: &Command) -> Vec<(BlockRange, bool)> {
+    match &command.body {
+        Body::Write { targets: Targets::One(range), .. } => {
+            vec![(*range, command.origin.request != REFUSED)]
+        }
+        Body::Write { targets: Targets::Joined(writes), .. } => {
+            writes.iter().map(|write| (write.range, write.request != REFUSED)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Joins writes, each a request number, a first block and a length, which share out `payload`.
+pub fn joined(writes: &[(u64, u64, u32)], mut payload: Payload) -> EntryPayload {
+    let write = |&(request, start, count): &(u64, u64, u32)| {
+        let origin = Origin { request, ..Origin::default() };
+        Command::write(origin, start, payload.split_to(count as usize * BLOCK_SIZE))
+    };
+    let writes: Vec<_> = writes.iter().map(write).collect();
+    EntryPayload::Normal(Command::join(&writes, &Default::default()))
 }
 
 /// Appends and returns when it is durable.

@@ -6,7 +6,7 @@ use ballast_block::{BLOCK_SIZE, Payload};
 use ballast_raft_store::entry::Body;
 use ballast_raft_store::types::{Entry, EntryPayload, LogId, Vote};
 
-use super::{State, blocks};
+use super::{State, blocks, writes_of};
 
 /// Blocks of the test volumes.
 pub const VOLUME: u64 = 600;
@@ -132,12 +132,9 @@ impl Model {
         for entry in &self.applied[..count] {
             state.note(entry);
             if let EntryPayload::Normal(command) = &entry.payload {
-                let counts = match command.body {
-                    Body::Write { .. } => command.origin.key != 77,
-                    Body::Trim { .. } => true,
-                    Body::Control(_) => false,
-                };
-                state.sequence += u64::from(counts);
+                let writes = writes_of(command).iter().filter(|(_, applies)| *applies).count();
+                let trims = matches!(command.body, Body::Trim { .. });
+                state.sequence += writes as u64 + u64::from(trims);
             }
         }
         state
@@ -149,10 +146,15 @@ impl Model {
         for entry in &self.applied[..count] {
             let EntryPayload::Normal(command) = &entry.payload else { continue };
             match &command.body {
-                Body::Write { range, .. } if command.origin.key != 77 => {
-                    let payload: Payload = blocks(range.count, stamp_of(entry));
-                    let at = range.start as usize * BLOCK_SIZE;
-                    bytes[at..at + payload.len()].copy_from_slice(&payload);
+                Body::Write { crcs, .. } => {
+                    let mut all: Payload = blocks(crcs.len() as u32, stamp_of(entry));
+                    for (range, applies) in writes_of(command) {
+                        let payload = all.split_to(range.count as usize * BLOCK_SIZE);
+                        if applies {
+                            let at = range.start as usize * BLOCK_SIZE;
+                            bytes[at..at + payload.len()].copy_from_slice(&payload);
+                        }
+                    }
                 }
                 Body::Trim { start, count } => {
                     let range = *start as usize..(*start + *count) as usize;

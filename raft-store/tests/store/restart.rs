@@ -23,10 +23,20 @@ pub fn some_entry(term: u64, index: u64, random: &mut Random) -> Entry {
             EntryPayload::Normal(Command { origin, body: Body::Trim { start, count } })
         }
         4 => {
-            origin.key = 77;
+            origin.request = super::REFUSED;
             EntryPayload::Normal(Command::write(origin, start, blocks(2, stamp)))
         }
         5 => EntryPayload::Normal(Command::write(origin, start, blocks(64, stamp))),
+        6..=8 => {
+            // The last overlaps the first.
+            let writes = [
+                (1, start, 2),
+                (super::REFUSED, start + 9, 3),
+                (2, start / 2, 1),
+                (3, start + 1, 1),
+            ];
+            super::joined(&writes, blocks(7, stamp))
+        }
         _ => {
             let count = 1 + random.below(4) as u32;
             EntryPayload::Normal(Command::write(origin, start, blocks(count, stamp)))

@@ -82,14 +82,14 @@ impl Expected {
         let EntryPayload::Normal(command) = &entry.payload else { return };
         match &command.body {
             Body::Write {
-                range,
+                targets: ballast_raft_store::entry::Targets::One(range),
                 data: ballast_raft_store::entry::WriteData::Memory(bytes),
                 ..
             } => {
                 let blocks = self.head[range.start as usize..].iter_mut();
                 blocks.zip(bytes.chunks(BLOCK_SIZE)).for_each(|(it, new)| *it = first_word(new));
             }
-            Body::Write { .. } => panic!("a write without its data"),
+            Body::Write { .. } => panic!("not one write with its data"),
             Body::Trim { start, count } => {
                 let end = (start + count).min(self.head.len() as u64);
                 self.head[*start as usize..end as usize].fill(0);

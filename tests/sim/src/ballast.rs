@@ -50,7 +50,6 @@ use crate::host::workload::Lessor;
 use crate::machine::ip_of;
 use crate::oracle::Oracle;
 use crate::rng::Rng;
-use crate::sizes::LEVEL_AT_ONCE_MS;
 use crate::world::World;
 
 pub use self::acts::Act;
@@ -58,7 +57,7 @@ pub use self::pages::{Page, PageKind, pages_of};
 pub use self::parts::{Parts, parts_of};
 pub use self::replicas::ReplicaContents;
 pub use self::salvage::{Export, Exported, Exports, agree, shows_no_less};
-pub use crate::sizes::Sizes;
+pub use crate::sizes::{LEVEL_AT_ONCE_MS, Sizes};
 
 /// Path of a node's first pool: shard 0's.
 pub const POOL: &str = "/pool";

@@ -349,7 +349,9 @@ async fn one_crowded_follower(scene: Scene) {
     measure(&scene, &mut loads, 1_500).await;
     let behind = scene.last_index(N2) - scene.last_index(N3);
     assert!(behind <= 48, "a follower is outrun by {behind} entries");
-    loads.iter().for_each(|load| load.check_gets(30, 1_500));
+    // By then the follower has worked off what the volumes wrote before it said so.
+    measure(&scene, &mut loads, 1_500).await;
+    loads.iter().for_each(|load| load.check_gets(35, 1_500));
     // One that has fallen silent holds up nobody for long.
     scene.hang_disk(N3);
     measure(&scene, &mut loads, 500).await;
@@ -359,6 +361,22 @@ async fn one_crowded_follower(scene: Scene) {
 #[test]
 fn a_busy_volume_waits_for_a_follower_on_a_crowded_pool() {
     holds(2, one_crowded_follower);
+}
+
+#[test]
+fn a_follower_stays_in_sync_although_its_share_is_small() {
+    holds(2, async |scene: Scene| {
+        let mut loads =
+            [Load::new(&scene, 0, N1, LARGE, 16).await, Load::new(&scene, 1, N2, LARGE, 16).await];
+        limit_disks(&scene, &[N1, N2], BYTES_PER_MS);
+        // The 8 MiB that a stream may have unanswered take 1.7 s of its share.
+        limit_disks(&scene, &[N3], BYTES_PER_MS / 2);
+        run(&scene, &mut loads, 5_000).await;
+        for _ in 0..20 {
+            run(&scene, &mut loads, 100).await;
+            assert!(scene.member(N2).group().caught_up().contains(&scene.replica(N3)));
+        }
+    });
 }
 
 #[test]

@@ -149,6 +149,11 @@ mod long {
     }
 
     #[test]
+    fn joined_writes_that_count_as_one_request_are_found() {
+        is_found("joined-as-one-request", 0, "", &[STALE]);
+    }
+
+    #[test]
     fn a_leader_that_resumes_its_term_is_found() {
         is_found(
             "leader-restore",

@@ -48,6 +48,7 @@ mod runs;
 mod scale;
 mod scrub;
 mod shards;
+mod small_writes;
 mod snapshot_control;
 mod snapshots;
 mod stand_in;

@@ -28,7 +28,7 @@ const HISTOGRAMS: [(&str, &str); 2] = [
     ("ballast_stage_seconds", "Stages of writes and reads, most on the leading node."),
 ];
 
-const COUNTERS: [(&str, &str); 28] = [
+const COUNTERS: [(&str, &str); 29] = [
     ("ballast_volume_commands_total", "Commands of hosts that this node answered."),
     ("ballast_volume_bytes_total", "Bytes that they were about, errors not counted."),
     ("ballast_volume_errors_total", "Commands that were answered with an error."),
@@ -42,6 +42,7 @@ const COUNTERS: [(&str, &str); 28] = [
     ("ballast_read_ahead_bytes_total", "Read from the disk ahead of hosts."),
     ("ballast_pool_prewritten_bytes_total", "Zeroes written to the pool file ahead of its use."),
     ("ballast_buffers_allocated_total", "I/O buffers allocated because none was idle."),
+    ("ballast_map_written_bytes_total", "Written for the maps' pages."),
     ("ballast_cleaner_moved_bytes_total", "Moved by the cleaner."),
     ("ballast_cleaner_segments_total", "Segments that the cleaner emptied."),
     ("ballast_checkpoints_total", "Checkpoints made."),
@@ -288,6 +289,7 @@ fn pool(admin: &Admin) {
         ("ballast_read_ahead_bytes_total", stats.read_ahead_bytes),
         ("ballast_pool_prewritten_bytes_total", stats.prewritten_bytes),
         ("ballast_buffers_allocated_total", stats.buffers_made + admin.groups.buffers_made()),
+        ("ballast_map_written_bytes_total", stats.map_bytes_written),
         ("ballast_cleaner_moved_bytes_total", stats.cleaner_bytes_moved),
         ("ballast_cleaner_segments_total", stats.cleaner_segments),
         ("ballast_checkpoints_total", stats.checkpoints),

@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::rc::{Rc, Weak};
 
-use ballast_block::{GroupId, NodeId, NodeShard, Payload, ReplicaId};
+use ballast_block::{GroupId, Level, NodeId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::ReplicaState;
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
 use ballast_volume::group::RaftSettings;
@@ -39,6 +39,10 @@ impl NodeServices for Services {
 
     fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64) -> Box<dyn Any> {
         Box::new(self.space.keep(members, bytes))
+    }
+
+    fn level(&self) -> Level {
+        self.groups.upgrade().map_or(Level::FIRST, |groups| groups.cluster.state().level())
     }
 
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool {

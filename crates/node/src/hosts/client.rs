@@ -298,7 +298,7 @@ impl VolumeClient {
                 Err(ExecuteError::NotAdmittedYet) => backoff = Backoff::new(),
                 Err(error @ (ExecuteError::NotLeader { .. } | ExecuteError::Stopped)) => {
                     perhaps_proposed = true;
-                    self.redirected(target, error.into()).await;
+                    Box::pin(self.redirected(target, error.into())).await;
                 }
             }
             self.may_retry(start)?;
@@ -391,13 +391,13 @@ impl VolumeClient {
             {
                 // If this machine was paused, the local replica may still trust a leader lease that
                 // predates those replies, or a rival's.
-                member.group().confirm_leadership().await?;
+                Box::pin(member.group().confirm_leadership()).await?;
                 self.applied_here.set(elsewhere);
             }
             return member.execute(origin, operation.clone()).await;
         }
         let (message, payload) = operate::encode(&origin, operation);
-        self.forward(target, operation, &message, payload).await
+        Box::pin(self.forward(target, operation, &message, payload)).await
     }
 
     /// Sends the encoded `operation` to another shard, and checks its reply.

@@ -15,7 +15,7 @@ use ballast_env::clock::Instant;
 use ballast_raft_store::types::{LogId, TypeConfig};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 
 use super::connection::{Connection, PeerError};
@@ -24,8 +24,8 @@ use super::raft_net::{Asked, RaftClient};
 use super::wire::{Frame, Kind};
 use crate::limits::{STREAM_UNANSWERED_BYTES_MAX, STREAM_UNANSWERED_FRAMES_MAX};
 
-/// Longest that a new commit index waits to piggyback on entries. This only delays apply on
-/// followers, while a separate frame would cost every node as much as an entry.
+/// How long a new commit index waits to piggyback on entries, at most twice over. This only delays
+/// apply on followers, while a separate frame would cost every node as much as an entry.
 const COMMIT_HOLD: Duration = Duration::from_millis(5);
 
 /// A frame with fewer bytes of entries must be answered before the next is sent. Entries proposed
@@ -194,22 +194,28 @@ struct Requests<'a, S> {
     held: Option<AppendEntriesRequest<TypeConfig>>,
     /// The last entry sent. An empty request that follows it is not a probe of the follower's log.
     last: Option<LogId>,
-    /// Started for the first held request, and restarted only after it fires. Starting a timer
-    /// costs a system call, so held requests share one.
-    timer: Option<LocalBoxFuture<'static, ()>>,
+    /// With the value of `last` at its start. Started for the first held request, and restarted
+    /// only after it fires. Starting a timer costs a system call, so held requests share one.
+    timer: Option<(LocalBoxFuture<'static, ()>, Option<LogId>)>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Requests<'_, S> {
     async fn next(&mut self, clock: &Env) -> Option<AppendEntriesRequest<TypeConfig>> {
         loop {
             let request = if self.held.is_some() {
-                let timer = self.timer.get_or_insert_with(|| Box::pin(clock.sleep(COMMIT_HOLD)));
+                let start = || (clock.sleep(COMMIT_HOLD).boxed_local(), self.last);
+                let (timer, last) = self.timer.get_or_insert_with(start);
+                let is_idle = *last == self.last;
                 tokio::select! {
                     biased;
                     request = self.input.next() => request,
                     () = timer => {
                         self.timer = None;
-                        return self.held.take();
+                        // While entries keep coming, the next of them will carry the index.
+                        match is_idle {
+                            true => return self.held.take(),
+                            false => continue,
+                        }
                     }
                 }
             } else {

@@ -1,7 +1,7 @@
 //! Raft's network: sends a local group's messages to its members on other nodes.
 //!
 //! Step 5 of a write, towards the followers: openraft calls this after the proposal in
-//! `crates/volume/src/group.rs`. Single calls are here; streams of entries continue in
+//! `crates/volume/src/proposal.rs`. Single calls are here; streams of entries continue in
 //! [`super::append_stream`], and arrive in `crates/node/src/groups/raft_server.rs`.
 
 use std::future::Future;

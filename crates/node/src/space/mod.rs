@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use ballast_block::NodeShard;
 use ballast_env::Env;
-use ballast_env::clock::timeout;
+use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::pool::Pool;
 use ballast_volume::volume_group::Reservation;
 use tokio::sync::Notify;
@@ -67,8 +67,7 @@ impl Space {
 
     /// Reserves space for a write on each of `nodes`, without waiting.
     pub(crate) fn reserve(&self, nodes: &[NodeShard], claim: SpaceClaim) -> Reservation {
-        note_own_space(self);
-        self.table.reserve(nodes, claim, self.env.now())
+        self.table.reserve(nodes, claim, note_own_space(self))
     }
 
     /// Keeps a reservation through the next reports of `nodes`, until the result is dropped.
@@ -81,8 +80,7 @@ impl Space {
 
     /// Whether one of `nodes` is nearly full.
     pub(crate) fn is_scarce(&self, nodes: &[NodeShard]) -> bool {
-        note_own_space(self);
-        self.table.is_scarce(nodes, self.env.now())
+        self.table.is_scarce(nodes, note_own_space(self))
     }
 
     /// The reports received, and the writes that wait.
@@ -102,8 +100,7 @@ impl Space {
         let kept = PlaceKept { space: self.clone(), place };
         let place = &kept.place;
         loop {
-            note_own_space(self);
-            self.table.serve_if_due(self.env.now());
+            self.table.serve_if_due(note_own_space(self));
             if let Some(reservation) = place.answer.get() {
                 self.table.queue.borrow_mut().remove(place);
                 return reservation;
@@ -190,10 +187,11 @@ impl Space {
     }
 }
 
-/// Refreshes this node's own entry in the table from its pool.
-fn note_own_space(space: &Space) {
-    let own = space.links.identity().place();
-    space.table.note(own, space.report(), space.env.now());
+/// Refreshes this node's own entry in the table from its pool. Returns the time.
+fn note_own_space(space: &Space) -> Instant {
+    let (own, now) = (space.links.identity().place(), space.env.now());
+    space.table.note(own, space.report(), now);
+    now
 }
 
 /// The reservation of a write that waits to be proposed.

@@ -501,3 +501,32 @@ fn state_v5_is_frozen() {
     let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(include_str!("../golden/state-v5.txt").trim(), hex);
 }
+
+#[test]
+fn joined_writes_are_decided_as_if_each_had_its_own_entry() {
+    let write = |&(generation, request, block): &(u64, u64, u64)| {
+        Command::write(
+            origin((7, generation, 0), request),
+            block,
+            AlignedBuf::zeroed(4096).freeze(),
+        )
+    };
+    let current = [(1, 2, 0), (1, 1, 0), (1, 2, 5), (1, 3, 256), (1, 4, 255)];
+    let (mut together, mut apart) = (fresh(), fresh());
+    for state in [&mut together, &mut apart] {
+        attach_under(state, 7, 0, 0);
+    }
+    let mut decide = |writes: &[(u64, u64, u64)]| {
+        let writes: Vec<_> = writes.iter().map(write).collect();
+        writes.iter().for_each(|write| drop(apart.decide(write)));
+        let decision = together.decide(&Command::join(&writes, &Default::default()));
+        assert_eq!(together.encode(), apart.encode());
+        decision
+    };
+    let [first, second, third] = [1, 2, 3].map(|number| Ok(Sequence(number)));
+    let results =
+        vec![first, second, Err(Rejection::Duplicate), Err(Rejection::OutsideVolume), third];
+    assert_eq!(decide(&current), Decision::Joined(results));
+    let fenced = vec![Err(Rejection::StaleGeneration); 2];
+    assert_eq!(decide(&[(0, 5, 0), (0, 6, 1)]), Decision::Joined(fenced));
+}

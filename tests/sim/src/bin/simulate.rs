@@ -157,6 +157,13 @@ const PLANTS: &[(&str, Plant)] = &[
     ("ready-before-in-sync", Plant::Bug(PlantedBug::ReadyBeforeInSync)),
     ("segments-unchecked", Plant::Bug(PlantedBug::SegmentsUnchecked)),
     ("near-is-in-sync", Plant::Bug(PlantedBug::NearIsInSync)),
+    ("no-turn-on-followers", Plant::Bug(PlantedBug::NoTurnOnFollowers)),
+    ("turn-until-commit", Plant::Bug(PlantedBug::TurnUntilCommit)),
+    ("turn-over-edge-read", Plant::Bug(PlantedBug::TurnOverEdgeRead)),
+    ("turn-lost-with-future", Plant::Bug(PlantedBug::TurnLostWithFuture)),
+    ("credit-while-idle", Plant::Bug(PlantedBug::CreditWhileIdle)),
+    ("follower-outrun", Plant::Bug(PlantedBug::FollowerOutrun)),
+    ("joined-as-one-request", Plant::Bug(PlantedBug::JoinedAsOneRequest)),
     ("hidden-moves", Plant::HiddenMoves),
     ("trusted-clock", Plant::TrustedClock),
 ];

@@ -69,7 +69,7 @@ impl VolumeClient {
             // Every completed write is durable on a majority: nothing is left to flush.
             IoCommand::Flush => Ok(IoReply::Done),
             IoCommand::Read { range } => self.read(range).await,
-            IoCommand::BlockStatus { range } => self.status(range).await,
+            IoCommand::BlockStatus { range } => Box::pin(self.status(range)).await,
             IoCommand::Write { range, data } => self.write(range, data.freeze()).await,
             IoCommand::Trim { range } | IoCommand::WriteZeroes { range, .. } => {
                 let operations = split::trim(range);
