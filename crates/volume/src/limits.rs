@@ -23,6 +23,10 @@ pub const OUTRUN_BYTES_MAX: usize = 8 << 20;
 /// The same in entries: three quarters of what a replica that is in sync may lack.
 pub const OUTRUN_ENTRIES_MAX: u64 = 192;
 
+/// Leader leases, of 0.7 s each, for which a write that has had its turn waits for a majority's
+/// heartbeats: longer than the slowest flush of a disk that still works.
+pub const TURN_LEASES_MAX: usize = 8;
+
 /// Largest write that is batched, in bytes. For larger ones the per-batch overhead is negligible,
 /// so they are proposed while others are in flight.
 pub const BATCHING_BYTES_MAX: usize = 16 << 10;

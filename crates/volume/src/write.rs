@@ -9,12 +9,12 @@ use ballast_block::{AlignedBuf, BlockRange, ByteRange, IoError};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::{Body, Command, Origin};
-use ballast_raft_store::pool::turns::Work;
+use ballast_raft_store::pool::turns::{Turn, Work};
 use ballast_raft_store::types::{ApplyReply, Rejection};
 use bytes::Bytes;
 
 use crate::admission::Patch;
-use crate::limits::BATCHING_BYTES_MAX;
+use crate::limits::{BATCHING_BYTES_MAX, TURN_LEASES_MAX};
 use crate::proposal::Proposal;
 use crate::stages;
 use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
@@ -150,22 +150,42 @@ impl VolumeGroup {
             self.inner.batcher.propose(&self.inner, command, term).await?
         } else {
             group.wake_to_lead().await;
-            let turn = turns.to_write(work);
-            if turn.was_queued() {
+            let mut turn = Some(turns.to_write(work));
+            if let Some(queued) = turn.take_if(|turn| turn.was_queued()) {
                 let _reserved = self.keep_reserved(blocks);
-                turn.wait().await;
-                // Behind a stalled disk it may have fallen asleep.
-                group.wake();
+                turn = Box::pin(self.wait_for_turn(queued)).await;
                 if let Some(result) = self.result_without_entry(&command.origin) {
                     return result;
                 }
             }
             let (proposal, answer) = Proposal::new(command, term);
             proposal.send(group).await;
-            answer.wait().await?
+            let answer = answer.wait().await;
+            drop(turn);
+            answer?
         };
         stages::note(&self.inner.stages.commit, admitted, group.env().now());
         outcome(reply)
+    }
+
+    /// Waits until a queued write may be proposed. Returns its turn, if it still holds that.
+    async fn wait_for_turn(&self, turn: Turn) -> Option<Turn> {
+        let group = &self.inner.group;
+        turn.wait().await;
+        // Behind a stalled disk it may have fallen asleep.
+        group.wake();
+        if group.gate().is_open() {
+            return Some(turn);
+        }
+        // A follower answers no heartbeat while it flushes, so on slow disks the leader's lease
+        // runs out. openraft would refuse the write, which would queue again behind younger ones.
+        drop(turn);
+        for _ in 0..TURN_LEASES_MAX {
+            if group.gate().pass().await.is_ok() {
+                break;
+            }
+        }
+        None
     }
 
     /// The result of a write that is not to be proposed after all: it may have waited long.
