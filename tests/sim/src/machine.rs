@@ -280,7 +280,8 @@ impl Machine {
     /// Total true time that its clocks have been frozen.
     pub(crate) fn stood(&self) -> Duration {
         let now = self.0.world.now();
-        self.0.stood.get() + self.0.stands_since.get().map_or(Duration::ZERO, |since| now - since)
+        let stands = self.0.stands_since.get().map(|since| now.saturating_sub(since));
+        self.0.stood.get() + stands.unwrap_or_default()
     }
 
     /// SIGCONT, or the end of a pause.

@@ -28,6 +28,10 @@ const SPAN: u64 = 48 << 10;
 /// up to 10 ms, and the links. The 8 MiB of a greedy volume take 420 ms.
 const LIGHT_MS_MAX: u64 = 185;
 
+/// Where a segment ends, the queue takes two disk writes, and the second also carries what got its
+/// turn meanwhile: at most the depth and a frame again.
+const LIGHT_AT_SEGMENT_END_MS_MAX: u64 = LIGHT_MS_MAX + 105 + 52;
+
 fn sizes(volumes: usize) -> Sizes {
     Sizes { volumes, volume_blocks: SPAN / 8 + 1, ..Sizes::default() }
 }
@@ -59,6 +63,8 @@ struct Load {
     /// Requests that were answered in the last run, and the longest wait in it.
     done: u64,
     longest_ms: u64,
+    /// Those of them that took longer than [`LIGHT_MS_MAX`].
+    late: u64,
 }
 
 impl Load {
@@ -69,7 +75,7 @@ impl Load {
         host.attach(at).await;
         scene.until("the leader follows the writer", || scene.leader() == Some(at)).await;
         let (kind, open) = (Kind::Write, Vec::new());
-        Self { host, kind, sectors, depth, next: 0, open, done: 0, longest_ms: 0 }
+        Self { host, kind, sectors, depth, next: 0, open, done: 0, longest_ms: 0, late: 0 }
     }
 
     async fn light(scene: &Scene, volume: usize) -> Self {
@@ -97,12 +103,13 @@ impl Load {
         };
         let oldest = self.open.first().map_or(now_ms, |(began, _)| *began);
         self.longest_ms = self.longest_ms.max(now_ms - oldest);
-        for (_, open) in Vec::from_iter(self.open.extract_if(.., is_answered)) {
+        for (began, open) in Vec::from_iter(self.open.extract_if(.., is_answered)) {
             match open {
                 Open::Write(asked) => assert_eq!(asked.within(0).await, Some(Outcome::Done)),
                 Open::Read(asked) => assert!(asked.within(0).await.flatten().is_some()),
             }
             self.done += 1;
+            self.late += u64::from(now_ms - began > LIGHT_MS_MAX);
         }
         while self.open.len() < self.depth {
             let open = match self.kind {
@@ -121,7 +128,11 @@ impl Load {
 
     #[track_caller]
     fn check_light(&self) {
-        assert!(self.longest_ms <= LIGHT_MS_MAX, "a light write waits {} ms", self.longest_ms);
+        let Self { done, longest_ms, late, .. } = *self;
+        assert!(
+            late <= done / 15 && longest_ms <= LIGHT_AT_SEGMENT_END_MS_MAX,
+            "a light write waits {longest_ms} ms, and {late} of {done} are late"
+        );
     }
 
     /// Checks that it has had `percent` of a disk over the last run of `ms`.
@@ -133,7 +144,7 @@ impl Load {
 }
 
 async fn run(scene: &Scene, loads: &mut [Load], ms: u64) {
-    loads.iter_mut().for_each(|load| (load.done, load.longest_ms) = (0, 0));
+    loads.iter_mut().for_each(|load| (load.done, load.longest_ms, load.late) = (0, 0, 0));
     for _ in 0..ms {
         for load in loads.iter_mut() {
             load.step(scene.world.now_ms()).await;

@@ -78,7 +78,9 @@ impl Clock for SimEnv {
     fn now(&self) -> Instant {
         let options = self.machine.options();
         let rate = MILLION.checked_add_signed(i128::from(options.drift_ppm)).expect("small drift");
-        let nanos = (self.world.now() - self.machine.stood()).as_nanos() * rate / MILLION;
+        // A destructor may ask after the runtime has ended, and simulated time with it.
+        let ran = self.world.now().saturating_sub(self.machine.stood());
+        let nanos = ran.as_nanos() * rate / MILLION;
         let nanos = u64::try_from(nanos).expect("a run is short");
         Instant(options.clock_start_nanos.saturating_add(nanos))
     }
