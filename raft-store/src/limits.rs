@@ -30,7 +30,7 @@ pub const READ_AHEAD_RUNS_MAX: usize = 64;
 /// Bytes of one AppendEntries message: keeps the receive buffer small and control frames prompt.
 pub const APPEND_BYTES_MAX: usize = ENTRY_BLOCKS_MAX * BLOCK_SIZE;
 
-/// Bytes of one disk write of a stream: bounds how long others wait behind it.
+/// Bytes that a stream writes before it reports any as durable: bounds how long others wait.
 pub const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// What a request costs a pool beyond its payload, in bytes: the shard's CPU time.

@@ -1,7 +1,7 @@
 //! Reads a segment from front to back: its batch headers, and the payload between them. Not on the
 //! path of a write.
 //!
-//! Both come from one window that is read ahead, so a segment costs a few large reads, however
+//! Both come from one window of the segment, so a segment costs a few large reads, however
 //! small its writes were. The window only saves time: what it can't supply intact is read alone.
 
 use ballast_block::geometry::BLOCK_SIZE;

@@ -64,7 +64,6 @@ impl Batch {
         &mut self,
         stream: StreamId,
         pool: PoolId,
-        write_first: u64,
         previous_crc: u32,
         write: &mut DiskWrite,
     ) -> u32 {
@@ -77,7 +76,7 @@ impl Batch {
             generation: self.at.generation,
             segment_sequence: self.at.segment_sequence,
             sequence: self.sequence,
-            write_first,
+            write_first: write.first,
             block: self.at.block,
             payload_blocks: self.payload_blocks,
             previous_crc,
@@ -89,6 +88,10 @@ impl Batch {
         let before = write.parts.len();
         write.parts.extend(parts);
         write.bytes += write.parts[before..].iter().map(Bytes::len).sum::<usize>();
+        write.last = self.sequence;
+        if before == 0 {
+            write.first_parts = write.parts.len();
+        }
         crc
     }
 }
@@ -97,7 +100,10 @@ impl Batch {
 pub(super) struct DiskWrite {
     pub(super) place: Place,
     pub(super) parts: Vec<Bytes>,
-    pub(super) bytes: usize,
+    bytes: usize,
+    segment: SegmentNumber,
+    /// Its first batch.
+    first: u64,
     /// Its last batch.
     pub(super) last: u64,
     /// It consists of one empty batch.
@@ -106,6 +112,24 @@ pub(super) struct DiskWrite {
     pub(super) header_last: bool,
     /// Number of parts in the first batch, including any segment header.
     pub(super) first_parts: usize,
+}
+
+impl DiskWrite {
+    /// An empty write at the place of `batch`.
+    fn starting_with(batch: &Batch, table: &SegmentTable, in_doubt: bool) -> Self {
+        let block = if batch.opens.is_some() { 0 } else { batch.at.block };
+        Self {
+            place: table.geometry().place(batch.at.segment, block),
+            parts: Vec::new(),
+            bytes: 0,
+            segment: batch.at.segment,
+            first: batch.sequence,
+            last: batch.sequence,
+            is_seal: batch.writer.records() == 0,
+            header_last: in_doubt && batch.opens.is_some(),
+            first_parts: 0,
+        }
+    }
 }
 
 /// Counters of a stream since the pool was opened.
@@ -331,39 +355,35 @@ impl Queue {
         self.cursor.map_or(0, |cursor| self.segment_blocks - cursor.block)
     }
 
-    /// Takes waiting batches as one disk write. They stay in the queue until it is durable.
-    pub(super) fn take_write(&mut self, table: &SegmentTable) -> Option<DiskWrite> {
+    /// Takes waiting batches as one disk write for each segment that they lie in. They stay in the
+    /// queue until all are durable.
+    ///
+    /// So a segment's end costs only a flush. If each write were taken and reported by itself, the
+    /// entries that got the turns of the first would join the second, and delay those in it.
+    pub(super) fn take_writes(&mut self, table: &SegmentTable) -> Vec<DiskWrite> {
         self.close_batch();
-        let first = self.batches.front()?;
-        let write_first = first.sequence;
-        let segment = first.at.segment;
-        let place = match first.opens {
-            Some(_) => table.geometry().place(segment, 0),
-            None => table.geometry().place(segment, first.at.block),
-        };
-        let is_seal = first.writer.records() == 0;
-        let header_last = std::mem::take(&mut self.in_doubt) && first.opens.is_some();
-        let parts = Vec::new();
-        let (bytes, last, first_parts) = (0, 0, 0);
-        let mut write = DiskWrite { place, parts, bytes, last, is_seal, header_last, first_parts };
+        let mut writes = Vec::<DiskWrite>::new();
         for batch in &mut self.batches {
-            let bytes = (1 + batch.payload_blocks as usize) * BLOCK_SIZE;
-            let parts = write.parts.len() + 2 + batch.payload.len();
-            let full = write.bytes + bytes > BATCH_WRITE_BYTES_MAX || parts > BATCH_WRITE_PARTS_MAX;
-            if write.last != 0 && (full || batch.at.segment != segment) {
+            let segment = batch.at.segment;
+            let same = writes.last().filter(|write| write.segment == segment);
+            let parts = same.map_or(0, |write| write.parts.len()) + 2 + batch.payload.len();
+            let taken: usize = writes.iter().map(|write| write.bytes).sum();
+            let bytes = taken + (1 + batch.payload_blocks as usize) * BLOCK_SIZE;
+            let is_full = bytes > BATCH_WRITE_BYTES_MAX || parts > BATCH_WRITE_PARTS_MAX;
+            if is_full && !writes.is_empty() {
                 break;
             }
-            self.last_crc =
-                batch.seal(self.stream, self.pool, write_first, self.last_crc, &mut write);
-            write.last = batch.sequence;
-            if write.first_parts == 0 {
-                write.first_parts = write.parts.len();
+            if same.is_none() {
+                writes.push(DiskWrite::starting_with(batch, table, self.in_doubt));
+                self.in_doubt = false;
             }
+            let write = writes.last_mut().expect("there is one for this segment");
+            self.last_crc = batch.seal(self.stream, self.pool, self.last_crc, write);
             self.stats.batches += 1;
         }
-        self.stats.writes += 1;
-        self.stats.bytes += write.bytes as u64;
-        Some(write)
+        self.stats.writes += writes.len() as u64;
+        self.stats.bytes += writes.iter().map(|write| write.bytes as u64).sum::<u64>();
+        writes
     }
 
     /// Marks all batches up to `last` as durable, and returns their callbacks.

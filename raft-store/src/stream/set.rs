@@ -450,30 +450,31 @@ impl Shared {
 
 /// The writer of one stream.
 async fn write_all(shared: Rc<Shared>, id: StreamId) {
-    let stream = shared.stream(id);
+    let (stream, name) = (shared.stream(id), id.to_string());
     let took = (id == StreamId::Hot)
         .then(|| metrics::histogram!("ballast_stage_seconds", "stage" => "disk"));
     // The batches that recovery accepted are proven by the first write after the open.
     let mut unproven = false;
     while shared.check_failed().is_ok() {
-        let write = stream.queue.borrow_mut().take_write(&shared.table);
-        let Some(write) = write else {
+        let writes = stream.queue.borrow_mut().take_writes(&shared.table);
+        let Some(&DiskWrite { last, is_seal, .. }) = writes.last() else {
             idle(&shared, stream, unproven).await;
             continue;
         };
-        let DiskWrite { place, parts, last, is_seal, header_last, first_parts, .. } = write;
-        let start = shared.env.now();
-        let written = match header_last {
-            true => shared.write_backwards(&id.to_string(), place, parts, first_parts).await,
-            false => shared.write(&id.to_string(), place, parts).await,
-        };
-        if written.is_err() {
-            return;
-        }
-        if let Some(took) = &took {
-            let now = shared.env.now();
-            took.record(now.since(start).as_secs_f64());
-            shared.symptoms.borrow_mut().note_write(now, now.since(start));
+        for DiskWrite { place, parts, header_last, first_parts, .. } in writes {
+            let start = shared.env.now();
+            let written = match header_last {
+                true => shared.write_backwards(&name, place, parts, first_parts).await,
+                false => shared.write(&name, place, parts).await,
+            };
+            if written.is_err() {
+                return;
+            }
+            if let Some(took) = &took {
+                let now = shared.env.now();
+                took.record(now.since(start).as_secs_f64());
+                shared.symptoms.borrow_mut().note_write(now, now.since(start));
+            }
         }
         unproven = id == StreamId::Hot && !is_seal;
         let callbacks = stream.queue.borrow_mut().written(last);
