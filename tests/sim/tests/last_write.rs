@@ -52,9 +52,13 @@ fn payload(scene: &Scene, node: NodeId, before: &DiskImage) -> Vec<u64> {
 }
 
 fn rot(scene: &Scene, node: NodeId, before: &DiskImage) {
+    rot_block(scene, node, before, 1);
+}
+
+fn rot_block(scene: &Scene, node: NodeId, before: &DiskImage, nth: usize) {
     let payload = payload(scene, node, before);
     assert_eq!(payload.len(), LAST.count as usize, "{payload:?}");
-    assert!(scene.world.disk(node).rot(Path::new(POOL), payload[1]));
+    assert!(scene.world.disk(node).rot(Path::new(POOL), payload[nth]));
 }
 
 fn lose_power(scene: &Scene, nodes: &[NodeId]) {
@@ -87,6 +91,23 @@ fn an_acknowledged_write_is_not_outvoted_by_those_who_lack_its_payload() {
     for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, one_whole_copy_comes_late);
     }
+}
+
+/// Both replicas that have acknowledged a write lose power, and each loses another block of it.
+#[test]
+fn an_acknowledged_write_is_put_together_from_damaged_copies() {
+    let script = async |scene: Scene| {
+        let writer = writer_at_2(&scene).await;
+        scene.machine(N3).crash(Crash::Kill);
+        let before = [N1, N2].map(|id| (id, image(&scene, id)));
+        writer.must_write(LAST).await;
+        lose_power(&scene, &[N1, N2]);
+        for (nth, (id, before)) in before.iter().enumerate() {
+            rot_block(&scene, *id, before, nth);
+        }
+        scene.end().await;
+    };
+    seeds(SEEDS).for_each(|seed| play(seed, Sizes::default(), None, script));
 }
 
 /// A follower's last write rots while it restarts. The leader keeps its term and believes that the

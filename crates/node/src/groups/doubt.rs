@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use ballast_raft_store::replica::Replica;
+use ballast_raft_store::replica::{Remains, Replica};
 use ballast_raft_store::types::LogId;
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// What is known of an entry in doubt.
 enum Verdict {
-    /// A peer supplied the payload.
+    /// Each block of the payload is intact on some member.
     Payload(Bytes),
     /// The entry at this log index is committed.
     Committed,
@@ -46,7 +46,7 @@ pub(crate) async fn is_settled(groups: &Groups, replica: &Replica) -> bool {
                 Ok(())
             }
             Verdict::Void => {
-                tracing::info!(replica = %own, %id, "the last log entry is torn, and no peer has it");
+                tracing::warn!(replica = %own, %id, "the last log entry is torn, and no peer has it");
                 replica.void_from(id).await.map_err(|error| error.to_string())
             }
             Verdict::Open => {
@@ -66,7 +66,7 @@ pub(crate) async fn is_settled(groups: &Groups, replica: &Replica) -> bool {
 async fn verdict_on(groups: &Groups, replica: &Replica, id: LogId) -> Verdict {
     let own = replica.id();
     let (mut voters, mut heard) = (0, 0);
-    let mut committed = false;
+    let (mut committed, mut remains) = (false, Remains::new(replica, id));
     // The volume may have moved away from most of the members that this log names.
     let (mut members, home) = (replica.members(), groups.home_of(replica.group_id()));
     {
@@ -80,7 +80,7 @@ async fn verdict_on(groups: &Groups, replica: &Replica, id: LogId) -> Verdict {
         voters += usize::from(votes);
         let told = match to == own {
             true => Ok(Told::Nothing),
-            false => groups.fetch_entry(replica, (node, to), id, ANSWER_MAX).await,
+            false => groups.fetch_entry(replica, (node, to), id, &mut remains, ANSWER_MAX).await,
         };
         match told {
             Ok(Told::Payload(payload)) => return Verdict::Payload(payload),
@@ -90,7 +90,14 @@ async fn verdict_on(groups: &Groups, replica: &Replica, id: LogId) -> Verdict {
         }
     }
     let waited = groups.env.now().since(groups.begun) >= Duration::from_secs(DOUBT_SECONDS_MAX);
-    match heard == voters || waited && heard * 2 > voters {
+    let are_enough = heard == voters || waited && heard * 2 > voters;
+    // The own copy comes last, since a bad sector is slow. It may also have become readable.
+    if (are_enough || !remains.is_empty())
+        && let Some(payload) = remains.add(&Remains::copy_in(replica, id).await)
+    {
+        return Verdict::Payload(payload);
+    }
+    match are_enough {
         _ if committed => Verdict::Committed,
         true => Verdict::Void,
         false => Verdict::Open,

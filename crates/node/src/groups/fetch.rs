@@ -6,7 +6,7 @@ use ballast_block::{GroupId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::{Replica as Peer, ReplicaState};
 use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::entry::{Body, WriteData};
-use ballast_raft_store::replica::{DamagedBlock, ReadError, Replica};
+use ballast_raft_store::replica::{DamagedBlock, ReadError, Remains, Replica};
 use ballast_raft_store::types::{EntryPayload, LogId, log_id, term_of};
 use bytes::Bytes;
 use openraft::storage::RaftLogReader;
@@ -21,6 +21,9 @@ use crate::peers::wire::Frame;
 
 /// Longest wait for a peer's copy of a damaged block.
 pub(super) const FETCH_MAX: Duration = Duration::from_secs(5);
+
+/// Longest wait for a damaged copy of an entry. A disk may try a bad sector for seconds, twice.
+const DAMAGED_COPY_MAX: Duration = Duration::from_secs(20);
 
 /// Asks for the bytes of one block.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -54,6 +57,9 @@ pub struct EntryV1 {
     /// Its index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    /// Asks for the member's copy even though it is damaged.
+    #[prost(bool, tag = "3")]
+    pub takes_damaged: bool,
 }
 
 impl Call for EntryV1 {
@@ -68,6 +74,9 @@ pub(crate) struct EntryReplyV1 {
     /// The entry at that index is committed, and is not known to differ from the requested one.
     #[prost(bool, tag = "1")]
     committed: bool,
+    /// It has a damaged copy. Older versions omit it.
+    #[prost(bool, tag = "2")]
+    has_damaged: bool,
 }
 
 /// Where a damaged block has no other copy.
@@ -176,15 +185,16 @@ impl Groups {
         }
     }
 
-    /// Asks a member about an entry.
+    /// Asks a member about an entry. A damaged copy of it adds to `remains`.
     pub(crate) async fn fetch_entry(
         &self,
         replica: &Replica,
         (node, to): (NodeShard, ReplicaId),
         id: LogId,
+        remains: &mut Remains,
         longest: Duration,
     ) -> Result<Told, PeerError> {
-        let ask = EntryV1 { term: term_of(&id), index: id.index };
+        let ask = EntryV1 { term: term_of(&id), index: id.index, takes_damaged: false };
         let callee = Callee::replica(node, replica.group_id(), to).asked_by(replica.id());
         let asked = self.links.ask_with_payload(callee, &ask, Vec::new(), longest);
         let (reply, payload) = match asked.await {
@@ -194,6 +204,18 @@ impl Groups {
         };
         if let Some(payload) = payload.into_iter().next() {
             return Ok(Told::Payload(payload));
+        }
+        if reply.has_damaged {
+            let ask = EntryV1 { takes_damaged: true, ..ask };
+            match self.links.ask_with_payload(callee, &ask, Vec::new(), DAMAGED_COPY_MAX).await {
+                Ok((_, copy)) => {
+                    if let Some(payload) = copy.first().and_then(|copy| remains.add(copy)) {
+                        return Ok(Told::Payload(payload));
+                    }
+                }
+                Err(_) if reply.committed => {}
+                Err(error) => return Err(error),
+            }
         }
         match reply.committed {
             true => Ok(Told::Committed),
@@ -210,6 +232,10 @@ impl Groups {
     ) -> Result<(EntryReplyV1, Vec<Bytes>), PeerError> {
         let replica = self.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
         let replica = replica.ok_or(PeerError::ReplicaNotHere)?;
+        let id = log_id(ask.term, ask.index);
+        if ask.takes_damaged {
+            return Ok((EntryReplyV1::default(), vec![Remains::copy_in(&replica, id).await]));
+        }
         let unreadable = |error: std::io::Error| PeerError::Refused(error.to_string());
         if let Some(payload) = entry_payload(&replica, ask).await.map_err(unreadable)? {
             return Ok((EntryReplyV1::default(), vec![payload]));
@@ -217,9 +243,9 @@ impl Groups {
         let held = replica.log().try_get_log_entries(ask.index..=ask.index).await;
         let held = held.map_err(unreadable)?.first().map(|entry| entry.log_id);
         let passed = replica.applied().is_some_and(|applied| applied.index >= ask.index);
-        let is_it = held.map_or(!replica.has_diverged(), |it| it == log_id(ask.term, ask.index));
-        let committed = passed && is_it;
-        Ok((EntryReplyV1 { committed }, Vec::new()))
+        let is_it = held.map_or(!replica.has_diverged(), |it| it == id);
+        let has_damaged = replica.damaged_entries().contains(&id);
+        Ok((EntryReplyV1 { committed: passed && is_it, has_damaged }, Vec::new()))
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, NodeShard, ReplicaId};
 use ballast_raft_store::limits::CLEANER_STUCK_SECONDS;
-use ballast_raft_store::replica::Health;
+use ballast_raft_store::replica::{Health, Remains};
 use ballast_raft_store::types::LogId;
 use ballast_volume::group::Group;
 use bytes::Bytes;
@@ -186,8 +186,10 @@ struct Unfetched {
 
 async fn fetch(repair: &Repair, group: &Group, id: LogId) -> Result<Bytes, Unfetched> {
     let (mut are_all_heard, mut heard) = (true, Vec::new());
+    let mut remains = Remains::new(group.replica(), id);
     for member in repair.groups.other_members(group) {
-        match repair.groups.fetch_entry(group.replica(), member, id, FETCH_MAX).await {
+        match repair.groups.fetch_entry(group.replica(), member, id, &mut remains, FETCH_MAX).await
+        {
             Ok(Told::Payload(payload)) => return Ok(payload),
             Ok(Told::Committed | Told::Nothing) => heard.push(member.1.0),
             Err(error) => {
@@ -195,6 +197,11 @@ async fn fetch(repair: &Repair, group: &Group, id: LogId) -> Result<Bytes, Unfet
                 tracing::debug!(?member, %error, "no copy of a damaged log entry");
             }
         }
+    }
+    if !remains.is_empty()
+        && let Some(payload) = remains.add(&Remains::copy_in(group.replica(), id).await)
+    {
+        return Ok(payload);
     }
     let others_can_elect = group
         .replica()
