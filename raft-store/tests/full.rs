@@ -51,7 +51,7 @@ async fn put(machine: &Machine, index: u64, slot: u64) {
 }
 
 #[test]
-fn a_log_that_waits_for_space_holds_up_no_reader_of_another_volume() {
+fn a_log_that_waits_for_space_holds_up_no_reader() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let reader = pool.create_replica(store::descriptor(2)).await.unwrap();
@@ -59,13 +59,18 @@ fn a_log_that_waits_for_space_holds_up_no_reader_of_another_volume() {
         drop(reader.turns().to_read(large));
         // Nothing is applied or purged, so the log fills the pool.
         let entries = (0..PoolGeometry::BYTES_MIN >> 18).map(|it| write(it, 0, blocks(64, it)));
-        let _behind = [(); 8].map(|()| machine.replica.turns().to_write(large));
-        let turn = reader.turns().to_read(large);
-        assert!(turn.was_queued());
+        let behind = [(); 8].map(|()| machine.replica.turns().to_write(large));
+        let (turn, own) = (reader.turns().to_read(large), machine.replica.turns().to_read(large));
+        assert!(turn.was_queued() && own.was_queued());
         let mut appending = pin!(append(&machine.replica, entries.collect()));
         assert!(poll!(&mut appending).is_pending());
         env.sleep(Duration::from_millis(100)).await;
         assert!(poll!(pin!(turn.wait())).is_ready());
+        assert!(poll!(pin!(own.wait())).is_ready());
+        assert!(!machine.replica.turns().to_read(large).was_queued());
+        // Otherwise all would go to the disk at once when there is space.
+        drop(turn);
+        assert!(poll!(pin!(behind[7].wait())).is_pending());
     });
 }
 

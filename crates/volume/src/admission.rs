@@ -21,7 +21,7 @@ use tokio::sync::SemaphorePermit;
 
 use crate::locks::RangeLock;
 use crate::read::end_block;
-use crate::volume_group::{ExecuteError, Reservation, SpaceRequest, VolumeGroup};
+use crate::volume_group::{ExecuteError, Reservation, SpaceRequest, VolumeGroup, Waits};
 
 /// Longest trim, in blocks, for which the map is read to count the blocks it frees. A longer range
 /// is assumed to be fully allocated.
@@ -162,8 +162,8 @@ impl VolumeGroup {
     }
 
     /// Keeps the reservation of a write that has to wait, until the result is dropped.
-    pub(crate) fn keep_reserved(&self, blocks: BlockRange) -> Box<dyn Any> {
-        self.inner.services.keep_reserved(self.members(), space_for(blocks))
+    pub(crate) fn keep_reserved(&self, blocks: BlockRange, waits: Waits) -> Box<dyn Any> {
+        self.inner.services.keep_reserved(self.members(), space_for(blocks), waits)
     }
 
     /// How many blocks a write adds to the live data: those that overwrite nothing, or what a

@@ -51,6 +51,16 @@ impl Pace {
     }
 }
 
+/// Where a crowded follower stands.
+#[derive(Clone, Copy)]
+struct Behind {
+    /// Its last entry.
+    matched: u64,
+    /// The applied entries that it lacks, and their bytes.
+    entries: u64,
+    payload: u64,
+}
+
 /// The writes of one volume that are ahead of its followers.
 #[derive(Default)]
 pub(crate) struct Lead {
@@ -105,16 +115,17 @@ impl Lead {
                 let applied = group.replica().applied().map_or(0, |id| id.index);
                 let entries = applied.saturating_sub(matched).min(OUTRUN_ENTRIES_MAX);
                 let payload = group.replica().payload_bytes(matched + 1..matched + 1 + entries);
-                self.spend(matched, (entries, payload), bytes as u64)?;
+                if !self.may_pass(Behind { matched, entries, payload }, bytes as u64) {
+                    return None;
+                }
             }
         }
         self.passed.set(self.passed.get() + 1);
         Some(Passed(self))
     }
 
-    /// `None` if the write must wait for a follower that has `matched`, and lacks more entries with
-    /// so much payload.
-    fn spend(&self, matched: u64, (entries, payload): (u64, u64), bytes: u64) -> Option<()> {
+    /// Whether a write of `bytes` may pass. If so, it uses up the follower's progress.
+    fn may_pass(&self, Behind { matched, entries, payload }: Behind, bytes: u64) -> bool {
         let passed = self.passed.get();
         let most = self.pace.get().map_or(OUTRUN_ENTRIES_MAX, |pace| pace.allows(matched));
         let is_near =
@@ -123,12 +134,12 @@ impl Lead {
         let is_lone = passed == 0 && bytes <= BATCHING_BYTES_MAX as u64;
         if is_lone || is_near {
             self.spent.set(Some(matched));
-            return Some(());
+            return true;
         }
         let spent = self.spent.get().map_or(matched, |spent| spent.min(matched));
         let passes = spent + 2 <= matched;
         self.spent.set(Some(if passes { spent + 2 } else { spent }));
-        passes.then_some(())
+        passes
     }
 }
 
@@ -141,7 +152,7 @@ mod tests {
     /// How many writes pass before one must wait.
     fn passing(lead: &Lead, matched: u64, lacks: u64, bytes: u64) -> u64 {
         lead.passed.set(0);
-        while lead.spend(matched, (lacks, lacks * bytes), bytes).is_some() {
+        while lead.may_pass(Behind { matched, entries: lacks, payload: lacks * bytes }, bytes) {
             lead.passed.set(lead.passed.get() + 1);
         }
         lead.passed.get()

@@ -41,6 +41,15 @@ use crate::split::Operation;
 use crate::stages::Stages;
 use crate::state::{FoundingV1, PLANTED, VolumeState};
 
+/// What a write waits for between its reservation and its proposal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waits {
+    /// Its turn on the leader's pool.
+    ForItsPool,
+    /// A follower on a crowded pool.
+    ForAFollower,
+}
+
 /// The services that a volume group needs from its node.
 pub trait NodeServices: 'static {
     /// Tries to reserve space for a write in the pools of all `members`, without waiting
@@ -58,7 +67,7 @@ pub trait NodeServices: 'static {
 
     /// Keeps a reservation of `bytes` until the result is dropped. Otherwise it ends with each
     /// member's next space report, which does not know of a write that still waits here.
-    fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64) -> Box<dyn Any>;
+    fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64, waits: Waits) -> Box<dyn Any>;
 
     /// The cluster's feature level.
     fn level(&self) -> Level;

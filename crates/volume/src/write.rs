@@ -17,7 +17,7 @@ use crate::admission::Patch;
 use crate::limits::{BATCHING_BYTES_MAX, TURN_LEASES_MAX};
 use crate::proposal::Proposal;
 use crate::stages;
-use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
+use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup, Waits};
 
 impl VolumeGroup {
     pub(crate) async fn trim(
@@ -134,7 +134,7 @@ impl VolumeGroup {
         let _passed = match lead.try_pass(group, bytes) {
             Some(passed) => passed,
             None => {
-                let _reserved = self.keep_reserved(blocks);
+                let _reserved = self.keep_reserved(blocks, Waits::ForAFollower);
                 Box::pin(lead.pass(group, bytes)).await
             }
         };
@@ -150,10 +150,10 @@ impl VolumeGroup {
             self.inner.batcher.propose(&self.inner, command, term).await?
         } else {
             group.wake_to_lead().await;
-            let mut turn = Some(turns.to_write(work));
-            if let Some(queued) = turn.take_if(|turn| turn.was_queued()) {
-                let _reserved = self.keep_reserved(blocks);
-                turn = Box::pin(self.wait_for_turn(queued)).await;
+            let turn = turns.to_write(work);
+            if turn.was_queued() {
+                let _reserved = self.keep_reserved(blocks, Waits::ForItsPool);
+                Box::pin(self.wait_for_turn(&turn)).await;
                 if let Some(result) = self.result_without_entry(&command.origin) {
                     return result;
                 }
@@ -168,24 +168,23 @@ impl VolumeGroup {
         outcome(reply)
     }
 
-    /// Waits until a queued write may be proposed. Returns its turn, if it still holds that.
-    async fn wait_for_turn(&self, turn: Turn) -> Option<Turn> {
+    /// Waits until a queued write may be proposed.
+    async fn wait_for_turn(&self, turn: &Turn) {
         let group = &self.inner.group;
         turn.wait().await;
         // Behind a stalled disk it may have fallen asleep.
         group.wake();
         if group.gate().is_open() {
-            return Some(turn);
+            return;
         }
         // A follower answers no heartbeat while it flushes, so on slow disks the leader's lease
         // runs out. openraft would refuse the write, which would queue again behind younger ones.
-        drop(turn);
+        let _stall = group.replica().turns().stall();
         for _ in 0..TURN_LEASES_MAX {
-            if group.gate().pass().await.is_ok() {
+            if group.wake_and_pass_gate().await.is_ok() {
                 break;
             }
         }
-        None
     }
 
     /// The result of a write that is not to be proposed after all: it may have waited long.

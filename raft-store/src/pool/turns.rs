@@ -1,9 +1,10 @@
 //! Shares a pool's disk between its volumes, by start-time fair queuing. Step 4 of a write on a
 //! leader, step 5 on a follower, and before the look-up of a host's read.
 //!
-//! A volume waits here instead of in the disk's queue, where others would wait behind it. **Who
-//! holds a turn must wait for nothing but this pool's disk**, or two pools could wait for each
-//! other. Only hosts' reads and writes take turns. docs/decisions/0034-turns.md has the reasons.
+//! A volume waits here instead of in the disk's queue, where others would wait behind it (guarantee
+//! **fair**). **Who holds a turn must wait for nothing but this pool's disk**, or two pools could
+//! wait for each other. Only hosts' reads and writes take turns. docs/decisions/0034-turns.md has
+//! the reasons.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -88,12 +89,16 @@ pub(crate) struct Flush {
     began: Instant,
 }
 
-/// While this exists the replica's log waits for space, and its turns take none of the depth.
-pub(crate) struct Stall<'a>(&'a Turns);
+/// While this exists the replica's turns take none of the depth, and its writes get no more.
+#[must_use]
+pub struct Stall<'a>(&'a Turns);
 
 impl Drop for Stall<'_> {
     fn drop(&mut self) {
-        self.0.queue.borrow_mut().change(self.0.replica, |flow| flow.stalls -= 1);
+        let mut queue = self.0.queue.borrow_mut();
+        queue.change(self.0.replica, |flow| flow.stalls -= 1);
+        let now = queue.env.now();
+        queue.serve(now);
     }
 }
 
@@ -128,10 +133,11 @@ impl Turns {
         Turn { turns: self.clone(), number, was_queued }
     }
 
-    /// Call it before an append waits for space: the entries behind it may hold turns.
-    pub(crate) fn stall(&self) -> Stall<'_> {
+    /// Call it before writes that hold turns wait for something else than the disk: for space, or
+    /// for the leader's lease.
+    pub fn stall(&self) -> Stall<'_> {
         let mut queue = self.queue.borrow_mut();
-        queue.change(self.replica, |flow| flow.stalls += 1);
+        queue.change(self.replica, Flow::stall);
         let now = queue.env.now();
         queue.serve(now);
         Stall(self)
@@ -223,7 +229,7 @@ struct Flow {
     unappended: u64,
     /// Virtual time: it grows by what the replica is served after a wait.
     time: u64,
-    /// Appends that wait for space.
+    /// How many [`Stall`]s exist.
     stalls: u32,
 }
 
@@ -232,15 +238,33 @@ impl Flow {
         self.in_flight == 0 && self.waiting.is_empty() && self.stalls == 0
     }
 
+    fn wants_turn(&self) -> bool {
+        !self.waiting.is_empty() && self.stalls == 0
+    }
+
     /// What it takes of the depth: nothing while it is light or stalled.
     fn share(&self) -> u64 {
         let is_light = self.in_flight <= TURNS_LIGHT_BYTES && self.waiting.is_empty();
         if is_light || self.stalls > 0 { 0 } else { self.in_flight }
     }
 
-    fn begin(&mut self, request: Request) {
+    fn begin(&mut self, mut request: Request) {
+        if let Some(waker) = request.waker.take() {
+            waker.wake();
+        }
         self.in_flight += request.cost;
         if request.appends > 0 { &mut self.writing } else { &mut self.reading }.push_back(request);
+    }
+
+    /// Its reads go on: they may be all that can be done with a full pool.
+    fn stall(&mut self) {
+        self.stalls += 1;
+        for request in std::mem::take(&mut self.waiting) {
+            match request.appends {
+                0 => self.begin(request),
+                _ => self.waiting.push_back(request),
+            }
+        }
     }
 
     /// Ends the oldest turns to write, because entries of that cost were appended.
@@ -271,7 +295,7 @@ impl Flow {
 pub(crate) struct Queue {
     env: Env,
     flows: BTreeMap<ReplicaId, Flow>,
-    /// The replicas that wait, by their virtual time.
+    /// The replicas that want a turn, by their virtual time.
     backlog: BTreeSet<(u64, ReplicaId)>,
     /// The virtual time of the last replica that was served after a wait.
     time: u64,
@@ -315,11 +339,11 @@ impl Queue {
     fn change<T>(&mut self, replica: ReplicaId, change: impl FnOnce(&mut Flow) -> T) -> T {
         let flow = self.flows.entry(replica).or_default();
         let (share, unappended) = (flow.share(), flow.unappended);
-        if !flow.waiting.is_empty() {
+        if flow.wants_turn() {
             self.backlog.remove(&(flow.time, replica));
         }
         let result = change(flow);
-        if !flow.waiting.is_empty() {
+        if flow.wants_turn() {
             self.backlog.insert((flow.time, replica));
         }
         self.taken = self.taken + flow.share() - share;
@@ -340,11 +364,14 @@ impl Queue {
     }
 
     fn must_wait(&self, replica: ReplicaId, cost: u64, now: Instant) -> bool {
-        if cost == 0 || self.backlog.is_empty() && self.has_room(now) {
+        let flow = self.flows.get(&replica);
+        let is_held = flow
+            .is_some_and(|it| !it.waiting.is_empty() || it.stalls > 0 && now < self.shared_until);
+        if cost == 0 || !is_held && self.backlog.is_empty() && self.has_room(now) {
             return false;
         }
         // None overtakes its own replica's: a follower's frame can't be appended before those.
-        match self.flows.get(&replica) {
+        match flow {
             Some(flow) => !flow.waiting.is_empty() || flow.in_flight + cost > TURNS_LIGHT_BYTES,
             None => cost > TURNS_LIGHT_BYTES,
         }
@@ -358,7 +385,8 @@ impl Queue {
             return (number, false);
         }
         self.note_request(replica, now);
-        let waits = self.must_wait(replica, cost, now);
+        let passes = !writes && self.flows.get(&replica).is_some_and(|flow| flow.stalls > 0);
+        let waits = !passes && self.must_wait(replica, cost, now);
         // Each may need a header block.
         let appends = if writes { (work.blocks + work.requests) * BLOCK_SIZE_U64 } else { 0 };
         let request = Request { number, cost, appends, waker: None };
@@ -413,11 +441,8 @@ impl Queue {
         {
             self.time = self.time.max(time);
             self.change(replica, |flow| {
-                let mut request = flow.waiting.pop_front().expect("it is in the backlog");
+                let request = flow.waiting.pop_front().expect("it is in the backlog");
                 flow.time += request.cost;
-                if let Some(waker) = request.waker.take() {
-                    waker.wake();
-                }
                 flow.begin(request);
             });
         }

@@ -35,7 +35,7 @@ fn holds(sizes: Sizes, script: impl AsyncFn(&Scene, &ScriptHost)) {
         .for_each(|seed| play(seed, sizes.with_snapshots(true), None, |it| watched(it, &whole)));
 }
 
-fn condition(scene: &Scene, id: NodeId) -> Condition {
+pub fn condition(scene: &Scene, id: NodeId) -> Condition {
     state(scene).pools_of(id, ShardId(0)).next().expect("it has one").disk.condition
 }
 

@@ -2,6 +2,7 @@
 //! greedy ones get equal parts.
 
 use ballast_block::{BlockRange, NodeId};
+use ballast_cluster::disks::Condition;
 use ballast_env::planted::PlantedBug;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::disk::DiskFaults;
@@ -10,6 +11,7 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::{Outcome, Value};
 use ballast_sim::scene::{Asked, Scene, ScriptHost, fails, play};
 
+use crate::disks::condition;
 use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
@@ -27,10 +29,6 @@ const SPAN: u64 = 48 << 10;
 /// The depth of 2 MiB takes 105 ms, and the frame that fills it up to 52. Then come two flushes of
 /// up to 10 ms, and the links. The 8 MiB of a greedy volume take 420 ms.
 const LIGHT_MS_MAX: u64 = 185;
-
-/// Where a segment ends, the queue takes two disk writes, and the second also carries what got its
-/// turn meanwhile: at most the depth and a frame again.
-const LIGHT_AT_SEGMENT_END_MS_MAX: u64 = LIGHT_MS_MAX + 105 + 52;
 
 fn sizes(volumes: usize) -> Sizes {
     Sizes { volumes, volume_blocks: SPAN / 8 + 1, ..Sizes::default() }
@@ -63,8 +61,6 @@ struct Load {
     /// Requests that were answered in the last run, and the longest wait in it.
     done: u64,
     longest_ms: u64,
-    /// Those of them that took longer than [`LIGHT_MS_MAX`].
-    late: u64,
 }
 
 impl Load {
@@ -75,7 +71,7 @@ impl Load {
         host.attach(at).await;
         scene.until("the leader follows the writer", || scene.leader() == Some(at)).await;
         let (kind, open) = (Kind::Write, Vec::new());
-        Self { host, kind, sectors, depth, next: 0, open, done: 0, longest_ms: 0, late: 0 }
+        Self { host, kind, sectors, depth, next: 0, open, done: 0, longest_ms: 0 }
     }
 
     async fn light(scene: &Scene, volume: usize) -> Self {
@@ -103,13 +99,12 @@ impl Load {
         };
         let oldest = self.open.first().map_or(now_ms, |(began, _)| *began);
         self.longest_ms = self.longest_ms.max(now_ms - oldest);
-        for (began, open) in Vec::from_iter(self.open.extract_if(.., is_answered)) {
+        for (_, open) in Vec::from_iter(self.open.extract_if(.., is_answered)) {
             match open {
                 Open::Write(asked) => assert_eq!(asked.within(0).await, Some(Outcome::Done)),
                 Open::Read(asked) => assert!(asked.within(0).await.flatten().is_some()),
             }
             self.done += 1;
-            self.late += u64::from(now_ms - began > LIGHT_MS_MAX);
         }
         while self.open.len() < self.depth {
             let open = match self.kind {
@@ -128,23 +123,25 @@ impl Load {
 
     #[track_caller]
     fn check_light(&self) {
-        let Self { done, longest_ms, late, .. } = *self;
-        assert!(
-            late <= done / 15 && longest_ms <= LIGHT_AT_SEGMENT_END_MS_MAX,
-            "a light write waits {longest_ms} ms, and {late} of {done} are late"
-        );
+        assert!(self.longest_ms <= LIGHT_MS_MAX, "a light write waits {} ms", self.longest_ms);
     }
 
     /// Checks that it has had `percent` of a disk over the last run of `ms`.
     #[track_caller]
     fn check_gets(&self, percent: u64, ms: u64) {
-        let had = self.done * u64::from(self.sectors) * 512 * 100 / (BYTES_PER_MS * ms);
-        assert!(had >= percent, "a volume is starved: it gets {had}% of a disk");
+        check_together(std::slice::from_ref(self), percent, ms);
     }
 }
 
+#[track_caller]
+fn check_together(loads: &[Load], percent: u64, ms: u64) {
+    let sectors: u64 = loads.iter().map(|load| load.done * u64::from(load.sectors)).sum();
+    let had = sectors * 512 * 100 / (BYTES_PER_MS * ms);
+    assert!(had >= percent, "a volume is starved: it gets {had}% of a disk");
+}
+
 async fn run(scene: &Scene, loads: &mut [Load], ms: u64) {
-    loads.iter_mut().for_each(|load| (load.done, load.longest_ms, load.late) = (0, 0, 0));
+    loads.iter_mut().for_each(|load| (load.done, load.longest_ms) = (0, 0));
     for _ in 0..ms {
         for load in loads.iter_mut() {
             load.step(scene.world.now_ms()).await;
@@ -231,19 +228,24 @@ fn a_light_write_waits_for_no_deep_queue_of_reads() {
     });
 }
 
+async fn on_slow_links(scene: Scene) {
+    let (mut loads, volumes) = (vec![Load::light(&scene, 0).await], scene.ballast.volumes().len());
+    for volume in 1..volumes {
+        loads.push(Load::new(&scene, volume, N1, LARGE, 32).await);
+    }
+    for to in [N2, N3] {
+        let slow = Link { bytes_per_ms: BYTES_PER_MS, ..Link::default() };
+        scene.world.net().set_link(&scene.world, N1, to, slow);
+    }
+    measure(&scene, &mut loads, 1_500).await;
+    loads[0].check_light();
+    check_together(&loads[1..], 85, 1_500);
+    end(scene, &mut loads).await;
+}
+
 #[test]
 fn a_light_write_overtakes_the_backlog_of_a_link() {
-    holds(2, async |scene: Scene| {
-        let mut loads = [Load::light(&scene, 0).await, Load::new(&scene, 1, N1, LARGE, 32).await];
-        for to in [N2, N3] {
-            let slow = Link { bytes_per_ms: BYTES_PER_MS, ..Link::default() };
-            scene.world.net().set_link(&scene.world, N1, to, slow);
-        }
-        measure(&scene, &mut loads, 1_500).await;
-        loads[0].check_light();
-        loads[1].check_gets(85, 1_500);
-        end(scene, &mut loads).await;
-    });
+    holds(2, on_slow_links);
 }
 
 /// The greedy volumes are led by the three nodes in turn.
@@ -360,9 +362,9 @@ async fn one_crowded_follower(scene: Scene) {
     measure(&scene, &mut loads, 1_500).await;
     let behind = scene.last_index(N2) - scene.last_index(N3);
     assert!(behind <= 48, "a follower is outrun by {behind} entries");
-    // By then the follower has worked off what the volumes wrote before it said so.
-    measure(&scene, &mut loads, 1_500).await;
-    loads.iter().for_each(|load| load.check_gets(35, 1_500));
+    // A volume's lead changes by up to 8 MiB, so its share shows only over several times that.
+    measure(&scene, &mut loads, 4_500).await;
+    loads.iter().for_each(|load| load.check_gets(35, 4_500));
     // One that has fallen silent holds up nobody for long.
     scene.hang_disk(N3);
     measure(&scene, &mut loads, 500).await;
@@ -401,5 +403,82 @@ mod long {
     #[test]
     fn ten_greedy_volumes_get_equal_parts() {
         holds(11, async |scene| many_greedy(scene, 12_000).await);
+    }
+
+    #[test]
+    fn a_light_write_overtakes_many_backlogs_of_a_link() {
+        holds(7, on_slow_links);
+    }
+
+    /// A light volume and a greedy one, on slow disks that are nine tenths full, of writes of
+    /// `sectors`.
+    async fn on_full_pools(scene: &Scene, depth: usize, sectors: u32) -> [Load; 2] {
+        let loads = [Load::light(scene, 0).await, Load::new(scene, 1, N1, LARGE, depth).await];
+        let space = || scene.node(N1).pool().space();
+        let has_room = |_: &u64| space().live * 10 < space().capacity * 9;
+        for start in (0..).step_by(sectors as usize).take_while(has_room) {
+            loads[1].host.must_write(BlockRange::new(start, sectors)).await;
+        }
+        limit_disks(scene, &[N1, N2, N3], BYTES_PER_MS);
+        loads
+    }
+
+    fn with_pools_of(mib: u64) -> Sizes {
+        Sizes { pool_bytes: mib << 20, volume_blocks: mib << 8, ..sizes(2) }
+    }
+
+    #[test]
+    fn on_a_full_pool_a_light_write_also_waits_for_the_cleaner_to_read_a_segment() {
+        const SEGMENT_MS: u64 = 105;
+        let script = async |scene: Scene| {
+            let mut loads = on_full_pools(&scene, 128, LARGE).await;
+            run(&scene, &mut loads, 8_000).await;
+            let cleaned = || scene.node(N1).pool().stats().cleaner_segments;
+            let before = cleaned();
+            measure(&scene, &mut loads, 4_000).await;
+            assert!(cleaned() > before, "the cleaner is at work");
+            let waits = loads[0].longest_ms;
+            assert!(waits <= LIGHT_MS_MAX + SEGMENT_MS, "a light write waits {waits} ms");
+            loads[1].check_gets(25, 4_000);
+            end(scene, &mut loads).await;
+        };
+        seeds(3).for_each(|seed| play(seed, with_pools_of(544), None, script));
+    }
+
+    /// These pools are so small that they run out of free segments, and then all writes wait for a
+    /// pass of the keeper. So only the mean is bounded.
+    #[test]
+    fn a_light_write_does_not_queue_for_space_behind_a_greedy_volume() {
+        let script = async |scene: Scene| {
+            // Such writes leave half of each segment empty, which gives the cleaner much to move.
+            let mut loads = on_full_pools(&scene, 64, 2048).await;
+            measure(&scene, &mut loads, 8_000).await;
+            let [light, greedy] =
+                loads.each_ref().map(|it| 8_000 * it.depth as u64 / it.done.max(1));
+            assert!(greedy > 2_000, "there is no queue for space: {greedy} ms");
+            assert!(light <= LIGHT_MS_MAX, "a light write waits {light} ms on average");
+            end(scene, &mut loads).await;
+        };
+        seeds(3).for_each(|seed| play(seed, with_pools_of(160), None, script));
+    }
+
+    #[test]
+    fn no_volume_waits_for_a_crowded_pool_once_it_is_marked_slow() {
+        let script = async |scene: Scene| {
+            let mut loads = [
+                Load::new(&scene, 0, N1, LARGE, 16).await,
+                Load::new(&scene, 1, N2, LARGE, 16).await,
+            ];
+            limit_disks(&scene, &[N1, N2], BYTES_PER_MS);
+            limit_disks(&scene, &[N3], BYTES_PER_MS / 10);
+            let end = scene.world.now_ms() + 60_000;
+            while condition(&scene, N3) != Condition::Slow {
+                assert!(scene.world.now_ms() < end, "the pool is not marked");
+                run(&scene, &mut loads, 100).await;
+            }
+            measure(&scene, &mut loads, 3_000).await;
+            check_together(&loads, 65, 3_000);
+        };
+        seeds(3).for_each(|seed| play(seed, sizes(2).with_snapshots(true), None, script));
     }
 }

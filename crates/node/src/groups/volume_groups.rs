@@ -7,7 +7,7 @@ use ballast_block::{GroupId, Level, NodeId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::ReplicaState;
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
 use ballast_volume::group::RaftSettings;
-use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
+use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup, Waits};
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 
@@ -37,8 +37,8 @@ impl NodeServices for Services {
         Box::pin(async move { space.wait(claim, members).await })
     }
 
-    fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64) -> Box<dyn Any> {
-        Box::new(self.space.keep(members, bytes))
+    fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64, waits: Waits) -> Box<dyn Any> {
+        Box::new(self.space.keep(members, bytes, waits))
     }
 
     fn level(&self) -> Level {

@@ -152,3 +152,42 @@ where
     while stream.read(&mut unread).await? > 0 {}
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn a_connection_sends_a_quantum_and_no_more_although_the_socket_has_room() {
+        let (mut replies, mut socket) = (ReplyQueue::default(), Vec::new());
+        replies.put_data(vec![7; MIB].into());
+        let (mut quantum, context) = (Quantum::default(), &mut Context::from_waker(Waker::noop()));
+        assert!(quantum.send(&mut socket, &mut replies, context).unwrap());
+        assert!(!quantum.send(&mut socket, &mut replies, context).unwrap());
+        assert_eq!(socket.len(), CONNECTION_QUANTUM_BYTES + BLOCK_SIZE);
+        assert_eq!(replies.remaining(), MIB - socket.len());
+    }
+
+    #[test]
+    fn a_large_payload_is_received_a_quantum_at_a_time() {
+        let (mut quantum, context) = (Quantum::default(), &mut Context::from_waker(Waker::noop()));
+        let count = quantum.poll_receive(&mut tokio::io::repeat(7), &mut vec![0; MIB], context);
+        assert!(matches!(count, Poll::Ready(Ok(CONNECTION_QUANTUM_BYTES))));
+        assert!(quantum.is_used_up());
+    }
+
+    #[test]
+    fn sixteen_commands_without_payload_use_up_a_quantum() {
+        let mut quantum = Quantum::default();
+        for _ in 0..16 {
+            assert!(!quantum.is_used_up());
+            quantum.note_command();
+            quantum.note_result(&Ok(IoReply::Done));
+        }
+        assert!(quantum.is_used_up());
+    }
+}

@@ -28,8 +28,8 @@ pub struct OutQueue {
     waiting: BTreeMap<(u64, u64), Frame>,
     /// For each group among those, the virtual end of its last frame.
     ends: BTreeMap<GroupId, u64>,
-    /// The virtual end of the last frame that has left `waiting`. It grows with every frame, so
-    /// newcomers can't overtake a waiting one for ever.
+    /// The bytes that each waiting group would have sent by now, had they shared the link evenly.
+    /// A newcomer starts there: a small frame overtakes large ones, but not for ever.
     time: u64,
     arrived: u64,
     bytes: usize,
@@ -105,7 +105,9 @@ impl OutQueue {
         while self.ordered < PEER_ORDERED_BYTES
             && let Some(((end, _), frame)) = self.waiting.pop_first()
         {
-            self.time = end;
+            let bytes = frame.wire_bytes() as u64;
+            let even = self.time + bytes.div_ceil(self.ends.len() as u64);
+            self.time = self.time.max(even.clamp(end - bytes, end));
             if self.ends.get(&frame.group_id) == Some(&end) {
                 self.ends.remove(&frame.group_id);
             }
@@ -170,6 +172,19 @@ mod tests {
         let mut reader = FrameReader::new(&wire[..], BufferPool::default());
         let ids = [(); 10].map(|()| reader.next().now_or_never().unwrap().unwrap().id);
         assert_eq!(ids, [10, 30, 20, 21, 11, 22, 23, 12, 24, 13]);
+    }
+
+    #[test]
+    fn a_small_frame_overtakes_a_round_of_large_ones_that_has_begun() {
+        let (mut queue, mut wire) = (OutQueue::default(), Vec::new());
+        let context = &mut Context::from_waker(Waker::noop());
+        (1..=10).for_each(|group| queue.push(frame(group, group, 1000)));
+        (0..3).for_each(|_| assert!(queue.poll_write(&mut wire, context).is_ready()));
+        queue.push(frame(11, 11, 4));
+        assert!(queue.poll_write(&mut wire, context).is_ready());
+        let mut reader = FrameReader::new(&wire[..], BufferPool::default());
+        let ids = [(); 4].map(|()| reader.next().now_or_never().unwrap().unwrap().id);
+        assert_eq!(ids, [1, 2, 3, 11]);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use ballast_block::NodeShard;
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::pool::Pool;
-use ballast_volume::volume_group::Reservation;
+use ballast_volume::volume_group::{Reservation, Waits};
 use tokio::sync::Notify;
 
 use crate::context::ShardContext;
@@ -71,9 +71,16 @@ impl Space {
     }
 
     /// Keeps a reservation through the next reports of `nodes`, until the result is dropped.
-    pub(crate) fn keep(self: &Rc<Self>, mut nodes: Vec<NodeShard>, bytes: u64) -> Kept {
+    pub(crate) fn keep(
+        self: &Rc<Self>,
+        mut nodes: Vec<NodeShard>,
+        bytes: u64,
+        waits: Waits,
+    ) -> Kept {
         // This pool's own report counts the writes that wait for it.
-        nodes.retain(|node| *node != self.links.identity().place());
+        if waits == Waits::ForItsPool {
+            nodes.retain(|node| *node != self.links.identity().place());
+        }
         self.table.keep(&nodes, bytes);
         Kept { space: self.clone(), nodes, bytes }
     }
