@@ -17,6 +17,7 @@ pub async fn get(node: Node) -> api::GetLoadResponse {
             Some(load) => answer.nodes.push(api::NodeLoad {
                 node: id.0,
                 uptime_us: load.uptime_us,
+                shards: load.shards,
                 volumes: load.volumes.into_iter().filter_map(|it| volume(&state, it)).collect(),
             }),
         }

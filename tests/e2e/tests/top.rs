@@ -8,16 +8,22 @@ use serde_json::Value;
 const WRITES: &str = "ballast_volume_command_seconds_count{volume=\"db\",shard=\"0\",\
     operation=\"write\"} ";
 
+/// Starts fio's random writes to a new volume `db`.
+fn writer(plain: &Plain, pace: &str) -> Running {
+    plain.create(1, "db", "3");
+    let line = format!(
+        "fio --name=job --ioengine=nbd --uri=nbd://127.0.0.1:{}/db --size=1m --rw=randwrite \
+        --bs=4k --io_size=100g --thread {pace}",
+        plain.ports(1).nbd
+    );
+    Running::start(&plain.scratch.path().join("fio"), &Vec::from_iter(line.split(' ')), false)
+}
+
 #[test]
 fn top_shows_a_volume_through_any_node_and_its_series_end_with_its_attachment() {
     let plain = Plain::running("top", 3);
-    plain.create(1, "db", "3");
-    let uri = format!("--uri=nbd://127.0.0.1:{}/db", plain.ports(1).nbd);
     // It stays attached after its writes: the pause comes after each hundred.
-    let fio = "fio --name=job --ioengine=nbd --size=1m --rw=randwrite --bs=4k --io_size=100g \
-        --thinktime=3600s --thinktime_blocks=100 --thread";
-    let line = Vec::from_iter(fio.split(' ').chain([&*uri]));
-    let idle = Running::start(&plain.scratch.path().join("fio"), &line, false);
+    let idle = writer(&plain, "--thinktime=3600s --thinktime_blocks=100");
     let page = || plain.page(1, "/metrics").1;
     until_true("a hundred writes", 60, || page().contains(&format!("{WRITES}100\n")));
     let file = plain.scratch.file("metrics.txt");
@@ -40,12 +46,7 @@ mod long {
     #[test]
     fn top_shows_the_rate_of_fio() {
         let plain = Plain::running("top-rate", 3);
-        plain.create(1, "db", "3");
-        let uri = format!("--uri=nbd://127.0.0.1:{}/db", plain.ports(1).nbd);
-        let fio = "fio --name=job --ioengine=nbd --size=1m --rw=randwrite --bs=4k --io_size=100g \
-            --rate_iops=50 --thread";
-        let line = Vec::from_iter(fio.split(' ').chain([&*uri]));
-        let _fio = Running::start(&plain.scratch.path().join("fio"), &line, false);
+        let _fio = writer(&plain, "--rate_iops=50");
         until_true("fio writes", 60, || plain.page(1, "/metrics").1.contains(WRITES));
         let writes = plain.json(2, "top --once --interval 20")["volumes"][0]["writes"].clone();
         let rate = writes["per_second"].as_f64().unwrap();

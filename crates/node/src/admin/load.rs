@@ -1,6 +1,7 @@
 //! What hosts ask of each volume, and how long they wait: the counters behind `ballastctl top`.
 //!
-//! Only ever sums since the node's start. Whoever asks twice subtracts.
+//! Only ever sums: of commands since the volume was attached, and of turns since the node's start.
+//! Whoever asks twice subtracts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,6 +39,9 @@ pub struct LoadV1 {
     /// The volumes that are attached through it, or that have waited for one of its pools.
     #[prost(message, repeated, tag = "2")]
     pub volumes: Vec<VolumeLoadV1>,
+    /// The shards that have answered.
+    #[prost(uint32, repeated, tag = "3")]
+    pub shards: Vec<u32>,
 }
 
 /// The counters of one volume on one shard.
@@ -79,8 +83,12 @@ pub fn label(volume: &Volume) -> String {
     if volume.headless { volume.id.to_string() } else { volume.name.clone() }
 }
 
-fn commands(bytes: u64, times: &Times) -> CommandsV1 {
-    CommandsV1 { bytes, buckets: times.buckets().to_vec(), total_us: micros(times.total()) }
+fn commands(times: &Times) -> CommandsV1 {
+    CommandsV1 {
+        bytes: times.bytes(),
+        buckets: times.buckets().to_vec(),
+        total_us: micros(times.total()),
+    }
 }
 
 fn micros(time: Duration) -> u64 {
@@ -93,8 +101,7 @@ pub fn of_shard(admin: &Admin) -> LoadV1 {
     let blank = |id: GroupId| VolumeLoadV1 { group_id: id.0, shard, ..Default::default() };
     let mut volumes = BTreeMap::new();
     for (id, meter) in admin.hosts.meters().attached() {
-        let [reads, writes] =
-            [0, 1].map(|kind| Some(commands(meter.bytes[kind].get(), &meter.times[kind])));
+        let [reads, writes] = meter.times.each_ref().map(|times| Some(commands(times)));
         volumes.insert(id, VolumeLoadV1 { reads, writes, ..blank(id) });
     }
     for replica in admin.pool.replicas() {
@@ -104,14 +111,17 @@ pub fn of_shard(admin: &Admin) -> LoadV1 {
         }
     }
     let uptime_us = micros(admin.env.now().since(admin.begun));
-    LoadV1 { uptime_us, volumes: volumes.into_values().collect() }
+    LoadV1 { uptime_us, volumes: volumes.into_values().collect(), shards: vec![shard] }
 }
 
 /// The counters of all shards of this node that answer.
 pub(crate) async fn of_node(admin: &Admin) -> LoadV1 {
     let mut load = of_shard(admin);
     let others = admin.links.ask_siblings(GroupId(0), &LoadAskV1 {}, ANSWER_MAX).await;
-    load.volumes.extend(others.into_iter().flat_map(|it| it.volumes));
+    for other in others {
+        load.volumes.extend(other.volumes);
+        load.shards.extend(other.shards);
+    }
     load
 }
 

@@ -30,18 +30,30 @@ pub(crate) fn kind_of(command: &IoCommand) -> (usize, u64) {
 pub const BUCKET_BOUNDS_US: [u64; 12] =
     [100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 200_000, 1_000_000, 5_000_000];
 
-/// How long the commands of one kind took.
+/// How long the commands of one kind took, since the volume was attached.
 #[derive(Default)]
 pub(crate) struct Times {
     buckets: [Cell<u64>; BUCKET_BOUNDS_US.len() + 1],
     total: Cell<Duration>,
+    /// Covered by those that succeeded.
+    bytes: Cell<u64>,
 }
 
 impl Times {
-    fn note(&self, took: Duration) {
+    fn note(&self, took: Duration, bytes: u64) {
         let bucket = BUCKET_BOUNDS_US.partition_point(|&us| Duration::from_micros(us) < took);
         add(&self.buckets[bucket], 1);
         self.total.set(self.total.get() + took);
+        add(&self.bytes, bytes);
+    }
+
+    fn clear(&self) {
+        self.buckets.iter().chain([&self.bytes]).for_each(|count| count.set(0));
+        self.total.take();
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.get()
     }
 
     pub(crate) fn buckets(&self) -> [u64; BUCKET_BOUNDS_US.len() + 1] {
@@ -81,9 +93,15 @@ impl Default for Meters {
 }
 
 impl Meters {
-    /// The counters of a volume.
+    /// The counters of a volume, for a client that has it open. Its times start anew with the first
+    /// client, so that whoever has not seen them before can count from zero.
     pub(crate) fn volume(&self, group_id: GroupId) -> Rc<VolumeMeter> {
-        self.volumes.borrow_mut().entry(group_id).or_default().clone()
+        let mut volumes = self.volumes.borrow_mut();
+        let meter = volumes.entry(group_id).or_default();
+        if Rc::strong_count(meter) == 1 {
+            meter.times.iter().for_each(Times::clear);
+        }
+        meter.clone()
     }
 
     /// Notes that a command was answered.
@@ -97,7 +115,7 @@ impl Meters {
         self.latency[kind].record(took.as_secs_f64());
         add(&volume.commands[kind], 1);
         if let Some(times) = volume.times.get(kind) {
-            times.note(took);
+            times.note(took, if good { bytes } else { 0 });
         }
         let (counter, more) =
             if good { (&volume.bytes[kind], bytes) } else { (&volume.errors[kind], 1) };
@@ -138,5 +156,17 @@ mod tests {
         assert_eq!((seen[0].1.bytes[1].get(), seen[0].1.errors[1].get()), (4096, 1));
         assert_eq!(seen[0].1.times[1].buckets()[1..4], [0, 2, 0], "above 200 us, at most 500");
         assert!(meters.volumes(|_| false).is_empty());
+    }
+
+    #[test]
+    fn only_the_times_start_anew_with_an_attachment() {
+        let meters = Meters::default();
+        let first = meters.volume(GroupId(1));
+        meters.note(&first, (1, 4096), true, Duration::from_micros(300));
+        assert_eq!(meters.volume(GroupId(1)).times[1].bytes(), 4096);
+        drop(first);
+        let next = meters.volume(GroupId(1));
+        assert_eq!((next.times[1].bytes(), next.times[1].buckets()), (0, [0; 13]));
+        assert_eq!(next.bytes[1].get(), 4096);
     }
 }

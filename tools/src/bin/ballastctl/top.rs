@@ -105,10 +105,16 @@ impl Answer for Loads {
         let header =
             ["VOLUME", "NODE", "READ/s", "WRITE/s", "MiB/s", "P99 READ", "P99 WRITE", "HELD BACK"];
         let mut text = table(header, &Vec::from_iter(self.volumes.iter().map(row)));
+        if self.volumes.is_empty() && self.silent_nodes.is_empty() {
+            text += "No volume is attached.\n";
+        }
         if !self.silent_nodes.is_empty() {
             let names = Vec::from_iter(self.silent_nodes.iter().copied().map(node_name));
-            text +=
-                &format!("Nothing is known of {}: see `ballastctl status`\n", some_names(&names));
+            text += &format!(
+                "No figures from {}: down, just restarted, or of an older release. \
+                See `ballastctl node list`.\n",
+                some_names(&names)
+            );
         }
         text
     }
@@ -141,13 +147,16 @@ struct Done {
 }
 
 impl Done {
-    fn add(&mut self, before: &v1::CommandCounts, after: &v1::CommandCounts) {
-        self.bytes += after.bytes.saturating_sub(before.bytes);
+    /// Counts start anew with each attachment, so `before` may be missing or of an earlier one.
+    fn add(&mut self, before: Option<&v1::CommandCounts>, after: &v1::CommandCounts) {
+        let before = before.filter(|it| {
+            let mut pairs = it.buckets.iter().zip(&after.buckets);
+            it.bytes <= after.bytes && pairs.all(|(old, new)| old <= new)
+        });
+        self.bytes += after.bytes - before.map_or(0, |it| it.bytes);
         self.buckets.resize(after.buckets.len(), 0);
-        for (sum, (old, new)) in
-            self.buckets.iter_mut().zip(before.buckets.iter().zip(&after.buckets))
-        {
-            *sum += new.saturating_sub(*old);
+        for (at, (sum, new)) in self.buckets.iter_mut().zip(&after.buckets).enumerate() {
+            *sum += new - before.and_then(|it| it.buckets.get(at)).unwrap_or(&0);
         }
     }
 
@@ -166,7 +175,6 @@ impl Done {
     }
 }
 
-/// A volume that was attached only after `before` counts as idle, since its counters may be old.
 fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
     let mut loads = Loads { volumes: Vec::new(), silent_nodes: after.silent_nodes.clone() };
     let mut crowds = BTreeMap::<&str, Crowd>::new();
@@ -181,7 +189,7 @@ fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
         let old =
             BTreeMap::from_iter(then.volumes.iter().map(|it| ((&it.volume_id, it.shard), it)));
         let mut attached = BTreeMap::<_, [Done; 2]>::new();
-        for new in &now.volumes {
+        for new in now.volumes.iter().filter(|it| then.shards.contains(&it.shard)) {
             let old = old.get(&(&new.volume_id, new.shard));
             let waited = new.turn_wait_us.saturating_sub(old.map_or(0, |it| it.turn_wait_us));
             let crowd = Crowd { node: now.node, shard: new.shard, waiting: waited as f64 / micros };
@@ -190,8 +198,8 @@ fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
             }
             let (Some(reads), Some(writes)) = (&new.reads, &new.writes) else { continue };
             let done = attached.entry((&new.volume, &new.volume_id)).or_default();
-            done[0].add(old.and_then(|it| it.reads.as_ref()).unwrap_or(reads), reads);
-            done[1].add(old.and_then(|it| it.writes.as_ref()).unwrap_or(writes), writes);
+            done[0].add(old.and_then(|it| it.reads.as_ref()), reads);
+            done[1].add(old.and_then(|it| it.writes.as_ref()), writes);
         }
         loads.volumes.extend(attached.into_iter().map(|((volume, volume_id), done)| {
             let [reads, writes] = done.map(|it| it.rates(&after.bucket_bounds_us, micros / 1e6));
@@ -245,8 +253,12 @@ mod tests {
         let volume = v1::VolumeLoad { volume: "db".into(), ..Default::default() };
         let served = v1::VolumeLoad { reads: Some(reads), writes: Some(writes), ..volume.clone() };
         let follows = v1::VolumeLoad { turn_wait_us: waited_seconds * 1_000_000, ..volume };
-        let node =
-            |(node, it)| v1::NodeLoad { node, uptime_us: seconds * 1_000_000, volumes: vec![it] };
+        let node = |(node, it)| v1::NodeLoad {
+            node,
+            uptime_us: seconds * 1_000_000,
+            volumes: vec![it],
+            shards: vec![0],
+        };
         let nodes = [(1, served), (2, follows)].map(node).to_vec();
         v1::GetLoadResponse { nodes, silent_nodes: vec![], bucket_bounds_us: vec![100, 2_000] }
     }
@@ -264,6 +276,24 @@ mod tests {
         let slow = between(&before, &counters(12, [5, 5, 501], 7));
         assert_eq!(show_bucket(slow.volumes[0].writes.p99), ">2 ms");
         assert!(slow.volumes[0].held_back_by.is_none());
+    }
+
+    #[test]
+    fn a_volume_that_was_attached_meanwhile_counts_from_zero() {
+        let (again, mut first) = (counters(10, [500, 5, 5], 0), counters(10, [0; 3], 0));
+        first.nodes[0].volumes.clear();
+        for before in [again, first] {
+            let loads = between(&before, &counters(12, [100, 20, 0], 0));
+            let Rates { per_second, bytes_per_second, .. } = loads.volumes[0].writes;
+            assert_eq!((per_second, bytes_per_second), (60.0, 204_800.0));
+        }
+    }
+
+    #[test]
+    fn a_shard_that_did_not_answer_before_is_left_out() {
+        let mut before = counters(10, [0; 3], 0);
+        (before.nodes[0].volumes, before.nodes[0].shards) = (vec![], vec![]);
+        assert!(between(&before, &counters(12, [9_000_000, 0, 0], 0)).volumes.is_empty());
     }
 
     #[test]
