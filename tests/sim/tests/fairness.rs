@@ -354,6 +354,33 @@ fn a_turn_that_is_lost_with_its_future_is_found() {
     fails(sizes(2), PlantedBug::TurnLostWithFuture, "a volume is starved", script);
 }
 
+/// Followers answer no heartbeat while they flush, so turns come while the leader has no lease.
+#[test]
+fn queued_writes_keep_their_order_when_the_leaders_lease_runs_out() {
+    holds(2, async |scene: Scene| {
+        let neighbour = Load::light(&scene, 0).await.host;
+        let host = Load::new(&scene, 1, N1, LARGE, 0).await.host;
+        neighbour.must_write(BlockRange::new(0, 8)).await;
+        limit_disks(&scene, &[N1], BYTES_PER_MS / 2);
+        let until = scene.world.now_ms() + 1_200;
+        [N2, N3].into_iter().for_each(|node| scene.world.disk(node).stall_until(until));
+        let starts = (0..SPAN).step_by(LARGE as usize);
+        let writes = Vec::from_iter(starts.map(|it| host.write(BlockRange::new(it, LARGE))));
+        let are_done = || {
+            let answered = Vec::from_iter(writes.iter().map(Asked::is_answered));
+            let oldest = answered.iter().take_while(|it| **it).count();
+            assert!(!answered[oldest..].contains(&true), "write {oldest} is overtaken");
+            oldest == writes.len()
+        };
+        scene.until_within(15_000, "all writes are answered", are_done).await;
+        for write in writes {
+            assert_eq!(write.within(0).await, Some(Outcome::Done));
+        }
+        scene.level().await;
+        scene.check();
+    });
+}
+
 async fn one_crowded_follower(scene: Scene) {
     let mut loads =
         [Load::new(&scene, 0, N1, LARGE, 16).await, Load::new(&scene, 1, N2, LARGE, 16).await];
