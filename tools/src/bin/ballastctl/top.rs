@@ -1,6 +1,6 @@
 //! `ballastctl top`: what each volume does now, from the difference of two sets of counters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ enum Order {
 #[derive(Debug, Serialize)]
 struct Loads {
     volumes: Vec<Load>,
-    /// The volumes of these nodes are missing.
+    /// All or some volumes of these nodes are missing.
     silent_nodes: Vec<u32>,
 }
 
@@ -111,8 +111,8 @@ impl Answer for Loads {
         if !self.silent_nodes.is_empty() {
             let names = Vec::from_iter(self.silent_nodes.iter().copied().map(node_name));
             text += &format!(
-                "No figures from {}: down, just restarted, or of an older release. \
-                See `ballastctl node list`.\n",
+                "Figures are missing from {}: down, stalled, just restarted, or of an older \
+                release. See `ballastctl node list`.\n",
                 some_names(&names)
             );
         }
@@ -185,6 +185,9 @@ fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
             loads.silent_nodes.push(now.node);
             continue;
         };
+        if BTreeSet::from_iter(&then.shards) != BTreeSet::from_iter(&now.shards) {
+            loads.silent_nodes.push(now.node);
+        }
         let micros = (now.uptime_us - then.uptime_us) as f64;
         let old =
             BTreeMap::from_iter(then.volumes.iter().map(|it| ((&it.volume_id, it.shard), it)));
@@ -294,6 +297,18 @@ mod tests {
         let mut before = counters(10, [0; 3], 0);
         (before.nodes[0].volumes, before.nodes[0].shards) = (vec![], vec![]);
         assert!(between(&before, &counters(12, [9_000_000, 0, 0], 0)).volumes.is_empty());
+    }
+
+    #[test]
+    fn a_node_is_named_if_one_of_its_shards_missed_either_measurement() {
+        for missed in 0..2 {
+            let mut both = [10, 12].map(|seconds| counters(seconds, [0; 3], 0));
+            let node = &mut both[missed].nodes[0];
+            (node.volumes, node.shards) = (vec![], vec![]);
+            let loads = between(&both[0], &both[1]);
+            assert_eq!(loads.silent_nodes, [1]);
+            assert!(!loads.text().contains("No volume is attached"));
+        }
     }
 
     #[test]
