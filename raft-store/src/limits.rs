@@ -309,3 +309,7 @@ pub const JOINED_WRITES_MAX: usize = 32;
 
 /// Their payload, in blocks: four each. To copy a larger write costs what its own entry would.
 pub const JOINED_BLOCKS_MAX: usize = 4 * JOINED_WRITES_MAX;
+
+/// What each block counts for in a resync's page of trims, in bytes: several times the record of a
+/// trim. Such a page has no data, so counting whole blocks would only cost round trips.
+pub const HOLE_RECORD_BYTES: usize = 256;

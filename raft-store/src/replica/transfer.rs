@@ -8,7 +8,7 @@ use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{DiffData, DiffRun, MapError, PinId};
 use futures_util::future::join_all;
 
-use crate::limits::PIN_GROWTH_ONE_IN;
+use crate::limits::{HOLE_RECORD_BYTES, PIN_GROWTH_ONE_IN};
 use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{
@@ -200,7 +200,8 @@ impl Replica {
         from: impl Into<DiffCursor>,
         max_bytes: usize,
     ) -> Result<DiffPage, ReadError> {
-        let page = self.inner.diff_runs(pin, since, from.into(), max_bytes).await?;
+        let walked_bytes = max_bytes.saturating_mul(BLOCK_SIZE / HOLE_RECORD_BYTES);
+        let page = self.inner.diff_runs(pin, since, from.into(), walked_bytes).await?;
         let holes = page.runs.into_iter().filter(|run| run.data.is_none());
         let records = holes.map(|DiffRun { start, count, sequence, .. }| {
             let (count, change) = (count.into(), DiffChange::Hole);

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::Volume;
-use ballast_env::knobs::Knob;
 use ballast_node::node::Node;
 
 use super::{Cluster, Failure};
@@ -25,11 +24,6 @@ pub(super) const LARGE_POOL_BYTES: u64 = 256 << 20;
 const FILLER: &str = "filler";
 const FILLER_HOST: NodeId = NodeId(4_000);
 const FILLER_BYTES: u64 = 30 << 20;
-
-/// The smallest resync page in this ending. A resync walks the filler three times before it gives
-/// up: to stage it, for its trims, and in place. With pages of one block, those round trips alone
-/// take as long as the ending may.
-const PAGE_BYTES_MIN: u64 = 16 << 10;
 
 /// Writes that must succeed while the pool is too small.
 const WRITES_MIN: u64 = 100;
@@ -53,9 +47,6 @@ impl Cluster {
         for &node in &self.nodes {
             self.save(node, true).await;
         }
-        let mut knobs = self.plan.knobs.clone();
-        knobs.entry(Knob::ResyncPageBytes).and_modify(|it| *it = PAGE_BYTES_MIN.max(*it));
-        self.world.set_knobs(knobs);
         self.replace_with(id, shard, SMALL_POOL_BYTES).await?;
         let count = |mark| self.world.coverage().count(mark);
         let (held, done) = (count(Mark::WriteHeld), count(Mark::WriteDone));
