@@ -23,6 +23,7 @@ SHARE_MAX = 0.05
 HUB = 254
 
 FILE = """cluster = "0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21"
+insecure = true
 join = ["10.0.0.1:7430", "10.0.0.2:7430", "10.0.0.3:7430"]
 [[disks]]
 directory = "."

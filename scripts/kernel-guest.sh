@@ -23,7 +23,7 @@ series=${BALLAST_GUEST_KERNEL:-}
 programs=(dash mount umount setpriv blkid blockdev mkfs.ext4 e2fsck resize2fs mkfs.xfs xfs_growfs ss socat
     nvme fio nbd-client jq udevadm)
 # Each with what it needs. tcp_diag is what `ss --kill` asks.
-modules=(virtio_pci virtio_net nbd nvme-tcp tcp_diag ext4 xfs crc32c_generic)
+modules=(virtio_pci virtio_net nbd nvme-tcp tcp_diag ext4 xfs crc32c_generic tls gcm ctr ghash-generic)
 
 log() { printf 'kernel-guest: %s\n' "$*" >&2; }
 

@@ -25,6 +25,13 @@ pub struct Cli {
     /// The daemons' administration addresses: http://HOST:PORT, separated by commas.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
     pub ballast: Vec<String>,
+    /// The folder of this program's certificate: a controller's, or the host's of --node-id. With
+    /// it all connections have TLS.
+    #[arg(long, value_name = "DIR", env = "BALLAST_TLS_DIR")]
+    pub tls_dir: Option<PathBuf>,
+    /// Attach volumes without TLS all the same, from a network in the nodes' `plain_hosts`.
+    #[arg(long, requires = "tls_dir")]
+    pub plain_volumes: bool,
     /// The name of this host; required to serve Node. Leases are held under it.
     #[arg(long, value_name = "NAME")]
     pub node_id: Option<String>,

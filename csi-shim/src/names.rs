@@ -7,8 +7,9 @@
 
 use std::path::Path;
 
+pub use ballast_api::names::replay_copy;
+use ballast_api::names::{HASH_DIGITS, fnv, is_mapped, mapped};
 use ballast_attach::names::is_label;
-use ballast_block::limits::NAME_BYTES_MAX;
 use uuid::Uuid;
 
 use crate::limits::{TOPOLOGY_PREFIX_BYTES_MAX, TOPOLOGY_VALUE_BYTES_MAX};
@@ -19,30 +20,12 @@ pub const DRIVER_NAME: &str = "csi.ballast.storage";
 /// The topology key under which every node reports its host name.
 pub const NODE_TOPOLOGY_KEY: &str = "topology.csi.ballast.storage/node";
 
-/// Separates the readable prefix from the hash.
-const MARK: &str = "-x";
-/// Hexadecimal digits of 128 bits.
-const HASH_DIGITS: usize = 32;
-
 /// The Ballast name for the CSI name of a volume or snapshot.
 pub fn volume_name(csi: &str) -> String {
     if is_label(csi) && !is_mapped(csi) && Uuid::try_parse(csi).is_err() {
         return csi.to_owned();
     }
-    let readable: String = csi
-        .to_ascii_lowercase()
-        .chars()
-        .map(|c| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' })
-        .take(NAME_BYTES_MAX - MARK.len() - HASH_DIGITS)
-        .collect();
-    let readable = readable.trim_matches('-');
-    let readable = if readable.is_empty() { "volume" } else { readable };
-    format!("{readable}{MARK}{:032x}", fnv(csi.as_bytes()))
-}
-
-/// The name of the clone on which a host replays the journal of a volume that it may only read.
-pub fn replay_copy(volume_id: &str, host: &str) -> String {
-    volume_name(&format!("replay {volume_id} {host}"))
+    mapped(csi)
 }
 
 /// How the names of a lease's read-only devices begin. `deploy/udev` knows the first words.
@@ -99,21 +82,6 @@ fn is_word(text: &str, inner: &str) -> bool {
 pub fn lot(node: &str, volume: &str) -> u128 {
     // Hashed twice: FNV's high bits hardly depend on the last bytes.
     fnv(&fnv(format!("{node} {volume}").as_bytes()).to_le_bytes())
-}
-
-fn is_mapped(name: &str) -> bool {
-    let hash = name.rfind(MARK).map(|at| &name[at + MARK.len()..]);
-    hash.is_some_and(|hash| {
-        hash.len() == HASH_DIGITS && hash.bytes().all(|c| c.is_ascii_hexdigit())
-    })
-}
-
-/// 128-bit FNV-1a, enough against accidental collisions. Names come from the orchestrator's
-/// provisioner, which has no reason to construct any.
-fn fnv(bytes: &[u8]) -> u128 {
-    const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
-    const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
-    bytes.iter().fold(BASIS, |hash, byte| (hash ^ u128::from(*byte)).wrapping_mul(PRIME))
 }
 
 #[cfg(test)]

@@ -5,19 +5,22 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ballast_api::EndpointError;
+use ballast_attach::attacher::Reach;
 use ballast_attach::attacher::nvme::NvmeAttacher;
 use ballast_attach::cluster::Cluster;
 use ballast_attach::host::HostError;
 use ballast_attach::protocols::{Attachers, Nbd};
+use ballast_secure::{CertificateError, Certificates, Identity, Role};
 use thiserror::Error;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 
-use crate::cli::{Cli, HostRule, Nvme};
+use crate::cli::{Cli, HostRule, Mode, Nvme};
 use crate::controller::{ControllerService, Hosts};
 use crate::identity::IdentityService;
 use crate::kubernetes::Kubernetes;
@@ -43,6 +46,12 @@ pub enum ServeError {
     /// A wrong address.
     #[error("--ballast: {0}")]
     Endpoint(#[from] EndpointError),
+    /// The certificate can't be used.
+    #[error("--tls-dir: {0}")]
+    Certificate(#[from] CertificateError),
+    /// It is somebody else's.
+    #[error("--tls-dir has the certificate of {0}, and this --mode needs that of {1}")]
+    OtherIdentity(Identity, String),
     /// The socket can't be made.
     #[error("socket {0:?} can't be served ({1}); check the path and its folder's permissions")]
     Socket(PathBuf, #[source] io::Error),
@@ -73,6 +82,8 @@ impl ServeError {
             ServeError::NodeIdMissing
             | ServeError::NodeIdInvalid(_)
             | ServeError::NotInPod
+            | ServeError::Certificate(_)
+            | ServeError::OtherIdentity(..)
             | ServeError::Endpoint(_) => 2,
             _ => 1,
         }
@@ -93,7 +104,9 @@ pub fn run(cli: Cli) -> Result<(), ServeError> {
 
 async fn serve(cli: Cli) -> Result<(), ServeError> {
     let node_id = check_node_id(&cli)?;
-    let cluster = Cluster::new(&cli.ballast)?;
+    let own = cli.tls_dir.as_deref().map(|folder| certificates(&cli, folder)).transpose()?;
+    ballast_attach::tls::follow_renewals(own.as_ref());
+    let cluster = Cluster::new(&cli.ballast, own.clone())?;
     let kubernetes = kubernetes(&cli)?;
     let identity = IdentityService::new(cluster.clone(), cli.mode.controller());
     let controller = cli.mode.controller().then(|| {
@@ -105,7 +118,7 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
         ControllerServer::new(service.with_kubernetes(kubernetes))
     });
     let node = match node_id {
-        Some(node_id) if cli.mode.node() => Some(node_service(&cli, node_id, cluster)?),
+        Some(node_id) if cli.mode.node() => Some(node_service(&cli, node_id, cluster, own)?),
         _ => None,
     };
     let listener = listen(&cli.endpoint)?;
@@ -133,20 +146,26 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
     result.map_err(ServeError::Serving)
 }
 
-fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeService, ServeError> {
+fn node_service(
+    cli: &Cli,
+    node_id: String,
+    cluster: Cluster,
+    own: Option<Arc<Certificates>>,
+) -> Result<NodeService, ServeError> {
     let state = |error| ServeError::State(cli.state_dir.clone(), error);
     std::fs::create_dir_all(&cli.state_dir).map_err(state)?;
     // Resolve symlinks, so that paths match those the kernel reports.
     let folder = cli.state_dir.canonicalize().map_err(state)?;
     let program = std::env::current_exe().map_err(state)?;
     let is_deleted = cluster.clone().is_deleted();
-    let (connections, socket) = (cli.nbd_connections, cli.nbd_socket.clone());
-    let nbd = match cli.nbd.attacher(connections, socket, &folder, &program, is_deleted) {
+    let own = own.filter(|_| !cli.plain_volumes);
+    let reach = Reach { socket: cli.nbd_socket.clone(), own: own.clone() };
+    let nbd = match cli.nbd.attacher(cli.nbd_connections, reach, &folder, &program, is_deleted) {
         Err(_) if cli.nvme == Nvme::Auto && NoNbd::suits_this_host() => Box::new(NoNbd),
         nbd => nbd?,
     };
     tracing::info!(attacher = nbd.name(), "volumes become block devices");
-    let nvme = NvmeAttacher::new(&node_id, cli.nvme_address.iter().cloned().collect());
+    let nvme = NvmeAttacher::new(&node_id, cli.nvme_address.iter().cloned().collect(), own);
     let attachers = Attachers::new(nbd, nvme, cli.nvme == Nvme::Auto && cli.nbd != Nbd::Fuse);
     let host = Host {
         node_id,
@@ -156,6 +175,19 @@ fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeServ
         kubernetes: kubernetes(cli)?,
     };
     Ok(NodeService::new(host, cluster, attachers, &folder)?)
+}
+
+fn certificates(cli: &Cli, folder: &Path) -> Result<Arc<Certificates>, ServeError> {
+    let own = Certificates::open(folder)?;
+    let (identity, host) = (own.own().identity, cli.node_id.as_deref().unwrap_or_default());
+    let needed = match (cli.mode, identity.role()) {
+        (_, Role::Admin) | (Mode::Controller, Role::Controller) => return Ok(own),
+        (Mode::Node, Role::Host) if identity.name() == host => return Ok(own),
+        (Mode::Node, _) => format!("host/{host}"),
+        (Mode::Controller, _) => "a controller".to_owned(),
+        (Mode::All, _) => "an admin".to_owned(),
+    };
+    Err(ServeError::OtherIdentity(identity, needed))
 }
 
 fn kubernetes(cli: &Cli) -> Result<Option<Kubernetes>, ServeError> {

@@ -25,7 +25,7 @@ const MIB: i64 = 1 << 20;
 
 async fn controller() -> (Fake, ControllerService) {
     let fake = Fake::default();
-    let cluster = Cluster::new(&[fake.serve().await]).expect("a good address");
+    let cluster = Cluster::new(&[fake.serve().await], None).expect("a good address");
     (fake, ControllerService::new(cluster, Hosts::Known(Default::default()), 10809))
 }
 

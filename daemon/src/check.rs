@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use ballast_block::show::show_size;
-use ballast_block::{ClusterId, NodeId, ShardId};
+use ballast_block::{NodeId, ShardId};
 use ballast_env::Env;
 use ballast_env::linux::{LinuxShard, check_socket_path, lock_memory, mark_io_flusher};
 use ballast_env::network::Address;
@@ -17,6 +17,7 @@ use ballast_node::config::{Contact, NodeConfig};
 use ballast_node::offline::trial::{Trial, try_start};
 use ballast_node::peers::inquiry::InquiryV1;
 use ballast_node::wipe::Holds;
+use ballast_secure::TlsError;
 
 use crate::cli::CheckArguments;
 use crate::config::ConfigFile;
@@ -65,6 +66,7 @@ impl Report {
 pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     let mut settings = joining::load(&arguments.config, &arguments.overrides)?;
     joining::identify(&mut settings);
+    settings.read_certificate()?;
     settings.check_machine(process::machine_memory())?;
     settings.name_nodes();
     let first = settings.first();
@@ -101,13 +103,11 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
         report.add("open files", Found::Note(warning));
     }
     for Contact { node, name, peer_address } in first.listed.iter().filter(|it| it.node != *node) {
-        report.add(
-            format!("node {name} at {peer_address}"),
-            peer(first.cluster, Some(*node), peer_address),
-        );
+        report
+            .add(format!("node {name} at {peer_address}"), peer(first, Some(*node), peer_address));
     }
     for address in &first.join {
-        report.add(format!("join {address}"), peer(first.cluster, None, address));
+        report.add(format!("join {address}"), peer(first, None, address));
     }
     if let Some(problem) = listens_unseen(first) {
         report.add("listen.peer", Found::Bad(problem));
@@ -252,13 +252,21 @@ async fn listener(env: &Env, address: &Address, runs: bool) -> Found {
     }
 }
 
-fn peer(cluster: ClusterId, expected: Option<NodeId>, address: &Address) -> Found {
+fn peer(own: &NodeConfig, expected: Option<NodeId>, address: &Address) -> Found {
     if let Err(error) = resolve(address) {
         return Found::Bad(format!("{error}: correct the name, or make it known here"));
     }
-    let answered = LinuxShard::run(async |env| InquiryV1::about(cluster).ask(&env, address).await);
+    let (cluster, inquiry) = (own.cluster, InquiryV1::about(own.cluster));
+    let answered = LinuxShard::run(async |env| inquiry.ask(&env, &own.security, address).await);
     match answered.flatten() {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Found::Bad(error.to_string()),
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::InvalidData | io::ErrorKind::PermissionDenied
+            ) || TlsError::within(&error).is_some() =>
+        {
+            Found::Bad(error.to_string())
+        }
         Ok((peer, _)) if peer.cluster != cluster => {
             Found::Bad(format!("a node of cluster {} answers there", peer.cluster))
         }

@@ -212,6 +212,9 @@ pub struct DevArguments {
     /// Size of each pool file, for a new cluster.
     #[arg(long, value_name = "SIZE", default_value = "4GiB")]
     pub pool_size: Size,
+    /// Make a new cluster with a CA and certificates, which refuses plain text.
+    #[arg(long)]
+    pub tls: bool,
     /// Start nodes that died again.
     #[arg(long)]
     pub respawn: bool,

@@ -46,6 +46,11 @@ pub struct ConfigFile {
     pub level_max: Option<u32>,
     /// The class of this node's disks, in place of what Linux says.
     pub disk_class: Option<String>,
+    /// The node's certificate.
+    pub tls: Option<TlsTable>,
+    /// With `join`: the node is meant to have no certificate.
+    #[serde(default)]
+    pub insecure: bool,
     /// Where to listen.
     #[serde(default)]
     pub listen: Listen,
@@ -124,6 +129,24 @@ pub struct DiskEntry {
     pub class: Option<String>,
 }
 
+/// The node's certificate, and who needs one.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TlsTable {
+    /// The folder of its files.
+    pub dir: PathBuf,
+    /// Whether plain text is refused, whatever the cluster's rules allow.
+    pub require: bool,
+    /// The networks whose hosts need no TLS.
+    pub plain_hosts: Vec<String>,
+}
+
+impl Default for TlsTable {
+    fn default() -> Self {
+        Self { dir: "/etc/ballast/tls".into(), require: true, plain_hosts: Vec::new() }
+    }
+}
+
 /// Where to listen.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -137,6 +160,8 @@ pub struct Listen {
     pub nvme: Option<TcpAddress>,
     /// For administration.
     pub grpc: Option<TcpAddress>,
+    /// For administration by root: a Unix socket, or none if it is empty.
+    pub local: Option<PathBuf>,
     /// For metrics and health.
     pub metrics: Option<TcpAddress>,
 }
@@ -420,8 +445,16 @@ mod tests {
     #[test]
     fn unknown_keys_are_errors_in_every_table() {
         let example = example();
-        let tables =
-            ["", "[listen]\n", "[log]\n", "[raft]\n", "[volumes]\n", "[memory]\n", "[[nodes]]\n"];
+        let tables = [
+            "",
+            "[listen]\n",
+            "[tls]\n",
+            "[log]\n",
+            "[raft]\n",
+            "[volumes]\n",
+            "[memory]\n",
+            "[[nodes]]\n",
+        ];
         for table in tables {
             let wrong = match table {
                 "" => format!("surprise = 1\n{example}"),

@@ -4,8 +4,18 @@
 const SHOWN_CHARS: usize = 300;
 
 /// The keys that belong to no table.
-const TOP_KEYS: [&str; 9] =
-    ["cluster", "join", "name", "address", "node", "pool", "pools", "level_max", "disk_class"];
+const TOP_KEYS: [&str; 10] = [
+    "cluster",
+    "join",
+    "name",
+    "address",
+    "node",
+    "pool",
+    "pools",
+    "level_max",
+    "disk_class",
+    "insecure",
+];
 
 /// The parser's message, with the hint in the place of its own advice.
 pub fn advised(error: &toml::de::Error, hint: Option<&str>) -> String {
@@ -28,11 +38,13 @@ pub fn hint(text: &str, error: &toml::de::Error) -> Option<&'static str> {
         }
         _ if !is_about_value => return None,
         _ if value.contains(['“', '”', '„', '‘', '’']) => "use straight quotes: \"...\"",
-        "lock" | "leader_follows_writer" if switches.contains(&value.trim_matches('"')) => {
+        "lock" | "require" | "insecure" | "leader_follows_writer"
+            if switches.contains(&value.trim_matches('"')) =>
+        {
             "write true or false, without quotes"
         }
         "nvme" if !value.starts_with('"') => "write one address in quotes: \"HOST:4420\"",
-        "nbd" | "pools" | "join" if !value.starts_with('[') => {
+        "nbd" | "plain_hosts" | "pools" | "join" if !value.starts_with('[') => {
             "write a list, also of one: [\"...\"]"
         }
         "node" => "write this node's id in [[nodes]], a number without quotes",

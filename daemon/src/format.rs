@@ -57,6 +57,9 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         check(arguments, &settings.shards[shard as usize], making(shard))?;
     }
     let joins = !settings.first().lists_nodes() && wanted.contains(&0);
+    if joins {
+        settings.read_certificate()?;
+    }
     let grant = joins.then(|| joining::ask(&settings)).transpose()?;
     if let Some(grant) = &grant {
         settings.set_id(grant.node);

@@ -15,12 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
-use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use crate::limits::{FIRST_WORD_SECONDS_MAX, SILENCE_SECONDS_MAX};
 
 /// Pause after a failed accept, and longest wait for a closed connection to end.
-const PAUSE: Duration = Duration::from_millis(100);
+pub const PAUSE: Duration = Duration::from_millis(100);
 
 /// A listener with a bound.
 pub struct Gate {
@@ -101,6 +100,11 @@ pub struct Admitted {
 }
 
 impl Admitted {
+    /// The client's address; empty if it has hung up.
+    pub fn address(&self) -> String {
+        self.stream.peer_addr().map(|address| address.to_string()).unwrap_or_default()
+    }
+
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.seat.waker.register(context.waker());
         let is_closed = self.seat.is_closed.load(Ordering::Relaxed);
@@ -142,14 +146,6 @@ impl AsyncWrite for Admitted {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
-impl Connected for Admitted {
-    type ConnectInfo = TcpConnectInfo;
-
-    fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
     }
 }
 

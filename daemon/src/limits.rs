@@ -48,7 +48,7 @@ pub const HTTP_CONNECTIONS_MAX: usize = 64;
 pub const ADMIN_CONNECTIONS_MAX: usize = 512;
 
 /// Seconds after which a connection for administration, metrics or health that has sent nothing is
-/// dropped. Clients send at once.
+/// dropped. Clients send at once. Also the time for a TLS handshake.
 pub const FIRST_WORD_SECONDS_MAX: u64 = 10;
 
 /// The same for one that has fallen silent. A gRPC client that lives answers pings meanwhile.

@@ -67,7 +67,7 @@ pub struct Limit;
 impl<S: Subscriber> Layer<S> for Limit {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let of = event.metadata();
-        let is_change = of.target() == CHANGES && *of.level() == Level::INFO;
+        let is_change = of.module_path() == Some(CHANGES) && *of.level() == Level::INFO;
         is_change || *of.level() > Level::INFO || accounts().allows((of.target(), of.line()))
     }
 }

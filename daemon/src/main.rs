@@ -30,6 +30,7 @@ mod settings;
 mod shard;
 mod shell;
 mod size;
+mod tls;
 mod volume_times;
 mod wipe;
 

@@ -55,6 +55,20 @@ impl Usage {
     }
 }
 
+/// The time in milliseconds since 1970.
+pub fn wall_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+}
+
+/// A core dump would hold the node's key, and its hosts' data.
+pub fn forbid_core_dumps() {
+    if let Err(error) =
+        nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0)
+    {
+        tracing::warn!(%error, "core dumps can't be switched off");
+    }
+}
+
 /// Memory of this machine, in bytes; a container may have less.
 pub fn machine_memory() -> u64 {
     let system = |variable| sysconf(variable).ok().flatten().and_then(|it| u64::try_from(it).ok());

@@ -10,6 +10,8 @@ use std::time::Duration;
 use ballast_block::ShardId;
 use ballast_env::linux::CountingAllocator;
 use ballast_node::cluster::health::Provisioning;
+use ballast_node::cluster::security::Traffic;
+use ballast_node::security::Security;
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
     counter, describe_counter, describe_gauge, gauge,
@@ -20,7 +22,7 @@ use metrics_exporter_prometheus::{
 use metrics_util::MetricKindMask;
 
 use crate::admin::Access;
-use crate::process::Usage;
+use crate::process::{Usage, wall_ms};
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};
 use crate::volume_times::{self, Series};
@@ -90,10 +92,24 @@ impl Metrics {
             ("node", access.node().0.to_string()),
         ];
         gauge!("ballast_build_info", &labels).set(1.0);
+        collect_security(&access.security);
         let mut page = self.handle.render();
         page.push_str(&volume_times::render(&Vec::from_iter(times.into_iter().flatten())));
         page.push_str(&usage(&Usage::now()));
         page
+    }
+}
+
+fn collect_security(security: &Security) {
+    let report = security.report(wall_ms());
+    for traffic in Traffic::ALL {
+        let plain = report.plain.get(traffic.name()).map_or(0, |it| it.connections);
+        gauge!("ballast_plain_connections", "traffic" => traffic.name()).set(plain);
+        counter!("ballast_callers_refused_total", "traffic" => traffic.name())
+            .absolute(security.refusals(traffic));
+    }
+    if let Some(dates) = report.certificate {
+        gauge!("ballast_certificate_expiry_time_seconds").set(dates.expires as f64);
     }
 }
 
@@ -160,6 +176,12 @@ impl Recorder for ShardRecorder {
 }
 
 fn describe() {
+    describe_gauge!("ballast_plain_connections", "Connections that requiring TLS would close.");
+    describe_counter!("ballast_callers_refused_total", "Handshakes, calls and exports refused.");
+    describe_gauge!(
+        "ballast_certificate_expiry_time_seconds",
+        "The end of the node's certificate, since 1970."
+    );
     describe_counter!("ballast_heap_allocations_total", "Calls of the shard to the allocator.");
     describe_gauge!(
         "ballast_cluster_promised_bytes",

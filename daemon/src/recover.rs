@@ -30,6 +30,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
         );
     }
     say(tell(&plan).trim_end());
+    warn_of_revoked(&plan);
     if !plan.does_something() {
         say(&format!(
             "\nNothing is left to be done on this node: start it, and the others that are left. If a volume or \
@@ -77,6 +78,17 @@ fn check_survivors(plan: &Plan, named: &[String]) -> Result<(), DaemonError> {
         return Ok(());
     };
     Err(DaemonError::Usage(format!("nothing was written: {problem}")))
+}
+
+fn warn_of_revoked(plan: &Plan) {
+    let Fate::Recovered(left) = &plan.groups[0].fate else { return };
+    for node in left.values().map(|it| it.node).filter(|node| plan.revoked.contains(node)) {
+        say(&format!(
+            "\nWARNING: {} is revoked, so the others refuse it. Name it with --lost, or start all without \
+             [tls] and readmit it (docs/guide/security.md).",
+            plan.nodes[&node]
+        ));
+    }
 }
 
 /// The plan in human-readable form.

@@ -1,11 +1,12 @@
 //! `ballastd run`: one storage node, from its configuration to its end.
 
+use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::ShardId;
 use ballast_env::network::Address;
 use ballast_node::shards::{ShardWiring, wirings};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -18,7 +19,7 @@ use crate::joining::{self, Joining, disks};
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
 use crate::shard::{self, Condition, Shard, ShardEnded};
-use crate::{check, disk, http, log_limit, logging, process};
+use crate::{check, disk, http, log_limit, logging, process, tls};
 
 /// Time limit for a graceful stop. The node's log has all data, so a hard stop loses nothing; the
 /// next start just replays more.
@@ -64,6 +65,10 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
 pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     settings.check_machine(process::machine_memory())?;
     settings.name_nodes();
+    if settings.tls.is_some() {
+        process::forbid_core_dumps();
+    }
+    settings.read_certificate()?;
     // Must run before any other thread starts.
     let (shares, warning) = Shares::of(&settings, process::allow_many_files());
     if let Some(warning) = warning {
@@ -79,6 +84,7 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     let first = settings.first().clone();
     // Check in the background, so that slow DNS can't delay startup.
     std::thread::spawn(move || check::listens_unseen(&first).map(|it| tracing::warn!("{it}")));
+    tls::follow_renewals(settings.first().security.clone());
     // Before the first handle of a counter is made.
     let metrics = Metrics::install(&settings);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -134,6 +140,8 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     // Ports first: a node whose port is taken does not even open its pool.
     let grpc = listen("administration (listen.grpc)", settings.grpc.as_ref()).await?;
     let http = listen("metrics (listen.metrics)", settings.metrics.as_ref()).await?;
+    let local = listen_locally(&settings)?;
+    let security = settings.first().security.clone();
     let (joining, not_joined) = Joining::start(&settings);
     let overcommit_percent = settings.overcommit_percent;
     let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
@@ -145,6 +153,7 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     let access = Access {
         shards: shards.clone().into(),
         joining,
+        security,
         overcommit_percent,
         stopping: is_stopping,
         has_caught_up: Default::default(),
@@ -153,8 +162,9 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     if let Some(listener) = http {
         tokio::spawn(http::serve(listener, access.clone(), metrics));
     }
-    if let Some(listener) = grpc {
-        tokio::spawn(admin::serve(Gate::new(listener, shares.admin), access.clone(), diagnostics));
+    if grpc.is_some() || local.is_some() {
+        let gate = grpc.map(|listener| Gate::new(listener, shares.admin));
+        tokio::spawn(admin::serve(gate, local, access.clone(), diagnostics));
     }
     for ((shard, pool), class) in shards.iter().zip(pools).zip(classes) {
         tokio::spawn(disk::watch(shard.clone(), pool, class));
@@ -245,6 +255,28 @@ async fn stop(shards: &[Shard]) -> Result<(), DaemonError> {
                 "the node did not stop within {seconds} s and was ended; nothing is lost"
             )))
         }
+    }
+}
+
+/// A node with a certificate has the socket unasked, and serves its volumes also if it can't.
+fn listen_locally(settings: &Settings) -> Result<Option<UnixListener>, DaemonError> {
+    let listen = |path: &Path| {
+        let (purpose, address) = ("root (listen.local)", path.display().to_string());
+        admin::listen_locally(path).map_err(|problem| DaemonError::Listen {
+            purpose,
+            address,
+            problem,
+        })
+    };
+    match &settings.local {
+        Some(path) => (path != Path::new("")).then(|| listen(path)).transpose(),
+        None if settings.tls.is_some() => {
+            let listener = listen(Path::new(ballast_api::LOCAL_SOCKET));
+            Ok(listener
+                .inspect_err(|error| tracing::warn!(%error, "root needs a certificate"))
+                .ok())
+        }
+        None => Ok(None),
     }
 }
 

@@ -4,6 +4,7 @@ mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::limits::NODE_SHARDS_MAX;
@@ -20,10 +21,11 @@ pub use self::shared::NewPool;
 use crate::address::ListenAddress;
 use crate::cli::Overrides;
 use crate::config::{
-    ConfigError, ConfigFile, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy,
+    ConfigError, ConfigFile, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy, Volumes,
 };
 use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS, SCRUB_DAYS_MAX};
 use crate::size::Size;
+use crate::tls::Tls;
 
 /// Shortest heartbeat: below it, heartbeats of many idle volumes alone load a core.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
@@ -48,6 +50,10 @@ pub struct Settings {
     pub classes: Vec<Option<DiskClass>>,
     /// Where to listen for administration.
     pub grpc: Option<Address>,
+    /// Where root administers the node, if the file says so. Empty for nowhere.
+    pub local: Option<PathBuf>,
+    /// Its certificate's folder, and who needs one.
+    pub tls: Option<Tls>,
     /// Where to listen for metrics and health.
     pub metrics: Option<Address>,
     /// Logging.
@@ -85,6 +91,7 @@ impl Settings {
         };
         let (pools, new_pools) = shared::disks(&file)?;
         let classes = shared::classes(&file, pools.len())?;
+        let tls = Tls::of(&file)?;
         node.labels = labels(file.labels)?;
         crate::logging::check_level(&file.log.level)
             .map_err(|problem| ConfigError::Setting { setting: "log.level", problem })?;
@@ -93,24 +100,8 @@ impl Settings {
         node.nbd_listen = file.listen.nbd.into_iter().map(|it| it.0).collect();
         node.nvme_listen = file.listen.nvme.map(|it| it.0);
         node.raft = raft(&file.raft)?;
-        node.raft.reads = match file.volumes.reads {
-            ReadPolicy::Auto => Reads::Auto,
-            ReadPolicy::Lease => Reads::Lease,
-            ReadPolicy::ReadIndex => Reads::ReadIndex,
-        };
         set_moves(&mut node, file.moves)?;
-        node.leader_follows_writer = file.volumes.leader_follows_writer;
-        node.leases = match file.volumes.leases {
-            Leases::Required => LeasePolicy::Required,
-            Leases::Optional => LeasePolicy::Optional,
-        };
-        if let Some(retention) = file.volumes.retention {
-            node.retention_bytes = check_retention(retention.0)?;
-        }
-        if let Some(seconds) = file.volumes.no_space_seconds {
-            node.no_space_patience = no_space_patience(seconds)?;
-        }
-        node.scrub_period = scrub_period(file.volumes.scrub_days.unwrap_or(SCRUB_DAYS))?;
+        set_volumes(&mut node, file.volumes)?;
         if file.level_max == Some(0) {
             return setting("level_max", "is 0: levels count from 1, which every program knows");
         }
@@ -122,8 +113,19 @@ impl Settings {
         let shard = |pool| NodeConfig { pool, ..node.clone() };
         let shards = pools.into_iter().map(shard).collect();
         let overcommit_percent = overcommit_percent(file.volumes.overcommit_percent)?;
-        let (log, lock_memory) = (file.log, file.memory.lock);
-        Ok(Self { shards, new_pools, classes, grpc, metrics, log, lock_memory, overcommit_percent })
+        let (local, log, lock_memory) = (file.listen.local, file.log, file.memory.lock);
+        Ok(Self {
+            shards,
+            new_pools,
+            classes,
+            grpc,
+            local,
+            tls,
+            metrics,
+            log,
+            lock_memory,
+            overcommit_percent,
+        })
     }
 
     /// Checks what depends on the machine that the node runs on.
@@ -145,6 +147,17 @@ impl Settings {
                 format!("is {} for all pools, on top of {REQUESTS}, {has}", Size(caches as u64)),
             );
         }
+        Ok(())
+    }
+
+    /// Reads the node's certificate, if it is to have one. Needed before it speaks to any other.
+    ///
+    /// # Errors
+    /// [`ConfigError::Setting`].
+    pub fn read_certificate(&mut self) -> Result<(), ConfigError> {
+        let Some(tls) = &self.tls else { return Ok(()) };
+        let security = Arc::new(tls.open(self.first())?);
+        self.shards.iter_mut().for_each(|shard| shard.security = security.clone());
         Ok(())
     }
 
@@ -172,9 +185,10 @@ fn setting<T>(setting: &'static str, problem: impl Into<String>) -> Result<T, Co
 fn place(file: &mut ConfigFile, path: &Path) {
     let folder = path.parent().unwrap_or(Path::new(""));
     let disks = file.disks.iter_mut().flat_map(|it| it.path.iter_mut().chain(&mut it.directory));
-    for pool in file.pool.iter_mut().chain(file.pools.iter_mut().flatten()).chain(disks) {
-        if pool != Path::new("") {
-            *pool = folder.join(&*pool);
+    let pools = file.pool.iter_mut().chain(file.pools.iter_mut().flatten()).chain(disks);
+    for path in pools.chain(&mut file.listen.local).chain(file.tls.as_mut().map(|it| &mut it.dir)) {
+        if path != Path::new("") {
+            *path = folder.join(&*path);
         }
     }
     let literal = PathBuf::from(glob::Pattern::escape(&folder.to_string_lossy()));
@@ -357,6 +371,27 @@ fn no_space_patience(seconds: u64) -> Result<Duration, ConfigError> {
     }
     let problem = format!("is {seconds}: use 0 to {NO_SPACE_SECONDS_MAX}");
     setting("volumes.no_space_seconds", problem)
+}
+
+fn set_volumes(node: &mut NodeConfig, volumes: Volumes) -> Result<(), ConfigError> {
+    node.raft.reads = match volumes.reads {
+        ReadPolicy::Auto => Reads::Auto,
+        ReadPolicy::Lease => Reads::Lease,
+        ReadPolicy::ReadIndex => Reads::ReadIndex,
+    };
+    node.leader_follows_writer = volumes.leader_follows_writer;
+    node.leases = match volumes.leases {
+        Leases::Required => LeasePolicy::Required,
+        Leases::Optional => LeasePolicy::Optional,
+    };
+    if let Some(retention) = volumes.retention {
+        node.retention_bytes = check_retention(retention.0)?;
+    }
+    if let Some(seconds) = volumes.no_space_seconds {
+        node.no_space_patience = no_space_patience(seconds)?;
+    }
+    node.scrub_period = scrub_period(volumes.scrub_days.unwrap_or(SCRUB_DAYS))?;
+    Ok(())
 }
 
 fn set_moves(node: &mut NodeConfig, moves: Moves) -> Result<(), ConfigError> {

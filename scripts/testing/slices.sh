@@ -22,6 +22,7 @@ slices_for() {
         deploy/prometheus/*) echo simulator sources ;;
         deploy/*) echo sources "${of_kubernetes[@]}" ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
+        crates/secure/*) echo simulator seeds fuzz guest ;;
         crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;
         raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes long-run ;;
         crates/env/src/linux/*) echo faults processes release ;;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use ballast_secure::{Certificates, TlsError};
 use tonic::metadata::BinaryMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -46,8 +47,8 @@ struct Failure<'a> {
 }
 
 impl Client {
-    /// Connects when first used. Each endpoint is `[http://]HOST[:PORT]`, or `file:/PATH` for those
-    /// that a file lists at the time of each call. Empty ones are skipped.
+    /// Connects when first used. Each endpoint is `[http://]HOST[:PORT]`, `unix:/PATH`, or
+    /// `file:/PATH` for those that a file lists at the time of each call. Empty ones are skipped.
     ///
     /// # Errors
     /// [`EndpointError`] when there is none, or one can't be used.
@@ -57,10 +58,26 @@ impl Client {
     pub fn new<S: AsRef<str>>(
         endpoints: impl IntoIterator<Item = S>,
     ) -> Result<Self, EndpointError> {
-        let endpoints = Arc::new(Endpoints::new(endpoints)?);
+        Self::with_certificates(endpoints, None)
+    }
+
+    /// As [`Self::new`]. With a certificate, TCP always has TLS, whatever the endpoint begins with.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn with_certificates<S: AsRef<str>>(
+        endpoints: impl IntoIterator<Item = S>,
+        own: Option<Arc<Certificates>>,
+    ) -> Result<Self, EndpointError> {
+        let endpoints = Arc::new(Endpoints::new(endpoints, own)?);
         let asked_first = Arc::new(AtomicUsize::new(0));
         let (call_timeout, deadline) = (CALL_TIMEOUT, None);
         Ok(Self { endpoints, asked_first, call_timeout, deadline, reason: None })
+    }
+
+    /// Its certificate.
+    pub fn certificates(&self) -> Option<Arc<Certificates>> {
+        self.endpoints.own.clone()
     }
 
     /// The endpoints that a call would try now, with those of files in their place.
@@ -255,7 +272,8 @@ impl Client {
         if !broke || self.time_left().is_zero() {
             return None;
         }
-        self.in_time(async { Ok(probe::stranger(&node.address).await) }).await.ok().flatten()
+        let address = node.address.as_ref()?;
+        self.in_time(async { Ok(probe::stranger(address).await) }).await.ok().flatten()
     }
 
     /// Enforces the deadline, including the time to connect. The request's own timeout starts only
@@ -366,6 +384,14 @@ calls! {
     replace_pool(ReplacePoolRequest) -> ReplacePoolResponse;
     /// The cluster's feature level; raises it when asked to.
     cluster_level(ClusterLevelRequest) -> ClusterLevelResponse;
+    /// Where TLS is required, and who is revoked.
+    get_security(GetSecurityRequest) -> GetSecurityResponse;
+    /// Requires TLS for some traffic, or ends that.
+    require_tls(RequireTlsRequest) -> RequireTlsResponse;
+    /// Bars an identity.
+    revoke(RevokeRequest) -> RevokeResponse;
+    /// Lets the new certificates of a revoked identity count.
+    readmit(ReadmitRequest) -> ReadmitResponse;
     /// The health of the first node that answers.
     health(HealthRequest) -> HealthResponse;
 }
@@ -391,6 +417,12 @@ fn no_answer(failures: &[Failure<'_>], late: bool) -> Status {
     let answered = !said.is_empty();
     let reasons: Vec<String> = said.into_iter().chain(silent).map(Failure::text).collect();
     let what = if answered { "no node could do what was asked" } else { "no node answered" };
+    if failures.iter().all(|it| has_failed_in_tls(&it.status)) {
+        return Status::unavailable(format!(
+            "no node is reached with TLS ({})",
+            reasons.join("; ")
+        ));
+    }
     let remedy = if late {
         "time is up, and it may have been done all the same: look, or ask again with more time. \
          A node that runs also gives no answer while most nodes are down"
@@ -410,6 +442,11 @@ impl Failure<'_> {
             None => format!("{url}: {}", reason(&self.status)),
         }
     }
+}
+
+fn has_failed_in_tls(status: &Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |it| it.source());
+    causes.any(|it| it.downcast_ref().and_then(TlsError::within).is_some())
 }
 
 /// Whether the node itself returned `UNAVAILABLE`. A locally built status has a transport error as

@@ -4,12 +4,14 @@
 
 use std::io::Read;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ballast_secure::Certificates;
 use thiserror::Error;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::connector::Connector;
 use crate::v1::admin_client::AdminClient;
 
 /// How long one node may take to accept a connection: a node that is up does so in milliseconds,
@@ -42,8 +44,8 @@ pub enum EndpointError {
     /// Not a URL of a node.
     #[error("endpoint {0:?} is not valid: use http://HOST:PORT")]
     Invalid(String),
-    /// Encrypted connections are not supported by this build.
-    #[error("endpoint {0:?} asks for TLS, which this build does not support: use http://HOST:PORT")]
+    /// TLS is mutual, so it needs a certificate.
+    #[error("endpoint {0:?} asks for TLS, which needs a certificate: give --tls-dir")]
     Tls(String),
     /// A file of endpoints, and why it can't be read.
     #[error("the endpoints in {0} can't be read: {1}")]
@@ -56,6 +58,7 @@ pub enum EndpointError {
 /// What a client was given, and its connections.
 pub(crate) struct Endpoints {
     given: Vec<String>,
+    pub(crate) own: Option<Arc<Certificates>>,
     /// The nodes of the last call. One that stays listed keeps its connection.
     known: Mutex<Vec<Node>>,
 }
@@ -66,21 +69,22 @@ pub(crate) struct Node {
     /// As it was written.
     pub(crate) endpoint: String,
     pub(crate) url: String,
-    /// `HOST:PORT`.
-    pub(crate) address: String,
+    /// `HOST:PORT`, if it is asked in plain text there.
+    pub(crate) address: Option<String>,
     pub(crate) admin: AdminClient<Channel>,
 }
 
 impl Endpoints {
     pub(crate) fn new<S: AsRef<str>>(
         given: impl IntoIterator<Item = S>,
+        own: Option<Arc<Certificates>>,
     ) -> Result<Self, EndpointError> {
         let given = given.into_iter().map(|it| it.as_ref().trim().to_owned());
         let given: Vec<String> = given.filter(|it| !it.is_empty()).collect();
         if given.is_empty() {
             return Err(EndpointError::None);
         }
-        let endpoints = Self { given, known: Mutex::default() };
+        let endpoints = Self { given, own, known: Mutex::default() };
         match endpoints.nodes() {
             // The driver may start before any storage node does.
             Ok(_) | Err(EndpointError::NoneListed(_)) => Ok(endpoints),
@@ -103,7 +107,7 @@ impl Endpoints {
         let mut known = self.known.lock().expect("nobody panics with it");
         let node = |endpoint: &String| match known.iter().find(|it| it.endpoint == *endpoint) {
             Some(node) => Ok(node.clone()),
-            None => Node::new(endpoint),
+            None => Node::new(endpoint, self.own.as_ref()),
         };
         *known = listed.iter().map(node).collect::<Result<_, _>>()?;
         Ok(known.clone())
@@ -112,7 +116,8 @@ impl Endpoints {
     /// Only the node that is listed first.
     pub(crate) fn first(&self) -> Result<Self, EndpointError> {
         let node = self.nodes()?.swap_remove(0);
-        Ok(Self { given: vec![node.endpoint.clone()], known: Mutex::new(vec![node]) })
+        let own = self.own.clone();
+        Ok(Self { given: vec![node.endpoint.clone()], own, known: Mutex::new(vec![node]) })
     }
 }
 
@@ -143,25 +148,21 @@ fn asker() -> String {
 }
 
 impl Node {
-    fn new(endpoint: &str) -> Result<Self, EndpointError> {
-        let written = endpoint.to_owned();
-        let invalid = || EndpointError::Invalid(endpoint.to_owned());
-        if endpoint.starts_with("https://") {
-            return Err(EndpointError::Tls(endpoint.to_owned()));
-        }
-        let url = match endpoint.split_once("://") {
-            Some(("http", _)) => endpoint.to_owned(),
+    fn new(written: &str, own: Option<&Arc<Certificates>>) -> Result<Self, EndpointError> {
+        let invalid = || EndpointError::Invalid(written.to_owned());
+        let path = written.strip_prefix("unix:").filter(|path| path.starts_with('/'));
+        let mut url = match written.split_once("://") {
+            _ if path.is_some() => "http://localhost".to_owned(),
+            Some(("https", _)) if own.is_none() => return Err(EndpointError::Tls(written.into())),
+            // tonic would do its own TLS for https.
+            Some(("http" | "https", rest)) => format!("http://{rest}"),
             Some(_) => return Err(invalid()),
-            None => format!("http://{endpoint}"),
+            None => format!("http://{written}"),
         };
-        let url = match url.strip_suffix('/').unwrap_or(&url) {
-            bare if bare.contains("//")
-                && (bare.ends_with(']') || bare.matches(':').count() == 1) =>
-            {
-                format!("{bare}:{DEFAULT_PORT}")
-            }
-            _ => url,
-        };
+        let bare = url.strip_suffix('/').unwrap_or(&url);
+        if bare.contains("//") && (bare.ends_with(']') || bare.matches(':').count() == 1) {
+            url = format!("{bare}:{DEFAULT_PORT}");
+        }
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|_| invalid())?;
         let is_node = endpoint.uri().port_u16().is_some_and(|port| port != 0)
             && endpoint.uri().host().is_some_and(|host| !host.is_empty())
@@ -170,15 +171,22 @@ impl Node {
             return Err(invalid());
         }
         let address = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
-        let channel = endpoint
+        let endpoint = endpoint
             .user_agent(asker())
             .map_err(|_| invalid())?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(ALIVE_INTERVAL)
-            .keep_alive_timeout(ALIVE_TIMEOUT)
-            .connect_lazy();
+            .keep_alive_timeout(ALIVE_TIMEOUT);
+        let by = |connector: Connector| endpoint.connect_with_connector_lazy(connector);
+        let (url, channel, address) = match (path, own) {
+            (Some(path), _) => (written.to_owned(), by(Connector::Local(path.into())), None),
+            (None, Some(own)) => {
+                (format!("https://{address}"), by(Connector::Tls(address, own.clone())), None)
+            }
+            (None, None) => (url, endpoint.connect_lazy(), Some(address)),
+        };
         let admin = AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        Ok(Self { endpoint: written, url, address, admin })
+        Ok(Self { endpoint: written.to_owned(), url, address, admin })
     }
 }
 
@@ -190,9 +198,9 @@ mod tests {
     async fn a_file_is_read_anew_each_time() {
         let path = std::env::temp_dir().join(format!("ballast-endpoints-{}", std::process::id()));
         let given = [format!("file:{}", path.display())];
-        assert!(matches!(Endpoints::new(&given), Err(EndpointError::File(..))));
+        assert!(matches!(Endpoints::new(&given, None), Err(EndpointError::File(..))));
         std::fs::write(&path, "").unwrap();
-        let endpoints = Endpoints::new(&given).unwrap();
+        let endpoints = Endpoints::new(&given, None).unwrap();
         let urls = |text: &str| {
             std::fs::write(&path, text).unwrap();
             Ok(Vec::from_iter(endpoints.nodes()?.into_iter().map(|it| it.url)).join(" "))

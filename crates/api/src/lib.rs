@@ -5,7 +5,9 @@
 //! service. Not on the write path. `docs/reference/api.md` is the page for users.
 
 pub mod client;
+mod connector;
 mod endpoints;
+pub mod names;
 mod probe;
 mod rebuild;
 mod timeout;
@@ -13,6 +15,9 @@ mod timeout;
 pub use client::Client;
 pub use endpoints::EndpointError;
 pub use timeout::timeout_of;
+
+/// Where root administers a node that has a certificate, unless its file names another socket.
+pub const LOCAL_SOCKET: &str = "/run/ballast/admin.sock";
 
 /// `ballast.v1`, as generated: see `proto/ballast/v1/admin.proto` for what each thing means.
 #[allow(missing_docs, clippy::all, clippy::disallowed_methods, clippy::disallowed_types)]

@@ -22,3 +22,4 @@ pub mod route;
 pub mod server_list;
 pub mod servers;
 pub mod steps;
+pub mod tls;

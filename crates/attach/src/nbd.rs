@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use ballast_secure::{Certificates, Profile, Secured};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -24,6 +25,7 @@ const REPLY_MAGIC: u32 = 0x6744_6698;
 const FIXED_NEWSTYLE: u16 = 1;
 const NO_ZEROES: u16 = 2;
 const OPTION_ABORT: u32 = 2;
+const OPTION_STARTTLS: u32 = 5;
 const OPTION_INFO: u32 = 6;
 const OPTION_GO: u32 = 7;
 const REPLY_ACK: u32 = 1;
@@ -57,6 +59,11 @@ pub enum ConnectError {
         secs = HANDSHAKE_TIME.as_secs()
     )]
     Silent(Address),
+    /// The server does not begin TLS.
+    #[error(
+        "{0} offers no TLS, and this host has a certificate: give that node's file a table [tls]"
+    )]
+    NoTls(Address),
     /// The server violated the NBD protocol.
     #[error("{0} is not a compatible NBD server: {1}")]
     Protocol(Address, &'static str),
@@ -107,13 +114,12 @@ impl Socket for TcpStream {}
 impl Socket for UnixStream {}
 
 /// A connection to a server.
-pub type Stream = Box<dyn Socket>;
+pub type Stream = Secured<Box<dyn Socket>>;
 
 /// An open export.
-#[derive(Debug)]
-pub struct Export {
+pub struct Export<S = Stream> {
     /// The connection, past its handshake.
-    pub stream: Stream,
+    pub stream: S,
     /// The server.
     pub address: Address,
     /// Bytes of the volume.
@@ -124,17 +130,19 @@ pub struct Export {
     pub sent: u64,
 }
 
-/// Opens an export at one server, unless the server reports an id other than `volume_id`.
+/// Opens an export at one server, unless the server reports an id other than `volume_id`. With its
+/// `own` certificate, a host uses TCP only with TLS. Flush after writing.
 ///
 /// # Errors
 /// [`ConnectError`].
 pub async fn connect(
+    own: Option<&Certificates>,
     address: &Address,
     export: &str,
     volume_id: Option<&str>,
 ) -> Result<Export, ConnectError> {
     let silent = || ConnectError::Silent(address.clone());
-    tokio::time::timeout(HANDSHAKE_TIME, handshake(address, export, volume_id))
+    tokio::time::timeout(HANDSHAKE_TIME, handshake(own, address, export, volume_id))
         .await
         .map_err(|_| silent())?
 }
@@ -146,15 +154,16 @@ pub async fn connect(
 /// # Errors
 /// [`ConnectError`].
 pub async fn connect_holding(
+    own: Option<&Certificates>,
     address: &Address,
     export: &str,
     volume_id: Option<&str>,
 ) -> Result<Export, ConnectError> {
     let joint = if export.contains('@') { ',' } else { '@' };
-    match connect(address, &format!("{export}{joint}hold"), volume_id).await {
+    match connect(own, address, &format!("{export}{joint}hold"), volume_id).await {
         // Older storage nodes do not support `hold`.
         Err(ConnectError::Refused { meaning: Meaning::Unclear, .. }) => {
-            connect(address, export, volume_id).await
+            connect(own, address, export, volume_id).await
         }
         opened => opened,
     }
@@ -165,14 +174,14 @@ pub async fn connect_holding(
 /// # Errors
 /// [`ConnectError`].
 pub async fn identify(
+    own: Option<&Certificates>,
     address: &Address,
     export: &str,
     volume_id: &str,
 ) -> Result<(), ConnectError> {
     let asked = async {
-        let (mut stream, flags) = greeting(address).await?;
-        let hello = [&flags.to_be_bytes()[..], &question(OPTION_INFO, export)].concat();
-        ask(&mut stream, &hello, address, export, Some(volume_id)).await?;
+        let (mut stream, _) = begin(own, address).await?;
+        ask(&mut stream, &question(OPTION_INFO, export), address, export, Some(volume_id)).await?;
         // The server has answered, so a failed abort does not matter.
         let _ = stream.write_all(&option(OPTION_ABORT, &[])).await;
         Ok(())
@@ -209,7 +218,7 @@ impl ConnectError {
     }
 }
 
-async fn dial(address: &Address) -> std::io::Result<Stream> {
+async fn dial(address: &Address) -> std::io::Result<Box<dyn Socket>> {
     if let Some(path) = address.socket() {
         return Ok(Box::new(UnixStream::connect(path).await?));
     }
@@ -222,7 +231,7 @@ async fn dial(address: &Address) -> std::io::Result<Stream> {
 async fn greeting(address: &Address) -> Result<(Stream, u32), ConnectError> {
     let failed = |error| ConnectError::Io(address.clone(), error);
     let wrong = |what| ConnectError::Protocol(address.clone(), what);
-    let mut stream = dial(address).await.map_err(failed)?;
+    let mut stream = Secured::new(dial(address).await.map_err(failed)?);
     if stream.read_u64().await.map_err(failed)? != GREETING
         || stream.read_u64().await.map_err(failed)? != OPTION_MAGIC
     {
@@ -233,6 +242,47 @@ async fn greeting(address: &Address) -> Result<(Stream, u32), ConnectError> {
         return Err(wrong("it does not speak fixed newstyle"));
     }
     Ok((stream, u32::from(offered & (FIXED_NEWSTYLE | NO_ZEROES))))
+}
+
+/// A connection that is ready for questions, and how many bytes it has sent in plain text.
+async fn begin(
+    own: Option<&Certificates>,
+    address: &Address,
+) -> Result<(Stream, usize), ConnectError> {
+    let failed = |error| ConnectError::Io(address.clone(), error);
+    let (mut stream, flags) = greeting(address).await?;
+    let own = own.filter(|_| address.socket().is_none());
+    let mut hello = flags.to_be_bytes().to_vec();
+    hello.extend(own.iter().flat_map(|_| option(OPTION_STARTTLS, &[])));
+    stream.write_all(&hello).await.map_err(failed)?;
+    if let Some(own) = own {
+        if next_reply(&mut stream, address).await?.0 != REPLY_ACK {
+            return Err(ConnectError::NoTls(address.clone()));
+        }
+        stream.connect(own, Profile::Host).await.map_err(failed)?;
+    }
+    Ok((stream, hello.len()))
+}
+
+/// The kind and the data of the server's next reply to an option.
+async fn next_reply(
+    stream: &mut Stream,
+    address: &Address,
+) -> Result<(u32, Vec<u8>), ConnectError> {
+    let failed = |error| ConnectError::Io(address.clone(), error);
+    let wrong = |what| ConnectError::Protocol(address.clone(), what);
+    if stream.read_u64().await.map_err(failed)? != OPTION_REPLY_MAGIC {
+        return Err(wrong("its answer can't be read"));
+    }
+    let _option = stream.read_u32().await.map_err(failed)?;
+    let kind = stream.read_u32().await.map_err(failed)?;
+    let length = stream.read_u32().await.map_err(failed)?;
+    if length > OPTION_REPLY_BYTES_MAX {
+        return Err(wrong("its answer is too long"));
+    }
+    let mut data = vec![0; length as usize];
+    stream.read_exact(&mut data).await.map_err(failed)?;
+    Ok((kind, data))
 }
 
 fn option(kind: u32, data: &[u8]) -> Vec<u8> {
@@ -250,21 +300,24 @@ fn question(kind: u32, export: &str) -> Vec<u8> {
 }
 
 async fn handshake(
+    own: Option<&Certificates>,
     address: &Address,
     export: &str,
     volume_id: Option<&str>,
 ) -> Result<Export, ConnectError> {
-    let (mut stream, flags) = greeting(address).await?;
-    let (mut hello, mut sent) = (flags.to_be_bytes().to_vec(), 0);
+    let (mut stream, greeted) = begin(own, address).await?;
+    let (info, go) =
+        (volume_id.map(|_| question(OPTION_INFO, export)), question(OPTION_GO, export));
     // Check the id with INFO first: on the wrong volume, GO would fence its rightful user.
-    if volume_id.is_some() {
-        hello.extend(question(OPTION_INFO, export));
-        ask(&mut stream, &hello, address, export, volume_id).await?;
-        sent = hello.len();
+    if let Some(info) = &info {
+        ask(&mut stream, info, address, export, volume_id).await?;
     }
-    hello.extend(question(OPTION_GO, export));
-    let (size, flags) = ask(&mut stream, &hello[sent..], address, export, volume_id).await?;
-    Ok(Export { stream, address: address.clone(), size, flags, sent: hello.len() as u64 })
+    let (size, flags) = ask(&mut stream, &go, address, export, volume_id).await?;
+    let asked = match stream.peer() {
+        Some(_) => stream.tls_bytes_sent(),
+        None => (info.unwrap_or_default().len() + go.len()) as u64,
+    };
+    Ok(Export { stream, address: address.clone(), size, flags, sent: greeted as u64 + asked })
 }
 
 /// Sends `INFO` or `GO`, and returns the export's size and flags.
@@ -278,19 +331,10 @@ async fn ask(
     let failed = |error| ConnectError::Io(address.clone(), error);
     let wrong = |what| ConnectError::Protocol(address.clone(), what);
     stream.write_all(question).await.map_err(failed)?;
+    stream.flush().await.map_err(failed)?;
     let mut found = None;
     loop {
-        if stream.read_u64().await.map_err(failed)? != OPTION_REPLY_MAGIC {
-            return Err(wrong("its answer can't be read"));
-        }
-        let _option = stream.read_u32().await.map_err(failed)?;
-        let kind = stream.read_u32().await.map_err(failed)?;
-        let length = stream.read_u32().await.map_err(failed)?;
-        if length > OPTION_REPLY_BYTES_MAX {
-            return Err(wrong("its answer is too long"));
-        }
-        let mut data = vec![0; length as usize];
-        stream.read_exact(&mut data).await.map_err(failed)?;
+        let (kind, data) = next_reply(stream, address).await?;
         match (kind, found) {
             (REPLY_INFO, _) => match (parse_volume_id(&data), volume_id) {
                 (Some(found), Some(wanted)) if found != wanted => {
@@ -434,7 +478,8 @@ mod tests {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
             let server = tokio::spawn(serve(listener, told));
-            let sent = connect_holding(&address, "db@lease=1", Some(own)).await.map(|it| it.sent);
+            let sent =
+                connect_holding(None, &address, "db@lease=1", Some(own)).await.map(|it| it.sent);
             let (options, bytes) = server.await.unwrap();
             if told == Some(other) {
                 assert!(matches!(sent, Err(ConnectError::OtherVolume { .. })), "{sent:?}");

@@ -12,7 +12,7 @@ use crate::address::Address;
 use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::{self, KernelAttacher};
 use crate::attacher::nvme::{self, NvmeAttacher};
-use crate::attacher::{Attacher, DRIVER, Plan, Protocol};
+use crate::attacher::{Attacher, DRIVER, Plan, Protocol, Reach};
 use crate::cluster::{Asking, Cluster, IsDeleted};
 use crate::error::AttachError;
 use crate::host::HostError;
@@ -33,27 +33,27 @@ pub enum Nbd {
 
 impl Nbd {
     /// Creates the CSI driver's attacher of this kind. `connections` overrides the number of
-    /// connections per kernel device, and `socket` is that of this host's storage node.
+    /// connections per kernel device.
     ///
     /// # Errors
     /// When the host does not support that attacher.
     pub fn attacher(
         self,
         connections: Option<u16>,
-        socket: Option<Address>,
+        reach: Reach,
         folder: &Path,
         program: &Path,
         is_deleted: IsDeleted,
     ) -> Result<Box<dyn Attacher>, HostError> {
-        let kernel = |socket| KernelAttacher::new(DRIVER, folder, connections, socket, is_deleted);
+        let kernel = |reach| KernelAttacher::new(DRIVER, folder, connections, reach, is_deleted);
         match self {
-            Nbd::Kernel => Ok(Box::new(kernel(socket)?)),
-            Nbd::Auto if kernel::is_there() => Ok(Box::new(kernel(socket)?)),
+            Nbd::Kernel => Ok(Box::new(kernel(reach)?)),
+            Nbd::Auto if kernel::is_there() => Ok(Box::new(kernel(reach)?)),
             Nbd::Auto | Nbd::Fuse => {
                 tracing::warn!(
                     "volumes are attached by processes of this host (fuse): for development only"
                 );
-                Ok(Box::new(FuseAttacher::new(folder, program).with_socket(socket)))
+                Ok(Box::new(FuseAttacher::new(folder, program).with(reach)))
             }
         }
     }
@@ -102,7 +102,7 @@ impl Attachers {
         if !self.may_use_nvme || !self.nbd.devices(&offered.attachment)?.is_empty() {
             return Ok(offered.clone());
         }
-        let why = match nvme::obstacle() {
+        let why = match self.nvme.obstacle() {
             Some(obstacle) => obstacle,
             None => {
                 let runtime = Handle::current();

@@ -54,6 +54,8 @@ pub enum Feature {
     StateInParts,
     /// Small writes that share one entry.
     JoinedWrites,
+    /// Traffic for which the cluster requires TLS, and revoked certificates.
+    Security,
 }
 
 impl Feature {
@@ -77,7 +79,8 @@ impl Feature {
             | Feature::Disks
             | Feature::AnyPool
             | Feature::StateInParts
-            | Feature::JoinedWrites => Level(6),
+            | Feature::JoinedWrites
+            | Feature::Security => Level(6),
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::leases::are_sound;
 use crate::notices::wire::NoticesRecord;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
 use crate::roster::Duty;
+use crate::security::wire::RulesRecord;
 use crate::snapshots::codec::{rewrites, rewrites_record, snapshots};
 use crate::state::{ClusterState, FIRST_REPLICA};
 use crate::wire::{
@@ -148,6 +149,7 @@ impl ClusterState {
             weakened_at: self.weakened_at,
             notices: NoticesRecord::of(&self.notices),
             is_planner_paused: self.is_planner_paused,
+            security: RulesRecord::of(&self.security),
         }
     }
 
@@ -182,8 +184,9 @@ impl ClusterState {
         state.next_replica = record.next_replica;
         *state.removed = record.removed.into_iter().map(NodeId).collect();
         state.weakened_at = record.weakened_at;
-        *state.notices = record.notices.unwrap_or_default().into();
+        *state.notices = record.notices.unwrap_or_default().try_into()?;
         state.is_planner_paused = record.is_planner_paused;
+        *state.security = record.security.unwrap_or_default().try_into()?;
         for node in record.nodes {
             let node = Node::try_from(node)?;
             once(state.nodes.insert(node.id, node))?;

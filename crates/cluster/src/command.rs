@@ -14,6 +14,7 @@ use crate::disks::DiskChange;
 use crate::notices::Notice;
 use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::roster::RosterCommand;
+use crate::security::RuleChange;
 use crate::snapshots::{
     CloneVolume, CreateSnapshot, FlattenVolume, RollbackVolume, SnapshotsApplied,
 };
@@ -191,6 +192,8 @@ pub enum Command {
     Notice(Notice),
     /// Records something about a pool's disk.
     Disk(PoolId, DiskChange),
+    /// Requires TLS, or revokes certificates; or takes that back.
+    Security(RuleChange),
 }
 
 /// See [`Command::RegisterNode`].
@@ -357,6 +360,7 @@ impl Command {
             Command::Stop(_) => "plan-stop",
             Command::Notice(_) => "notice",
             Command::Disk(..) => "change-disk",
+            Command::Security(_) => "change-security",
         }
     }
 
@@ -383,6 +387,7 @@ impl Command {
                 Feature::Disks.since().reader_version()
             }
             Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
+            Command::Security(_) => Feature::Security.since().reader_version(),
             Command::Roster(_) => Feature::Roster.since().reader_version(),
             Command::Stop(_) | Command::Notice(_) => Feature::Upkeep.since().reader_version(),
             Command::CloneVolume(_) => Feature::Clones.since().reader_version(),

@@ -48,8 +48,7 @@ impl From<&Command> for CommandKind {
             Command::AcquireLease(it) => CommandKind::AcquireLease(it.into()),
             Command::ReleaseLease { volume, host, epoch, seen_revision } => {
                 let (volume, epoch) = (volume.as_bytes().to_vec(), Epoch::encode(epoch));
-                let released = wire::ReleaseLease { volume, host, epoch, seen_revision };
-                CommandKind::ReleaseLease(released)
+                CommandKind::ReleaseLease(wire::ReleaseLease { volume, host, epoch, seen_revision })
             }
             Command::RaiseLevel { to, starts } => {
                 let starts = starts.into_iter().map(start_record).collect();
@@ -83,6 +82,7 @@ impl From<&Command> for CommandKind {
             Command::Roster(it) => CommandKind::Roster(it.into()),
             Command::Stop(it) => CommandKind::Stop(it.into()),
             Command::Notice(it) => CommandKind::Notice(it.into()),
+            Command::Security(it) => CommandKind::Security(it.into()),
             Command::Disk(pool, change) => CommandKind::Disk(DiskCommand::of(pool, change)),
         }
     }
@@ -186,6 +186,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::Roster(it) => Command::Roster(it.try_into()?),
             CommandKind::Stop(it) => Command::Stop(it.try_into()?),
             CommandKind::Notice(it) => Command::Notice(it.try_into()?),
+            CommandKind::Security(it) => Command::Security(it.try_into()?),
             CommandKind::Disk(it) => it.parts().map(|(pool, it)| Command::Disk(pool, it))?,
         })
     }

@@ -19,6 +19,7 @@ use crate::limits::{
 };
 use crate::records::LeaseMode;
 use crate::roster::RosterRefusal;
+use crate::security::SecurityRefusal;
 use crate::snapshots::SnapshotRefusal;
 
 /// The kind of a refusal; each is the gRPC status code of the same name.
@@ -291,6 +292,9 @@ pub enum Refusal {
     /// See [`DiskRefusal`].
     #[error(transparent)]
     Disk(#[from] DiskRefusal),
+    /// See [`SecurityRefusal`].
+    #[error(transparent)]
+    Security(#[from] SecurityRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -352,6 +356,7 @@ impl Refusal {
             Refusal::Change(refusal) => refusal.code(),
             Refusal::Roster(refusal) => refusal.code(),
             Refusal::Disk(refusal) => refusal.code(),
+            Refusal::Security(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

@@ -33,6 +33,7 @@ mod recovery;
 mod replica_table;
 mod reply_codec;
 pub mod roster;
+pub mod security;
 mod shared;
 mod shared_map;
 mod size;

@@ -76,6 +76,9 @@ pub const NOTICE_NAME_BYTES_MAX: usize = 96;
 /// Muted codes: more than there are. One more replaces the one that ends first.
 pub const MUTES_MAX: usize = 64;
 
+/// Revoked identities, with the names of removed nodes. Each change of the state compares them.
+pub const REVOCATIONS_MAX: usize = 1000;
+
 /// Small moves that the planner runs into a pool, and out of it, at a time. A large one runs alone,
 /// and repairs may take twice as much.
 pub const POOL_MOVES_MAX: u32 = 4;

@@ -51,6 +51,7 @@ impl ClusterState {
     pub fn length_at_most(&self) -> usize {
         STATE_BYTES
             + self.notices.length_at_most()
+            + self.security.length_at_most()
             + self.nodes().map(node_bytes).sum::<usize>()
             + self.removed.len() * NODE_ID_BYTES
             + self.pools.len() * POOL_BYTES

@@ -13,10 +13,11 @@ use crate::leases::are_sound;
 use crate::notices::Notices;
 use crate::records::{Node, Pool, PoolState, Replica, Volume};
 use crate::replica_table::ReplicaTable;
+use crate::security::Rules;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
-use crate::{changes, disks, roster, stops};
+use crate::{changes, disks, roster, security, stops};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -41,6 +42,7 @@ pub struct ClusterState {
     pub(crate) weakened_at: u64,
     pub(crate) notices: Shared<Notices>,
     pub(crate) is_planner_paused: bool,
+    pub(crate) security: Shared<Rules>,
     pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: ReplicaTable,
@@ -129,6 +131,7 @@ impl ClusterState {
             weakened_at: 0,
             notices: Shared::default(),
             is_planner_paused: false,
+            security: Shared::default(),
             pools: Shared::default(),
             volumes: SharedMap::default(),
             replicas: ReplicaTable::default(),
@@ -183,6 +186,7 @@ impl ClusterState {
             Command::Roster(it) => roster::apply::apply(self, it),
             Command::Stop(it) => stops::apply(self, it),
             Command::Disk(pool, change) => disks::apply(self, pool, change),
+            Command::Security(it) => security::apply(self, it),
             Command::Notice(it) => Ok(Outcome::done(self.notices.apply(it))),
         };
         match outcome {
@@ -246,6 +250,11 @@ impl ClusterState {
     /// Its events, and the muted reasons of its status.
     pub fn notices(&self) -> &Notices {
         &self.notices
+    }
+
+    /// Whom it keeps out.
+    pub fn security(&self) -> &Rules {
+        &self.security
     }
 
     /// Whether the planner is to begin no move.

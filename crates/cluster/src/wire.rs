@@ -14,6 +14,7 @@ use crate::disks::wire::{DiskCommand, DiskRecord};
 use crate::notices::wire::{NoticeRecord, NoticesRecord};
 use crate::records;
 use crate::roster::wire::{JoinedReply, RosterRecord};
+use crate::security::wire::{RuleCommand, RulesRecord};
 use crate::snapshots::wire as snapshots;
 use crate::stops::wire::{MaintenanceRecord, StopRecord};
 
@@ -23,7 +24,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -90,6 +91,8 @@ pub enum CommandKind {
     Notice(NoticeRecord),
     #[prost(message, tag = "45")]
     Disk(DiskCommand),
+    #[prost(message, tag = "46")]
+    Security(RuleCommand),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -313,6 +316,8 @@ pub struct StateRecord {
     pub notices: Option<NoticesRecord>,
     #[prost(bool, tag = "15")]
     pub is_planner_paused: bool,
+    #[prost(message, optional, tag = "16")]
+    pub security: Option<RulesRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -97,7 +97,7 @@ fn one_of_each_2() -> Vec<Command> {
     ]
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -138,7 +138,7 @@ fn compare_commands(golden: &str, now: Vec<Command>) {
 }
 
 /// For a file with commands, an empty line, and the state after them.
-fn compare_both(golden: &str, commands: Vec<Command>, state: ClusterState) {
+pub fn compare_both(golden: &str, commands: Vec<Command>, state: ClusterState) {
     let lines: String =
         commands.iter().map(|it| format!("{} {}\n", it.name(), hex(&it.encode()))).collect();
     assert_eq!(golden, format!("{lines}\n{}\n", hex(&state.encode())));

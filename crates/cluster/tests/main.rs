@@ -20,6 +20,7 @@ mod replies;
 mod restores;
 mod rewrites;
 mod roster;
+mod security;
 mod shards;
 mod snapshot_properties;
 mod snapshots;

@@ -122,6 +122,10 @@ pub enum PlantedBug {
     FollowerOutrun,
     /// Writes that share an entry all count as its first request.
     JoinedAsOneRequest,
+    /// The node that a hello names is not compared with the peer's certificate.
+    AnyNodesCertificate,
+    /// A host with a certificate opens an export under another host's lease.
+    AnyHostsLease,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

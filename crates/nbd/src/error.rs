@@ -33,6 +33,9 @@ pub enum SessionError {
     /// More options than `limits::NBD_OPTIONS_MAX`.
     #[error("client sent too many options without choosing an export")]
     TooManyOptions,
+    /// Bytes behind `NBD_OPT_STARTTLS`, which would pass for having come over TLS.
+    #[error("client sent more before its request for TLS was answered")]
+    DataBeforeTls,
     /// An invalid name in `NBD_OPT_EXPORT_NAME`, which has no error reply.
     #[error("client chose an export by an option that can't be refused: {0}")]
     ExportNameInvalid(#[source] ExportNameError),

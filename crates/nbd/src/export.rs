@@ -197,9 +197,22 @@ pub struct ExportInfo {
     pub multi_connection: bool,
 }
 
+/// The client may not have what it asks for.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error("{why}")]
+pub struct Denied {
+    /// What it lacks, and the remedy.
+    pub why: String,
+    /// It must begin TLS first.
+    pub needs_tls: bool,
+}
+
 /// Why an export can't be used now.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum OpenExportError {
+    /// See [`Denied`].
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// No such volume.
     #[error("no volume of this name; list the exports to see which there are")]
     Unknown,
@@ -296,9 +309,9 @@ fn no_link(unreachable: &str) -> String {
 /// Why exports can't be listed now.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ListExportsError {
-    /// Listing is switched off.
-    #[error("listing exports is switched off on this node; name the export")]
-    Forbidden,
+    /// See [`Denied`].
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// The node is shutting down.
     #[error("node is shutting down; use another node")]
     ShuttingDown,

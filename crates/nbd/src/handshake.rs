@@ -1,7 +1,7 @@
 //! The fixed newstyle handshake: handles options until the client has chosen an export.
 //!
-//! Owns the negotiated state. Does not know which exports exist; it asks the caller. TLS and
-//! extended headers are unsupported and are refused as the protocol specifies.
+//! Owns the negotiated state. Does not know which exports exist; it asks the caller, which also
+//! does TLS. Extended headers are unsupported and are refused as the protocol specifies.
 
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 
 use crate::error::SessionError;
 use crate::export::{
-    ExportInfo, ExportName, ListExportsError, OpenExport, OpenExportError, Purpose,
+    Denied, ExportInfo, ExportName, ListExportsError, OpenExport, OpenExportError, Purpose,
 };
 use crate::io_command::Negotiated;
 use crate::limits::{
@@ -36,6 +36,14 @@ pub(crate) struct Handshake {
     /// The export name for which `base:allocation` was selected.
     allocation_for: Option<Vec<u8>>,
     options: usize,
+    tls: Tls,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tls {
+    Unavailable,
+    Offered,
+    Begun,
 }
 
 /// What the handshake waits for, from the client or from the caller.
@@ -69,6 +77,8 @@ struct Opening {
 pub(crate) enum Question {
     List,
     Open(OpenExport),
+    /// The acknowledgement is queued. Send it, and begin TLS.
+    StartTls,
     /// The client aborted, and the acknowledgement is queued. Close the connection.
     Abort,
 }
@@ -82,7 +92,12 @@ impl Handshake {
             structured: false,
             allocation_for: None,
             options: 0,
+            tls: Tls::Unavailable,
         }
+    }
+
+    pub(crate) fn offer_tls(&mut self) {
+        self.tls = Tls::Offered;
     }
 
     /// Whether the handshake can process more input now.
@@ -198,10 +213,7 @@ impl Handshake {
             option::LIST_META_CONTEXT | option::SET_META_CONTEXT => {
                 self.meta_context(option, data, out);
             }
-            option::STARTTLS => {
-                let message = "this server has no TLS for NBD; protect the network instead";
-                refuse(out, option, option_reply::ERR_UNSUP, message);
-            }
+            option::STARTTLS => return Ok(self.start_tls(data, out)),
             option::EXTENDED_HEADERS => {
                 let message = "extended headers are not supported; use structured replies";
                 refuse(out, option, option_reply::ERR_UNSUP, message);
@@ -209,6 +221,25 @@ impl Handshake {
             _ => refuse(out, option, option_reply::ERR_UNSUP, "option is not known"),
         }
         Ok(Step::Taken)
+    }
+
+    fn start_tls(&mut self, data: &[u8], out: &mut ReplyQueue) -> Step {
+        let (reply, message) = match self.tls {
+            Tls::Unavailable => (
+                option_reply::ERR_UNSUP,
+                "this node has no certificate: give its file a table [tls]",
+            ),
+            Tls::Begun => (option_reply::ERR_INVALID, "TLS has begun already"),
+            Tls::Offered if !data.is_empty() => (option_reply::ERR_INVALID, "option takes no data"),
+            Tls::Offered => {
+                // Anybody on the way may have negotiated these.
+                (self.tls, self.structured, self.allocation_for) = (Tls::Begun, false, None);
+                acknowledge(out, option::STARTTLS);
+                return Step::Ask(Question::StartTls);
+            }
+        };
+        refuse(out, option::STARTTLS, reply, message);
+        Step::Taken
     }
 
     fn info_or_go(&mut self, option: u32, data: &[u8], out: &mut ReplyQueue) -> Step {
@@ -296,8 +327,8 @@ impl Handshake {
                 acknowledge(out, option::LIST);
             }
             Err(error) => {
-                let reply = match error {
-                    ListExportsError::Forbidden => option_reply::ERR_POLICY,
+                let reply = match &error {
+                    ListExportsError::Denied(denied) => reply_of_denied(denied),
                     ListExportsError::ShuttingDown => option_reply::ERR_SHUTDOWN,
                 };
                 refuse(out, option::LIST, reply, &error.to_string());
@@ -372,8 +403,13 @@ fn transmission_flags(export: &ExportInfo, structured: bool) -> u16 {
     flags
 }
 
+fn reply_of_denied(denied: &Denied) -> u32 {
+    if denied.needs_tls { option_reply::ERR_TLS_REQD } else { option_reply::ERR_POLICY }
+}
+
 fn reply_of(error: &OpenExportError) -> u32 {
     match error {
+        OpenExportError::Denied(denied) => reply_of_denied(denied),
         OpenExportError::Unknown
         | OpenExportError::NotTheOnlyVolume { .. }
         | OpenExportError::SnapshotUnknown(_)

@@ -21,8 +21,8 @@ mod wire;
 pub use ballast_session::{CommandId, ReplyQueue, RequestMemory, Want};
 pub use error::SessionError;
 pub use export::{
-    Access, ExportInfo, ExportName, ExportNameError, ListExportsError, OpenExport, OpenExportError,
-    Purpose,
+    Access, Denied, ExportInfo, ExportName, ExportNameError, ListExportsError, OpenExport,
+    OpenExportError, Purpose,
 };
 pub use multi_conn::{HandleOrders, SESSION_CONNECTIONS_MAX, SessionConnection};
 pub use session::{Event, Session, SuspendedHandshake};

@@ -68,6 +68,9 @@ const _: () = {
 /// What the caller is asked to do.
 #[derive(Debug)]
 pub enum Event {
+    /// Send all of [`Session::replies`], then do the server's side of a TLS handshake. Only after
+    /// [`Session::offer_tls`].
+    StartTls,
     /// Answer with [`Session::exports_listed`].
     ListExports,
     /// Answer with [`Session::export_opened`].
@@ -105,6 +108,13 @@ impl Session {
             phase,
             shutting_down: false,
             share: None,
+        }
+    }
+
+    /// Lets a new client ask for TLS.
+    pub fn offer_tls(&mut self) {
+        if let Phase::Handshake(handshake) = &mut self.phase {
+            handshake.offer_tls();
         }
     }
 
@@ -172,6 +182,10 @@ impl Session {
                     let event = match step {
                         Step::Taken => continue,
                         Step::Starved => return Ok(None),
+                        Step::Ask(Question::StartTls) if !self.input.waiting().is_empty() => {
+                            return Err(SessionError::DataBeforeTls);
+                        }
+                        Step::Ask(Question::StartTls) => Event::StartTls,
                         Step::Ask(Question::List) => Event::ListExports,
                         Step::Ask(Question::Open(open)) => Event::OpenExport(open),
                         Step::Ask(Question::Abort) => {

@@ -9,7 +9,7 @@ use ballast_block::limits::{CONNECTION_INFLIGHT_BYTES_MAX, NBD_REQUEST_BYTES_MAX
 use ballast_block::{AlignedBuf, IoReply};
 use ballast_nbd::limits::{NBD_OPTION_BYTES_MAX, NBD_OPTIONS_MAX};
 use ballast_nbd::{
-    Event, ExportNameError, ListExportsError, OpenExportError, Session, SessionError, Want,
+    Denied, Event, ExportNameError, ListExportsError, OpenExportError, Session, SessionError, Want,
 };
 use ballast_session::limits::CONNECTION_INFLIGHT_COMMANDS_MAX;
 use bytes::Buf;
@@ -86,13 +86,33 @@ fn list() {
 }
 
 #[test]
-fn list_that_is_forbidden() {
-    let mut session = Session::new();
-    feed(&mut session, &[FLAGS, &option(3, b"")].concat());
-    assert!(matches!(session.next_event(), Ok(Some(Event::ListExports))));
-    session.exports_listed(Err(ListExportsError::Forbidden));
-    let message = "listing exports is switched off on this node; name the export";
-    assert_eq!(sent(&mut session), [GREETING, &error(3, 2, message)].concat());
+fn list_that_is_denied() {
+    for (needs_tls, code) in [(false, 2), (true, 5)] {
+        let mut session = Session::new();
+        feed(&mut session, &[FLAGS, &option(3, b"")].concat());
+        assert!(matches!(session.next_event(), Ok(Some(Event::ListExports))));
+        session
+            .exports_listed(Err(ListExportsError::Denied(Denied { why: "no".into(), needs_tls })));
+        assert_eq!(sent(&mut session), [GREETING, &error(3, code, "no")].concat());
+    }
+}
+
+#[test]
+fn tls_begins_once_and_nothing_from_before_it_counts() {
+    let offered = |input: &[&[u8]]| {
+        let mut session = Session::new();
+        session.offer_tls();
+        feed(&mut session, &input.concat());
+        session
+    };
+    let mut session = offered(&[FLAGS, &option(5, b""), &go(7, "disk", &[])]);
+    assert!(matches!(session.next_event(), Err(SessionError::DataBeforeTls)));
+    let mut session = offered(&[FLAGS, &option(8, b""), &option(5, b"")]);
+    assert!(matches!(session.next_event(), Ok(Some(Event::StartTls))));
+    assert_eq!(sent(&mut session), [GREETING, &ack(8), &ack(5)].concat());
+    feed(&mut session, &[option(5, b""), option(8, b"")].concat());
+    assert!(matches!(session.next_event(), Ok(None)));
+    assert_eq!(sent(&mut session), [error(5, 3, "TLS has begun already"), ack(8)].concat());
 }
 
 #[test]
@@ -104,7 +124,7 @@ fn abort() {
 
 #[test]
 fn refused_options() {
-    let tls = "this server has no TLS for NBD; protect the network instead";
+    let tls = "this node has no certificate: give its file a table [tls]";
     let extended = "extended headers are not supported; use structured replies";
     negotiate(
         &[option(5, b""), option(11, b""), option(4, b"x"), option(77, b"y")],

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::{ClusterId, Level, NodeId};
@@ -14,6 +15,7 @@ use crate::limits::{
     GROUP_RETENTION_BYTES_MAX, MOVE_RATE, MOVE_RATE_MIN, NBD_CONNECTIONS_MAX, NO_SPACE_SECONDS_MAX,
     NVME_CONNECTIONS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
 };
+use crate::security::Security;
 
 /// Idle time after which a volume's group sleeps. Much longer than an election, yet short enough
 /// that a hundred idle volumes cost little.
@@ -75,6 +77,8 @@ pub struct NodeConfig {
     pub nbd_listen: Vec<Address>,
     /// Where to listen for NVMe/TCP hosts.
     pub nvme_listen: Option<Address>,
+    /// Who may connect. All shards of a process must have the same one.
+    pub security: Arc<Security>,
     /// Most NBD clients of this shard.
     pub nbd_connections: usize,
     /// Most NVMe connections to this shard.
@@ -127,6 +131,7 @@ impl NodeConfig {
             peer_listen: None,
             nbd_listen: Vec::new(),
             nvme_listen: None,
+            security: Arc::default(),
             nbd_connections: NBD_CONNECTIONS_MAX,
             nvme_connections: NVME_CONNECTIONS_MAX,
             raft: RaftSettings::default(),

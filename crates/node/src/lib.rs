@@ -26,6 +26,7 @@ pub mod offline;
 mod pace;
 pub mod peers;
 pub mod repair;
+pub mod security;
 mod server;
 pub mod shards;
 mod space;

@@ -2,6 +2,10 @@
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_raft_store::limits::APPEND_BYTES_MAX;
+
+/// Addresses and identities of each kind that a node names in its report: enough to begin with.
+pub const REPORTED_CALLERS_MAX: usize = 8;
+
 /// Leaderships that a shard hands over at a time: few enough that their elections don't delay each
 /// other (hazard **election-storm**).
 pub const HAND_OVERS_MAX: usize = 16;

@@ -59,6 +59,7 @@ impl Modules {
                 Identity { creation, ..identity },
                 buffers.clone(),
                 channels.clone(),
+                config.security.clone(),
             )
         };
         let transfers = Rc::<Transfers>::default();
@@ -108,6 +109,7 @@ fn identity_of(
         marks: marks_of(pool),
         member: member_on(config, pool, shard)?.map(|member| member.id()),
         is_stand_in: false,
+        has_tls: config.security.certificates().is_some(),
         known: Level::NEWEST,
         level: Level::FIRST,
     })

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, ShardId};
-use ballast_env::Env;
 use ballast_env::network::Address;
 use ballast_env::spawn::OwnedTask;
+use ballast_env::{Detached, Env};
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use ballast_raft_store::stream::PoolFailed;
 use ballast_volume::volume_group::VolumeGroup;
@@ -110,6 +110,7 @@ impl Node {
         let Modules { cluster, groups, context, .. } = &*self.modules;
         let handler = Server::of(&self.modules);
         if cluster.member().is_some() {
+            context.config.security.set_rules(cluster.state().security());
             self.listen(own, &handler).await?;
         }
         self.spawn(adopt_connections(self.modules.clone(), hand_overs, handler.clone()));
@@ -172,6 +173,7 @@ impl Node {
         if cluster.member().is_some() {
             self.spawn(admin.clone().run_cluster_level());
             self.spawn(upkeep.clone().run_events());
+            self.spawn(crate::admin::security::run_rules(admin.clone()));
         }
     }
 
@@ -255,17 +257,20 @@ async fn adopt_connections(
         | HandOver::Nvme { from: source, .. }) = &hand_over;
         let source = source.clone();
         let taken = match hand_over {
-            HandOver::Peer { stream, hello, from } => stream.adopt().map(|stream| {
-                let links = modules.links.clone();
-                let served = inbound::adopt_connection(links, stream, hello, from, handler.clone());
-                modules.context.env.spawn(served);
-            }),
+            HandOver::Peer { stream, hello, from } => {
+                stream.move_to(Detached::adopt).map(|stream| {
+                    let links = modules.links.clone();
+                    let served =
+                        inbound::adopt_connection(links, stream, hello, from, handler.clone());
+                    modules.context.env.spawn(served);
+                })
+            }
             HandOver::Nbd { stream, handshake, open, from } => {
-                let adopted = stream.adopt();
+                let adopted = stream.move_to(Detached::adopt);
                 adopted.map(|stream| modules.hosts.resume_nbd(stream, *handshake, open, from))
             }
             HandOver::Nvme { stream, session, connect, from } => {
-                let adopted = stream.adopt();
+                let adopted = stream.move_to(Detached::adopt);
                 adopted.map(|stream| modules.hosts.resume_nvme(stream, *session, connect, from))
             }
         };

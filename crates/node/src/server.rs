@@ -5,8 +5,11 @@
 
 use std::rc::{Rc, Weak};
 
-use ballast_block::{GroupId, Level, NodeShard};
+use ballast_block::{GroupId, Level, NodeId, NodeShard};
 use ballast_cluster::Pool;
+use ballast_cluster::roster::{self, RosterRefusal};
+use ballast_cluster::security::Traffic;
+use ballast_env::planted::PlantedBug;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
@@ -29,8 +32,10 @@ use crate::peers::identity::{Identity, Refusal};
 use crate::peers::inquiry::{AnswerV1, InquiryV1};
 use crate::peers::links::Handler;
 use crate::peers::raft_codec as codec;
+use crate::peers::tls::check_name;
 use crate::peers::wire::Frame;
 use crate::repair::encode_page;
+use crate::security::{Caller, Denial, check_dates};
 use crate::shards::SiblingCall;
 
 /// The node as its peers see it.
@@ -94,6 +99,27 @@ impl Handler for Server {
     fn known(&self, peer: NodeShard) -> Vec<Pool> {
         let Some(modules) = self.modules.upgrade() else { return Vec::new() };
         modules.cluster.state().pools_of(peer.node, peer.shard).copied().collect()
+    }
+
+    fn check_caller(&self, caller: &Caller, from: &str, node: NodeId) -> Result<(), Refusal> {
+        let modules = self.modules.upgrade().ok_or_else(|| "node is stopping".to_owned())?;
+        let Err(denial) = check_node(&modules, caller, Some(node)) else { return Ok(()) };
+        modules.context.config.security.note_refusal(Traffic::Peers, from, caller, &denial);
+        // Its removal has voided its certificate, and it learns of that only by being refused.
+        Err(match roster::is_removed(&modules.cluster.state(), node) {
+            true => Refusal::ForGood(RosterRefusal::Removed { node }.to_string()),
+            false => Refusal::ForNow(denial.to_string()),
+        })
+    }
+
+    fn check_inquiry(&self, caller: &Caller, inquiry: &InquiryV1) -> Result<(), Denial> {
+        let Some(modules) = self.modules.upgrade() else { return Ok(()) };
+        check_node(&modules, caller, inquiry.stand_in.map(NodeId))?;
+        let (Some(join), Caller::Certified(certified)) = (&inquiry.join, caller) else {
+            return Ok(());
+        };
+        check_name(caller, &join.name)?;
+        check_dates(certified, modules.context.env.wall_ms())
     }
 
     fn admit(&self, peer: &Identity, asked_with: Option<&[Pool]>) -> Result<(), Refusal> {
@@ -165,6 +191,16 @@ impl Handler for Server {
             modules.hosts.poll_paths();
         }
     }
+}
+
+/// Any node's certificate will do for an id that this node has not heard of: it may have missed all
+/// joins since it last ran.
+fn check_node(modules: &Modules, caller: &Caller, node: Option<NodeId>) -> Result<(), Denial> {
+    let (env, security) = (&modules.context.env, &modules.context.config.security);
+    security.check(Traffic::Peers, caller, env.wall_ms())?;
+    let node = node.filter(|_| !env.is_planted(PlantedBug::AnyNodesCertificate));
+    let members = modules.cluster.members();
+    node.and_then(|node| members.get(node)).map_or(Ok(()), |it| check_name(caller, &it.name))
 }
 
 /// Answers the other shards of this node. Unlike a peer's calls, theirs are never passed on.

@@ -15,6 +15,7 @@ use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
 use ballast_env::Detached;
 use ballast_nbd::{OpenExport, SuspendedHandshake};
 use ballast_nvme_tcp::{Connect, SuspendedSession};
+use ballast_secure::Secured;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -25,7 +26,7 @@ pub(crate) enum HandOver {
     /// A peer's connection, after its hello.
     Peer {
         /// The connection.
-        stream: Detached,
+        stream: Secured<Detached>,
         /// The body of the hello.
         hello: Bytes,
         /// The remote address, for log messages.
@@ -34,7 +35,7 @@ pub(crate) enum HandOver {
     /// An NBD client's connection, waiting for an export to be opened.
     Nbd {
         /// The connection.
-        stream: Detached,
+        stream: Secured<Detached>,
         /// The handshake so far.
         handshake: Box<SuspendedHandshake>,
         /// The export.
@@ -45,7 +46,7 @@ pub(crate) enum HandOver {
     /// An NVMe host's connection, waiting for the answer to its Connect.
     Nvme {
         /// The connection.
-        stream: Detached,
+        stream: Secured<Detached>,
         /// The session so far.
         session: Box<SuspendedSession>,
         /// What the host asks for.

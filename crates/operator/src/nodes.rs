@@ -83,6 +83,9 @@ impl StorageNode {
         let mut file = shared.clone();
         file.insert("cluster".into(), cluster.into());
         file.insert("join".into(), join.to_vec().into());
+        if !file.contains_key("tls") {
+            file.insert("insecure".into(), true.into());
+        }
         file.insert("name".into(), self.name.as_str().into());
         file.insert("address".into(), self.peer_address().into());
         if !self.disks.is_empty() {
@@ -132,6 +135,7 @@ pub mod tests {
         let expected = toml::toml! {
             cluster = "id"
             join = ["b:1"]
+            insecure = true
             name = "a"
             address = "[fd00::1]:7430"
             disks = [{ match = "/dev/\"x\"*", format = true }, { match = "/dev/y", format = true }]

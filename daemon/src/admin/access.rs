@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ballast_block::{Feature, NodeId, ShardId};
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
+use ballast_node::security::Security;
 use tokio::sync::watch;
 
 use crate::joining::Joining;
@@ -18,6 +19,8 @@ pub struct Access {
     pub shards: Arc<[Shard]>,
     /// The node's id, or its wait for one.
     pub joining: Joining,
+    /// Who may connect.
+    pub security: Arc<Security>,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
     /// Whether the node was asked to stop.

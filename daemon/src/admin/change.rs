@@ -1,13 +1,15 @@
-//! Logs each requested change: the action, the client's address and program, and the outcome.
+//! Logs each requested change: the action, who has asked for it, and the outcome.
 
 use ballast_api::client::REASON_KEY;
 use ballast_node::cluster::Volume;
+use ballast_secure::AUDIT;
 use tonic::{Code, Request, Status};
 
 use super::errors::shortened;
+use super::visitor::Visitor;
 use crate::shard::Shard;
 
-/// The target of these lines in the log.
+/// The module of these lines in the log.
 pub const CHANGES: &str = module_path!();
 
 /// A change that was asked for.
@@ -15,6 +17,7 @@ pub struct Change {
     what: &'static str,
     /// The volume, node or pool, as it was named.
     of: String,
+    caller: String,
     from: String,
     by: String,
     reason: String,
@@ -25,12 +28,13 @@ pub struct Change {
 impl Change {
     /// Records the caller's identity before the change begins.
     pub fn asked<T>(request: &Request<T>, what: &'static str, of: &str) -> Self {
-        let from = request.remote_addr().map_or_else(String::new, |address| address.to_string());
+        let Visitor { caller, from, .. } = Visitor::of(request);
+        let (caller, from) = (caller.to_string(), from.clone());
         let by = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
-        let (of, by) = (shortened(of), by.unwrap_or_default().to_owned());
+        let (of, by) = (shortened(of), shortened(by.unwrap_or_default()));
         let reason = request.metadata().get_bin(REASON_KEY).and_then(|it| it.to_bytes().ok());
-        let reason = String::from_utf8_lossy(&reason.unwrap_or_default()).into_owned();
-        Self { what, of, from, by, reason, is_told: false, recorder: None }
+        let reason = shortened(&String::from_utf8_lossy(&reason.unwrap_or_default()));
+        Self { what, of, caller, from, by, reason, is_told: false, recorder: None }
     }
 
     /// Adds the reason given in the request's body, if any.
@@ -47,9 +51,9 @@ impl Change {
     }
 
     fn record(&self, shard: Shard) {
-        let Self { what, of, from, by, reason, .. } = self;
+        let Self { what, of, caller, from, by, reason, .. } = self;
         let parts = [*what, of, reason].into_iter().filter(|it| !it.is_empty());
-        let (by, text) = (format!("{from} {by}"), Vec::from_iter(parts).join(": "));
+        let (by, text) = (format!("{caller}, {from} {by}"), Vec::from_iter(parts).join(": "));
         tokio::spawn(
             async move { shard.ask(async |node| node.admin().record(by, text).await).await },
         );
@@ -68,8 +72,8 @@ impl Change {
     ) -> Result<T, Status> {
         if answer.as_ref().is_ok_and(|answer| !has_changed(answer)) {
             self.is_told = true;
-            let Self { what, of, from, by, reason, .. } = &self;
-            tracing::info!(of, from, by, reason, "administration: {what}, nothing changed");
+            let Self { what, of, caller, from, by, reason, .. } = &self;
+            tracing::info!(target: AUDIT, of, caller, from, by, reason, "administration: {what}, nothing changed");
             return answer;
         }
         self.came_to(answer)
@@ -82,15 +86,19 @@ impl Change {
         if let Some(shard) = self.recorder.take().filter(|_| answer.is_ok()) {
             self.record(shard);
         }
-        let Self { what, of, from, by, reason, .. } = &self;
+        let Self { what, of, caller, from, by, reason, .. } = &self;
         match &answer {
-            Ok(_) => tracing::info!(of, from, by, reason, "administration: {what}"),
+            Ok(_) => {
+                tracing::info!(target: AUDIT, of, caller, from, by, reason, "administration: {what}")
+            }
             // The change may still have committed. A separate log statement gets its own rate
             // limit.
             Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {
                 let refused = shortened(status.message());
                 tracing::warn!(
+                    target: AUDIT,
                     of,
+                    caller,
                     from,
                     by,
                     reason,
@@ -100,7 +108,7 @@ impl Change {
             }
             Err(status) => {
                 let refused = status.message();
-                tracing::warn!(of, from, by, reason, refused, "administration: {what}, not done");
+                tracing::warn!(target: AUDIT, of, caller, from, by, reason, refused, "administration: {what}, not done");
             }
         }
         answer
@@ -111,9 +119,11 @@ impl Change {
 impl Drop for Change {
     fn drop(&mut self) {
         if !self.is_told {
-            let Self { what, of, from, by, reason, .. } = self;
+            let Self { what, of, caller, from, by, reason, .. } = self;
             tracing::warn!(
+                target: AUDIT,
                 of,
+                caller,
                 from,
                 by,
                 reason,

@@ -1,11 +1,12 @@
 //! The administration service: gRPC in, questions to the node, gRPC out.
 //!
-//! Owns the translation only: what is allowed and what happens is decided by `node` and the
+//! Owns the translation, and who may call what (`roles`). What happens is decided by `node` and the
 //! cluster group.
 
 mod access;
 mod ancestry;
 mod change;
+mod connections;
 mod diagnostics;
 mod errors;
 mod in_sync;
@@ -14,11 +15,13 @@ mod load;
 mod nodes;
 mod pools;
 mod replicas;
+mod roles;
 mod service;
 mod snapshots;
 mod status;
 mod status_report;
 mod verify;
+mod visitor;
 mod volumes;
 
 use std::convert::Infallible;
@@ -26,9 +29,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::v1::admin_server::AdminServer;
+use tokio::net::UnixListener;
 
 pub use access::Access;
 pub use change::CHANGES;
+pub use connections::listen_locally;
 pub use diagnostics::Diagnostics;
 pub use in_sync::check_in_sync;
 use service::Service;
@@ -55,18 +60,30 @@ async fn watch_status(service: Arc<Service>) {
 }
 
 /// Serves until the process ends.
-pub async fn serve(gate: Gate, access: Access, diagnostics: Diagnostics) {
+pub async fn serve(
+    gate: Option<Gate>,
+    local: Option<UnixListener>,
+    access: Access,
+    diagnostics: Diagnostics,
+) {
+    let (server, mut accepted) = tokio::sync::mpsc::unbounded_channel();
+    if let Some(gate) = gate {
+        tokio::spawn(connections::accept(gate, access.security.clone(), server.clone()));
+    }
+    if let Some(listener) = local {
+        tokio::spawn(connections::accept_locally(listener, access.security.clone(), server));
+    }
     let service = Arc::new(Service::new(access, diagnostics));
     tokio::spawn(watch_status(service.clone()));
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
-    let incoming = futures_util::stream::unfold(gate, async |mut gate| {
-        Some((Ok::<_, Infallible>(gate.accept().await), gate))
+    let incoming = futures_util::stream::poll_fn(move |context| {
+        accepted.poll_recv(context).map(|next| next.map(Ok::<_, Infallible>))
     });
     let served = tonic::transport::Server::builder()
         .concurrency_limit_per_connection(ADMIN_REQUESTS_MAX)
         .timeout(REQUEST_MAX)
         .http2_keepalive_interval(Some(Duration::from_secs(SILENCE_SECONDS_MAX / 3)))
-        .add_service(errors::Brief(service))
+        .add_service(errors::Brief(roles::Guarded(service)))
         .serve_with_incoming(incoming)
         .await;
     if let Err(error) = served {

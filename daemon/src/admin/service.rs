@@ -1,8 +1,12 @@
 //! Implements the generated `Admin` service trait.
 
 mod asking;
+mod hosts;
+mod lasting;
+mod leasing;
 mod moves;
 mod notices;
+mod security;
 mod stops;
 
 use ballast_api::v1::admin_server::Admin;
@@ -18,6 +22,7 @@ pub use self::asking::Service;
 use self::asking::unavailable;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
+use super::visitor::Visitor;
 use super::{leases, load, nodes, pools, replicas, snapshots, verify, volumes};
 
 fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Volume> {
@@ -59,6 +64,7 @@ impl Admin for Service {
         &self,
         request: Request<api::CreateVolumeRequest>,
     ) -> Result<Response<api::CreateVolumeResponse>, Status> {
+        hosts::check_clone(self, &request).await?;
         match request.get_ref().source {
             Some(_) => self.create_volume(request).await,
             None => Err(volumes::source_missing(&request.get_ref().name)),
@@ -70,7 +76,7 @@ impl Admin for Service {
         request: Request<api::GetVolumeRequest>,
     ) -> Result<Response<api::GetVolumeResponse>, Status> {
         self.check_is_not_refused().await?;
-        let api::GetVolumeRequest { volume: name, fresh } = request.into_inner();
+        let api::GetVolumeRequest { volume: name, fresh } = request.get_ref().clone();
         let asked = name.clone();
         let find = async move |node: Node| {
             if fresh {
@@ -80,6 +86,9 @@ impl Admin for Service {
         };
         let found = self.ask(find).await?;
         let found = found.map_err(errors::status)?;
+        if !hosts::sees(self, &request, &found).await? {
+            return hosts::existence(&found, &name).map(Response::new);
+        }
         let status_report = self.status_report_of(replicas::cover_of(&found)).await?;
         let volume = status_report.state.find_any_volume(&name).filter(|it| it.id == found.id);
         let volume = volume.ok_or_else(|| volume_unknown(&name))?;
@@ -103,6 +112,7 @@ impl Admin for Service {
         &self,
         request: Request<api::DeleteVolumeRequest>,
     ) -> Result<Response<api::DeleteVolumeResponse>, Status> {
+        hosts::check_copy(self, Visitor::of(&request), &request.get_ref().volume, None).await?;
         let change = Change::asked(&request, "delete volume", &request.get_ref().volume);
         let request = request.into_inner();
         let deleted = self.ask(|node| volumes::delete(node, request)).await;
@@ -136,6 +146,7 @@ impl Admin for Service {
         &self,
         request: Request<api::RollbackVolumeRequest>,
     ) -> Result<Response<api::RollbackVolumeResponse>, Status> {
+        Visitor::of(&request).check_is_admin_if(request.get_ref().force, "roll back by force")?;
         let api::RollbackVolumeRequest { volume, snapshot, force, discard, .. } = request.get_ref();
         let what = if *force { "roll volume back by force" } else { "roll volume back" };
         let of = format!("{volume} to {snapshot}{}", if *discard { ", discarding" } else { "" });
@@ -224,6 +235,7 @@ impl Admin for Service {
         &self,
         request: Request<api::DeleteSnapshotRequest>,
     ) -> Result<Response<api::DeleteSnapshotResponse>, Status> {
+        Visitor::of(&request).check_is_admin_if(request.get_ref().force, "delete by force")?;
         let api::DeleteSnapshotRequest { snapshot, force } = request.get_ref().clone();
         let what = if force { "delete snapshot by force" } else { "delete snapshot" };
         let change = Change::asked(&request, what, &snapshot);
@@ -258,36 +270,14 @@ impl Admin for Service {
         &self,
         request: Request<api::AcquireLeaseRequest>,
     ) -> Result<Response<api::AcquireLeaseResponse>, Status> {
-        let api::AcquireLeaseRequest { volume, host, force, reason, .. } = request.get_ref();
-        let what = if *force { "grant lease by force" } else { "grant lease" };
-        let change = Change::asked(&request, what, &format!("{volume} for {host}"));
-        let mut change = change.because(reason).recorded_by(force.then(|| self.access.first()));
-        let request = request.into_inner();
-        let granted = async {
-            let (volume, shard) = self.volume_at(&request.volume).await?;
-            change.name(&volume);
-            shard.ask(|node| leases::acquire(node, volume, request)).await.map_err(unavailable)?
-        };
-        let granted = granted.await;
-        let (volume, lease) = change.came_to(granted)?;
-        let (lease, volume) = (Some(lease), Some(self.shown(&volume).await?));
-        Ok(Response::new(api::AcquireLeaseResponse { lease, volume }))
+        leasing::acquire(self, request).await
     }
 
     async fn release_lease(
         &self,
         request: Request<api::ReleaseLeaseRequest>,
     ) -> Result<Response<api::ReleaseLeaseResponse>, Status> {
-        let api::ReleaseLeaseRequest { volume, host, .. } = request.get_ref();
-        let mut change = Change::asked(&request, "end lease", &format!("{volume} for {host}"));
-        let request = request.into_inner();
-        let released = async {
-            let (volume, shard) = self.volume_at(&request.volume).await?;
-            change.name(&volume);
-            shard.ask(|node| leases::release(node, volume, request)).await.map_err(unavailable)?
-        };
-        let released = released.await;
-        change.came_to_if(released, |it| it.released).map(Response::new)
+        leasing::release(self, request).await
     }
 
     async fn list_leases(
@@ -303,21 +293,7 @@ impl Admin for Service {
         &self,
         request: Request<api::SetVolumeContentRequest>,
     ) -> Result<Response<api::SetVolumeContentResponse>, Status> {
-        let (volume, content) = (&request.get_ref().volume, request.get_ref().content());
-        let change = (content != api::VolumeContent::Unspecified)
-            .then(|| Change::asked(&request, "set content", &format!("{volume} to {content:?}")));
-        let request = request.into_inner();
-        let answered = async {
-            let (volume, shard) = self.volume_at(&request.volume).await?;
-            shard
-                .ask(|node| leases::set_content(node, volume, request))
-                .await
-                .map_err(unavailable)?
-        };
-        match change {
-            Some(change) => change.came_to_if(answered.await, |it| !it.refused).map(Response::new),
-            None => answered.await.map(Response::new),
-        }
+        leasing::set_content(self, request).await
     }
 
     async fn move_leader(
@@ -485,20 +461,7 @@ impl Admin for Service {
         &self,
         request: Request<api::RemoveNodeRequest>,
     ) -> Result<Response<api::RemoveNodeResponse>, Status> {
-        let api::RemoveNodeRequest { node: name, dead } = request.get_ref().clone();
-        let what = if dead { "remove dead node" } else { "remove node" };
-        let (change, timeout) = (self.event(&request, what, &name), timeout_of(&request));
-        let removed = async {
-            let id = self.ask(async move |node| nodes::find(&node, &name).await).await??;
-            let seen = match dead {
-                true => Some(
-                    self.status_report_after(|it| nodes::waits_for_election(it, id)).await?.seen,
-                ),
-                false => None,
-            };
-            self.ask(move |node| nodes::remove(node, id, seen, timeout)).await?
-        };
-        change.came_to(removed.await).map(Response::new)
+        lasting::remove_node(self, request).await
     }
 
     async fn list_pools(
@@ -513,52 +476,49 @@ impl Admin for Service {
         &self,
         request: Request<api::ReplacePoolRequest>,
     ) -> Result<Response<api::ReplacePoolResponse>, Status> {
-        let api::ReplacePoolRequest { node, force, reason, .. } = request.get_ref();
-        let what = if *force { "abandon pool by force" } else { "abandon pool" };
-        let status_report =
-            self.status_report_after(|it| pools::waits_for_election(it, request.get_ref())).await?;
-        let asked = pools::to_replace(&status_report, request.get_ref());
-        let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
-        let change = self.event(&request, what, format!("{pool} of {node}").trim());
-        let change = change.because(reason);
-        let replaced = match asked {
-            Ok(asked) => {
-                self.ask(|node| pools::replace(node, status_report.seen, asked)).await.flatten()
-            }
-            Err(refused) => Err(refused),
-        };
-        change.came_to(replaced).map(Response::new)
+        lasting::replace_pool(self, request).await
     }
 
     async fn cluster_level(
         &self,
         request: Request<api::ClusterLevelRequest>,
     ) -> Result<Response<api::ClusterLevelResponse>, Status> {
-        let raise = request.get_ref().raise;
-        let change = raise.then(|| self.event(&request, "raise feature level", ""));
-        let asked = async move |node: Node| {
-            if raise {
-                node.admin().raise_level().await?;
-            }
-            Ok(node.admin().level().await)
-        };
-        let now = self.ask(asked).await.and_then(|now| now.map_err(errors::status));
-        let now = match change {
-            Some(change) => change.came_to(now)?,
-            None => now?,
-        };
-        Ok(Response::new(api::ClusterLevelResponse {
-            level: now.level.0,
-            next: now.next.map_or(0, |next| next.0),
-            in_the_way: now.in_the_way.iter().map(ToString::to_string).collect(),
-        }))
+        lasting::level(self, request).await
+    }
+
+    async fn get_security(
+        &self,
+        request: Request<api::GetSecurityRequest>,
+    ) -> Result<Response<api::GetSecurityResponse>, Status> {
+        security::get(self, Visitor::of(&request)).await.map(Response::new)
+    }
+
+    async fn require_tls(
+        &self,
+        request: Request<api::RequireTlsRequest>,
+    ) -> Result<Response<api::RequireTlsResponse>, Status> {
+        security::require(self, request).await.map(Response::new)
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<api::RevokeRequest>,
+    ) -> Result<Response<api::RevokeResponse>, Status> {
+        security::revoke(self, request).await.map(Response::new)
+    }
+
+    async fn readmit(
+        &self,
+        request: Request<api::ReadmitRequest>,
+    ) -> Result<Response<api::ReadmitResponse>, Status> {
+        security::readmit(self, request).await.map(Response::new)
     }
 
     async fn get_status(
         &self,
-        _request: Request<api::GetStatusRequest>,
+        request: Request<api::GetStatusRequest>,
     ) -> Result<Response<api::GetStatusResponse>, Status> {
-        self.status().await.map(Response::new)
+        hosts::status(self, Visitor::of(&request)).await.map(Response::new)
     }
 
     async fn health(

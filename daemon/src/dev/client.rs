@@ -2,53 +2,29 @@
 
 use std::time::Duration;
 
-use ballast_api::v1 as api;
-use ballast_api::v1::admin_client::AdminClient;
-use tonic::transport::{Channel, Endpoint};
+use ballast_api::{Client, v1 as api};
+use ballast_secure::Certificates;
 
 use super::WantedVolume;
+use super::folder::Description;
 use crate::error::DaemonError;
 
 /// The timeout for one request.
 const QUESTION_MAX: Duration = Duration::from_secs(40);
-/// The timeout for connecting, on the same machine.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
 
-/// Connects to a node.
-///
-/// # Errors
-/// When it does not listen.
-pub async fn connect(grpc: &str) -> Result<AdminClient<Channel>, DaemonError> {
-    let failed = |error: tonic::transport::Error| DaemonError::Dev(format!("{grpc}: {error}"));
-    let endpoint = Endpoint::from_shared(grpc.to_owned()).map_err(failed)?;
-    let endpoint = endpoint.timeout(QUESTION_MAX).connect_timeout(CONNECT_MAX);
-    Ok(AdminClient::new(endpoint.connect().await.map_err(failed)?))
-}
-
-/// Whether a node says that it is ready.
-pub async fn is_ready(grpc: &str) -> bool {
-    let Ok(mut client) = connect(grpc).await else { return false };
-    let answer = client.health(api::HealthRequest {}).await;
-    answer.is_ok_and(|health| health.get_ref().ready)
+/// A client of the node at `grpc`, if that says that it is ready.
+pub async fn if_ready(cluster: &Description, grpc: &str) -> Option<Client> {
+    let own = cluster.tls_dir.as_deref().map(Certificates::open).transpose().ok()?;
+    let client = Client::with_certificates([grpc], own).ok()?.with_call_timeout(QUESTION_MAX);
+    client.health(api::HealthRequest {}).await.ok()?.ready.then_some(client)
 }
 
 /// All volumes that are not being deleted.
 ///
 /// # Errors
 /// [`DaemonError::Dev`].
-pub async fn volumes(client: &mut AdminClient<Channel>) -> Result<Vec<api::Volume>, DaemonError> {
-    let mut volumes = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let request = api::ListVolumesRequest { page_size: 0, page_token };
-        let page = client.list_volumes(request).await.map_err(refused("list volumes"))?;
-        let page = page.into_inner();
-        volumes.extend(page.volumes);
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        page_token = page.next_page_token;
-    }
+pub async fn volumes(client: &Client) -> Result<Vec<api::Volume>, DaemonError> {
+    let mut volumes = client.all_volumes().await.map_err(refused("list volumes"))?;
     volumes.retain(|volume| volume.phase != i32::from(api::VolumePhase::Deleting));
     Ok(volumes)
 }
@@ -58,7 +34,7 @@ pub async fn volumes(client: &mut AdminClient<Channel>) -> Result<Vec<api::Volum
 /// # Errors
 /// [`DaemonError::Dev`].
 pub async fn create(
-    client: &mut AdminClient<Channel>,
+    client: &Client,
     wanted: &WantedVolume,
     replicas: u32,
 ) -> Result<(), DaemonError> {

@@ -33,6 +33,9 @@ pub struct Description {
     /// Pools of each node; left out where it is 1.
     #[serde(skip_serializing_if = "is_one", default = "one")]
     pub pools_per_node: u32,
+    /// The folder of an administrator's certificate, if the cluster has TLS.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub tls_dir: Option<PathBuf>,
     /// Its nodes, by id.
     pub nodes: Vec<NodeDescription>,
     /// Its volumes, as far as `ballastd dev` knows.
@@ -160,7 +163,7 @@ impl Folder {
     ///
     /// # Errors
     /// [`DaemonError`].
-    pub fn create(path: &Path, nodes: u32, pools: u32) -> Result<Self, DaemonError> {
+    pub fn create(path: &Path, nodes: u32, pools: u32, tls: bool) -> Result<Self, DaemonError> {
         let cluster = ClusterId::from_random(random_bytes()?);
         fs::create_dir_all(path).map_err(DaemonError::file("make folder", path))?;
         let path = path.canonicalize().map_err(DaemonError::file("find", path))?;
@@ -188,7 +191,8 @@ impl Folder {
             }
         });
         let (nodes, volumes) = (nodes.collect(), Vec::new());
-        let description = Description { cluster, pools_per_node: pools, nodes, volumes };
+        let tls_dir = tls.then(|| folder.path.join("admin"));
+        let description = Description { cluster, pools_per_node: pools, tls_dir, nodes, volumes };
         folder.write(&description)?;
         Ok(folder)
     }
@@ -200,6 +204,8 @@ impl Folder {
     /// [`DaemonError`].
     pub fn complete(&self, pool_size: Size) -> Result<(), DaemonError> {
         let description = self.read()?;
+        super::certificates::issue(self, &description)
+            .map_err(|error| DaemonError::Dev(error.to_string()))?;
         for node in &description.nodes {
             let folder = self.node_path(node.id);
             fs::create_dir_all(&folder).map_err(DaemonError::file("make folder", &folder))?;
@@ -368,7 +374,7 @@ mod tests {
         fs::write(path.join("letter"), "dear").unwrap();
         assert!(Folder::find(&path).unwrap_err().to_string().contains("letter"));
         fs::remove_file(path.join("letter")).unwrap();
-        let made = Folder::create(&path, 3, 1).unwrap();
+        let made = Folder::create(&path, 3, 1, false).unwrap();
         let found = Folder::find(&path).unwrap().unwrap().read().unwrap();
         assert_eq!(found.cluster, made.read().unwrap().cluster);
         let first = made.lock_cluster().unwrap();

@@ -13,6 +13,8 @@ pub fn text(folder: &Folder, description: &Description) -> String {
         if beside.exists() { quoted(&beside) } else { name.to_owned() }
     };
     let (ballastd, ballastctl) = (quoted(&program), near("ballastctl"));
+    let tls_dir = description.tls_dir.as_ref().map(|dir| quoted(dir));
+    let ballastctl = tls_dir.iter().fold(ballastctl, |line, dir| format!("{line} --tls-dir {dir}"));
     let data = quoted(folder.path());
     let count = description.nodes.len();
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
@@ -28,23 +30,7 @@ pub fn text(folder: &Folder, description: &Description) -> String {
             node.id, node.nbd, node.grpc, node.metrics
         ));
     }
-    if let Some(volume) = description.volumes.first() {
-        let (name, nbd) = (&volume.name, &volume.nbd);
-        text.push_str(&format!(
-            "\nAny NBD client can use volume {name} ({} bytes), on any node, as long as nobody has \
-             leased it.\n(A development cluster lets in whoever connects, without a lease: `lease list` \
-             does not show it,\n`volume show` does. Production needs a lease.)\n\n  \
-             nbdinfo {nbd}\n  \
-             qemu-img info {nbd}\n  \
-             qemu-io -f raw -c 'write -P 0x5a 0 1M' -c 'read -P 0x5a 0 1M' {nbd}\n  \
-             nbdcopy --progress {nbd} {name}.img\n  \
-             nbdinfo --map {nbd}\n",
-            volume.size_bytes
-        ));
-    }
-    if description.nodes.iter().all(|node| node.nvme.is_some()) {
-        text.push_str("\nFor an NVMe device, `ballastctl volume attach` prints a line to paste.\n");
-    }
+    text.push_str(&for_hosts(description, tls_dir));
     if let Some(node) = description.nodes.first() {
         let grpc = &node.grpc;
         text.push_str(&format!(
@@ -68,5 +54,33 @@ pub fn text(folder: &Folder, description: &Description) -> String {
          {ballastd} dev-node --data {data} --id {last}\n\n\
          Logs are in {data}/node-*/log. Ctrl-C stops the cluster and keeps its data.\n"
     ));
+    text
+}
+
+/// How to use its first volume.
+fn for_hosts(description: &Description, tls_dir: Option<String>) -> String {
+    let mut text = String::new();
+    if let Some((volume, dir)) = description.volumes.first().zip(tls_dir.as_ref()) {
+        let url = volume.nbd.replacen("nbd:", "nbds:", 1);
+        text.push_str(&format!(
+            "\nEvery client needs a certificate:\n\n  nbdinfo '{url}?tls-certificates='{dir}\n"
+        ));
+    } else if let Some(volume) = description.volumes.first() {
+        let (name, nbd) = (&volume.name, &volume.nbd);
+        text.push_str(&format!(
+            "\nAny NBD client can use volume {name} ({} bytes), on any node, as long as nobody has \
+             leased it.\n(A development cluster lets in whoever connects, without a lease: `lease list` \
+             does not show it,\n`volume show` does. Production needs a lease.)\n\n  \
+             nbdinfo {nbd}\n  \
+             qemu-img info {nbd}\n  \
+             qemu-io -f raw -c 'write -P 0x5a 0 1M' -c 'read -P 0x5a 0 1M' {nbd}\n  \
+             nbdcopy --progress {nbd} {name}.img\n  \
+             nbdinfo --map {nbd}\n",
+            volume.size_bytes
+        ));
+    }
+    if tls_dir.is_none() && description.nodes.iter().all(|node| node.nvme.is_some()) {
+        text.push_str("\nFor an NVMe device, `ballastctl volume attach` prints a line to paste.\n");
+    }
     text
 }

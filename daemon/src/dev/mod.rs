@@ -3,6 +3,7 @@
 //! Owns the folder (`folder`), its ports (`ports`), the processes (`supervise`, `node`) and what
 //! is printed (`guide`). For development and tests: everything listens on 127.0.0.1 only.
 
+mod certificates;
 mod client;
 mod folder;
 mod guide;
@@ -67,7 +68,7 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
         Some(folder) => (folder, false),
         None => {
             let (nodes, pools) = (nodes.unwrap_or(NODES_DEFAULT), pools.unwrap_or(1));
-            (Folder::create(&arguments.data, nodes, pools)?, true)
+            (Folder::create(&arguments.data, nodes, pools, arguments.tls)?, true)
         }
     };
     let description = folder.read()?;
@@ -84,6 +85,12 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
                 arguments.data.display()
             )));
         }
+    }
+    if arguments.tls && description.tls_dir.is_none() {
+        let data = arguments.data.display();
+        return Err(DaemonError::Usage(format!(
+            "{data} holds a cluster without TLS: leave --tls away, or use another folder"
+        )));
     }
     let _running = folder.lock_cluster()?;
     folder.complete(arguments.pool_size)?;

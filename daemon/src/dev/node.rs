@@ -71,10 +71,11 @@ pub fn config_text(cluster: &Description, node: &NodeDescription) -> String {
         nbd.push("\"unix:nbd.sock\"".to_owned());
     }
     let nvme = node.nvme.map(|address| format!("nvme = \"{address}\"\n")).unwrap_or_default();
+    let tls = if cluster.tls_dir.is_some() { "local = \"\"\n\n[tls]\ndir = \"tls\"\n" } else { "" };
     let mut text = format!(
         "# Written by `ballastd dev`, once. Yours to change while the node is stopped.\n\
          cluster = \"{}\"\nnode = {}\n{}\n\n\
-         [listen]\nnbd = [{}]\n{nvme}grpc = \"{}\"\nmetrics = \"{}\"\n\n\
+         [listen]\nnbd = [{}]\n{nvme}grpc = \"{}\"\nmetrics = \"{}\"\n{tls}\n\
          [volumes]\n# Whoever connects may use a volume that has no lease.\nleases = \"optional\"\n\n\
          [memory]\n# Developers' machines have other uses for it.\nlock = false\n",
         cluster.cluster,

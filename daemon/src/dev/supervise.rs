@@ -125,7 +125,7 @@ impl Plan {
         loop {
             let mut ready = 0;
             for node in &description.nodes {
-                ready += usize::from(client::is_ready(&node.grpc).await);
+                ready += usize::from(client::if_ready(description, &node.grpc).await.is_some());
             }
             let dead = self.dead(children)?;
             // An existing cluster may start with only a majority of its nodes.
@@ -170,21 +170,20 @@ impl Plan {
     async fn make_volumes(&self, description: &Description) -> Result<(), DaemonError> {
         let mut client = None;
         for node in &description.nodes {
-            if client::is_ready(&node.grpc).await {
-                client = Some(client::connect(&node.grpc).await?);
+            client = client::if_ready(description, &node.grpc).await;
+            if client.is_some() {
                 break;
             }
         }
-        let mut client =
-            client.ok_or_else(|| DaemonError::Dev("no node answers any more".into()))?;
-        let existing = client::volumes(&mut client).await?;
+        let client = client.ok_or_else(|| DaemonError::Dev("no node answers any more".into()))?;
+        let existing = client::volumes(&client).await?;
         let mut wanted = self.volumes.clone();
         if wanted.is_empty() && existing.is_empty() && description.volumes.is_empty() {
             wanted.push(WantedVolume { name: "demo".into(), size: Size(1 << 30) });
         }
         for volume in &wanted {
             match existing.iter().find(|known| known.name == volume.name) {
-                None => client::create(&mut client, volume, self.replicas).await?,
+                None => client::create(&client, volume, self.replicas).await?,
                 Some(known) if known.size_bytes != volume.size.0 => eprintln!(
                     "ballastd: volume {} exists with {} bytes and is left as it is",
                     volume.name, known.size_bytes
@@ -193,7 +192,7 @@ impl Plan {
             }
         }
         let nbd = description.nodes.first().map(|node| node.nbd.clone()).unwrap_or_default();
-        let volumes = client::volumes(&mut client).await?;
+        let volumes = client::volumes(&client).await?;
         let volumes = volumes.into_iter().map(|volume| VolumeDescription {
             nbd: format!("{nbd}/{}", volume.name),
             name: volume.name,

@@ -133,7 +133,7 @@ mod tests {
     use crate::settings::Settings;
 
     const FILE: &str = "cluster = \"0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21\"\nname = \"a\"\n\
-        join = [\"127.0.0.1:7430\"]\n[[disks]]\ndirectory = \"/data\"\nsize = \"1GiB\"\n";
+        insecure = true\njoin = [\"127.0.0.1:7430\"]\n[[disks]]\ndirectory = \"/data\"\nsize = \"1GiB\"\n";
 
     fn check(from: &str, to: &str) -> Result<Settings, String> {
         Settings::check(toml::from_str(&FILE.replace(from, to)).unwrap())
@@ -165,6 +165,9 @@ mod tests {
         for (from, to, words) in [
             ("name", "node = 1\nname", "takes the place of `node`"),
             ("name", "pool = \"p\"\nname", "takes the place of `pool`"),
+            ("insecure = true", "", "[tls] is missing"),
+            ("insecure", "tls = {}\ninsecure", "contradicts"),
+            ("insecure = true", "tls.plain_hosts = [\"10.0.5\"]", "write 10.0.5.0/24"),
             ("name", "level_max = 5\nname", "below 6"),
             ("name", "address = \"0.0.0.0:1\"\nname", "can connect"),
             ("\"a\"", "\"A_1\"", "lowercase"),

@@ -79,7 +79,7 @@ fn status_reports_the_cause_and_start_of_an_outage() {
     let status = plain.wait_status(1, "volume-unavailable");
     let rows = status.lines().skip_while(|line| !line.starts_with("SEVERITY")).skip(1);
     let codes: Vec<_> = rows.filter_map(|line| line.split_whitespace().nth(1)).collect();
-    assert_eq!(codes, ["node-down", "node-down", "no-quorum", "volume-unavailable"]);
+    assert_eq!(codes, ["node-down", "node-down", "no-quorum", "volume-unavailable", "plain-text"]);
     assert_eq!(exit_code(&plain), Some(4));
     assert!(first.is_some() && since(&plain, "host-3") == first && first < since(&plain, "host-2"));
     assert_eq!(plain.json(1, "node list")["nodes"][0]["leaders"], 0);

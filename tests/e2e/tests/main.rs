@@ -38,6 +38,7 @@ mod package;
 mod planner;
 mod postgres;
 mod recover;
+mod security;
 mod sessions;
 mod shards;
 mod snapshots;

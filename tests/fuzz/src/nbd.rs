@@ -49,6 +49,7 @@ impl Plan<'_> {
 /// When the session breaks a promise: that is what fuzzing looks for.
 pub fn run(input: &[u8], plan: &mut Plan<'_>) {
     let mut session = Session::new();
+    session.offer_tls();
     let mut commands = VecDeque::new();
     let mut left = input;
     loop {
@@ -142,6 +143,7 @@ fn answer(
     plan: &mut Plan<'_>,
 ) {
     match event {
+        Event::StartTls => send(session, usize::MAX),
         Event::ListExports => session.exports_listed(Ok(vec!["disk".into(); plan.next()])),
         Event::OpenExport(open) => session.export_opened(opened(&open)),
         Event::PayloadBuffer { length } => {

@@ -3,6 +3,7 @@
 mod acts;
 mod audit;
 mod bounds;
+mod certificates;
 mod copies;
 mod digest;
 mod members;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
@@ -36,6 +38,7 @@ use ballast_node::config::LeasePolicy;
 use ballast_node::config::NodeConfig;
 use ballast_node::node::Node;
 use ballast_node::offline::recover::{self, Plan, RecoverError};
+use ballast_node::security::Security;
 use ballast_nvme_tcp::names;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
@@ -53,6 +56,7 @@ use crate::rng::Rng;
 use crate::world::World;
 
 pub use self::acts::Act;
+pub use self::certificates::renew_at_random;
 pub use self::pages::{Page, PageKind, pages_of};
 pub use self::parts::{Parts, parts_of};
 pub use self::replicas::ReplicaContents;
@@ -93,6 +97,7 @@ struct Inner {
     checkpoints: Cell<u32>,
     /// The longest election timeout, where it is not the product's.
     election_max: Cell<Option<Duration>>,
+    security: certificates::Loaded,
 }
 
 impl Ballast {
@@ -114,12 +119,23 @@ impl Ballast {
             replacements: RefCell::default(),
             checkpoints: Cell::new(0),
             election_max: Cell::new(None),
+            security: certificates::Loaded::default(),
         }))
     }
 
     /// Sets the longest election timeout of the nodes that start from now on.
     pub fn set_election_max(&self, longest: Duration) {
         self.0.election_max.set(Some(longest));
+    }
+
+    /// The cluster's id.
+    pub fn cluster(&self) -> ClusterId {
+        self.0.cluster
+    }
+
+    /// The rules for callers of the last process on a machine.
+    pub fn security(&self, id: NodeId) -> Arc<Security> {
+        self.0.security.of(id)
     }
 
     /// All storage nodes.
@@ -134,6 +150,7 @@ impl Ballast {
 
     fn config(&self, id: NodeId, shard: ShardId) -> NodeConfig {
         let mut config = self.0.machines.borrow().config(self.0.cluster, id, shard);
+        config.security = self.security(id);
         config.voter_patience = self.0.sizes.voter_patience;
         (config.patience, config.move_rate) = (self.0.sizes.patience, self.0.sizes.move_rate);
         config.nbd_listen = vec![self.nbd_address(id)];

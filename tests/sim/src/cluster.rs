@@ -146,6 +146,10 @@ impl Cluster {
         self.start_all();
         let prepared = self.ballast.prepare(&self.world);
         self.within(START_MS, "the cluster forms", prepared).await?;
+        tokio::task::spawn_local(crate::ballast::renew_at_random(
+            self.ballast.clone(),
+            self.world.clone(),
+        ));
         self.add_hosts();
         let history = self.ballast.history(&self.world, &self.oracle, self.plan.mix.layout());
         let nemesis = Rc::new(self.nemesis(history.is_some()));

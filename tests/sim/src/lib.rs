@@ -22,6 +22,7 @@ pub mod rng;
 pub mod scale;
 pub mod scene;
 mod sizes;
+pub mod tls;
 pub mod trace;
 pub mod whole;
 pub mod world;

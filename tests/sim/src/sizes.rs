@@ -58,6 +58,8 @@ pub struct Sizes {
     pub patience: Patience,
     /// Most bytes a second that moves copy, for each pool.
     pub move_rate: u64,
+    /// Whether every machine has a certificate, and the nodes require TLS.
+    pub tls: bool,
 }
 
 /// Size in blocks of a volume that does not fit the smallest pools.
@@ -89,6 +91,7 @@ impl Default for Sizes {
             voter_patience: VOTER_PATIENCE,
             patience: Patience::default(),
             move_rate: MOVE_RATE,
+            tls: false,
         }
     }
 }
@@ -147,11 +150,8 @@ impl Sizes {
                 0 => Duration::from_millis(300),
                 _ => SLEEP_AFTER,
             },
-            moved: None,
-            joins: false,
-            voter_patience: VOTER_PATIENCE,
-            patience: Patience::default(),
-            move_rate: MOVE_RATE,
+            tls: Rng::named(seed, "tls", 1).chance(500_000),
+            ..Self::default()
         };
         let may_mix = shards > 1 && sizes.level_after_ms == LEVEL_AT_ONCE_MS;
         let sizes = Self { mixes_shards: may_mix && !seed.is_multiple_of(4), ..sizes };

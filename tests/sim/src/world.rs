@@ -24,6 +24,7 @@ use crate::env::network::NetState;
 use crate::knobs::Knobs;
 use crate::machine::{Machine, MachineOptions};
 use crate::rng::Rng;
+use crate::tls::Keyring;
 use crate::trace::Trace;
 use crate::{os_entropy, panics};
 
@@ -43,6 +44,7 @@ struct Inner {
     earlier: Notify,
     machines: RefCell<BTreeMap<NodeId, Machine>>,
     net: NetState,
+    keyring: Keyring,
     planted: Cell<Option<PlantedBug>>,
     knobs: RefCell<Knobs>,
 }
@@ -88,6 +90,7 @@ impl World {
             earlier: Notify::new(),
             machines: RefCell::default(),
             net: NetState::new(Rng::named(seed, "network", 0)),
+            keyring: Keyring::new(seed),
             planted: Cell::new(None),
             knobs: RefCell::default(),
         }))
@@ -119,6 +122,11 @@ impl World {
     /// The network between the machines.
     pub fn net(&self) -> &NetState {
         &self.0.net
+    }
+
+    /// The machines' certificates.
+    pub fn keyring(&self) -> &Keyring {
+        &self.0.keyring
     }
 
     /// Plants a bug in every program of the world.

@@ -47,6 +47,7 @@ mod rot;
 mod runs;
 mod scale;
 mod scrub;
+mod security;
 mod shards;
 mod small_writes;
 mod snapshot_control;

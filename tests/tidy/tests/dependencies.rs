@@ -99,7 +99,7 @@ fn every_dependency_is_used() {
         let own = files.iter().filter(|file| file.path.starts_with(&folder));
         let code: String = own.map(|file| mask(&file.text)).collect();
         for dependency in package["dependencies"].as_array().expect("dependencies") {
-            let name = dependency["name"].as_str().expect("name");
+            let name = dependency["rename"].as_str().or(dependency["name"].as_str()).expect("name");
             let begins_path = |at: usize| {
                 let behind = &code[at + name.len()..];
                 !code[..at].ends_with("::")

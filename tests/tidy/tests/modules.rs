@@ -25,6 +25,7 @@ const NODE: Floors = &[
     &["peers"],
     &["context"],
     &["config", "counter", "error", "pace", "shards"],
+    &["security"],
     &["limits"],
 ];
 
@@ -41,12 +42,13 @@ const STORE: Floors = &[
 ];
 
 const ADMIN: Floors = &[
-    &["service"],
+    &["connections", "roles", "service"],
     &["diagnostics", "in_sync", "load", "nodes", "pools", "snapshots"],
     &["leases", "replicas", "verify", "volumes"],
     &["status"],
     &["status_report"],
     &["access", "ancestry", "change", "errors"],
+    &["visitor"],
 ];
 
 const ATTACH: Floors = &[
@@ -56,6 +58,7 @@ const ATTACH: Floors = &[
     &["link"],
     &["route", "server_list"],
     &["nbd"],
+    &["tls"],
     &["error"],
     &["cluster"],
     &["host"],

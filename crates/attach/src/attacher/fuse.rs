@@ -7,12 +7,14 @@ use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ballast_secure::Certificates;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Attacher, Attachment, State};
+use super::{Attacher, Attachment, Reach, State};
 use crate::address::Address;
 use crate::host::{HostError, disks, files, mounts, poll, processes, within};
 use crate::limits::{LINK_SIGNAL_TIME, LINK_START_TIME, LINK_TIME};
@@ -26,6 +28,7 @@ pub struct FuseAttacher {
     folder: PathBuf,
     program: PathBuf,
     socket: Option<Address>,
+    own: Option<Arc<Certificates>>,
     servers: ServerList,
 }
 
@@ -33,12 +36,12 @@ impl FuseAttacher {
     /// Keeps its files below `folder`; links run this `program`.
     pub fn new(folder: &Path, program: &Path) -> FuseAttacher {
         let (servers, program) = (ServerList::within(folder), program.to_owned());
-        FuseAttacher { folder: folder.join("attach"), program, socket: None, servers }
+        FuseAttacher { folder: folder.join("attach"), program, socket: None, own: None, servers }
     }
 
-    /// Has new links try the Unix socket of this host's storage node first.
-    pub fn with_socket(self, socket: Option<Address>) -> FuseAttacher {
-        FuseAttacher { socket, ..self }
+    /// Tells new links how to reach the servers.
+    pub fn with(self, Reach { socket, own }: Reach) -> FuseAttacher {
+        FuseAttacher { socket, own, ..self }
     }
 
     fn folder_of(&self, attachment: &Attachment) -> PathBuf {
@@ -78,6 +81,9 @@ impl FuseAttacher {
         command.arg("--servers").arg(&self.servers.0);
         if let Some(path) = self.socket.as_ref().and_then(Address::socket) {
             command.arg("--socket").arg(path);
+        }
+        if let Some(folder) = self.own.as_ref().and_then(|own| own.folder()) {
+            command.arg("--tls-dir").arg(folder);
         }
         if attachment.read_only {
             command.arg("--read-only");

@@ -6,6 +6,7 @@
 //! /sys identifies what is attached.
 
 mod abandoned;
+mod certificate;
 mod crew;
 mod grow;
 mod local;
@@ -21,9 +22,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ballast_secure::Certificates;
 use nix::errno::Errno;
 
-use super::{Attacher, Attachment, State};
+use super::{Attacher, Attachment, Reach, State};
 use crate::address::Address;
 use crate::cluster::IsDeleted;
 use crate::host::netlink::{self, Family, attribute};
@@ -77,6 +79,7 @@ struct Shared {
     connections: u16,
     /// The Unix socket of this host's storage node.
     socket: Option<Address>,
+    own: Option<Arc<Certificates>>,
     servers: ServerList,
     is_deleted: IsDeleted,
 }
@@ -93,8 +96,7 @@ pub fn is_there() -> bool {
 
 impl KernelAttacher {
     /// Keeps its files below `folder` and watches the devices of `owner` until the process exits.
-    /// `connections` is per device; `None` picks a number that suits this kernel. `socket` is that
-    /// of this host's storage node.
+    /// `connections` is per device; `None` picks a number that suits this kernel.
     ///
     /// # Errors
     /// When the kernel has no NBD client.
@@ -102,7 +104,7 @@ impl KernelAttacher {
         owner: &str,
         folder: &Path,
         connections: Option<u16>,
-        socket: Option<Address>,
+        Reach { socket, own }: Reach,
         is_deleted: IsDeleted,
     ) -> Result<KernelAttacher, HostError> {
         let suiting = || if sysfs::waits_on_one_connection() { 1 } else { CONNECTIONS_BEFORE };
@@ -127,6 +129,7 @@ impl KernelAttacher {
             abandoned,
             connections,
             socket,
+            own,
             servers,
             is_deleted,
         });
@@ -145,6 +148,7 @@ impl KernelAttacher {
             abandoned: Abandoned::default(),
             connections: 1,
             socket: None,
+            own: None,
             servers: ServerList::within(folder),
             is_deleted: Box::new(|_| false),
         };
@@ -178,7 +182,8 @@ impl Shared {
         let connections = self.connections.min(sysfs::processors());
         let waits = connections == 1 && sysfs::waits_on_one_connection();
         let route = self.route(waits, &attachment.addresses).own_first();
-        let opened = sockets::open(attachment, &route, connections, OPEN_TIME)?;
+        let opened =
+            sockets::open(self.own_for_new()?, attachment, &route, connections, OPEN_TIME)?;
         let backend = format!("{}\0", backend(attachment));
         let request = [
             number(SIZE_BYTES, opened.size()),
@@ -279,7 +284,7 @@ impl Shared {
                 return Some(Err(HostError::Unexpected("the device is being detached".to_owned())));
             }
             std::thread::sleep(NOTICE_TIME);
-            let opened = match sockets::open(attachment, route, connections, Duration::ZERO) {
+            let opened = match self.open_again(attachment, route, connections) {
                 Ok(opened) => opened,
                 Err(over @ NotOpen::LeaseOver(_)) => return Some(Err(over.into())),
                 Err(NotOpen::NoVolume(error)) if std::mem::take(&mut may_be_deleted) => {
@@ -377,7 +382,7 @@ impl Shared {
 /// The record to store for these connections.
 fn of_opened(opened: &Opened) -> Result<Record, HostError> {
     let (ends, server) = (opened.ends().map_err(unknown)?, opened.server().cloned());
-    Ok(Record { ends, server, ..Record::default() })
+    Ok(Record { ends, server, needs_tls: opened.needs_tls, ..Record::default() })
 }
 
 fn unknown(error: std::io::Error) -> HostError {

@@ -8,8 +8,10 @@ pub mod kernel;
 pub mod nvme;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_secure::Certificates;
 use tokio::runtime::Handle;
 
 use crate::address::Address;
@@ -35,6 +37,15 @@ pub struct Attachment {
     pub addresses: Vec<Address>,
     /// For reading only.
     pub read_only: bool,
+}
+
+/// How this host reaches NBD servers, beside their addresses.
+#[derive(Clone, Debug, Default)]
+pub struct Reach {
+    /// The Unix socket of this host's storage node, to try first.
+    pub socket: Option<Address>,
+    /// This host's certificate. With one, a new device never uses plain TCP.
+    pub own: Option<Arc<Certificates>>,
 }
 
 /// How a device talks to the storage nodes.

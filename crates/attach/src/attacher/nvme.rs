@@ -3,6 +3,7 @@
 //! The kernel reconnects and fails over by itself, so a device needs this process only when its
 //! replicas move or its lease ends (`upkeep`). Keeps no files.
 
+mod agent;
 mod fabrics;
 mod sysfs;
 mod upkeep;
@@ -14,8 +15,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
+use ballast_secure::Certificates;
 use tokio::runtime::Handle;
 
+use self::agent::Agent;
 use self::sysfs::Controller;
 use self::upkeep::Upkeep;
 use super::{Attacher, Attachment, Plan, Protocol, State};
@@ -36,10 +39,12 @@ pub struct NvmeAttacher {
     /// was detached would reconnect for ever, and hide the disk of the next lease.
     changing: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     upkeep: Mutex<Upkeep>,
+    /// If this host has a certificate.
+    agent: Option<Agent>,
 }
 
 /// Why this host's kernel can't attach by NVMe, if it can't.
-pub(crate) fn obstacle() -> Option<&'static str> {
+fn obstacle() -> Option<&'static str> {
     if !Path::new("/sys/module/nvme_tcp").exists() || fabrics::open().is_err() {
         return Some("the kernel's module nvme-tcp is not loaded");
     }
@@ -113,12 +118,57 @@ fn delete(controllers: Vec<Controller>) {
 impl NvmeAttacher {
     /// For the host that holds its leases under this name. `instead` has addresses by node id that
     /// replace those which the nodes report.
-    pub fn new(host: &str, instead: BTreeMap<u32, Address>) -> Self {
+    pub fn new(
+        host: &str,
+        instead: BTreeMap<u32, Address>,
+        own: Option<Arc<Certificates>>,
+    ) -> Self {
         Self {
             host: host.to_owned(),
             instead,
             changing: Mutex::default(),
             upkeep: Mutex::default(),
+            agent: own.map(Agent::new),
+        }
+    }
+
+    /// Why this host can't attach by NVMe, if it can't.
+    pub(crate) fn obstacle(&self) -> Option<&'static str> {
+        obstacle().or_else(|| self.agent.as_ref()?.start().err())
+    }
+
+    /// The key for a new path beside these; `None` for a plain one. A device that is plain keeps
+    /// its paths up also if it can't have TLS.
+    fn key_beside(&self, paths: &[Controller]) -> Result<Option<u32>, &'static str> {
+        match self.agent.as_ref().map(Agent::start).transpose() {
+            Err(_) if paths.iter().any(|path| !path.has_tls()) => Ok(None),
+            key => key,
+        }
+    }
+
+    /// Replaces the paths from before this host got or lost its certificate, one at a time. The
+    /// new one comes first, because a disk vanishes with its last path.
+    fn replace_paths(&self, attachment: &Attachment) {
+        let paths = self.of_lease(attachment);
+        let Ok(key) = self.key_beside(&paths) else { return };
+        let is_right = |path: &Controller| path.has_tls() == key.is_some();
+        for old in paths.iter().filter(|path| !is_right(path)) {
+            let Some(server) = old.address.filter(|it| !fabrics::answering(&[*it]).is_empty())
+            else {
+                continue;
+            };
+            let new = || {
+                self.of_lease(attachment)
+                    .into_iter()
+                    .find(|it| it.address == old.address && is_right(it))
+            };
+            if new().is_none()
+                && fabrics::connect(old.subsystem, &self.host, server, key, true).is_err()
+            {
+                continue;
+            }
+            let works = poll(DEVICE_TIME, || new().filter(Controller::reaches_disk)).is_some();
+            delete(Vec::from_iter(if works { Some(old.clone()) } else { new() }));
         }
     }
 
@@ -183,6 +233,7 @@ impl NvmeAttacher {
         self.change(&attachment.volume_id, || {
             let Some(known) = self.of_lease(attachment).pop() else { return };
             self.connect(known.subsystem, &missing);
+            self.replace_paths(attachment);
             if are_all && wanted.len() == attachment.addresses.len() {
                 delete(sysfs::surplus(self.of_lease(attachment), &wanted));
             }
@@ -197,8 +248,10 @@ impl NvmeAttacher {
 
     /// Returns how many paths were made.
     fn connect(&self, subsystem: Subsystem, servers: &[SocketAddr]) -> usize {
+        let key = self.key_beside(&self.of_volume(&subsystem.volume.to_string()));
         let connect = |server: &&SocketAddr| {
-            let connected = fabrics::connect(subsystem, &self.host, **server);
+            let connect = |key| fabrics::connect(subsystem, &self.host, **server, key, false);
+            let connected = key.map_err(std::io::Error::other).and_then(connect);
             if let Err(error) = &connected {
                 tracing::warn!(%subsystem, %server, %error, "cannot connect an NVMe path");
             }

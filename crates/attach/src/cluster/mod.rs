@@ -8,9 +8,11 @@ mod error;
 pub mod leases;
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{Client, EndpointError, timeout_of, v1 as api};
+use ballast_secure::Certificates;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
@@ -38,12 +40,15 @@ pub struct Asking {
 }
 
 impl Cluster {
-    /// Connects when first used.
+    /// Connects when first used, by TLS if it has its `own` certificate.
     ///
     /// # Errors
     /// [`EndpointError`] when there is no address, or one can't be used.
-    pub fn new<S: AsRef<str>>(urls: &[S]) -> Result<Cluster, EndpointError> {
-        Ok(Cluster { client: Client::new(urls)? })
+    pub fn new<S: AsRef<str>>(
+        urls: &[S],
+        own: Option<Arc<Certificates>>,
+    ) -> Result<Cluster, EndpointError> {
+        Ok(Cluster { client: Client::with_certificates(urls, own)? })
     }
 
     /// A client bound to this request's deadline.

@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use ballast_secure::{CertificateError, Certificates};
 use bytes::Bytes;
 use clap::Parser;
 use nix::errno::Errno;
@@ -64,6 +65,9 @@ pub struct LinkCli {
     /// The Unix socket of this host's storage node, to try before them.
     #[arg(long, value_parser = parse_socket)]
     pub socket: Option<Address>,
+    /// The folder of this host's certificate.
+    #[arg(long)]
+    pub tls_dir: Option<PathBuf>,
     /// For reading only.
     #[arg(long)]
     pub read_only: bool,
@@ -95,7 +99,10 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     runtime.block_on(async {
         let route = Route::new(cli.socket.as_ref(), &cli.addresses).own_first();
         let servers = cli.servers.clone().map(ServerList);
-        let mut upstream = Upstream::new(&cli.export, cli.volume_id.as_deref(), route, servers);
+        let own = cli.tls_dir.as_deref().map(Certificates::open).transpose()?;
+        crate::tls::follow_renewals(own.as_ref());
+        let mut upstream =
+            Upstream::new(own, &cli.export, cli.volume_id.as_deref(), route, servers);
         // The mount signals that the link is ready, so connect first.
         let size = upstream.first().await?;
         let device = fuse::mount_over(&cli.file, cli.read_only)?;
@@ -128,6 +135,9 @@ pub enum LinkError {
     /// No server opened the export.
     #[error(transparent)]
     Connect(#[from] ConnectError),
+    /// Its certificate can't be used.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
     /// The host refuses, or the device failed.
     #[error(transparent)]
     Host(#[from] io::Error),

@@ -1,7 +1,9 @@
 //! The link's connection to an NBD server, re-established whenever it is lost.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use ballast_secure::Certificates;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -44,6 +46,7 @@ enum FromTask {
 
 /// The connection.
 pub struct Upstream {
+    own: Option<Arc<Certificates>>,
     export: String,
     volume_id: Option<String>,
     route: Route,
@@ -59,12 +62,14 @@ pub struct Upstream {
 impl Upstream {
     /// Does not connect yet.
     pub fn new(
+        own: Option<Arc<Certificates>>,
         export: &str,
         volume_id: Option<&str>,
         route: Route,
         servers: Option<ServerList>,
     ) -> Upstream {
         Upstream {
+            own,
             export: export.to_owned(),
             volume_id: volume_id.map(str::to_owned),
             route,
@@ -88,7 +93,14 @@ impl Upstream {
             let route = self.route.clone();
             let mut round = route.round();
             while let Some(address) = round.next() {
-                match nbd::connect_holding(address, &self.export, self.volume_id.as_deref()).await {
+                match nbd::connect_holding(
+                    self.own.as_deref(),
+                    address,
+                    &self.export,
+                    self.volume_id.as_deref(),
+                )
+                .await
+                {
                     Ok(export) => {
                         let size = export.size;
                         tracing::info!(server = %address, size, "opened");
@@ -192,6 +204,7 @@ impl Upstream {
         let (sender, events) = mpsc::unbounded_channel();
         self.events = events;
         self.tasks.spawn(find(
+            self.own.clone(),
             self.export.clone(),
             self.volume_id.clone(),
             self.route.clone(),
@@ -206,6 +219,7 @@ fn follow(route: &mut Route, servers: Option<&ServerList>) {
 }
 
 async fn find(
+    own: Option<Arc<Certificates>>,
     export: String,
     volume_id: Option<String>,
     mut route: Route,
@@ -217,23 +231,26 @@ async fn find(
         follow(&mut route, servers.as_ref());
         let mut round = route.round();
         while let Some(address) = round.next() {
-            let event = match nbd::connect_holding(address, &export, volume_id.as_deref()).await {
-                Ok(export) => FromTask::Opened(export),
-                Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
-                    FromTask::Refused(error.to_string())
-                }
-                Err(error @ ConnectError::OtherVolume { .. })
-                    if warned_of.insert(address.clone()) =>
+            let event =
+                match nbd::connect_holding(own.as_deref(), address, &export, volume_id.as_deref())
+                    .await
                 {
-                    tracing::warn!(%error, "cannot use this server; trying the next");
-                    continue;
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "not this server");
-                    round.failed(&error);
-                    continue;
-                }
-            };
+                    Ok(export) => FromTask::Opened(export),
+                    Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
+                        FromTask::Refused(error.to_string())
+                    }
+                    Err(error @ ConnectError::OtherVolume { .. })
+                        if warned_of.insert(address.clone()) =>
+                    {
+                        tracing::warn!(%error, "cannot use this server; trying the next");
+                        continue;
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "not this server");
+                        round.failed(&error);
+                        continue;
+                    }
+                };
             // If the receiver is gone, the search has been cancelled.
             let _ = events.send(event);
             return;
@@ -256,7 +273,7 @@ async fn watch(server: Address, events: mpsc::UnboundedSender<FromTask>) {
 
 async fn write_all(mut writer: WriteHalf<Stream>, mut requests: mpsc::UnboundedReceiver<Bytes>) {
     while let Some(request) = requests.recv().await {
-        if writer.write_all(&request).await.is_err() {
+        if writer.write_all(&request).await.is_err() || writer.flush().await.is_err() {
             return;
         }
     }

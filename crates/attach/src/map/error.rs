@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use ballast_api::EndpointError;
+use ballast_secure::CertificateError;
 use thiserror::Error;
 
 use crate::cluster::ClusterError;
@@ -31,6 +32,11 @@ pub enum MapError {
          that host is gone, run `ballastctl volume detach {volume} --host {holder}`"
     )]
     Leased { volume: String, holder: String },
+    #[error(
+        "host {host} has no lease of a volume {volume:?} that allows this, and its certificate takes \
+         none: have an administrator run `ballastctl volume attach {volume} --host {host}`"
+    )]
+    NotGiven { volume: String, host: String },
     #[error("volume {volume:?} is mapped {how}: run `ballastctl volume unmap {volume}` first")]
     Differs { volume: String, how: &'static str },
     #[error("another ballastctl maps or unmaps volume {0:?}: try again when it has ended")]
@@ -78,6 +84,8 @@ pub enum MapError {
     Record(PathBuf, #[source] serde_json::Error),
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(transparent)]

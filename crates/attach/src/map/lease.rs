@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{Client, v1 as api};
+use ballast_secure::Certificates;
 use tokio::task::JoinSet;
 use tonic::Code;
 
@@ -36,7 +38,10 @@ pub(super) fn new_holder() -> Result<String, HostError> {
 
 /// Whether a mapping's lease is among a volume's.
 pub(super) fn is_in_force(record: &Record, volume: &api::Volume) -> bool {
-    volume.leases.iter().any(|lease| lease.host == record.holder && lease.epoch == record.epoch)
+    volume
+        .leases
+        .iter()
+        .any(|lease| lease.host == record.lease_host() && lease.epoch == record.epoch)
 }
 
 /// Rejects a lease conflict as the cluster would, but with advice that suits a mapping.
@@ -44,6 +49,13 @@ pub(super) fn refuse_leased(volume: &api::Volume, read_only: bool) -> Result<(),
     let in_the_way = |lease: &&api::Lease| !read_only || lease.mode() != api::LeaseMode::Readers;
     let Some(lease) = volume.leases.iter().find(in_the_way) else { return Ok(()) };
     Err(MapError::Leased { volume: volume.name.clone(), holder: lease.host.clone() })
+}
+
+/// The epoch of the lease that `host` was given.
+pub(super) fn given(volume: &api::Volume, host: &str, read_only: bool) -> Result<u64, MapError> {
+    let lease = volume.leases.iter().find(|it| it.host == host && (read_only || !it.read_only));
+    let missing = || MapError::NotGiven { volume: volume.name.clone(), host: host.to_owned() };
+    lease.map(|lease| lease.epoch).ok_or_else(missing)
 }
 
 /// Takes a mapping's lease and returns its epoch.
@@ -101,11 +113,17 @@ pub(super) async fn give_back(
     folder: &Path,
     record: &Record,
     others: &[String],
+    own: Option<Arc<Certificates>>,
     time: Duration,
 ) -> Result<(), MapError> {
+    if record.given_to.is_some() {
+        return Ok(());
+    }
+    let own = own.or_else(|| record.own().inspect_err(super::warn).ok()?);
     let mut asked = JoinSet::new();
     for endpoint in record.endpoints.iter().chain(others).cloned().collect::<BTreeSet<_>>() {
-        let (asking, record) = (Cluster::new(&[&endpoint])?.within(time), record.clone());
+        let (asking, record) =
+            (Cluster::new(&[&endpoint], own.clone())?.within(time), record.clone());
         asked
             .spawn(async move { (has_a_say(&asking, &endpoint, &record).await, asking, endpoint) });
     }
@@ -144,12 +162,12 @@ pub(super) async fn addresses(
 }
 
 /// How many of a mapping's servers this host reaches now. Warns of those that have another volume.
-pub(super) async fn reached(record: &Record) -> usize {
+pub(super) async fn reached(record: &Record, own: Option<&Arc<Certificates>>) -> usize {
     let all = record.attachment().addresses.into_iter();
     let ask = |address| {
-        let (name, id) = (record.volume.clone(), record.volume_id.clone());
+        let (name, id, own) = (record.volume.clone(), record.volume_id.clone(), own.cloned());
         async move {
-            match nbd::identify(&address, &name, &id).await {
+            match nbd::identify(own.as_deref(), &address, &name, &id).await {
                 // A server that refuses may not know a new volume yet.
                 Ok(()) | Err(ConnectError::Refused { .. }) => true,
                 Err(error @ ConnectError::OtherVolume { .. }) => {

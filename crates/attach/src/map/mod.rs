@@ -15,9 +15,11 @@ mod supervisor;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::v1 as api;
+use ballast_secure::{Certificates, Role};
 
 use crate::address::Address;
 use crate::cluster::{Asking, Cluster, ClusterError};
@@ -113,20 +115,41 @@ pub struct Mappings {
     state: PathBuf,
     /// The timeout for each wait separately, so that a step that timed out can still be undone.
     time: Duration,
+    own: Option<Arc<Certificates>>,
 }
 
 impl Mappings {
-    /// The mappings recorded in the `state` folder.
+    /// The mappings recorded in the `state` folder. New ones connect with the `own` certificate.
     ///
     /// # Errors
     /// [`MapError::NotRoot`].
-    pub fn new(state: &Path, time: Duration) -> Result<Mappings, MapError> {
+    pub fn new(
+        state: &Path,
+        time: Duration,
+        own: Option<Arc<Certificates>>,
+    ) -> Result<Mappings, MapError> {
         if !nix::unistd::geteuid().is_root() {
             return Err(MapError::NotRoot);
         }
         // Resolve symlinks, so that paths match those the kernel reports.
         let state = std::path::absolute(state).map_err(HostError::file(state, "found"))?;
-        Ok(Mappings { state: mounts::resolve(&state), time })
+        Ok(Mappings { state: mounts::resolve(&state), time, own })
+    }
+
+    /// This host's name, if its certificate allows only the leases that it is given.
+    fn host(&self) -> Option<String> {
+        let identity = self.own.as_ref()?.own().identity;
+        (identity.role() == Role::Host).then(|| identity.name().to_owned())
+    }
+
+    /// Whether the certificate can reconnect that mapping's device.
+    fn opens(&self, record: &Record) -> bool {
+        let is_admin = self.own.as_ref().is_some_and(|it| it.own().identity.role() == Role::Admin);
+        is_admin || self.host().is_some_and(|host| host == record.lease_host())
+    }
+
+    fn tls_dir(&self) -> Option<PathBuf> {
+        self.own.as_ref()?.folder().map(Path::to_owned)
     }
 
     /// Maps a volume of the cluster at these endpoints, or completes the mapping that it has.
@@ -134,9 +157,12 @@ impl Mappings {
     /// # Errors
     /// [`MapError`]. A device that worked before still does.
     pub async fn map(&self, endpoints: &[String], wanted: &Wanted<'_>) -> Result<Made, MapError> {
-        let asking = Cluster::new(endpoints)?.within(self.time);
+        let asking = Cluster::new(endpoints, self.own.clone())?.within(self.time);
         let found = asking.find(wanted.volume).await?.filter(|(it, _)| names::is_label(&it.name));
-        let (volume, _) = found.ok_or_else(|| MapError::NoVolume(wanted.volume.to_owned()))?;
+        let (volume, _) = found.ok_or_else(|| match (wanted.volume.to_owned(), self.host()) {
+            (volume, Some(host)) => MapError::NotGiven { volume, host },
+            (volume, None) => MapError::NoVolume(volume),
+        })?;
         let volume = asking.ready(volume).await?;
         let locked = Locked::new(&self.state, &volume.name, self.time)?;
         let folder = &locked.folder;
@@ -147,7 +173,8 @@ impl Mappings {
                 self.make(folder, &asking.anew(self.time), endpoints, &volume.id, wanted).await?
             }
         };
-        let lacks_spare = lease::reached(&record).await < 2 && replicas.len() > 1;
+        let lacks_spare =
+            lease::reached(&record, self.own.as_ref()).await < 2 && replicas.len() > 1;
         Ok(Made { mapping: describe(folder, record)?, lacks_spare })
     }
 
@@ -180,7 +207,15 @@ impl Mappings {
             (.., true, Nbd::Fuse) => return differs("by the kernel's NBD client"),
             _ => {}
         }
-        if !supervisor::runs(folder) {
+        let has_other_certificate = self.opens(&record) && record.tls_dir != self.tls_dir();
+        if has_other_certificate && !record.kernel {
+            return differs("through FUSE, without that certificate");
+        }
+        if has_other_certificate {
+            record.tls_dir = self.tls_dir();
+            record.write(folder)?;
+        }
+        if has_other_certificate || !supervisor::runs(folder) {
             // A stopped supervisor may resume, and two would break each other's connections.
             supervisor::end(folder)?;
             supervisor::start(folder, &record.volume)?;
@@ -205,7 +240,10 @@ impl Mappings {
         wanted: &Wanted<'_>,
     ) -> Result<Record, MapError> {
         let (volume, replicas) = asking.volume_now(volume_id).await?;
-        lease::refuse_leased(&volume, wanted.read_only)?;
+        let epoch = match self.host() {
+            Some(host) => lease::given(&volume, &host, wanted.read_only)?,
+            None => lease::refuse_leased(&volume, wanted.read_only).map(|()| 0)?,
+        };
         let addresses = match wanted.addresses {
             [] => lease::addresses(asking, &volume, &replicas).await?,
             given => given.to_vec(),
@@ -215,7 +253,9 @@ impl Mappings {
             volume_id: volume.id,
             cluster_id: Some(lease::cluster_id(&asking.anew(self.time)).await?),
             holder: lease::new_holder()?,
-            epoch: 0,
+            given_to: self.host(),
+            tls_dir: self.tls_dir(),
+            epoch,
             read_only: wanted.read_only,
             kernel: device::is_by_kernel(wanted.nbd)?,
             size_bytes: volume.size_bytes,
@@ -289,7 +329,7 @@ impl Mappings {
         record: &Record,
         endpoints: &[String],
     ) -> Result<(), MapError> {
-        lease::give_back(folder, record, endpoints, self.time).await?;
+        lease::give_back(folder, record, endpoints, self.own.clone(), self.time).await?;
         // The lease is released. A leftover record is listed as down; the next command removes it.
         Record::remove(folder).unwrap_or_else(|error| warn(&error));
         Ok(())
@@ -305,7 +345,7 @@ impl Mappings {
             let mut mapping = describe(&folder, record.clone())?;
             if mapping.condition != Condition::Down
                 && !silent.contains(&record.endpoints)
-                && let Ok(cluster) = Cluster::new(&record.endpoints).inspect_err(warn)
+                && let Ok(cluster) = record.cluster().inspect_err(warn)
             {
                 let asking = cluster.within(ASIDE_TIME);
                 match asking.volume_now(&record.volume_id).await {
@@ -326,8 +366,10 @@ impl Mappings {
 
 async fn bring(folder: &Path, asking: &Asking, record: &mut Record) -> Result<(), MapError> {
     record.write(folder)?;
-    record.epoch = lease::take(asking, record).await?;
-    record.write(folder)?;
+    if record.given_to.is_none() {
+        record.epoch = lease::take(asking, record).await?;
+        record.write(folder)?;
+    }
     supervisor::start(folder, &record.volume)?;
     Record { whole: true, ..record.clone() }.write(folder)?;
     record.whole = true;
@@ -342,7 +384,8 @@ fn describe(folder: &Path, record: Record) -> Result<Mapping, HostError> {
     };
     let device = device::any(folder, &record)?;
     let size_bytes = device.as_deref().and_then(device::size);
-    let Record { volume, volume_id, holder, epoch, read_only, kernel, addresses, .. } = record;
+    let holder = record.lease_host().to_owned();
+    let Record { volume, volume_id, epoch, read_only, kernel, addresses, .. } = record;
     Ok(Mapping {
         volume,
         volume_id,

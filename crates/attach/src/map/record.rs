@@ -7,13 +7,16 @@ use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_secure::Certificates;
 use serde::{Deserialize, Serialize};
 
 use super::{MapError, warn};
 use crate::address::Address;
 use crate::attacher::Attachment;
+use crate::cluster::Cluster;
 use crate::host::{HostError, files, poll};
 use crate::names::export_name;
 
@@ -26,8 +29,12 @@ pub(super) struct Record {
     pub volume_id: String,
     /// `None` in records from older versions.
     pub cluster_id: Option<String>,
-    /// The lease's host.
+    /// The owner of the device, and the lease's host unless that is `given_to`.
     pub holder: String,
+    /// The host whose lease it uses. An administrator has granted that, and ends it.
+    pub given_to: Option<String>,
+    /// The folder of the certificate that it connects with.
+    pub tls_dir: Option<PathBuf>,
     /// 0 until the lease is granted.
     pub epoch: u64,
     pub read_only: bool,
@@ -60,6 +67,18 @@ impl Record {
 
     pub(super) fn remove(folder: &Path) -> Result<(), HostError> {
         files::remove(&folder.join(RECORD))
+    }
+
+    pub(super) fn lease_host(&self) -> &str {
+        self.given_to.as_deref().unwrap_or(&self.holder)
+    }
+
+    pub(super) fn own(&self) -> Result<Option<Arc<Certificates>>, MapError> {
+        Ok(self.tls_dir.as_deref().map(Certificates::open).transpose()?)
+    }
+
+    pub(super) fn cluster(&self) -> Result<Cluster, MapError> {
+        Ok(Cluster::new(&self.endpoints, self.own()?)?)
     }
 
     pub(super) fn attachment(&self) -> Attachment {

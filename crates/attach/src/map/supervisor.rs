@@ -16,9 +16,9 @@ use nix::unistd::Pid;
 use super::record::Record;
 use super::{MapError, device, warn};
 use crate::address::Address;
-use crate::attacher::Attacher;
 use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::KernelAttacher;
+use crate::attacher::{Attacher, Reach};
 use crate::cluster::{Cluster, IsDeleted};
 use crate::host::{HostError, files, poll, processes};
 use crate::limits::{DEVICE_TIME, POLL_TIME, SUPERVISOR_LOG_BYTES_MAX};
@@ -125,18 +125,26 @@ fn run(folder: PathBuf) -> Result<(), MapError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| HostError::Unexpected(error.to_string()))?;
     runtime.block_on(async {
-        let is_deleted = Cluster::new(&record.endpoints)?.is_deleted();
+        let own = record.own()?;
+        crate::tls::follow_renewals(own.as_ref());
+        let is_deleted = Cluster::new(&record.endpoints, own.clone())?.is_deleted();
+        let reach = Reach { socket: record.socket.as_deref().and_then(Address::parse_server), own };
         let ended =
-            tokio::task::spawn_blocking(move || supervise(&folder, &record, is_deleted)).await;
+            tokio::task::spawn_blocking(move || supervise(&folder, &record, reach, is_deleted))
+                .await;
         ended.map_err(|error| HostError::Unexpected(error.to_string()))?
     })
 }
 
-fn supervise(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), MapError> {
-    let socket = record.socket.as_deref().and_then(Address::parse_server);
+fn supervise(
+    folder: &Path,
+    record: &Record,
+    reach: Reach,
+    is_deleted: IsDeleted,
+) -> Result<(), MapError> {
     let attacher: Box<dyn Attacher> = match record.kernel {
-        true => Box::new(KernelAttacher::new(&record.holder, folder, None, socket, is_deleted)?),
-        false => Box::new(FuseAttacher::new(folder, &program()?).with_socket(socket)),
+        true => Box::new(KernelAttacher::new(&record.holder, folder, None, reach, is_deleted)?),
+        false => Box::new(FuseAttacher::new(folder, &program()?).with(reach)),
     };
     let attachment = record.attachment();
     // `attach` replaces an unresponsive device, so skip it for a device that may be mounted.

@@ -290,6 +290,55 @@ pub struct NodeReportV1 {
     /// It meets nodes of another cluster that has the same id.
     #[prost(bool, tag = "46")]
     pub meets_other_cluster: bool,
+    /// Of shard 0, in a report on all volumes. Older versions omit it.
+    #[prost(message, optional, tag = "47")]
+    pub security: Option<SecurityV1>,
+}
+
+/// A node's certificate, and who is connected to it.
+#[derive(Clone, PartialEq, Message)]
+pub struct SecurityV1 {
+    /// Of the certificate in use, if it has one.
+    #[prost(message, optional, tag = "1")]
+    pub certificate: Option<DatesV1>,
+    /// Why its files are not in use; empty if they are.
+    #[prost(string, tag = "2")]
+    pub problem: String,
+    /// Its file requires TLS for all traffic.
+    #[prost(bool, tag = "3")]
+    pub requires: bool,
+    /// The networks whose hosts need no TLS.
+    #[prost(string, repeated, tag = "4")]
+    pub plain_hosts: Vec<String>,
+    /// What requiring TLS would close, by the name of its traffic.
+    #[prost(btree_map = "string, message", tag = "5")]
+    pub plain: std::collections::BTreeMap<String, PlainV1>,
+    /// The last second of certificates that should be renewed, by identity: its own, and some of
+    /// its callers'.
+    #[prost(btree_map = "string, uint64", tag = "6")]
+    pub due: std::collections::BTreeMap<String, u64>,
+}
+
+/// A certificate's dates, in seconds since 1970.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct DatesV1 {
+    /// Its first second.
+    #[prost(uint64, tag = "1")]
+    pub issued: u64,
+    /// Its last.
+    #[prost(uint64, tag = "2")]
+    pub expires: u64,
+}
+
+/// A node's plain connections of one kind.
+#[derive(Clone, PartialEq, Message)]
+pub struct PlainV1 {
+    /// How many there are.
+    #[prost(uint32, tag = "1")]
+    pub connections: u32,
+    /// Some of the other ends' IP addresses.
+    #[prost(string, repeated, tag = "2")]
+    pub from: Vec<String>,
 }
 
 /// What a shard has seen over time. The planner has no memory of its own.

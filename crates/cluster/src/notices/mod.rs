@@ -5,6 +5,8 @@ pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 
+use sha2::{Digest, Sha256};
+
 use crate::limits::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX, MUTES_MAX, NOTICE_NAME_BYTES_MAX};
 use crate::shared_map::SharedMap;
 
@@ -20,6 +22,18 @@ pub struct Event {
     pub by: String,
     /// What happened.
     pub text: String,
+}
+
+/// Stands for an event and all before it. That of no events is all zeroes.
+pub type ChainHash = [u8; 32];
+
+impl Event {
+    /// The hash of the history that ends with this event. Frozen: administrators keep the results.
+    pub fn hash(&self, number: u64, before: &ChainHash) -> ChainHash {
+        let numbers = [number, self.at_ms, self.by.len() as u64].map(u64::to_be_bytes).concat();
+        let parts = [&before[..], &numbers, self.by.as_bytes(), self.text.as_bytes()];
+        parts.into_iter().fold(Sha256::new(), Sha256::chain_update).finalize().into()
+    }
 }
 
 /// A change of the notices.
@@ -40,6 +54,8 @@ pub enum Notice {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notices {
     events: SharedMap<u64, Event>,
+    /// Of the events that are no longer kept.
+    dropped: ChainHash,
     mutes: BTreeMap<String, u64>,
 }
 
@@ -47,6 +63,12 @@ impl Notices {
     /// The kept events with their numbers, which rise from 1.
     pub fn events(&self) -> impl Iterator<Item = &(u64, Event)> {
         self.events.iter()
+    }
+
+    /// The hash of the events up to this number, or of all that are no longer kept.
+    pub fn hash_until(&self, last: u64) -> ChainHash {
+        let events = self.events().take_while(|(number, _)| *number <= last);
+        events.fold(self.dropped, |before, (number, event)| event.hash(*number, &before))
     }
 
     /// Until when the code is muted, if it is at `now_ms`.
@@ -57,7 +79,9 @@ impl Notices {
     /// An upper bound of what they add to the encoded state, in bytes.
     pub fn length_at_most(&self) -> usize {
         let events = self.events.values().map(|it| it.by.len() + it.text.len());
-        events.chain(self.mutes.keys().map(String::len)).map(|bytes| RECORD_BYTES + bytes).sum()
+        let hash = (self.dropped != ChainHash::default()).then_some(0);
+        let all = events.chain(self.mutes.keys().map(String::len)).chain(hash);
+        all.map(|bytes| RECORD_BYTES + bytes).sum()
     }
 
     /// Returns whether anything has changed.
@@ -79,7 +103,9 @@ impl Notices {
         }
         let number = self.events.keys().next_back().map_or(1, |last| last.saturating_add(1));
         self.events.insert(number, event);
-        self.events.remove(&number.saturating_sub(EVENTS_MAX as u64));
+        let oldest = number.saturating_sub(EVENTS_MAX as u64);
+        self.dropped = self.hash_until(oldest);
+        self.events.remove(&oldest);
         true
     }
 

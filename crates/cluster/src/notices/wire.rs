@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::{Message, Oneof};
 
-use super::{Event, Notice, Notices};
+use super::{ChainHash, Event, Notice, Notices};
 use crate::codec::StateProblem;
 
 #[derive(Clone, PartialEq, Message)]
@@ -45,6 +45,8 @@ pub struct NoticesRecord {
     events: BTreeMap<u64, EventRecord>,
     #[prost(btree_map = "string, uint64", tag = "2")]
     mutes: BTreeMap<String, u64>,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    dropped: Option<Vec<u8>>,
 }
 
 impl From<Event> for EventRecord {
@@ -84,16 +86,22 @@ impl NoticesRecord {
     /// `None` without any, so that older versions write the same state.
     pub fn of(notices: &Notices) -> Option<Self> {
         let events = notices.events().map(|(number, it)| (*number, it.clone().into())).collect();
-        Some(Self { events, mutes: notices.mutes.clone() }).filter(|it| *it != Self::default())
+        let dropped = (notices.dropped != ChainHash::default()).then(|| notices.dropped.to_vec());
+        Some(Self { events, mutes: notices.mutes.clone(), dropped })
+            .filter(|it| *it != Self::default())
     }
 }
 
-impl From<NoticesRecord> for Notices {
-    fn from(record: NoticesRecord) -> Self {
-        let mut notices = Self { mutes: record.mutes, ..Self::default() };
+impl TryFrom<NoticesRecord> for Notices {
+    type Error = StateProblem;
+
+    fn try_from(record: NoticesRecord) -> Result<Self, StateProblem> {
+        let dropped = record.dropped.map_or(Ok(ChainHash::default()), ChainHash::try_from);
+        let dropped = dropped.map_err(|_| StateProblem::IdLength)?;
+        let mut notices = Self { mutes: record.mutes, dropped, ..Self::default() };
         for (number, event) in record.events {
             notices.events.insert(number, event.into());
         }
-        notices
+        Ok(notices)
     }
 }

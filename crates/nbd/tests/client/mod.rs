@@ -151,6 +151,7 @@ fn describe(event: &Event) -> String {
 
 fn answer(session: &mut Session, event: Event) {
     match event {
+        Event::StartTls => unreachable!("it was not offered"),
         Event::ListExports => session.exports_listed(Ok(vec!["disk".into(), "other".into()])),
         Event::OpenExport(open) => session.export_opened(opened(&open)),
         Event::PayloadBuffer { length } => session.payload_buffer(AlignedBuf::zeroed(length)),

@@ -219,6 +219,7 @@ impl<'a> Connection<'a> {
         let mut commands = Vec::new();
         while let Some(event) = session.next_event()? {
             match event {
+                Event::StartTls => unreachable!("it was not offered"),
                 Event::ListExports => session.exports_listed(Ok(vec!["disk".into()])),
                 Event::OpenExport(open) => session.export_opened(self.open(&open)),
                 Event::PayloadBuffer { length } => session.payload_buffer(self.pool.get(length)),

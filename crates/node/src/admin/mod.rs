@@ -10,6 +10,7 @@ mod nodes;
 mod notices;
 mod replicas;
 mod rewrites;
+pub mod security;
 mod snapshots;
 mod state_room;
 mod verify;
@@ -279,6 +280,9 @@ impl Admin {
         }
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal().address;
+        if cover == Cover::All && self.cluster.member().is_some() {
+            report.security = Some(self.config.security.report(report.wall_ms));
+        }
         report
     }
 

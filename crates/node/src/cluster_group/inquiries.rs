@@ -124,7 +124,7 @@ pub(crate) async fn check_sole_voter(
     loop {
         // After a power cut the learners may be just about to start.
         let (mut is_any_silent, mut awaits_learner) = (false, members.learner_ids().count() > 0);
-        for (address, answered) in inquiry.ask_all(env, &places).await {
+        for (address, answered) in inquiry.ask_all(env, &config.security, &places).await {
             match answered {
                 Ok((peer, Some(it))) if peer.creation == own.creation => {
                     awaits_learner = false;

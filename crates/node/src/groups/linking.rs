@@ -151,7 +151,9 @@ pub(crate) async fn run_search(groups: Rc<Groups>) {
 }
 
 async fn ask(Groups { env, links, config, .. }: &Groups, at: &Address) {
-    let Ok((peer, Some(answer))) = InquiryV1::about(config.cluster).ask(env, at).await else {
+    let Ok((peer, Some(answer))) =
+        InquiryV1::about(config.cluster).ask(env, &config.security, at).await
+    else {
         return;
     };
     if links.note_creation(&peer) {

@@ -73,6 +73,7 @@ impl Groups {
             nbd_addresses: Vec::new(),
             nvme_address: String::new(),
             watch: None,
+            security: None,
             write_micros: None,
             pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,

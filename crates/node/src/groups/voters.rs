@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{NodeId, ReplicaId};
 use ballast_cluster::roster::{self, Candidate, Duty, RosterCommand, ZONE_LABEL};
+use ballast_cluster::security::{Revocation, RuleChange, identity_of_node};
 use ballast_cluster::{ClusterState, Command, Node, NodeState};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
@@ -135,12 +136,26 @@ fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
     (!wanted.is_empty()).then_some(Step::AddLearners(wanted))
 }
 
+/// A removed machine's disk may be thrown away with its key. Its name may return with a new one.
+async fn void_certificates(groups: &Groups, leading: &Leading<'_>, node: NodeId) {
+    let identity = groups.cluster.state().node(node).map(|it| identity_of_node(&it.name));
+    let Some((identity, _)) = identity.zip(groups.config.security.certificates()) else { return };
+    let now = Revocation { at_ms: groups.env.wall_ms(), readmitted_from: None };
+    let revocation = Revocation { readmitted_from: Some(now.next_second()), ..now };
+    let command = Command::Security(RuleChange::Revoke { identity, revocation }).encode();
+    // If the leadership has ended, the removal fails as well. A full list does not hold it up.
+    let _ = leading.group.propose(LogCommand::control(command.into()), Some(leading.term)).await;
+}
+
 async fn take(groups: &Groups, leading: &Leading<'_>, step: Step) {
     match step {
         Step::LeaveJoint => leading.leave_joint_keeping_members().await,
         Step::AddLearners(learners) => leading.add_learners(learners).await,
         Step::RemoveLearners(learners) => leading.remove_learners(learners).await,
         Step::Record(change) => {
+            if let RosterCommand::Remove(node) = change {
+                void_certificates(groups, leading, node).await;
+            }
             // In this term or never: another leader may have changed the voters.
             let command = LogCommand::control(Command::Roster(change.clone()).encode().into());
             if leading.group.propose(command, Some(leading.term)).await.is_ok() {

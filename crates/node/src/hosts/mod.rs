@@ -7,6 +7,7 @@
 
 mod client;
 mod meters;
+mod nbd_access;
 mod nbd_exports;
 mod nbd_sessions;
 mod nbd_sizes;

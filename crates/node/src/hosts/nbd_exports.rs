@@ -10,14 +10,16 @@ use ballast_block::ShardId;
 use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportError, Purpose};
+use ballast_secure::AUDIT;
 
 use super::Hosts;
 use super::client::{AttachError, VolumeClient};
 use super::nbd_sessions::{self, SessionMember};
-use super::nbd_snapshots;
+use super::{nbd_access, nbd_snapshots};
 use crate::config::{LeasePolicy, NodeConfig};
 use crate::groups::COPY_LAG_MAX;
 use crate::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
+use crate::security::Caller;
 use crate::shards::HandOverError;
 
 /// The exports of a shard, for one client.
@@ -25,6 +27,7 @@ pub(crate) struct Exports<'a> {
     pub(crate) hosts: &'a Rc<Hosts>,
     /// The client's address, for the log.
     pub(crate) from: &'a str,
+    pub(crate) caller: &'a Caller,
 }
 
 /// An export that a client has opened.
@@ -53,14 +56,23 @@ impl Attached {
 }
 
 impl Exports<'_> {
-    pub(crate) fn volume_names(&self) -> Result<Vec<String>, ListExportsError> {
+    /// The volumes that the client may open.
+    pub(crate) fn list(&self) -> Result<Vec<String>, ListExportsError> {
+        nbd_access::check_caller(self.hosts, self.caller, self.from)?;
+        self.volume_names()
+    }
+
+    fn volume_names(&self) -> Result<Vec<String>, ListExportsError> {
         if *self.hosts.stopping.borrow() {
             return Err(ListExportsError::ShuttingDown);
         }
         let state = self.hosts.cluster.state();
         let ready =
             state.volumes().filter(|it| it.phase_for_users() == VolumePhase::Ready && !it.headless);
-        Ok(ready.map(|volume| volume.name.clone()).collect())
+        let host = self.caller.host();
+        let is_own =
+            |it: &&Volume| host.is_none_or(|host| it.leases.iter().any(|it| it.host == host));
+        Ok(ready.filter(is_own).map(|volume| volume.name.clone()).collect())
     }
 
     /// The other shard of this node that should serve an export.
@@ -101,6 +113,7 @@ impl Exports<'_> {
         open: &OpenExport,
         handed_over: bool,
     ) -> Result<Opened, OpenExportError> {
+        nbd_access::check_export(self.hosts, self.caller, self.from, &open.name).await?;
         if let Some(wanted) = &open.name.snapshot {
             return self.open_snapshot(open, wanted).await;
         }
@@ -142,7 +155,8 @@ impl Exports<'_> {
         self.check_shard(volume)?;
         let client = VolumeClient::of_snapshot(hosts.clone(), volume, snapshot, open.name.lease);
         let (from, volume, snapshot) = (self.from, &volume.name, &snapshot.name);
-        tracing::info!(from, volume, snapshot, "NBD client attached");
+        let caller = self.caller.to_string();
+        tracing::info!(target: AUDIT, from, volume, snapshot, caller, "NBD client attached");
         Ok(Opened { info, attached: Attached::Alone(Rc::new(client)) })
     }
 
@@ -216,7 +230,8 @@ impl Exports<'_> {
         let client = client.ok_or_else(|| OpenExportError::NotServedHere {
             why: "another connection of this session has ended".to_owned(),
         })?;
-        tracing::info!(from = self.from, volume = volume.name, read_only, "NBD client attached");
+        let (from, caller) = (self.from, self.caller.to_string());
+        tracing::info!(target: AUDIT, from, volume = volume.name, read_only, caller, "NBD client attached");
         let info = export_info(&volume, client.size(), open);
         let state = self.hosts.cluster.state();
         let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);

@@ -17,10 +17,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ballast_block::{IoError, IoReply, ShardId};
+use ballast_cluster::security::Traffic;
 use ballast_env::{AnyListener, AnyStream};
 use ballast_nbd::{
     Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,
 };
+use ballast_secure::Secured;
 use futures_util::future::{FutureExt, LocalBoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -29,13 +31,14 @@ use super::Hosts;
 use super::nbd_exports::{Attached, Exports, Opened};
 use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close, flush};
 use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
+use crate::security::{Caller, Pass};
 use crate::shards::HandOver;
 
 impl Hosts {
     /// Resumes a connection that another shard of this node accepted.
     pub(crate) fn resume_nbd(
         self: &Rc<Self>,
-        stream: AnyStream,
+        stream: Secured<AnyStream>,
         handshake: SuspendedHandshake,
         open: OpenExport,
         from: String,
@@ -59,7 +62,12 @@ pub(crate) async fn accept(hosts: Rc<Hosts>, listener: AnyListener) {
                 tracing::warn!(from, limit, "too many NBD clients");
             }
             Ok((stream, from)) => {
-                let connection = Connection::new(hosts.clone(), stream, from, Session::new());
+                let mut session = Session::new();
+                if hosts.config.security.certificates().is_some() {
+                    session.offer_tls();
+                }
+                let connection =
+                    Connection::new(hosts.clone(), Secured::new(stream), from, session);
                 hosts.env.spawn(connection.run(None));
             }
             Err(error) => {
@@ -74,8 +82,10 @@ type Completion = (CommandId, Result<IoReply, IoError>);
 
 struct Connection {
     hosts: Rc<Hosts>,
-    stream: AnyStream,
+    stream: Secured<AnyStream>,
     from: String,
+    /// From when an export is open.
+    pass: Option<Pass>,
     session: Session,
     quantum: Quantum,
     attached: Attached,
@@ -129,13 +139,19 @@ enum Ending {
 }
 
 impl Connection {
-    fn new(hosts: Rc<Hosts>, stream: AnyStream, from: String, mut session: Session) -> Self {
+    fn new(
+        hosts: Rc<Hosts>,
+        stream: Secured<AnyStream>,
+        from: String,
+        mut session: Session,
+    ) -> Self {
         session.share(hosts.request_memory.clone());
         Self {
             _counted: Counted::new(hosts.clone()),
             hosts,
             stream,
             from,
+            pass: None,
             session,
             quantum: Quantum::default(),
             attached: Attached::No,
@@ -187,7 +203,8 @@ impl Connection {
 
     /// Closes the connection, lets its commands finish, and ends its attachment.
     async fn finish(self, ending: Ending) {
-        let Self { hosts, stream, mut session, attached, mut running, _counted, .. } = self;
+        let Self { hosts, stream, mut session, attached, mut running, _counted, pass, .. } = self;
+        drop(pass);
         // This comes before the close, to which the client reacts by sending its requests again.
         match (&attached, ending) {
             (Attached::No, _) | (Attached::Shared(..), Ending::GoodBye) => {}
@@ -232,6 +249,11 @@ impl Connection {
                         }
                         self.open(open, false).await?;
                     }
+                    Event::StartTls => {
+                        flush(&mut self.stream, self.session.replies()).await?;
+                        let security = &self.hosts.config.security;
+                        security.accept(&mut self.stream, Traffic::Hosts, &self.from).await?;
+                    }
                     event => self.handle(event),
                 }
             }
@@ -257,14 +279,17 @@ impl Connection {
     /// The shard to hand this connection to, if the export belongs to another shard that can accept
     /// it.
     fn shard_elsewhere(&self, open: &OpenExport) -> Option<ShardId> {
-        self.exports().better_shard(open).filter(|_| open.purpose == Purpose::Attach)
+        self.exports(&self.caller()).better_shard(open).filter(|_| open.purpose == Purpose::Attach)
     }
 
     /// Moves the connection to another shard, with any input not yet parsed. No other path leaves a
     /// shard.
     fn hand_over(self, shard: ShardId, open: OpenExport) {
         let Self { hosts, stream, from, session, .. } = self;
-        let handed = hosts.channels.reserve(shard).map(|channel| (channel, stream.detach()));
+        let handed = hosts
+            .channels
+            .reserve(shard)
+            .map(|channel| (channel, stream.move_to(AnyStream::detach)));
         match handed {
             Ok((channel, Ok(stream))) => {
                 let handshake = Box::new(session.suspend());
@@ -281,6 +306,9 @@ impl Connection {
 
     /// Does whatever can be done now: completions, sending, receiving.
     fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|it| it.poll_withdrawn(context)) {
+            return Poll::Ready(Err(why));
+        }
         let mut progress = false;
         if self.others_ended.poll_unpin(context).is_ready() {
             self.others_ended = std::future::pending().boxed_local();
@@ -312,10 +340,10 @@ impl Connection {
     fn handle(&mut self, event: Event) {
         match event {
             Event::ListExports => {
-                let names = self.exports().volume_names();
+                let names = self.exports(&self.caller()).list();
                 self.session.exports_listed(names);
             }
-            Event::OpenExport(_) => unreachable!("taken by the caller"),
+            Event::OpenExport(_) | Event::StartTls => unreachable!("taken by the caller"),
             Event::PayloadBuffer { length } => {
                 self.session.payload_buffer(self.hosts.buffers.get(length));
             }
@@ -341,14 +369,19 @@ impl Connection {
         }
     }
 
-    fn exports(&self) -> Exports<'_> {
-        Exports { hosts: &self.hosts, from: &self.from }
+    fn caller(&self) -> Caller {
+        Caller::of(&self.stream, &self.from)
+    }
+
+    fn exports<'a>(&'a self, caller: &'a Caller) -> Exports<'a> {
+        Exports { hosts: &self.hosts, from: &self.from, caller }
     }
 
     /// Opens an export, unless the client hangs up first: it may have attached through another node
     /// by then, and this attachment would fence that one.
     async fn open(&mut self, open: OpenExport, handed_over: bool) -> io::Result<()> {
-        let exports = Exports { hosts: &self.hosts, from: &self.from };
+        let caller = self.caller();
+        let exports = Exports { hosts: &self.hosts, from: &self.from, caller: &caller };
         let fences = open.purpose == Purpose::Attach && open.name.access != Access::ReadOnly;
         let opened = tokio::select! {
             biased;
@@ -360,6 +393,8 @@ impl Connection {
                 self.others_ended = member.ended().boxed_local();
             }
             self.handshake_done.set(attached.client().is_some());
+            self.pass =
+                attached.client().map(|_| self.hosts.config.security.pass(Traffic::Hosts, caller));
             (self.attached, self.client_resends) = (attached, open.name.holds);
             info
         });

@@ -100,6 +100,10 @@ impl Quantum {
         {
             self.used += count;
         }
+        if !replies.has_remaining() {
+            // TLS may hold the last bytes. If so, the task is woken when the socket has room.
+            let _ = Pin::new(stream).poll_flush(context)?;
+        }
         Ok(self.used > before)
     }
 }
@@ -137,7 +141,7 @@ pub(super) async fn flush<S: AsyncWrite + Unpin>(
     while replies.has_remaining() {
         poll_fn(|context| poll_send(stream, replies, context)).await?;
     }
-    Ok(())
+    stream.flush().await
 }
 
 /// Sends the pending replies, shuts down the write side, and waits for the client to close. Closing

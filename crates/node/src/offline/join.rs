@@ -1,6 +1,8 @@
 //! Gets a machine without a first pool the ids to format one with: from the cluster that it joins,
 //! or as the first node of a new one. Touches no disk.
 
+use std::io::ErrorKind::PermissionDenied;
+
 use ballast_block::{ClusterId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::network::Address;
@@ -10,6 +12,7 @@ use crate::cluster_group::cluster_replica;
 use crate::config::NodeConfig;
 use crate::peers::inquiry::{InquiryV1, JoinV1, Silent, resolve};
 use crate::peers::links::OTHER_CREATION;
+use crate::security::Security;
 
 /// What a first pool is formatted with. It must be used for one pool only.
 #[derive(Clone, Debug)]
@@ -77,7 +80,8 @@ pub(super) async fn ask(
     request: InquiryV1,
 ) -> Result<Grant, JoinError> {
     let (mut nodes, mut failures, mut stranger) = (Vec::new(), Vec::new(), None);
-    for (address, answered) in InquiryV1::about(config.cluster).ask_all(env, places).await {
+    let (plainest, security) = (InquiryV1::about(config.cluster), &config.security);
+    for (address, answered) in plainest.ask_all(env, security, places).await {
         match answered {
             Ok((peer, Some(it))) => {
                 nodes.push(((it.applied_term, it.applied_index), peer, address))
@@ -86,6 +90,9 @@ pub(super) async fn ask(
                 stranger = Some(JoinError::OtherCluster(address, peer.cluster, config.cluster));
             }
             Ok(_) => failures.push(format!("{address} is refused itself, or needs an update")),
+            Err(why) if why.kind() == PermissionDenied => {
+                stranger = Some(JoinError::Refused(format!("{address}: {why}")));
+            }
             Err(error) => failures.push(format!("{address}: {error}")),
         }
     }
@@ -96,12 +103,13 @@ pub(super) async fn ask(
     if let Some((.., other)) = nodes.iter().find(|(_, peer, _)| peer.creation != best.creation) {
         return Err(JoinError::Refused(format!("{address} and {other}: {OTHER_CREATION}")));
     }
-    match request.ask(env, address).await {
+    match request.ask(env, security, address).await {
         Ok((_, Some(it))) if it.node == 0 => Err(JoinError::Refused(it.refusal)),
         Ok((peer, Some(it))) => {
             let (node, member) = (NodeId(it.node), ReplicaId(it.member));
             Ok(Grant { node, member, creation: peer.creation, founders: Vec::new() })
         }
+        Err(why) if why.kind() == PermissionDenied => Err(JoinError::Refused(why.to_string())),
         _ => Err(JoinError::Refused(format!("{address} has stopped answering"))),
     }
 }
@@ -113,10 +121,15 @@ pub(super) async fn ask(
 pub async fn create(env: &Env, config: &NodeConfig) -> Result<Grant, JoinError> {
     let own = &config.own().expect("a node is in its configuration").peer_address;
     let (addresses, mut is_in_join) = (resolve(env, own).await.unwrap_or_default(), false);
-    for (address, answered) in InquiryV1::about(config.cluster).ask_all(env, &config.join).await {
+    // Without TLS, which every node answers, if only by a refusal, whatever its certificates.
+    let (inquiry, plain) = (InquiryV1::about(config.cluster), Security::default());
+    for (address, answered) in inquiry.ask_all(env, &plain, &config.join).await {
         match answered.map(|(peer, _)| peer.cluster) {
             Ok(cluster) if cluster == config.cluster => return Err(JoinError::Exists(address)),
             Ok(other) => return Err(JoinError::OtherCluster(address, other, config.cluster)),
+            Err(error) if error.kind() == PermissionDenied => {
+                return Err(JoinError::Exists(address));
+            }
             Err(error) if error.get_ref().is_some_and(|it| it.is::<Silent>()) => {
                 return Err(JoinError::MayExist(address));
             }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ballast_block::checksum::crc32;
 use ballast_block::{Feature, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
+use ballast_cluster::security::revoked_nodes;
 use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
@@ -77,6 +78,8 @@ pub struct Plan {
     pub nodes: BTreeMap<NodeId, String>,
     /// For each node whose first pool is lost: the member id to format its replacement with.
     pub replacements: Vec<(String, ReplicaId)>,
+    /// The nodes whose certificates are revoked.
+    pub revoked: BTreeSet<NodeId>,
     /// The pools that the recovery declares lost.
     lost: BTreeSet<PoolId>,
     /// Checksum of the nodes and pools that the administrator named as lost.
@@ -254,6 +257,7 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
     let replacements = replaced.map(|node| (node.name.clone(), node.cluster_member())).collect();
     let (gone, elsewhere) = others(&facts, &groups);
     let nodes = facts.state.nodes().map(|node| (node.id, node.name.clone())).collect();
+    let revoked = revoked_nodes(&facts.state).map(|node| node.id).collect();
     let (members, has_roster) = (Members::of(first, &facts.state), facts.has_roster());
     let (lost, decision) = (facts.named, decision_of(&facts.state, lost));
     Ok(Plan {
@@ -262,6 +266,7 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
         elsewhere,
         nodes,
         replacements,
+        revoked,
         lost,
         decision,
         generation,

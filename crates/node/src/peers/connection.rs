@@ -9,8 +9,9 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
-use std::task::Waker;
+use std::task::{Waker, ready};
 use std::time::Duration;
 
 use ballast_block::NodeShard;
@@ -288,6 +289,7 @@ impl Connection {
                 }
                 if state.out.is_empty() {
                     state.writer = Some(context.waker().clone());
+                    ready!(Pin::new(&mut *writer).poll_flush(context))?;
                     return std::task::Poll::Pending;
                 }
                 match state.with_out(|out| out.poll_write(writer, context)) {

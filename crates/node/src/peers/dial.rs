@@ -7,18 +7,22 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeShard;
-use ballast_env::Env;
+use ballast_cluster::security::Traffic;
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::network::Address;
+use ballast_env::{AnyStream, Env};
+use ballast_secure::{Secured, TlsError};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 
 use super::connection::{Connection, PeerError};
 use super::identity::{Identity, Refusal};
 use super::links::{HANDSHAKE_MAX, Handler, Lane, Links, PING_INTERVAL, SILENCE_MAX};
-use super::wire::{Frame, FrameReader, Kind};
+use super::tls;
+use super::wire::{Frame, FrameReader, Kind, ReadFrameError};
+use crate::security::Caller;
 
 /// How long a peer must be unreachable before a warning is logged. Brief outages, and nodes that
 /// start at about the same time, need none.
@@ -41,6 +45,24 @@ enum NoLink {
     /// The peer answered, but one side refused the other.
     #[error("{0}")]
     Refused(String),
+}
+
+impl From<io::Error> for NoLink {
+    fn from(error: io::Error) -> Self {
+        match TlsError::within(&error) {
+            Some(TlsError::Broken(_)) | None => PeerError::Refused(error.to_string()).into(),
+            Some(why) => Self::Refused(why.to_string()),
+        }
+    }
+}
+
+/// A new connection, and the answer to its hello.
+struct Greeted {
+    connection: Connection,
+    reader: FrameReader<ReadHalf<Secured<AnyStream>>>,
+    writer: WriteHalf<Secured<AnyStream>>,
+    caller: Caller,
+    reply: Frame,
 }
 
 /// Keeps one lane to one peer up.
@@ -156,34 +178,47 @@ impl Dialler {
         peer.refusal = refusal;
     }
 
+    async fn greet(&self, address: &Address) -> Result<Greeted, NoLink> {
+        let Links { env, security, .. } = &*self.links;
+        let stream = tls::secure(env, security, address, env.connect(address).await?).await?;
+        let caller = stream.peer().cloned().map_or(Caller::Plain(None), Caller::Certified);
+        let (reader, mut writer) = tokio::io::split(stream);
+        let mut reader = FrameReader::new(reader, self.links.buffers.clone());
+        let connection = Connection::new(env.now(), &self.links.queued);
+        let identity = Identity { level: self.handler.level(), ..self.links.identity() };
+        let hello = identity.hello(&self.own, self.to.shard);
+        connection.send(Frame::plain(Kind::Hello, self.lane as u64, hello))?;
+        let reply = tokio::select! {
+            biased;
+            reply = reader.next() => reply,
+            _ = connection.write_loop(&mut writer) => return Err(PeerError::ConnectionEnded.into()),
+        };
+        match reply {
+            Ok(reply) => Ok(Greeted { connection, reader, writer, caller, reply }),
+            Err(ReadFrameError::ConnectionEnded(error)) if TlsError::within(&error).is_some() => {
+                Err(error.into())
+            }
+            Err(error) => Err(PeerError::Refused(error.to_string()).into()),
+        }
+    }
+
     async fn once(&self, address: &Address) -> Result<(), NoLink> {
         let env = &self.links.env;
         let known = self.handler.known(self.to);
-        let handshake = async {
-            let stream = env.connect(address).await;
-            let stream = stream.map_err(|error| PeerError::Refused(error.to_string()))?;
-            let (reader, writer) = tokio::io::split(stream);
-            let mut reader = FrameReader::new(reader, self.links.buffers.clone());
-            let connection = Connection::new(env.now(), &self.links.queued);
-            let identity = Identity { level: self.handler.level(), ..self.links.identity() };
-            let hello = identity.hello(&self.own, self.to.shard);
-            connection.send(Frame::plain(Kind::Hello, self.lane as u64, hello))?;
-            let mut writer = writer;
-            let reply = tokio::select! {
-                biased;
-                reply = reader.next() => reply,
-                _ = connection.write_loop(&mut writer) => return Err(PeerError::ConnectionEnded),
-            };
-            let reply = reply.map_err(|error| PeerError::Refused(error.to_string()))?;
-            Ok((connection, reader, writer, reply))
-        };
-        let shaken = timeout(env, HANDSHAKE_MAX, handshake).await;
-        let (connection, reader, writer, reply) = shaken.unwrap_or(Err(PeerError::TimedOut))?;
+        let greeted = timeout(env, HANDSHAKE_MAX, self.greet(address)).await;
+        let Greeted { connection, reader, writer, caller, reply } =
+            greeted.ok_or(PeerError::TimedOut)??;
         let (peer, refusal) = Identity::decode(reply.body)?;
+        if peer.has_tls && self.links.identity().has_tls && caller.identity().is_none() {
+            // The attempt with TLS has met the peer's last process, or a broken connection.
+            return Err(PeerError::ConnectionEnded.into());
+        }
         self.links.check(&peer, Some(self.to)).map_err(|why| match peer.node == self.to.node {
             true => NoLink::Refused(why),
             false => PeerError::Refused(why).into(),
         })?;
+        let checked = self.handler.check_caller(&caller, &address.to_string(), peer.node);
+        checked.map_err(|refusal| NoLink::Refused(refusal.to_string()))?;
         if let Some(refusal) = refusal {
             if let Refusal::ForGood(reason) = &refusal {
                 self.handler.lost(reason);
@@ -196,7 +231,12 @@ impl Dialler {
         self.handler.raise_pool(peer.level).await.map_err(NoLink::Refused)?;
         connection.belongs_to(&peer);
         self.up(&connection, peer, address);
-        let ended = pump(env, &connection, reader, writer, |frame| connection.deliver(frame)).await;
+        let pass = self.links.security.pass(Traffic::Peers, caller);
+        let ended = tokio::select! {
+            biased;
+            why = pass.withdrawn() => why.to_string(),
+            ended = pump(env, &connection, reader, writer, |frame| connection.deliver(frame)) => ended,
+        };
         self.down();
         connection.close();
         tracing::debug!(node = %self.to, lane = ?self.lane, ended, "link down");

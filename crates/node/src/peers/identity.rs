@@ -30,6 +30,8 @@ pub struct Identity {
     pub member: Option<ReplicaId>,
     /// The pool lies in memory, and only stands in for the node's first one.
     pub is_stand_in: bool,
+    /// It has a certificate.
+    pub has_tls: bool,
     /// The highest feature level that its version supports.
     pub known: Level,
     /// The cluster's feature level, as the sender knew it during the handshake.
@@ -85,7 +87,7 @@ struct HelloV1 {
     level: u32,
     #[prost(string, tag = "15")]
     address: String,
-    // Tags 41 and 42 are in `super::inquiry`.
+    // Tags 41, 42 and 46 are in `super::inquiry`.
     #[prost(fixed64, tag = "40")]
     creation: u64,
     /// The shard that is called, unless it has the caller's number.
@@ -93,6 +95,8 @@ struct HelloV1 {
     to_shard: Option<u32>,
     #[prost(bool, tag = "44")]
     is_stand_in: bool,
+    #[prost(bool, tag = "45")]
+    has_tls: bool,
 }
 
 impl Identity {
@@ -114,6 +118,7 @@ impl Identity {
             marks: Marks::default(),
             member: None,
             is_stand_in: false,
+            has_tls: false,
             known: Level::NEWEST,
             level: Level::FIRST,
         }
@@ -151,6 +156,7 @@ impl Identity {
             creation: self.creation,
             to_shard: None,
             is_stand_in: self.is_stand_in,
+            has_tls: self.has_tls,
         }
     }
 
@@ -176,6 +182,7 @@ impl Identity {
             },
             member: (hello.member != 0).then_some(ReplicaId(hello.member)),
             is_stand_in: hello.is_stand_in,
+            has_tls: hello.has_tls,
             known: Level::from_number(hello.known),
             level: Level::from_number(hello.level),
         };

@@ -7,18 +7,23 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ballast_cluster::security::Traffic;
 use ballast_env::clock::timeout;
 use ballast_env::{AnyStream, Env};
+use ballast_secure::Secured;
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
+use super::calls::refused;
 use super::connection::{Connection, PeerError, encode_failure};
 use super::identity::{Identity, Refusal, address_in, shard_called_by};
 use super::inquiry::{self, InquiryV1};
 use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
 use crate::limits::STREAM_FRAMES_MAX;
+use crate::security::{Caller, Pass};
 use crate::shards::{HandOver, HandOverError};
 
 /// Serves a connection that was accepted: here, or on the shard that it is for.
@@ -30,18 +35,12 @@ pub(super) async fn accept_one(
 ) {
     let connection = Connection::new(links.env.now(), &links.queued);
     links.keep_accepted(&connection);
-    let mut reader = FrameReader::new(stream, links.buffers.clone());
-    let hello = tokio::select! {
+    let read = tokio::select! {
         biased;
-        hello = reader.next() => hello.map_err(|error| PeerError::Refused(error.to_string())),
+        read = read_hello(&links, stream, &from) => read,
         () = links.env.sleep(HANDSHAKE_MAX) => Err(PeerError::TimedOut),
         () = connection.closed() => Err(PeerError::ConnectionEnded),
     };
-    let read = hello.and_then(|hello| {
-        let peer = identity_in(&hello)?;
-        let stream = reader.into_inner().map_err(|error| PeerError::Refused(error.to_string()))?;
-        Ok((stream, hello.body, peer))
-    });
     let (stream, hello, peer) = match read {
         Ok(read) => read,
         Err(error) => {
@@ -54,7 +53,7 @@ pub(super) async fn accept_one(
     if let Some(inquiry) = InquiryV1::within(&hello) {
         tokio::select! {
             biased;
-            () = answer(&links, stream, inquiry, &*handler) => {}
+            () = answer(&links, (stream, &from), inquiry, &*handler) => {}
             () = connection.closed() => {}
         }
         return connection.close();
@@ -63,7 +62,8 @@ pub(super) async fn accept_one(
     if called == links.identity().shard {
         return serve(links, connection, stream, (peer, hello), from, handler).await;
     }
-    let handed = links.channels.reserve(called).map(|channel| (channel, stream.detach()));
+    let handed =
+        links.channels.reserve(called).map(|channel| (channel, stream.move_to(AnyStream::detach)));
     match handed {
         Ok((channel, Ok(stream))) => channel.send(HandOver::Peer { stream, hello, from }),
         Ok((_, Err(error))) => tracing::warn!(from, %error, "can't hand a peer to its shard"),
@@ -77,13 +77,40 @@ pub(super) async fn accept_one(
     connection.close();
 }
 
-async fn answer(links: &Links, mut stream: AnyStream, inquiry: InquiryV1, handler: &dyn Handler) {
+async fn read_hello(
+    links: &Links,
+    socket: AnyStream,
+    from: &str,
+) -> Result<(Secured<AnyStream>, Bytes, Identity), PeerError> {
+    let mut stream = Secured::new(socket);
+    let secured = links.security.accept_if_offered(&mut stream, Traffic::Peers, from).await;
+    secured.map_err(|_logged| PeerError::ConnectionEnded)?;
+    let mut reader = FrameReader::new(stream, links.buffers.clone());
+    let hello = reader.next().await.map_err(refused)?;
+    let peer = identity_in(&hello)?;
+    Ok((reader.into_inner().map_err(refused)?, hello.body, peer))
+}
+
+async fn answer(
+    links: &Links,
+    (mut stream, from): (Secured<AnyStream>, &str),
+    inquiry: InquiryV1,
+    handler: &dyn Handler,
+) {
     let own = Identity { level: handler.level(), ..links.identity() };
-    let is_ours = inquiry.cluster == own.cluster.as_bytes();
-    let answer = if is_ours { handler.inquire(inquiry).await } else { None };
+    let caller = Caller::of(&stream, from);
+    let answer = match handler.check_inquiry(&caller, &inquiry) {
+        _ if inquiry.cluster != own.cluster.as_bytes() => Ok(None),
+        Ok(()) => Ok(handler.inquire(inquiry).await),
+        Err(denial) => {
+            links.security.note_refusal(Traffic::Peers, from, &caller, &denial);
+            Err(denial)
+        }
+    };
     // The asker hangs up once it has the answer. If it gets none, it asks again.
     let sent = async {
         stream.write_all(&inquiry::reply(&own, answer)).await?;
+        stream.flush().await?;
         stream.read_u8().await
     };
     timeout(&links.env, HANDSHAKE_MAX, sent).await;
@@ -92,7 +119,7 @@ async fn answer(links: &Links, mut stream: AnyStream, inquiry: InquiryV1, handle
 /// Serves a connection that shard 0 accepted for this one.
 pub(crate) async fn adopt_connection(
     links: Rc<Links>,
-    stream: AnyStream,
+    stream: Secured<AnyStream>,
     hello: Bytes,
     from: String,
     handler: Rc<dyn Handler>,
@@ -113,12 +140,15 @@ fn identity_in(hello: &Frame) -> Result<Identity, PeerError> {
 async fn serve(
     links: Rc<Links>,
     connection: Connection,
-    stream: AnyStream,
+    stream: Secured<AnyStream>,
     (peer, hello): (Identity, Bytes),
     from: String,
     handler: Rc<dyn Handler>,
 ) {
-    let verdict = links.check(&peer, None).map_err(Refusal::from);
+    let caller = Caller::of(&stream, &from);
+    let verdict = handler.check_caller(&caller, &from, peer.node);
+    let pass = verdict.is_ok().then(|| links.security.pass(Traffic::Peers, caller));
+    let verdict = verdict.and_then(|()| Ok(links.check(&peer, None)?));
     let refusal = match verdict.and_then(|()| handler.admit(&peer, None)) {
         Ok(()) => handler.raise_pool(peer.level).await.map_err(Refusal::from).err(),
         Err(refusal) => Some(refusal),
@@ -143,7 +173,11 @@ async fn serve(
         tracing::warn!(from, peer = %peer.node, refusal = text, "this node refuses a peer");
     }
     let (reader, writer) = tokio::io::split(stream);
-    inbound.serve(FrameReader::new(reader, links.buffers.clone()), writer).await;
+    tokio::select! {
+        biased;
+        Some(_) = OptionFuture::from(pass.as_ref().map(Pass::withdrawn)) => {}
+        () = inbound.serve(FrameReader::new(reader, links.buffers.clone()), writer) => {}
+    }
     connection.close();
 }
 

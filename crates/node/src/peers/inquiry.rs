@@ -12,6 +12,7 @@ use ballast_block::buffer::BufferPool;
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
+use ballast_secure::TlsError;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
@@ -20,7 +21,9 @@ use tokio::io::AsyncWriteExt;
 
 use super::identity::Identity;
 use super::links::HANDSHAKE_MAX;
-use super::wire::{Frame, FrameReader, Kind};
+use super::tls;
+use super::wire::{Frame, FrameReader, Kind, ReadFrameError};
+use crate::security::{Denial, Security};
 
 /// Longest wait for the answer to a join: the cluster group may have to elect a leader first.
 const JOIN_MAX: Duration = Duration::from_secs(15);
@@ -32,6 +35,9 @@ struct AddedV1 {
     inquiry: Option<InquiryV1>,
     #[prost(message, optional, tag = "42")]
     answer: Option<AnswerV1>,
+    /// Why the asker may have no answer.
+    #[prost(string, optional, tag = "46")]
+    denial: Option<String>,
 }
 
 /// The question.
@@ -112,40 +118,69 @@ impl InquiryV1 {
     /// Asks at one address.
     ///
     /// # Errors
-    /// The connection's; `InvalidData` if what answers is no node.
-    pub async fn ask(&self, env: &Env, address: &Address) -> io::Result<Answered> {
-        let added = AddedV1 { inquiry: Some(self.clone()), answer: None };
+    /// The connection's; `InvalidData` if what answers is no node, and `PermissionDenied` if it is
+    /// one that does not let this one in, or is not trusted.
+    pub async fn ask(
+        &self,
+        env: &Env,
+        security: &Security,
+        address: &Address,
+    ) -> io::Result<Answered> {
+        let added = AddedV1 { inquiry: Some(self.clone()), ..AddedV1::default() };
         let mut timed_out = io::Error::from(io::ErrorKind::TimedOut);
         let asked = async {
-            let mut stream = env.connect(address).await?;
+            let socket = env.connect(address).await?;
             timed_out = io::Error::new(io::ErrorKind::TimedOut, Silent);
+            let mut stream = tls::secure(env, security, address, socket).await?;
             stream.write_all(&frame(Kind::Hello, &Identity::nobody(), &added)).await?;
-            let reply = FrameReader::new(stream, BufferPool::default()).next().await;
-            let understood = reply.ok().and_then(|Frame { body, .. }| {
-                Some((Identity::decode(body.clone()).ok()?.0, AddedV1::decode(body).ok()?.answer))
-            });
-            let strange = "what answers there is no node's `peer` port";
-            understood.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, strange))
+            stream.flush().await?;
+            understand(FrameReader::new(stream, BufferPool::default()).next().await)
         };
         let limit =
             if self.join.is_some() || self.stand_in.is_some() { JOIN_MAX } else { HANDSHAKE_MAX };
         let answered = timeout(env, limit, asked).await;
-        answered.unwrap_or(Err(timed_out))
+        answered.unwrap_or(Err(timed_out)).map_err(|error| match TlsError::within(&error) {
+            Some(why) if why.is_distrust() => denied(why.to_string()),
+            _ => error,
+        })
     }
 
     /// Asks at once at every address that `places` stand for.
     pub async fn ask_all(
         &self,
         env: &Env,
+        security: &Security,
         places: &[Address],
     ) -> Vec<(Address, io::Result<Answered>)> {
         let at_place = async |place: &Address| match resolve(env, place).await {
             Ok(all) => {
-                join_all(all.iter().map(async |it| (it.clone(), self.ask(env, it).await))).await
+                let ask = async |it: &Address| (it.clone(), self.ask(env, security, it).await);
+                join_all(all.iter().map(ask)).await
             }
             Err(error) => vec![(place.clone(), Err(error))],
         };
         join_all(places.iter().map(at_place)).await.into_iter().flatten().collect()
+    }
+}
+
+fn denied(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
+}
+
+fn understand(reply: Result<Frame, ReadFrameError>) -> io::Result<Answered> {
+    let understood = match reply {
+        Err(ReadFrameError::ConnectionEnded(error)) if TlsError::within(&error).is_some() => {
+            return Err(error);
+        }
+        Err(_) => None,
+        Ok(Frame { body, .. }) => {
+            Identity::decode(body.clone()).ok().zip(AddedV1::decode(body).ok())
+        }
+    };
+    let strange = "what answers there is no node's `peer` port";
+    match understood.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, strange))? {
+        (_, AddedV1 { denial: Some(why), .. }) => Err(denied(why)),
+        ((peer, _), added) => Ok((peer, added.answer)),
     }
 }
 
@@ -156,8 +191,9 @@ pub(crate) async fn resolve(env: &Env, place: &Address) -> io::Result<Vec<Addres
 }
 
 /// The bytes that answer an inquiry.
-pub(super) fn reply(own: &Identity, answer: Option<AnswerV1>) -> Vec<u8> {
-    frame(Kind::HelloReply, own, &AddedV1 { inquiry: None, answer })
+pub(super) fn reply(own: &Identity, answer: Result<Option<AnswerV1>, Denial>) -> Vec<u8> {
+    let denial = answer.as_ref().err().map(Denial::to_string);
+    frame(Kind::HelloReply, own, &AddedV1 { inquiry: None, answer: answer.ok().flatten(), denial })
 }
 
 /// Two protobuf messages in a row are one message with the fields of both.

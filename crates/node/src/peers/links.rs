@@ -8,6 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
@@ -29,6 +30,7 @@ use super::inbound;
 use super::inquiry::{AnswerV1, InquiryV1};
 use super::wire::Frame;
 use crate::limits::PEER_STRANGERS_MAX;
+use crate::security::{Caller, Denial, Security};
 use crate::shards::ShardChannels;
 
 /// How long a connection may be silent before it counts as dead.
@@ -61,6 +63,12 @@ pub enum Lane {
 pub trait Handler: 'static {
     /// A peer's pools in the current cluster state.
     fn known(&self, peer: NodeShard) -> Vec<Pool>;
+
+    /// Whether the other end of a connection may act as that node. A refusal is logged and counted.
+    fn check_caller(&self, caller: &Caller, from: &str, node: NodeId) -> Result<(), Refusal>;
+
+    /// Whether it may ask this, whichever node it is.
+    fn check_inquiry(&self, caller: &Caller, inquiry: &InquiryV1) -> Result<(), Denial>;
 
     /// Decides whether to admit a peer, which receives the text of a refusal. If the peer replied
     /// to this node's hello, `asked_with` has its pools as known before dialling. It is `None` for
@@ -122,6 +130,7 @@ pub struct Links {
     pub(super) queued: Rc<Cell<usize>>,
     /// The channels to the other shards of this node.
     pub(super) channels: Rc<ShardChannels>,
+    pub(super) security: Arc<Security>,
     pub(super) peers: RefCell<BTreeMap<NodeShard, Dialled>>,
     /// `None` before the first nodes are known, and after [`Self::hang_up`].
     pub(super) dialling: RefCell<Option<Dialling>>,
@@ -144,6 +153,7 @@ impl Links {
         identity: Identity,
         buffers: BufferPool,
         channels: Rc<ShardChannels>,
+        security: Arc<Security>,
     ) -> Rc<Self> {
         let (peers, accepted) = (RefCell::default(), RefCell::default());
         let identity = Cell::new(identity);
@@ -153,6 +163,7 @@ impl Links {
             buffers,
             queued: Rc::default(),
             channels,
+            security,
             peers,
             dialling: RefCell::default(),
             tried: Notify::new(),

@@ -23,5 +23,6 @@ pub(crate) mod raft_net;
 pub(crate) mod redirect;
 mod stalls;
 pub(crate) mod state_parts;
+pub(crate) mod tls;
 pub(crate) mod transfers;
 pub mod wire;

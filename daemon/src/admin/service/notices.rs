@@ -21,7 +21,10 @@ pub(super) async fn events(
     let newer = all.events().filter(|(number, _)| *number > request.after).cloned();
     let events =
         newer.map(|(number, Event { at_ms, by, text })| api::Event { number, at_ms, by, text });
-    Ok(api::ListEventsResponse { events: events.collect() })
+    Ok(api::ListEventsResponse {
+        events: events.collect(),
+        earlier_hash: all.hash_until(request.after).into(),
+    })
 }
 
 pub(super) async fn mute(

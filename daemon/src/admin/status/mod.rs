@@ -6,6 +6,7 @@ mod nodes;
 mod notes;
 mod onsets;
 mod pools;
+pub mod security;
 mod snapshots;
 mod standstills;
 mod volumes;
@@ -79,7 +80,7 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
         revision: status_report.state.revision(),
         answering_node: status_report.own.0,
         counts: Some(counts(status_report)),
-        notes: [of_disks, notes::all(status_report)].concat(),
+        notes: [of_disks, notes::all(status_report), security::notes(status_report)].concat(),
     }
 }
 

@@ -44,6 +44,8 @@ pub struct Driver {
     node: Option<String>,
     /// `--nbd-socket`, if it is given.
     socket: Option<String>,
+    /// Further words of its command line.
+    pub flags: Vec<String>,
 }
 
 impl Deref for Csi {
@@ -138,7 +140,16 @@ impl Driver {
     pub fn new(scratch: &Scratch, folder: &str, mode: &'static str, host: &'static str) -> Driver {
         let folder = scratch.path().join(folder);
         std::fs::create_dir_all(&folder).expect("a folder can be made");
-        Driver { process: None, mode, host, folder, stop_at: None, node: None, socket: None }
+        Driver {
+            process: None,
+            mode,
+            host,
+            folder,
+            stop_at: None,
+            node: None,
+            socket: None,
+            flags: Vec::new(),
+        }
     }
 
     /// From its next start, the driver tries this Unix socket first for NBD.
@@ -162,6 +173,7 @@ impl Driver {
         command.extend(["--ballast", &daemons, "--node-id", self.host, "--state-dir", &state]);
         command.extend(["--nbd", "fuse", "--nbd-address", &addresses]);
         command.extend(self.socket.iter().flat_map(|path| ["--nbd-socket", path]));
+        command.extend(self.flags.iter().map(String::as_str));
         let command = match island {
             Some(island) => island.command(&command),
             None => command.into_iter().map(str::to_owned).collect(),

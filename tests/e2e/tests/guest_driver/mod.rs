@@ -35,6 +35,8 @@ pub struct InGuest {
     has_socket: bool,
     /// Whether the driver that starts next may use NVMe.
     pub has_nvme: bool,
+    /// Further words of its command line.
+    pub flags: &'static str,
 }
 
 /// How the guest's kernel gets to the servers.
@@ -81,8 +83,16 @@ impl InGuest {
         };
         let servers = cluster.nodes().iter().map(server).collect();
         let Way { connections, has_socket, has_nvme, .. } = *way;
-        let started =
-            InGuest { driver, cluster, guest, servers, connections, has_socket, has_nvme };
+        let started = InGuest {
+            driver,
+            cluster,
+            guest,
+            servers,
+            connections,
+            has_socket,
+            has_nvme,
+            flags: "",
+        };
         started.start_node();
         started
     }
@@ -112,7 +122,7 @@ impl InGuest {
         let port = |node: Node| format!("{}={}", node.id, node.nvme.replace("127.0.0.1", vm::HOST));
         let ports: Vec<String> = self.cluster.nodes().into_iter().map(port).collect();
         let nvme = if self.has_nvme { "auto" } else { "off" };
-        let nvme = format!("--nvme {nvme} --nvme-address {}", ports.join(","));
+        let nvme = format!("--nvme {nvme} --nvme-address {} {}", ports.join(","), self.flags);
         // A background process that inherited the shell's output would keep the connection open.
         self.run(&format!(
             "mkdir -p {state}

@@ -300,8 +300,7 @@ fn the_operator_gets_a_file_that_ballastd_reads_and_pods_get_the_operators() {
     let objects = made(&scratch, values);
     assert_eq!(made(&scratch, values), objects, "GitOps would see a change each time");
     let data = &find(&objects, "ConfigMap", "ballast")["data"];
-    let own =
-        "cluster = '0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21'\nname = 'a'\njoin = ['127.0.0.1:1']";
+    let own = "cluster = '0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21'\nname = 'a'\ninsecure = true\njoin = ['127.0.0.1:1']";
     let [file, guard] = ["a.toml", "guard.yaml"].map(|name| scratch.file(name));
     fs::write(&file, format!("{own}\n{}", text(&data["shared"]))).expect("a file can be written");
     let ballastd = scratch::program("ballastd").display().to_string();

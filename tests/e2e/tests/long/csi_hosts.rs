@@ -15,7 +15,7 @@ fn a_volume_is_published_to_every_name_that_a_host_can_have() {
     let used = csi.create_volume("data", 16, block(Mode::SingleNodeWriter));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime can be made").block_on(async {
-        let daemons = Daemons::new(&[csi.cluster.node(1).grpc]).expect("a good address");
+        let daemons = Daemons::new(&[csi.cluster.node(1).grpc], None).expect("a good address");
         let controller = ControllerService::new(daemons, Hosts::Any, 10809);
         for (bytes, expected) in
             [(129, Code::Ok), (253, Code::Ok), (254, Code::NotFound), (256, Code::NotFound)]

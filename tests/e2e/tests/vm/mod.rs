@@ -6,6 +6,7 @@
 
 mod long;
 mod nvme;
+mod tls;
 
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_csi_shim::v1::volume_usage::Unit;

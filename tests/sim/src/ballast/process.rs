@@ -33,6 +33,7 @@ impl Ballast {
     /// so what must survive lies on the simulated disk.
     pub async fn node(&self, env: SimEnv) {
         let id = env.node();
+        self.0.security.read(env.world(), self.0.cluster, id, self.0.sizes.tls);
         self.format(&env).await;
         let mut wirings = shards::wirings(self.0.cluster, self.shards());
         for wiring in wirings.drain(1..) {

@@ -332,6 +332,7 @@ impl SimStream {
             taken.extend_from_slice(&buffer[..part]);
         }
         let (from, to) = (connection.ends[self.end].node, connection.ends[1 - self.end].node);
+        world.keyring().check_wire(from, to, &taken);
         world.net().carry(world, from, to, &mut taken);
         // The bytes are sent even if this is the effect at which the process dies.
         self.env.process().count_effect();

@@ -10,12 +10,15 @@ use std::rc::Rc;
 
 use ballast_env::network::{Address, Network};
 use ballast_env::spawn::OwnedTask;
+use ballast_secure::{Profile, Secured};
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::env::{SimEnv, SimStream};
+
+type Stream = Secured<SimStream>;
 
 const GREETING: u64 = 0x4e42_444d_4147_4943;
 const OPTION: u64 = 0x4948_4156_454f_5054;
@@ -24,6 +27,7 @@ const REQUEST: u32 = 0x2560_9513;
 const SIMPLE_REPLY: u32 = 0x6744_6698;
 const STRUCTURED_REPLY: u32 = 0x668e_33ef;
 
+const OPTION_STARTTLS: u32 = 5;
 const OPTION_GO: u32 = 7;
 const OPTION_STRUCTURED: u32 = 8;
 const OPTION_SET_CONTEXT: u32 = 10;
@@ -105,7 +109,7 @@ pub enum Command {
 /// A connection in the transmission phase.
 pub struct NbdClient {
     size: u64,
-    writer: Mutex<WriteHalf<SimStream>>,
+    writer: Mutex<WriteHalf<Stream>>,
     shared: Rc<Shared>,
     _reader: OwnedTask,
 }
@@ -137,8 +141,7 @@ impl NbdClient {
         export: &str,
         structured: bool,
     ) -> io::Result<Self> {
-        let mut stream = env.connect(address).await?;
-        greet(&mut stream, structured).await?;
+        let stream = greet(env, address, structured).await?;
         Self::open(env, stream, export).await
     }
 
@@ -151,8 +154,7 @@ impl NbdClient {
         address: &Address,
         export: &str,
     ) -> io::Result<Self> {
-        let mut stream = env.connect(address).await?;
-        greet(&mut stream, true).await?;
+        let mut stream = greet(env, address, true).await?;
         let mut query = Vec::new();
         query.put_u32(export.len() as u32);
         query.extend_from_slice(export.as_bytes());
@@ -164,7 +166,7 @@ impl NbdClient {
         Self::open(env, stream, export).await
     }
 
-    async fn open(env: &SimEnv, mut stream: SimStream, export: &str) -> io::Result<Self> {
+    async fn open(env: &SimEnv, mut stream: Stream, export: &str) -> io::Result<Self> {
         let size = go(&mut stream, export).await?;
         let (reader, writer) = tokio::io::split(stream);
         let shared = Rc::new(Shared::default());
@@ -240,12 +242,15 @@ impl NbdClient {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         writer.write_all(request).await?;
+        writer.flush().await?;
         self.shared.is_within_request.set(false);
         Ok(())
     }
 }
 
-async fn greet(stream: &mut SimStream, structured: bool) -> io::Result<()> {
+/// With TLS, if the host has a certificate.
+async fn greet(env: &SimEnv, address: &Address, structured: bool) -> io::Result<Stream> {
+    let mut stream = Secured::new(env.connect(address).await?);
     let mut greeting = [0; 18];
     stream.read_exact(&mut greeting).await?;
     let mut fields = &greeting[..];
@@ -254,15 +259,20 @@ async fn greet(stream: &mut SimStream, structured: bool) -> io::Result<()> {
     }
     // Fixed newstyle, no zeroes.
     stream.write_u32(3).await?;
-    if structured {
-        send_option(stream, OPTION_STRUCTURED, &[]).await?;
-        read_option_reply(stream).await?;
+    if let Some(own) = env.world().keyring().of_host(env.node()) {
+        send_option(&mut stream, OPTION_STARTTLS, &[]).await?;
+        read_option_reply(&mut stream).await?;
+        stream.connect(&own, Profile::Host).await?;
     }
-    Ok(())
+    if structured {
+        send_option(&mut stream, OPTION_STRUCTURED, &[]).await?;
+        read_option_reply(&mut stream).await?;
+    }
+    Ok(stream)
 }
 
 /// Opens the export, and returns its size.
-async fn go(stream: &mut SimStream, export: &str) -> io::Result<u64> {
+async fn go(stream: &mut Stream, export: &str) -> io::Result<u64> {
     let mut go = Vec::new();
     go.put_u32(export.len() as u32);
     go.extend_from_slice(export.as_bytes());
@@ -287,16 +297,17 @@ async fn go(stream: &mut SimStream, export: &str) -> io::Result<u64> {
     }
 }
 
-async fn send_option(stream: &mut SimStream, option: u32, data: &[u8]) -> io::Result<()> {
+async fn send_option(stream: &mut Stream, option: u32, data: &[u8]) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(16 + data.len());
     bytes.put_u64(OPTION);
     bytes.put_u32(option);
     bytes.put_u32(data.len() as u32);
     bytes.extend_from_slice(data);
-    stream.write_all(&bytes).await
+    stream.write_all(&bytes).await?;
+    stream.flush().await
 }
 
-async fn read_option_reply(stream: &mut SimStream) -> io::Result<(u32, Vec<u8>)> {
+async fn read_option_reply(stream: &mut Stream) -> io::Result<(u32, Vec<u8>)> {
     let mut header = [0; 20];
     stream.read_exact(&mut header).await?;
     let mut fields = &header[..];
@@ -311,7 +322,7 @@ async fn read_option_reply(stream: &mut SimStream) -> io::Result<(u32, Vec<u8>)>
 
 impl Shared {
     /// Reads replies until the connection ends or is out of step.
-    async fn receive(&self, mut reader: ReadHalf<SimStream>) -> io::Result<()> {
+    async fn receive(&self, mut reader: ReadHalf<Stream>) -> io::Result<()> {
         loop {
             match reader.read_u32().await? {
                 SIMPLE_REPLY => self.simple(&mut reader).await?,
@@ -321,7 +332,7 @@ impl Shared {
         }
     }
 
-    async fn simple(&self, reader: &mut ReadHalf<SimStream>) -> io::Result<()> {
+    async fn simple(&self, reader: &mut ReadHalf<Stream>) -> io::Result<()> {
         let error = reader.read_u32().await?;
         let cookie = reader.read_u64().await?;
         let mut waiting = self.take(cookie)?;
@@ -334,7 +345,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn chunk(&self, reader: &mut ReadHalf<SimStream>) -> io::Result<()> {
+    async fn chunk(&self, reader: &mut ReadHalf<Stream>) -> io::Result<()> {
         let flags = reader.read_u16().await?;
         let kind = reader.read_u16().await?;
         let cookie = reader.read_u64().await?;

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker, ready};
 use ballast_env::network::{Address, Network};
 use ballast_env::spawn::OwnedTask;
 use ballast_nvme_tcp::host::{Completion, Habits, HostQueue, Request};
+use ballast_secure::{Profile, Secured};
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{oneshot, watch};
@@ -33,7 +34,10 @@ struct Shared {
 impl Queue {
     /// Opens a connection. `None` if nothing listens.
     pub async fn open(env: &SimEnv, address: &Address, habits: Habits) -> Option<Self> {
-        let mut stream = env.connect(address).await.ok()?;
+        let mut stream = Secured::new(env.connect(address).await.ok()?);
+        if let Some(own) = env.world().keyring().of_host(env.node()) {
+            stream.connect(&own, Profile::Host).await.ok()?;
+        }
         let shared = Shared { queue: HostQueue::new(habits), waiting: BTreeMap::new(), pump: None };
         let (shared, (loses, lost)) = (Rc::new(RefCell::new(shared)), watch::channel(false));
         let pumped = shared.clone();
@@ -77,7 +81,7 @@ impl Shared {
     /// When the target breaks the protocol, or says that this host has.
     fn step(
         &mut self,
-        stream: &mut SimStream,
+        stream: &mut Secured<SimStream>,
         space: &mut [u8],
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
@@ -89,6 +93,7 @@ impl Shared {
             self.queue.output.advance(count);
             return Poll::Ready(Ok(()));
         }
+        let _is_flushed = Pin::new(&mut *stream).poll_flush(context)?;
         let mut buffer = ReadBuf::new(space);
         ready!(Pin::new(stream).poll_read(context, &mut buffer))?;
         if buffer.filled().is_empty() {

@@ -42,6 +42,11 @@ fn is_stamp(bytes: &[u8], volume: u64, block: u64, write: WriteId) -> bool {
     bytes == expected
 }
 
+/// Whether a stamp begins anywhere in these bytes.
+pub fn is_within(bytes: &[u8]) -> bool {
+    memchr::memmem::find(bytes, &MAGIC.to_le_bytes()).is_some()
+}
+
 /// Whether a block, or part of one, is all zeros. Runs read many such blocks, and comparing slices
 /// is several times faster than comparing byte by byte.
 pub fn is_zero(bytes: &[u8]) -> bool {

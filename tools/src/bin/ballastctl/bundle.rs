@@ -27,7 +27,7 @@ const COMMANDS: [&str; 9] = [
 pub async fn collect(cli: &Cli, client: &Client) -> Result<String, Failure> {
     let mut nodes = Map::new();
     for endpoint in client.endpoints()? {
-        let node = afresh(cli, &Client::new([&endpoint])?);
+        let node = afresh(cli, &Client::with_certificates([&endpoint], client.certificates())?);
         let parts = node.get_diagnostics(v1::GetDiagnosticsRequest {}).await;
         let part = or_error(&endpoint, parts.map(|it| json!(it.parts)).map_err(Failure::from));
         nodes.insert(endpoint, part);

@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_block::DiskClass;
@@ -43,6 +44,10 @@ pub struct Cli {
         value_delimiter = ','
     )]
     pub endpoint: Vec<String>,
+
+    /// The folder of your certificate, to ask with TLS. Root on a storage node needs none
+    #[arg(long, global = true, env = "BALLAST_TLS_DIR", value_name = "DIR")]
+    pub tls_dir: Option<PathBuf>,
 
     /// How to print the answer; JSON has stable field names, and sizes in bytes
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "table")]
@@ -125,6 +130,12 @@ pub enum Command {
         /// Keep printing new ones; in JSON, one object a line
         #[arg(long)]
         follow: bool,
+        /// Print only a hash that stands for all of them, to keep elsewhere
+        #[arg(long, conflicts_with = "follow")]
+        head: bool,
+        /// Tell whether the events are unchanged up to a hash that --head has printed
+        #[arg(long, value_name = "HEAD", conflicts_with_all = ["follow", "head"])]
+        check: Option<crate::history::Head>,
     },
     /// Print as JSON what a bug report needs: the cluster's lists, and each endpoint's settings,
     /// metrics and last log lines
@@ -167,6 +178,19 @@ pub enum ClusterCommand {
         #[arg(long)]
         raise: bool,
     },
+    /// Make the CA that signs the cluster's certificates
+    InitCa(crate::certificates::InitCa),
+    /// Make or renew a certificate
+    Issue(crate::certificates::Issue),
+    /// Show what has TLS and who is revoked; require TLS, or allow plain text
+    Tls {
+        #[command(subcommand)]
+        command: Option<crate::security::TlsCommand>,
+    },
+    /// Keep somebody out, with all certificates, and close their connections
+    Revoke(crate::security::Revoke),
+    /// Let in the certificates that were issued after a revocation
+    Readmit(crate::security::Readmit),
 }
 
 /// `ballastctl volume ...`

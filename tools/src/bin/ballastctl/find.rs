@@ -4,7 +4,8 @@
 //! that packages and manifests install; in a pod, that file is named after the node.
 
 use std::io::Read;
-use std::path::PathBuf;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 
 use ballast_env::network::Address;
 use serde::Deserialize;
@@ -19,32 +20,45 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Deserialize)]
 struct Config {
+    #[serde(default)]
     listen: Listen,
+    tls: Option<toml::Table>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Listen {
-    grpc: String,
+    grpc: Option<String>,
+    local: Option<PathBuf>,
 }
 
-/// Nodes to ask, in turn.
-pub fn endpoints() -> Vec<String> {
+/// Nodes to ask, in turn. If it `may_be_local`, that is the node's socket for root.
+pub fn endpoints(may_be_local: bool) -> Vec<String> {
     let given = std::env::var_os("BALLAST_CONFIG").map(PathBuf::from);
     let node = std::env::var("NODE_NAME").ok().map(|name| format!("{FOLDER}/{name}.toml").into());
     let packaged = PathBuf::from(format!("{FOLDER}/ballastd.toml"));
-    let texts = [given, node, Some(packaged)].into_iter().flatten().map(read_start);
-    let found = texts.flatten().find_map(|text| of_config(&text));
+    let found = [given, node, Some(packaged)].into_iter().flatten().find_map(|path| {
+        let text = read_start(&path).ok()?;
+        may_be_local.then(|| local(&path, &text)).flatten().or_else(|| of_config(&text))
+    });
     let defaults = DEFAULTS.map(str::to_owned).to_vec();
     found.map_or(defaults, |endpoint| vec![endpoint])
 }
 
-fn read_start(path: PathBuf) -> std::io::Result<String> {
+/// The node's socket, if this user can connect to it.
+fn local(file: &Path, text: &str) -> Option<String> {
+    let Config { listen, tls } = toml::from_str(text).ok()?;
+    let socket = listen.local.or(tls.map(|_| ballast_api::LOCAL_SOCKET.into()))?;
+    let socket = std::path::absolute(file.parent()?.join(socket)).ok()?;
+    UnixStream::connect(&socket).ok().map(|_| format!("unix:{}", socket.display()))
+}
+
+fn read_start(path: &Path) -> std::io::Result<String> {
     std::io::read_to_string(std::fs::File::open(path)?.take(CONFIG_BYTES_MAX))
 }
 
 fn of_config(text: &str) -> Option<String> {
     let config: Config = toml::from_str(text).ok()?;
-    let mut address = match Address::parse_tcp(&config.listen.grpc)? {
+    let mut address = match Address::parse_tcp(&config.listen.grpc?)? {
         Address::Tcp(address) => address,
         named => return Some(format!("http://{named}")),
     };

@@ -65,6 +65,15 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
     let (server, nvme) = (server_among(&nodes), connect::nvme(client, &nodes, &lease).await);
     let nvme_obstacle = connect::nvme_obstacle(&nodes);
     let uri = server.as_ref().map(|server| format!("nbd://{server}/{export}"));
+    if let Some(server) = server.as_ref()
+        && crate::security::hosts_need_tls(client).await
+    {
+        eprintln!(
+            "note: outside `plain_hosts` the host needs TLS: run `ballastctl --tls-dir DIR volume map {}` \
+             there, or open nbds://{server}/{export}?tls-certificates=DIR",
+            lease.volume
+        );
+    }
     let nbd_command = server.map(|server| connect::nbd(&server, &export));
     Ok(show(cli, &Granted { lease, export, uri, nbd_command, nvme, nvme_obstacle }))
 }

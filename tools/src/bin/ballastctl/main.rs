@@ -6,12 +6,14 @@
 
 mod amounts;
 mod bundle;
+mod certificates;
 mod cli;
 mod confirm;
 mod connect;
 mod create;
 mod explain;
 mod find;
+mod history;
 mod kinds;
 mod leases;
 mod line;
@@ -25,6 +27,7 @@ mod render;
 mod replicas;
 mod rewrites;
 mod run;
+mod security;
 mod snapshots;
 mod stops;
 mod table;

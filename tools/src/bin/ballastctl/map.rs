@@ -5,6 +5,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use ballast_api::Client;
 use ballast_attach::address::{Address, parse_address, parse_socket};
 use ballast_attach::map::{self, Condition, Made, MapError, Mappings, Wanted};
 use ballast_attach::protocols::Nbd;
@@ -13,9 +14,8 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::Cli;
-use crate::find;
 use crate::render::Answer;
-use crate::run::{all, show};
+use crate::run::{all, endpoints, show};
 use crate::table::table;
 
 const MAP_HELP: &str = "\
@@ -76,12 +76,10 @@ pub struct Kept {
 }
 
 /// Does what the command line says; returns what to print.
-pub async fn run(cli: &Cli, command: &MapCommand) -> Result<String, MapError> {
-    let mappings = |kept: &Kept| Mappings::new(&kept.state_dir, cli.timeout);
+pub async fn run(cli: &Cli, client: &Client, command: &MapCommand) -> Result<String, MapError> {
+    let mappings = |kept: &Kept| Mappings::new(&kept.state_dir, cli.timeout, client.certificates());
     match command {
         MapCommand::Map { volume, read_only, nbd, nbd_address, nbd_socket, kept } => {
-            let endpoints =
-                if cli.endpoint.is_empty() { &find::endpoints() } else { &cli.endpoint };
             let wanted = Wanted {
                 volume,
                 read_only: *read_only,
@@ -89,7 +87,7 @@ pub async fn run(cli: &Cli, command: &MapCommand) -> Result<String, MapError> {
                 addresses: nbd_address,
                 socket: nbd_socket.as_ref(),
             };
-            let made = mappings(kept)?.map(endpoints, &wanted).await?;
+            let made = mappings(kept)?.map(&endpoints(cli), &wanted).await?;
             // The mapping succeeded even if the warning cannot be printed.
             let _ = warn(&made, *nbd, nbd_socket.as_ref());
             Ok(show(cli, &Mapped { mapping: made.mapping.into() }))

@@ -1,8 +1,10 @@
 //! Turns a command line into requests, and their responses into text.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ballast_api::{Client, EndpointError, v1};
+use ballast_secure::{CertificateError, Certificates, IdentityError};
 use clap::CommandFactory;
 use thiserror::Error;
 use tonic::{Code, Status};
@@ -14,8 +16,8 @@ use crate::nodes::{self, NodeCommand};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
 use crate::{
-    bundle, create, explain, find, leases, names, notices, plan, record, replicas, rewrites, top,
-    verify,
+    bundle, certificates, create, explain, find, history, leases, names, notices, plan, record,
+    replicas, rewrites, security, top, verify,
 };
 
 /// Why a command failed.
@@ -30,6 +32,23 @@ pub enum Failure {
     /// An endpoint can't be used.
     #[error("{0} (--endpoint or BALLAST_ENDPOINT)")]
     Endpoint(#[from] EndpointError),
+    /// Certificates can't be used or made.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    /// A name can't be in a certificate.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// `events --check` has found another history.
+    #[error(
+        "the events up to number {0} are not those of that head: they were changed, a recovery has \
+         lost some, or this is another cluster"
+    )]
+    HistoryDiffers(u64),
+    /// `events --check` can't tell.
+    #[error(
+        "the cluster no longer keeps event {0}, so that head can't be checked: give a later one"
+    )]
+    HeadTooOld(u64),
     /// A response lacks a required field.
     #[error(
         "the node's answer has no {0}: ballastctl and ballastd are incompatible; \
@@ -145,6 +164,7 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Endpoint(_)
+            | Failure::Identity(_)
             | Failure::NobodyToAsk(_)
             | Failure::NobodyToAskForSnapshot(_)
             | Failure::NoRollback
@@ -172,7 +192,7 @@ fn completions(shell: clap_complete::Shell) -> String {
 
 /// Does what the command line says; returns what to print.
 pub async fn run(cli: &Cli) -> Result<String, Failure> {
-    let client = Client::new(endpoints(cli))?;
+    let client = Client::with_certificates(endpoints(cli), own(cli)?)?;
     confirm_first(&cli.command)?;
     // Time spent at the confirmation prompt does not count towards the timeout.
     let deadline = Instant::now() + cli.timeout;
@@ -184,8 +204,20 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
 }
 
 /// The nodes to ask.
-fn endpoints(cli: &Cli) -> Vec<String> {
-    if cli.endpoint.is_empty() { find::endpoints() } else { cli.endpoint.clone() }
+pub fn endpoints(cli: &Cli) -> Vec<String> {
+    if cli.endpoint.is_empty() {
+        find::endpoints(cli.tls_dir.is_none())
+    } else {
+        cli.endpoint.clone()
+    }
+}
+
+/// The certificate to ask with. The commands that make one must work while it is missing.
+fn own(cli: &Cli) -> Result<Option<Arc<Certificates>>, CertificateError> {
+    match cli.command {
+        Command::Cluster(ClusterCommand::InitCa(_) | ClusterCommand::Issue(_)) => Ok(None),
+        _ => cli.tls_dir.as_deref().map(Certificates::open).transpose(),
+    }
 }
 
 /// Runs a command that needs no more confirmation.
@@ -195,7 +227,7 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
         Command::Snapshot(command) => snapshots::run(cli, client, command).await,
         Command::Lease(command) => leases::lease(cli, client, command).await,
         Command::Node(command) => nodes::run(cli, client, command).await,
-        Command::Cluster(ClusterCommand::Create) => nodes::create_cluster(cli, client).await,
+        Command::Cluster(command) => cluster(cli, client, command).await,
         Command::Pool(PoolCommand::List { node }) => {
             let node = node.clone().unwrap_or_default();
             let pools = client.list_pools(v1::ListPoolsRequest { node }).await?.pools;
@@ -223,15 +255,13 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
             };
             Ok(show_named(cli, client, &replaced).await)
         }
-        Command::Cluster(ClusterCommand::Level { raise }) => {
-            let it = client.cluster_level(v1::ClusterLevelRequest { raise: *raise }).await?;
-            let next = Some(it.next).filter(|&next| next != 0);
-            Ok(show(cli, &record::Level { level: it.level, next, in_the_way: it.in_the_way }))
-        }
         Command::Completions { shell } => Ok(completions(*shell)),
         Command::Plan { command } => plan::run(cli, client, command.as_ref()).await,
         Command::Explain(command) => explain::run(cli, client, command).await,
-        Command::Events { follow } => notices::events(cli, client, *follow).await,
+        Command::Events { follow, head: false, check: None } => {
+            notices::events(cli, client, *follow).await
+        }
+        Command::Events { check, .. } => history::run(cli, client, check.as_ref()).await,
         Command::Top(it) => top::run(cli, client, it).await,
         Command::SupportBundle => bundle::collect(cli, client).await,
         Command::Status { command: Some(command), .. } => notices::mute(cli, client, command).await,
@@ -246,6 +276,22 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
                 _ => Ok(answer),
             }
         }
+    }
+}
+
+async fn cluster(cli: &Cli, client: &Client, command: &ClusterCommand) -> Result<String, Failure> {
+    match command {
+        ClusterCommand::Create => nodes::create_cluster(cli, client).await,
+        ClusterCommand::Level { raise } => {
+            let it = client.cluster_level(v1::ClusterLevelRequest { raise: *raise }).await?;
+            let next = Some(it.next).filter(|&next| next != 0);
+            Ok(show(cli, &record::Level { level: it.level, next, in_the_way: it.in_the_way }))
+        }
+        ClusterCommand::InitCa(it) => certificates::init_ca(cli, it),
+        ClusterCommand::Issue(it) => certificates::issue(cli, it),
+        ClusterCommand::Tls { command } => security::tls(cli, client, command.as_ref()).await,
+        ClusterCommand::Revoke(it) => security::revoke(cli, client, it).await,
+        ClusterCommand::Readmit(it) => security::readmit(cli, client, it).await,
     }
 }
 
@@ -299,7 +345,7 @@ async fn volume(
         VolumeCommand::Verify { volume } => verify::run(cli, client, Named::Volume(volume)).await,
         VolumeCommand::Attach(acquire) => leases::acquire(cli, client, acquire).await,
         VolumeCommand::Detach(release) => leases::release(cli, client, release).await,
-        VolumeCommand::Map(command) => Ok(crate::map::run(cli, command).await?),
+        VolumeCommand::Map(command) => Ok(crate::map::run(cli, client, command).await?),
     }
 }
 

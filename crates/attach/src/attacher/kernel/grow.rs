@@ -76,10 +76,11 @@ impl Shared {
         let Some(server) = self.records.read(&attachment.volume_id).server else {
             return Grown::Not("its server is not known".to_owned());
         };
-        let mut volume = size_at(&server, &attachment.export, &attachment.volume_id);
+        let own = self.own_of(&attachment.volume_id);
+        let mut volume = size_at(own, &server, &attachment.export, &attachment.volume_id);
         let asked_again = poll(ANSWER_TIME, || {
             if volume.as_ref().is_ok_and(|size| *size < at_least) {
-                volume = size_at(&server, &attachment.export, &attachment.volume_id);
+                volume = size_at(own, &server, &attachment.export, &attachment.volume_id);
             }
             volume.as_ref().map_or(true, |size| *size >= at_least).then_some(())
         });

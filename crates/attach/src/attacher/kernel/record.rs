@@ -9,7 +9,8 @@ use crate::address::{Address, parse_addresses};
 use crate::host::{HostError, files};
 use crate::names::is_volume_id;
 
-/// A device's record: four lines of text (two or three if an older driver wrote it).
+/// A device's record: four lines of text (two or three if an older driver wrote it), and a fifth
+/// with TLS.
 ///
 /// Written before the kernel is configured, so it covers every connection the kernel has, provided
 /// that the disk accepts writes.
@@ -23,6 +24,8 @@ pub(super) struct Record {
     pub(super) server: Option<Address>,
     /// The device's number and the host's boot id, if the device was abandoned.
     pub(super) abandoned: Option<(u32, String)>,
+    /// It must not use plain TCP while this host has a certificate.
+    pub(super) needs_tls: bool,
 }
 
 /// A connection's local and remote endpoints. Older drivers did not record the remote one.
@@ -156,7 +159,8 @@ impl Record {
         let ends: Vec<String> = self.ends.iter().map(Ends::text).collect();
         let abandoned = self.abandoned.as_ref().map(|(index, boot)| format!("{index} {boot}"));
         let abandoned = abandoned.unwrap_or_default();
-        format!("{}\n{}\n{server}\n{abandoned}\n", addresses.join(","), ends.join(","))
+        let tls = if self.needs_tls { "tls\n" } else { "" };
+        format!("{}\n{}\n{server}\n{abandoned}\n{tls}", addresses.join(","), ends.join(","))
     }
 
     fn parse(text: &str) -> Record {
@@ -168,7 +172,7 @@ impl Record {
         let abandoned = line().split_once(' ');
         let abandoned =
             abandoned.and_then(|(index, boot)| Some((index.parse().ok()?, boot.into())));
-        Record { addresses, ends, server, abandoned }
+        Record { addresses, ends, server, abandoned, needs_tls: line() == "tls" }
     }
 }
 
@@ -183,9 +187,9 @@ mod tests {
         assert_eq!(ends[0].far.as_deref(), Some("10.0.0.2:10809"));
         let server = addresses.last().cloned();
         let abandoned = Some((7, "a boot".to_owned()));
-        let record = Record { addresses, ends, server, abandoned };
+        let record = Record { addresses, ends, server, abandoned, needs_tls: true };
         assert_eq!(Record::parse(&record.text()), record);
-        let none = Record { abandoned: None, ..record.clone() };
+        let none = Record { abandoned: None, needs_tls: false, ..record.clone() };
         assert_eq!(Record::parse(&none.text()), none);
         let earlier = |lines| record.text().lines().take(lines).collect::<Vec<&str>>().join("\n");
         assert_eq!(Record::parse(&earlier(3)), none);

@@ -88,7 +88,7 @@ impl Shared {
         if !sockets::greets(&server) {
             return true;
         }
-        let opened = sockets::size_at(&server, export, volume_id);
+        let opened = sockets::size_at(self.own_of(volume_id), &server, export, volume_id);
         let Err(error) = opened else { return false };
         tracing::info!(export, %error, "the device's server does not answer");
         !error.is_closed_door()

@@ -9,6 +9,7 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use ballast_secure::Certificates;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, Shutdown, recv, setsockopt, shutdown, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
@@ -22,11 +23,16 @@ use crate::address::Address;
 use crate::host::HostError;
 use crate::host::netlink::{attribute, nested};
 use crate::limits::{PROBE_SECONDS, SEND_SECONDS};
-use crate::nbd::{self, Command, ConnectError, Export, Meaning};
+use crate::nbd::{self, Command, ConnectError, Export, Meaning, Socket};
 use crate::route::Route;
+use crate::tls;
 
 /// Connections to one server, past their handshakes, in the order of the kernel's queues.
-pub(super) struct Opened(Vec<Export>);
+pub(super) struct Opened {
+    exports: Vec<Export<Box<dyn Socket>>>,
+    /// They were opened with a certificate.
+    pub(super) needs_tls: bool,
+}
 
 /// Why no server opens an export.
 pub(super) enum NotOpen {
@@ -51,6 +57,7 @@ impl From<NotOpen> for HostError {
 /// Opens `connections` connections at the first server that accepts the export. Retries for `time`,
 /// but always tries each server once.
 pub(super) fn open(
+    own: Option<&Certificates>,
     attachment: &Attachment,
     route: &Route,
     connections: u16,
@@ -64,7 +71,7 @@ pub(super) fn open(
         while let Some(address) = round.next() {
             let names =
                 names(attachment, connections).map_err(|error| NotOpen::Yet(failed(&error)))?;
-            let opened = runtime.block_on(open_at(address, &names, &attachment.volume_id));
+            let opened = runtime.block_on(open_at(own, address, &names, &attachment.volume_id));
             match opened.inspect_err(|error| round.failed(error)) {
                 Ok(opened) => return Ok(opened),
                 Err(error) => match error {
@@ -102,13 +109,14 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 /// Asks a server for the volume's current size in bytes. Uses a separate read-only connection,
 /// which does not disturb the device's connections.
 pub(super) fn size_at(
+    own: Option<&Certificates>,
     address: &Address,
     export: &str,
     volume_id: &str,
 ) -> Result<u64, ConnectError> {
     let good_bye = nbd::request(Command::Disconnect, 0, 0, 0);
     let size = async {
-        let mut opened = nbd::connect(address, &reading(export), Some(volume_id)).await?;
+        let mut opened = nbd::connect(own, address, &reading(export), Some(volume_id)).await?;
         // We have the size, so a failed disconnect does not matter.
         let _ = opened.stream.write_all(&good_bye).await;
         Ok(opened.size)
@@ -132,23 +140,27 @@ fn reading(export: &str) -> String {
 }
 
 async fn open_at(
+    own: Option<&Certificates>,
     address: &Address,
     names: &[String],
     volume_id: &str,
 ) -> Result<Opened, ConnectError> {
-    let mut exports = Vec::new();
+    let (mut exports, failed) = (Vec::new(), |error| ConnectError::Io(address.clone(), error));
     for name in names {
-        let export = nbd::connect_holding(address, name, Some(volume_id)).await?;
-        limit(&export).map_err(|error| ConnectError::Io(address.clone(), error.into()))?;
+        let Export { stream, size, flags, sent, .. } =
+            nbd::connect_holding(own, address, name, Some(volume_id)).await?;
+        let stream = tls::into_kernel(stream).map_err(failed)?;
+        let export = Export { stream, address: address.clone(), size, flags, sent };
+        limit(&export).map_err(|error| failed(error.into()))?;
         exports.push(export);
     }
-    Ok(Opened(exports))
+    Ok(Opened { exports, needs_tls: own.is_some() })
 }
 
 /// Sets socket options, which also apply to the kernel's client. A server that restarts after a
 /// power loss has forgotten the connection; keepalive probes make it send a reset. A Unix socket
 /// needs none: it ends with its server.
-fn limit(export: &Export) -> nix::Result<()> {
+fn limit(export: &Export<Box<dyn Socket>>) -> nix::Result<()> {
     let stream = &export.stream.as_fd();
     setsockopt(stream, sockopt::SendTimeout, &TimeVal::seconds(SEND_SECONDS))?;
     if export.address.socket().is_some() {
@@ -176,12 +188,12 @@ fn names(attachment: &Attachment, connections: u16) -> std::io::Result<Vec<Strin
 impl Opened {
     /// Bytes of the volume.
     pub(super) fn size(&self) -> u64 {
-        self.0.iter().map(|export| export.size).min().unwrap_or(0)
+        self.exports.iter().map(|export| export.size).min().unwrap_or(0)
     }
 
     /// The server that they lead to.
     pub(super) fn server(&self) -> Option<&Address> {
-        self.0.first().map(|export| &export.address)
+        self.exports.first().map(|export| &export.address)
     }
 
     /// The connection, if it is over a Unix socket.
@@ -190,7 +202,7 @@ impl Opened {
     }
 
     fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.0.iter().map(|export| export.stream.as_fd())
+        self.exports.iter().map(|export| export.stream.as_fd())
     }
 
     /// The endpoints of each TCP connection.
@@ -207,13 +219,13 @@ impl Opened {
     /// the sockets.
     pub(super) fn are_used(&self) -> bool {
         let ends = self.ends().unwrap_or_default();
-        let all = ends.iter().zip(&self.0);
+        let all = ends.iter().zip(&self.exports);
         all.into_iter().any(|(ends, export)| bytes_sent(ends) > Some(export.sent))
     }
 
     /// Transmission flags.
     pub(super) fn flags(&self) -> u16 {
-        self.0.first().map_or(0, |export| export.flags)
+        self.exports.first().map_or(0, |export| export.flags)
     }
 
     /// The attributes that hand the sockets over. The kernel takes references of its own.
@@ -315,7 +327,7 @@ mod tests {
         let address = Address::parse(&tcp.local_addr().unwrap().to_string()).unwrap();
         let route = Route::new(Some(&socket), std::slice::from_ref(&address));
         let open = || {
-            let opened = open(&attachment("db", false), &route, 1, Duration::ZERO).ok()?;
+            let opened = open(None, &attachment("db", false), &route, 1, Duration::ZERO).ok()?;
             Some((opened.server()?.clone(), opened.local().is_some(), opened.ends().ok()?.len()))
         };
         let unix = std::os::unix::net::UnixListener::bind(&path).unwrap();

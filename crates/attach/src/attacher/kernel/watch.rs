@@ -151,7 +151,10 @@ impl Shared {
         }
         let is_well = match what {
             ToDo::Widen => return self.widen(&mut streams, index, &volume_id),
-            ToDo::Check => !self.is_lost(index, &volume_id, &streams),
+            ToDo::Check => {
+                !self.is_lost(index, &volume_id, &streams)
+                    && !self.could_have_tls(&volume_id, &export)
+            }
             ToDo::Ask => {
                 !self.is_cut_off(&volume_id, &streams) && !self.has_no_server(&volume_id, &export)
             }

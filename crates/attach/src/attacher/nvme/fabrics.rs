@@ -17,9 +17,19 @@ pub fn open() -> io::Result<File> {
     OpenOptions::new().read(true).write(true).open("/dev/nvme-fabrics")
 }
 
-/// Adds a path. Succeeds if it is there already.
-pub fn connect(subsystem: Subsystem, host: &str, server: SocketAddr) -> io::Result<()> {
-    let options: String = OPTIONS.iter().map(|(name, value)| format!(",{name}={value}")).collect();
+/// Adds a path, with TLS if it has the agent's `key`. Succeeds if one to that server is there
+/// already, and adds it all the same if it `is_second`.
+pub fn connect(
+    subsystem: Subsystem,
+    host: &str,
+    server: SocketAddr,
+    key: Option<u32>,
+    is_second: bool,
+) -> io::Result<()> {
+    let mut options: String =
+        OPTIONS.iter().map(|(name, value)| format!(",{name}={value}")).collect();
+    options.extend(key.map(|key| format!(",tls,tls_key={key}")));
+    options.extend(is_second.then_some(",duplicate_connect"));
     let request = format!(
         "transport=tcp,traddr={},trsvcid={},nqn={subsystem},hostnqn={},hostid={}{options},disable_sqflow",
         server.ip(),
@@ -31,6 +41,14 @@ pub fn connect(subsystem: Subsystem, host: &str, server: SocketAddr) -> io::Resu
         Err(error) if error.raw_os_error() == Some(Errno::EALREADY as i32) => Ok(()),
         connected => connected,
     }
+}
+
+/// Begins a path with TLS to a listener that will not answer, for the sake of its error.
+pub fn probe_tls(server: SocketAddr, key: u32) -> io::Result<()> {
+    let (ip, port) = (server.ip(), server.port());
+    let request =
+        format!("transport=tcp,traddr={ip},trsvcid={port},nqn=ballast-probe,tls,tls_key={key}");
+    open()?.write_all(request.as_bytes())
 }
 
 /// The kernel takes no names.

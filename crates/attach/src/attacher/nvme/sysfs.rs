@@ -87,6 +87,11 @@ impl Controller {
         self.is_live() && children(&self.folder).any(|it| it.join("ana_state").exists())
     }
 
+    /// Whether it was made with TLS.
+    pub fn has_tls(&self) -> bool {
+        ["tls_configured_key", "tls_key"].iter().any(|name| !read(&self.folder, name).is_empty())
+    }
+
     /// Whether the kernel has begun to remove it.
     pub fn is_leaving(&self) -> bool {
         let state = read(&self.folder, "state");

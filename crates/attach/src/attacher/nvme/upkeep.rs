@@ -102,6 +102,12 @@ impl Upkeep {
         plans: &dyn Fn() -> Vec<Plan>,
     ) {
         let counts = nvme.count_paths();
+        // Paths can't reconnect without the agent, also while the cluster does not answer.
+        if let Some(agent) = nvme.agent.as_ref().filter(|_| !counts.is_empty())
+            && let Err(why) = agent.start()
+        {
+            tracing::debug!(why, "NVMe paths get no TLS");
+        }
         let asks_about_all = self.rounds.is_multiple_of(NVME_WHOLE_ROUNDS);
         self.rounds += 1;
         self.wanted.retain(|subsystem, _| counts.contains_key(subsystem) && !asks_about_all);

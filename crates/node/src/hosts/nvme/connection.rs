@@ -10,16 +10,20 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ballast_block::ShardId;
+use ballast_cluster::security::Traffic;
 use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
 use ballast_env::{AnyListener, AnyStream};
-use ballast_nvme_tcp::names::{DISCOVERY, Subsystem};
+use ballast_nvme_tcp::names::{DISCOVERY, Subsystem, host_nqn};
 use ballast_nvme_tcp::{Connect, ConnectError, Event, Session, SuspendedSession};
+use ballast_secure::{AUDIT, Secured};
 use ballast_session::Want;
 
 use super::{admin_queue, admission, discovery, io_queue};
 use crate::hosts::Hosts;
 use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close};
 use crate::limits::{NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_ONE_IN};
+use crate::security::{Caller, Denial, Pass};
 use crate::shards::HandOver;
 
 impl Hosts {
@@ -33,7 +37,9 @@ impl Hosts {
         async move {
             loop {
                 match listener.accept().await {
-                    Ok((stream, from)) => hosts.start(stream, Session::default(), None, from),
+                    Ok((stream, from)) => {
+                        hosts.start(Secured::new(stream), Session::default(), None, from)
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "can't accept an NVMe host");
                         hosts.env.sleep(ACCEPT_PAUSE).await;
@@ -46,7 +52,7 @@ impl Hosts {
     /// Resumes a connection that shard 0 has accepted.
     pub(crate) fn resume_nvme(
         self: &Rc<Self>,
-        stream: AnyStream,
+        stream: Secured<AnyStream>,
         session: SuspendedSession,
         connect: Connect,
         from: String,
@@ -56,7 +62,7 @@ impl Hosts {
 
     fn start(
         self: &Rc<Self>,
-        stream: AnyStream,
+        stream: Secured<AnyStream>,
         session: Session,
         asked: Option<Connect>,
         from: String,
@@ -68,7 +74,9 @@ impl Hosts {
         self.nvme.connections.set(self.nvme.connections() + 1);
         let counted = Counted(self.clone());
         let (hosts, quantum) = (self.clone(), Quantum::default());
-        self.env.spawn(Connection { hosts, stream, session, quantum, from, counted }.run(asked));
+        self.env.spawn(
+            Connection { hosts, stream, session, quantum, from, pass: None, counted }.run(asked),
+        );
     }
 }
 
@@ -84,11 +92,13 @@ impl Drop for Counted {
 
 pub(super) struct Connection {
     pub(super) hosts: Rc<Hosts>,
-    stream: AnyStream,
+    stream: Secured<AnyStream>,
     pub(super) session: Session,
     pub(super) quantum: Quantum,
     /// The host's address, for the log.
     pub(super) from: String,
+    /// From when its Connect is let in.
+    pass: Option<Pass>,
     counted: Counted,
 }
 
@@ -100,13 +110,18 @@ impl Connection {
         let was_handed_over = asked.is_some();
         let connect = match asked {
             Some(connect) => Some(connect),
-            None => match timeout(&hosts.env, limit, self.next_event()).await.flatten() {
+            None => match timeout(&hosts.env, limit, self.first_event()).await.flatten() {
                 Some(Event::Connect(connect)) => Some(connect),
                 Some(other) => unreachable!("{other:?} before Connect"),
                 None => None,
             },
         };
         let Some(connect) = connect else { return drop(self.close().await) };
+        let caller = Caller::of(&self.stream, &self.from);
+        if let Err(error) = self.check_caller(&caller, &connect) {
+            return self.refuse(&connect, error).await;
+        }
+        self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
         if connect.subsystem == DISCOVERY && connect.controller.is_none() {
             hosts.env.spawn(discovery::serve(self, connect));
             return;
@@ -129,11 +144,40 @@ impl Connection {
             Err(error) => return self.refuse(&connect, error).await,
         };
         self.session.connected(Ok(association.id));
+        if connect.controller.is_none() {
+            let (from, volume, caller) =
+                (&self.from, &association.target.volume, caller.to_string());
+            tracing::info!(target: AUDIT, from, volume, caller, "NVMe host connected");
+        }
         // A task for each kind, so that an idle queue has only the memory that its own kind needs.
         match connect.controller {
             None => hosts.env.spawn(admin_queue::serve(self, association)),
             Some(_) => hosts.env.spawn(io_queue::serve(self, association)),
         };
+    }
+
+    async fn first_event(&mut self) -> Option<Event> {
+        let security = &self.hosts.config.security;
+        security.accept_if_offered(&mut self.stream, Traffic::Hosts, &self.from).await.ok()?;
+        self.next_event().await
+    }
+
+    /// A host's certificate proves the name in its Connect, which admission compares with the
+    /// lease. Whatever an administrator can mend is refused for now only, or Linux would give up.
+    fn check_caller(&self, caller: &Caller, connect: &Connect) -> Result<(), ConnectError> {
+        let Hosts { env, config, .. } = &*self.hosts;
+        let has_lease = Subsystem::parse(&connect.subsystem).is_none_or(|it| it.lease.is_some());
+        let is_own = |host| has_lease && host_nqn(host) == connect.host;
+        let checked = config.security.check(Traffic::Hosts, caller, env.wall_ms());
+        let (denial, error) = match (checked, caller.host()) {
+            (Err(denial), _) => (denial, ConnectError::NotNow("the host is not let in")),
+            (Ok(()), Some(host)) if !is_own(host) && !env.is_planted(PlantedBug::AnyHostsLease) => {
+                (Denial::NotLeased(host.to_owned()), ConnectError::OtherHost)
+            }
+            (Ok(()), _) => return Ok(()),
+        };
+        config.security.note_refusal(Traffic::Hosts, &self.from, caller, &denial);
+        Err(error)
     }
 
     async fn refuse(mut self, connect: &Connect, error: ConnectError) {
@@ -145,7 +189,7 @@ impl Connection {
 
     fn hand_over(self, shard: ShardId, connect: Connect) {
         let Self { hosts, stream, session, from, .. } = self;
-        match (hosts.channels.reserve(shard), stream.detach()) {
+        match (hosts.channels.reserve(shard), stream.move_to(AnyStream::detach)) {
             (Ok(channel), Ok(stream)) => {
                 let session = Box::new(session.suspend());
                 channel.send(HandOver::Nvme { stream, session, connect, from });
@@ -182,6 +226,9 @@ impl Connection {
 
     /// Sends what can be sent, or else receives. Ready if either has happened.
     pub(super) fn poll_socket(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|it| it.poll_withdrawn(context)) {
+            return Poll::Ready(Err(why));
+        }
         if self.quantum.send(&mut self.stream, self.session.replies(), context)? {
             return Poll::Ready(Ok(()));
         }

@@ -1,0 +1,57 @@
+//! Which devices use this host's certificate: all new ones, and older ones from when TLS has worked
+//! for them. So a device in use is never left without a server by a change of the driver's flags.
+
+use std::time::Duration;
+
+use ballast_secure::Certificates;
+
+use super::super::Attachment;
+use super::Shared;
+use super::sockets::{self, NotOpen, Opened};
+use crate::host::HostError;
+use crate::route::Route;
+use crate::tls;
+
+impl Shared {
+    pub(super) fn own_for_new(&self) -> Result<Option<&Certificates>, HostError> {
+        match self.own.is_none() || tls::is_in_kernel() {
+            true => Ok(self.own.as_deref()),
+            false => Err(HostError::Unexpected(
+                "NBD over TLS needs the kernel's module tls: install it, and run `modprobe tls`"
+                    .into(),
+            )),
+        }
+    }
+
+    /// For questions to a device's server.
+    pub(super) fn own_of(&self, volume_id: &str) -> Option<&Certificates> {
+        self.own.as_deref().filter(|_| self.records.read(volume_id).needs_tls)
+    }
+
+    /// Tries each server once.
+    pub(super) fn open_again(
+        &self,
+        attachment: &Attachment,
+        route: &Route,
+        connections: u16,
+    ) -> Result<Opened, NotOpen> {
+        let open = |own| sockets::open(own, attachment, route, connections, Duration::ZERO);
+        match (self.own_of(&attachment.volume_id), self.own_for_new()) {
+            (None, Ok(Some(own))) => {
+                let mut opened = open(Some(own)).or_else(|_| open(None))?;
+                // The Unix socket proves nothing about TLS.
+                opened.needs_tls &= opened.local().is_none();
+                Ok(opened)
+            }
+            (own, _) => open(own),
+        }
+    }
+
+    /// Whether a device has plain TCP, although its server opens it with TLS.
+    pub(super) fn could_have_tls(&self, volume_id: &str, export: &str) -> bool {
+        let (record, own) = (self.records.read(volume_id), self.own_for_new().ok().flatten());
+        let plain =
+            record.server.filter(|it| own.is_some() && !record.needs_tls && it.socket().is_none());
+        plain.is_some_and(|server| sockets::size_at(own, &server, export, volume_id).is_ok())
+    }
+}

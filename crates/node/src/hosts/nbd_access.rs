@@ -1,0 +1,70 @@
+//! Which NBD exports a caller may see and open. A host has those of its own leases.
+//!
+//! A lease's epoch never passes to another host, so an old copy of the cluster's state admits no
+//! wrong one. Whether the lease is still in force is for the volume's log to say.
+
+use ballast_block::Epoch;
+use ballast_cluster::ClusterState;
+use ballast_cluster::security::Traffic;
+use ballast_env::planted::PlantedBug;
+use ballast_nbd::{Denied, ExportName, OpenExportError};
+
+use super::Hosts;
+use crate::groups::COPY_LAG_MAX;
+use crate::security::{Caller, Denial};
+
+/// Whether the caller may use any export. Logs and counts a refusal.
+pub(super) fn check_caller(hosts: &Hosts, caller: &Caller, from: &str) -> Result<(), Denied> {
+    let checked = hosts.config.security.check(Traffic::Hosts, caller, hosts.env.wall_ms());
+    checked.map_err(|denial| deny(hosts, caller, from, denial))
+}
+
+fn deny(hosts: &Hosts, caller: &Caller, from: &str, denial: Denial) -> Denied {
+    hosts.config.security.note_refusal(Traffic::Hosts, from, caller, &denial);
+    Denied { why: denial.to_string(), needs_tls: matches!(denial, Denial::TlsNeeded(_)) }
+}
+
+/// Whether the caller may use this export. Waits briefly for a lease that was just granted.
+pub(super) async fn check_export(
+    hosts: &Hosts,
+    caller: &Caller,
+    from: &str,
+    name: &ExportName,
+) -> Result<(), OpenExportError> {
+    check_caller(hosts, caller, from)?;
+    let Some(host) = caller.host() else { return Ok(()) };
+    if let Some(epoch) = name.lease {
+        let is_known = |state: &ClusterState| {
+            matches!(holder(state, name, epoch), Ok(_) | Err(OpenExportError::LeaseNotInForce(_)))
+        };
+        hosts.cluster.until(&hosts.env, COPY_LAG_MAX, is_known).await;
+        if holder(&hosts.cluster.state(), name, epoch)? == host
+            || hosts.env.is_planted(PlantedBug::AnyHostsLease)
+        {
+            return Ok(());
+        }
+    }
+    Err(deny(hosts, caller, from, Denial::NotLeased(host.to_owned())).into())
+}
+
+/// The host of an export's lease.
+fn holder<'a>(
+    state: &'a ClusterState,
+    name: &ExportName,
+    epoch: Epoch,
+) -> Result<&'a str, OpenExportError> {
+    if let Some(wanted) = &name.snapshot {
+        let lease = state.find_snapshot(wanted).and_then(|(_, it)| it.lease_of_epoch(epoch));
+        return Ok(&lease.ok_or_else(|| OpenExportError::SnapshotNotLeased(wanted.clone()))?.host);
+    }
+    let volume = name.volume.as_ref().and_then(|name| state.volume_by_name(name));
+    let volume = volume.ok_or(OpenExportError::Unknown)?;
+    match volume.leases.iter().find(|lease| lease.epoch == epoch) {
+        Some(lease) => Ok(&lease.host),
+        None if Some(epoch) <= volume.last_epoch => Err(OpenExportError::LeaseNotInForce(epoch)),
+        None => {
+            let why = format!("this node has not heard of lease {epoch}");
+            Err(OpenExportError::NotServedHere { why })
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! Who may connect to this process, and who is connected. All its shards and listeners share it.
+//!
+//! Joins what the node's file says with the cluster's rules, which shard 0 copies here. Never
+//! decides what a caller may do once it is in: `crate::hosts` and the daemon's table of roles do.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use ballast_block::show::show_seconds;
+use ballast_cluster::health::{DatesV1, PlainV1, SecurityV1};
+use ballast_cluster::security::{Rules, Traffic};
+use ballast_secure::{AUDIT, Certificates, Certified, Identity, Profile, Role, Secured, TlsError};
+use futures_util::task::AtomicWaker;
+use ipnet::IpNet;
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::limits::REPORTED_CALLERS_MAX;
+
+/// The table `[tls]` of a node's file.
+#[derive(Clone, Debug)]
+pub struct TlsConfig {
+    /// The node's own.
+    pub certificates: Arc<Certificates>,
+    /// Whether all traffic must have TLS, whatever the cluster's rules allow.
+    pub require: bool,
+    /// Where hosts may connect from without TLS all the same.
+    pub plain_hosts: Vec<IpNet>,
+}
+
+/// Who is at the other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// A process of this machine that may open one of the node's Unix sockets.
+    Local,
+    /// Anybody, from this address.
+    Plain(Option<IpAddr>),
+    /// The holder of a certificate.
+    Certified(Certified),
+}
+
+impl Caller {
+    /// The other end of `stream`, which a listener has described as `from`: by its IP address and
+    /// port, or as `unix:PATH`. Any other text counts as a stranger's.
+    pub fn of<S>(stream: &Secured<S>, from: &str) -> Self {
+        match stream.peer() {
+            Some(certified) => Self::Certified(certified.clone()),
+            None if from.starts_with("unix:") => Self::Local,
+            None => Self::Plain(from.parse().ok().map(|it: SocketAddr| it.ip().to_canonical())),
+        }
+    }
+
+    /// Its role. Whoever is let in without a certificate is an administrator.
+    pub fn role(&self) -> Role {
+        self.identity().map_or(Role::Admin, Identity::role)
+    }
+
+    /// What its certificate names.
+    pub fn identity(&self) -> Option<&Identity> {
+        match self {
+            Self::Certified(certified) => Some(&certified.identity),
+            Self::Local | Self::Plain(_) => None,
+        }
+    }
+
+    /// Its name, if it is a host.
+    pub fn host(&self) -> Option<&str> {
+        self.identity().filter(|it| it.role() == Role::Host).map(Identity::name)
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local => f.write_str("local"),
+            Self::Plain(_) => f.write_str("not proven"),
+            Self::Certified(certified) => certified.identity.fmt(f),
+        }
+    }
+}
+
+/// Why a caller is kept out: what is missing, and the remedy.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum Denial {
+    #[error("the called node requires TLS for {0}, and the connection has none: {remedy}", remedy = remedy(*.0))]
+    TlsNeeded(Traffic),
+    #[error(
+        "the cluster requires TLS for {0}, and this node has no certificate: give its file [tls] \
+         again, or set listen.local and run `ballastctl cluster tls allow {0}` there as root"
+    )]
+    NoCertificate(Traffic),
+    #[error("{0} is revoked: see `ballastctl cluster readmit`")]
+    Revoked(Identity),
+    #[error("the certificate of {0} is older than its revocation or removal: issue a new one")]
+    Void(Identity),
+    #[error(
+        "the certificate of {0} has expired {ago} ago by this node's clock: issue a new one. Root \
+         on a storage node needs none",
+        ago = show_seconds(*.1)
+    )]
+    Expired(Identity, u64),
+    #[error(
+        "the certificate of {0} begins only in {time} by this node's clock: correct the clocks",
+        time = show_seconds(*.1)
+    )]
+    Early(Identity, u64),
+    #[error("{0} is no storage node: use a certificate of the role node")]
+    NoNode(Identity),
+    #[error("the certificate is that of {0}, and the node is {1}: give each node its own")]
+    OtherNode(Identity, String),
+    #[error("{0} may open no volume: use a certificate of the role host or admin")]
+    NoHost(Identity),
+    #[error(
+        "host/{0} may open only what is leased to {0}: `ballastctl volume attach` prints its name"
+    )]
+    NotLeased(String),
+}
+
+fn remedy(traffic: Traffic) -> &'static str {
+    match traffic {
+        Traffic::Peers => "give the calling node a certificate and the table [tls]",
+        Traffic::Admin => "give --tls-dir, or ask as root on a storage node",
+        Traffic::Hosts => "connect with a host's certificate, or list its network in plain_hosts",
+    }
+}
+
+/// Refuses a certificate that is not between its dates at `now_ms`.
+///
+/// # Errors
+/// [`Denial::Expired`] or [`Denial::Early`].
+pub fn check_dates(certified: &Certified, now_ms: u64) -> Result<(), Denial> {
+    let (now, identity) = (now_ms / 1000, || certified.identity.clone());
+    match certified.is_valid_at(now) {
+        true => Ok(()),
+        false if now > certified.expires => {
+            Err(Denial::Expired(identity(), now - certified.expires))
+        }
+        false => Err(Denial::Early(identity(), certified.issued - now)),
+    }
+}
+
+/// A process's rules for callers. The default has no certificate.
+#[derive(Default)]
+pub struct Security {
+    tls: Option<TlsConfig>,
+    state: Mutex<State>,
+    /// By [`Traffic`].
+    refusals: [AtomicU64; 3],
+}
+
+#[derive(Default)]
+struct State {
+    rules: Rules,
+    passes: BTreeMap<u64, Arc<Holder>>,
+    last_pass: u64,
+}
+
+struct Holder {
+    traffic: Traffic,
+    caller: Caller,
+    is_withdrawn: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.tls.fmt(f)
+    }
+}
+
+impl Security {
+    /// For a node with a certificate.
+    pub fn new(tls: TlsConfig) -> Self {
+        Self { tls: Some(tls), ..Self::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The node's own, if it has any.
+    pub fn certificates(&self) -> Option<&Certificates> {
+        self.tls.as_ref().map(|tls| &*tls.certificates)
+    }
+
+    /// Takes the cluster's rules, and withdraws the passes of those whom they keep out.
+    pub(crate) fn set_rules(&self, rules: &Rules) {
+        let mut state = self.state();
+        if state.rules == *rules {
+            return;
+        }
+        state.rules = rules.clone();
+        for holder in state.passes.values() {
+            if self.judge(rules, holder.traffic, &holder.caller).is_err() {
+                holder.is_withdrawn.store(true, Ordering::Release);
+                holder.waker.wake();
+            }
+        }
+    }
+
+    /// Whether that traffic must have TLS here.
+    pub(crate) fn requires(&self, traffic: Traffic) -> bool {
+        self.is_required(&self.state().rules, traffic)
+    }
+
+    fn is_required(&self, rules: &Rules, traffic: Traffic) -> bool {
+        match &self.tls {
+            Some(tls) => tls.require || rules.required.contains(&traffic),
+            // Only its peers could tell it that the rule has ended. Until then they refuse it.
+            None => rules.required.contains(&traffic) && traffic != Traffic::Peers,
+        }
+    }
+
+    fn is_excused(&self, traffic: Traffic, ip: Option<IpAddr>) -> bool {
+        let mut networks = self.tls.iter().flat_map(|tls| &tls.plain_hosts);
+        traffic == Traffic::Hosts && ip.is_some_and(|ip| networks.any(|it| it.contains(&ip)))
+    }
+
+    fn judge(&self, rules: &Rules, traffic: Traffic, caller: &Caller) -> Result<(), Denial> {
+        let Certified { identity, issued, .. } = match caller {
+            Caller::Certified(certified) => certified,
+            Caller::Plain(ip)
+                if self.is_required(rules, traffic) && !self.is_excused(traffic, *ip) =>
+            {
+                let denial =
+                    if self.tls.is_some() { Denial::TlsNeeded } else { Denial::NoCertificate };
+                return Err(denial(traffic));
+            }
+            Caller::Plain(_) | Caller::Local => return Ok(()),
+        };
+        match (traffic, identity.role()) {
+            (Traffic::Peers, Role::Node) | (Traffic::Hosts, Role::Host | Role::Admin) => {}
+            (Traffic::Admin, _) => {}
+            (Traffic::Peers, _) => return Err(Denial::NoNode(identity.clone())),
+            (Traffic::Hosts, _) => return Err(Denial::NoHost(identity.clone())),
+        }
+        match rules.revoked.get(&identity.to_string()).map(|it| it.readmitted_from) {
+            Some(None) => Err(Denial::Revoked(identity.clone())),
+            Some(Some(from)) if *issued < from => Err(Denial::Void(identity.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a caller may have that traffic with this node at `now_ms`.
+    ///
+    /// # Errors
+    /// [`Denial`], which the caller should pass to [`Self::note_refusal`].
+    pub fn check(&self, traffic: Traffic, caller: &Caller, now_ms: u64) -> Result<(), Denial> {
+        self.judge(&self.state().rules, traffic, caller)?;
+        match caller {
+            // A device that an administrator has mapped must outlast that certificate, too.
+            _ if traffic == Traffic::Hosts => Ok(()),
+            Caller::Certified(it) if it.identity.role().expires() => check_dates(it, now_ms),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records a connection for as long as the result is kept.
+    pub fn pass(self: &Arc<Self>, traffic: Traffic, caller: Caller) -> Pass {
+        let mut state = self.state();
+        // The rules may have changed since the caller was checked.
+        let is_withdrawn = self.judge(&state.rules, traffic, &caller).is_err().into();
+        let holder = Arc::new(Holder { traffic, caller, is_withdrawn, waker: AtomicWaker::new() });
+        state.last_pass += 1;
+        let number = state.last_pass;
+        state.passes.insert(number, holder.clone());
+        Pass { security: self.clone(), number, holder }
+    }
+
+    /// Begins TLS if a new client asks for it, and this node has a certificate.
+    ///
+    /// # Errors
+    /// As [`Self::accept`].
+    pub async fn accept_if_offered<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: &mut Secured<S>,
+        traffic: Traffic,
+        from: &str,
+    ) -> io::Result<()> {
+        match self.tls.is_some() && stream.is_offered_tls().await? {
+            true => self.accept(stream, traffic, from).await,
+            false => Ok(()),
+        }
+    }
+
+    /// The server's side of a handshake. The caller sets the deadline.
+    ///
+    /// # Errors
+    /// The socket's, or a [`TlsError`], which is logged and counted.
+    pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: &mut Secured<S>,
+        traffic: Traffic,
+        from: &str,
+    ) -> io::Result<()> {
+        let own = self.certificates().expect("TLS is offered only with a certificate");
+        let profile = if traffic == Traffic::Hosts { Profile::Host } else { Profile::General };
+        let shaken = stream.accept(own, profile).await;
+        if let Some(why) = shaken.as_ref().err().and_then(TlsError::within) {
+            self.note_refusal(traffic, from, &Caller::Plain(None), why);
+        }
+        shaken
+    }
+
+    /// Logs and counts that a caller was refused.
+    pub fn note_refusal(
+        &self,
+        traffic: Traffic,
+        from: &str,
+        caller: &Caller,
+        why: &dyn fmt::Display,
+    ) {
+        self.refusals[traffic as usize].fetch_add(1, Ordering::Relaxed);
+        // Quoted, because it may repeat what the caller has sent.
+        let why = why.to_string();
+        tracing::warn!(target: AUDIT, %traffic, from, caller = caller.to_string(), why, "refused");
+    }
+
+    /// How many callers were refused since the start.
+    pub fn refusals(&self, traffic: Traffic) -> u64 {
+        self.refusals[traffic as usize].load(Ordering::Relaxed)
+    }
+
+    /// What administrators are told at `now_ms`. The time grows with the connections.
+    pub fn report(&self, now_ms: u64) -> SecurityV1 {
+        let dates = |it: &Certified| DatesV1 { issued: it.issued, expires: it.expires };
+        let mut report = SecurityV1::default();
+        if let Some(TlsConfig { certificates, require, plain_hosts }) = &self.tls {
+            (report.certificate, report.requires) = (Some(dates(&certificates.own())), *require);
+            report.problem = certificates.problem().map(|it| it.to_string()).unwrap_or_default();
+            report.plain_hosts = plain_hosts.iter().map(IpNet::to_string).collect();
+        }
+        let state = self.state();
+        let own = self.certificates().map(Certificates::own);
+        let mut due = Vec::from_iter(&own);
+        for Holder { traffic, caller, .. } in state.passes.values().map(Arc::as_ref) {
+            match caller {
+                Caller::Plain(ip)
+                    if !self.is_required(&state.rules, *traffic)
+                        && !self.is_excused(*traffic, *ip) =>
+                {
+                    note_plain(report.plain.entry(traffic.to_string()).or_default(), *ip);
+                }
+                // A link outlives renewals, and each node reports its own.
+                Caller::Certified(it) if *traffic == Traffic::Admin => due.push(it),
+                _ => {}
+            }
+        }
+        let due = due.into_iter().filter(|it| it.is_due_at(now_ms / 1000));
+        report
+            .due
+            .extend(due.take(REPORTED_CALLERS_MAX).map(|it| (it.identity.to_string(), it.expires)));
+        report
+    }
+}
+
+fn note_plain(plain: &mut PlainV1, ip: Option<IpAddr>) {
+    plain.connections += 1;
+    let new = ip.filter(|_| plain.from.len() < REPORTED_CALLERS_MAX).map(|ip| ip.to_string());
+    plain.from.extend(new.filter(|ip| !plain.from.contains(ip)));
+}
+
+/// The record of an open connection. It ends when this is dropped.
+pub struct Pass {
+    security: Arc<Security>,
+    number: u64,
+    holder: Arc<Holder>,
+}
+
+impl Pass {
+    /// Ready once the cluster's rules keep the caller out: the connection must then be closed.
+    pub(crate) fn poll_withdrawn(&self, context: &Context<'_>) -> Poll<io::Error> {
+        self.holder.waker.register(context.waker());
+        match self.holder.is_withdrawn.load(Ordering::Acquire) {
+            true => Poll::Ready(io::Error::other("it is revoked, or TLS is required now")),
+            false => Poll::Pending,
+        }
+    }
+
+    pub(crate) async fn withdrawn(&self) -> io::Error {
+        poll_fn(|context| self.poll_withdrawn(context)).await
+    }
+}
+
+impl Drop for Pass {
+    fn drop(&mut self) {
+        self.security.state().passes.remove(&self.number);
+    }
+}

@@ -1,0 +1,255 @@
+//! One program's certificate and the CAs that it trusts, as they are now.
+//!
+//! New files replace the old ones only if they fit together and name the same identity, so a
+//! renewal that is half done changes nothing. Open connections are never touched.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+
+use rustls::client::Resumption;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::TimeProvider;
+use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite, Tls13CipherSuite};
+use thiserror::Error;
+use webpki::KeyUsage;
+
+use crate::files::{CHAIN, Files, KEY, TRUST};
+use crate::identity::{Certified, Identity, Role};
+use crate::verifier::{self, Verifier};
+
+/// Why certificates can't be used or made.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
+pub enum CertificateError {
+    #[error("can't {action} {}: {problem}; check the folder, and that this user owns it", path.display())]
+    File { action: &'static str, path: PathBuf, problem: String },
+    #[error("{0} is empty, cut short, or another kind of file: copy it again")]
+    NotPem(&'static str),
+    #[error("{KEY} is not the key of {CHAIN} ({0}): copy both again")]
+    KeyDiffers(String),
+    #[error("the certificate in {CHAIN} {0}")]
+    Unproven(String),
+    #[error("{CHAIN} is now that of {new}, and this program runs as {own}: put its own back")]
+    OtherIdentity { own: String, new: String },
+    #[error("{} has a CA already, or trusts one: use a new folder", .0.display())]
+    AuthorityExists(PathBuf),
+    #[error("{} has a CA's key, which must not travel with a certificate: use another folder", .0.display())]
+    BesideAuthority(PathBuf),
+    #[error("{} has no CA that `ballastctl cluster init-ca` has made", .0.display())]
+    NoAuthority(PathBuf),
+    #[error("{0:?} is neither an IP address nor a host's name: give it without a port")]
+    Address(String),
+    #[error("the certificate can't be made: {0}")]
+    NotMade(String),
+}
+
+/// What a connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Profile {
+    /// Both ends keep their TLS library: between nodes, and for administration.
+    General,
+    /// The client may hand the connection to its kernel, which takes nothing but data.
+    Host,
+}
+
+/// A program's certificate, key and CAs.
+pub struct Certificates {
+    folder: Option<PathBuf>,
+    provider: CryptoProvider,
+    state: Mutex<State>,
+}
+
+struct State {
+    files: Files,
+    loaded: Loaded,
+    /// Why the newest files were not taken.
+    problem: Option<CertificateError>,
+}
+
+struct Loaded {
+    own: Certified,
+    general: (Arc<ClientConfig>, Arc<ServerConfig>),
+    host: (Arc<ClientConfig>, Arc<ServerConfig>),
+}
+
+impl fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Certificates").field(&self.folder).field(&self.own()).finish()
+    }
+}
+
+impl Certificates {
+    /// Those in a folder, which [`Self::reread`] follows.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn open(folder: &Path) -> Result<Arc<Self>, CertificateError> {
+        let read = Self::new(Files::read(folder)?, aws_lc_rs::default_provider())?;
+        // Helpers that the program starts run in other working directories.
+        let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
+        Ok(Arc::new(Self { folder: Some(folder), ..read }))
+    }
+
+    /// From their text. The simulator has a `provider` whose randomness follows from its seed.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn new(files: Files, provider: CryptoProvider) -> Result<Self, CertificateError> {
+        let loaded = Loaded::of(&files, &provider)?;
+        let state = Mutex::new(State { files, loaded, problem: None });
+        Ok(Self { folder: None, provider, state })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Where they were read.
+    pub fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
+    /// What the certificate in use says.
+    pub fn own(&self) -> Certified {
+        self.state().loaded.own.clone()
+    }
+
+    /// Why the newest files are not in use, if they are not.
+    pub fn problem(&self) -> Option<CertificateError> {
+        self.state().problem.clone()
+    }
+
+    /// Takes the folder's files if they have changed and fit. Returns whether it has.
+    pub fn reread(&self) -> bool {
+        self.folder().is_some_and(|folder| self.renew(Files::read(folder)))
+    }
+
+    /// Uses these files for new connections if they are new and fit. Returns whether it does.
+    pub fn renew(&self, files: Result<Files, CertificateError>) -> bool {
+        let renewed = files.and_then(|files| {
+            if files == self.state().files {
+                return Ok(None);
+            }
+            let (loaded, own) = (Loaded::of(&files, &self.provider)?, self.own());
+            let uri = |it: &Certified| Identity::uri(&it.identity, it.cluster);
+            match (uri(&own), uri(&loaded.own)) {
+                (own, new) if own != new => Err(CertificateError::OtherIdentity { own, new }),
+                _ => Ok(Some(State { files, loaded, problem: None })),
+            }
+        });
+        let mut state = self.state();
+        match renewed {
+            Ok(Some(new)) => {
+                *state = new;
+                true
+            }
+            kept => {
+                state.problem = kept.err();
+                false
+            }
+        }
+    }
+
+    pub(crate) fn configs(&self, profile: Profile) -> (Arc<ClientConfig>, Arc<ServerConfig>) {
+        let loaded = &self.state().loaded;
+        match profile {
+            Profile::General => loaded.general.clone(),
+            Profile::Host => loaded.host.clone(),
+        }
+    }
+}
+
+pub(crate) fn parse(
+    text: &[u8],
+    file: &'static str,
+) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    all.ok().filter(|all| !all.is_empty()).ok_or(CertificateError::NotPem(file))
+}
+
+impl Loaded {
+    fn of(files: &Files, provider: &CryptoProvider) -> Result<Self, CertificateError> {
+        let unproven = |why: verifier::Unproven| CertificateError::Unproven(why.to_string());
+        let (trust, chain) = (parse(&files.trust, TRUST)?, parse(&files.chain, CHAIN)?);
+        let anchor = |it| webpki::anchor_from_trusted_cert(it).map(|it| it.to_owned()).ok();
+        let anchors = trust.iter().map(anchor).collect::<Option<_>>();
+        let anchors = anchors.ok_or(CertificateError::NotPem(TRUST))?;
+        let own = verifier::read(&chain[0]).map_err(unproven)?;
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Arc::new(Verifier { cluster: own.cluster, anchors, algorithms });
+        let serves = (own.identity.role() == Role::Node).then_some(KeyUsage::server_auth());
+        for usage in serves.into_iter().chain([KeyUsage::client_auth()]) {
+            verifier.verify(&chain[0], &chain[1..], usage).map_err(unproven)?;
+        }
+        let key = PrivateKeyDer::from_pem_slice(&files.key);
+        let key = key.map_err(|_| CertificateError::NotPem(KEY))?;
+        let pair = CertifiedKey::from_der(chain, key, provider);
+        let pair = pair.map_err(|error| CertificateError::KeyDiffers(error.to_string()))?;
+        let pair = Arc::new(SingleCertAndKey::from(pair));
+        let [general, host] =
+            [Profile::General, Profile::Host].map(|it| configs(it, provider, &verifier, &pair));
+        Ok(Self { own, general, host })
+    }
+}
+
+/// AES-128-GCM without key updates, which a kernel would take for damage. The stream bounds what
+/// the one key protects.
+static WITHOUT_UPDATES: LazyLock<Tls13CipherSuite> = LazyLock::new(|| {
+    let usual = aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().expect("it is of 1.3");
+    let common = rustls::crypto::CipherSuiteCommon {
+        suite: usual.common.suite,
+        hash_provider: usual.common.hash_provider,
+        confidentiality_limit: u64::MAX,
+    };
+    Tls13CipherSuite { common, ..*usual }
+});
+
+/// rustls asks for the time, and only tickets and the usual verifiers would use it.
+#[derive(Debug)]
+struct NoClock;
+
+impl TimeProvider for NoClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(std::time::Duration::ZERO))
+    }
+}
+
+/// Without tickets: a resumed session would outlive the removal of its CA.
+fn configs(
+    profile: Profile,
+    provider: &CryptoProvider,
+    verifier: &Arc<Verifier>,
+    pair: &Arc<SingleCertAndKey>,
+) -> (Arc<ClientConfig>, Arc<ServerConfig>) {
+    use aws_lc_rs::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
+    let cipher_suites = match profile {
+        Profile::General => vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384],
+        Profile::Host => vec![SupportedCipherSuite::Tls13(&WITHOUT_UPDATES)],
+    };
+    let provider = Arc::new(CryptoProvider { cipher_suites, ..provider.clone() });
+    let versions = [&rustls::version::TLS13];
+    let mut client = ClientConfig::builder_with_details(provider.clone(), Arc::new(NoClock))
+        .with_protocol_versions(&versions)
+        .expect("the suites are of 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier.clone())
+        .with_client_cert_resolver(pair.clone());
+    (client.resumption, client.enable_sni) = (Resumption::disabled(), false);
+    client.enable_secret_extraction = profile == Profile::Host;
+    let mut server = ServerConfig::builder_with_details(provider, Arc::new(NoClock))
+        .with_protocol_versions(&versions)
+        .expect("the suites are of 1.3")
+        .with_client_cert_verifier(verifier.clone())
+        .with_cert_resolver(pair.clone());
+    (server.session_storage, server.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+    if profile == Profile::General {
+        // gRPC's own libraries insist on it.
+        server.alpn_protocols = vec![b"h2".to_vec()];
+    }
+    (Arc::new(client), Arc::new(server))
+}

@@ -1,0 +1,153 @@
+//! A program's folder of certificates, and a CA's. Reads and writes their text, and parses nothing.
+
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "only programs use it: a node is handed what they have read"
+)]
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
+use std::path::Path;
+
+use zeroize::Zeroizing;
+
+use crate::certificates::CertificateError;
+use crate::limits::FILE_BYTES_MAX;
+
+pub(crate) const TRUST: &str = "ca.pem";
+pub(crate) const CHAIN: &str = "cert.pem";
+pub(crate) const KEY: &str = "key.pem";
+const AUTHORITY_KEY: &str = "ca-key.pem";
+
+/// The names under which QEMU and libnbd look for the same files.
+const LINKS: [(&str, &str); 3] =
+    [("ca-cert.pem", TRUST), ("client-cert.pem", CHAIN), ("client-key.pem", KEY)];
+
+/// What one program needs for TLS, as PEM. It has no `Debug`, and wipes its key when dropped.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Files {
+    /// The CAs that it trusts.
+    pub trust: Vec<u8>,
+    /// Its certificate, and any between that and a CA.
+    pub chain: Vec<u8>,
+    pub(crate) key: Zeroizing<Vec<u8>>,
+}
+
+impl Files {
+    /// Reads the three files of a folder.
+    ///
+    /// # Errors
+    /// [`CertificateError::File`].
+    pub fn read(folder: &Path) -> Result<Self, CertificateError> {
+        let (trust, chain) = (read(folder, TRUST)?.to_vec(), read(folder, CHAIN)?.to_vec());
+        Ok(Self { trust, chain, key: read(folder, KEY)? })
+    }
+
+    /// What is careless about a program's folder, in words.
+    pub fn warning(folder: &Path) -> Option<String> {
+        if folder.join(AUTHORITY_KEY).exists() {
+            return Some(format!("{} has the CA's key: keep that off the nodes", folder.display()));
+        }
+        let (key, is_open) = (folder.join(KEY), |it: fs::Metadata| it.mode() & 0o004 != 0);
+        let is_open = [folder, &key].iter().all(|path| path.metadata().is_ok_and(is_open));
+        is_open.then(|| format!("every user can read {}: run `chmod 600` on it", key.display()))
+    }
+
+    /// Writes them, for their owner only. The CAs that the folder has already stay trusted.
+    ///
+    /// # Errors
+    /// [`CertificateError`], also for a CA's folder.
+    pub fn write(&self, folder: &Path) -> Result<(), CertificateError> {
+        if folder.join(AUTHORITY_KEY).exists() {
+            return Err(CertificateError::BesideAuthority(folder.to_owned()));
+        }
+        make_folder(folder)?;
+        let mut trust = match folder.join(TRUST).exists() {
+            true => read(folder, TRUST)?.to_vec(),
+            false => Vec::new(),
+        };
+        if !trust.windows(self.trust.len()).any(|part| part == self.trust) {
+            trust.extend(trust.last().is_some_and(|&last| last != b'\n').then_some(b'\n'));
+            trust.extend(&self.trust);
+        }
+        for (name, text) in [(TRUST, &trust), (KEY, &*self.key), (CHAIN, &self.chain)] {
+            replace(folder, name, text)?;
+        }
+        for (link, name) in LINKS.into_iter().filter(|(link, _)| !folder.join(link).exists()) {
+            symlink(name, folder.join(link)).map_err(failed("make", folder, link))?;
+        }
+        Ok(())
+    }
+}
+
+/// A CA's certificate and its key.
+pub(crate) fn read_authority(
+    folder: &Path,
+) -> Result<(Vec<u8>, Zeroizing<Vec<u8>>), CertificateError> {
+    if folder.join(AUTHORITY_KEY).try_exists().is_ok_and(|exists| !exists) {
+        return Err(CertificateError::NoAuthority(folder.to_owned()));
+    }
+    Ok((read(folder, TRUST)?.to_vec(), read(folder, AUTHORITY_KEY)?))
+}
+
+pub(crate) fn write_authority(
+    folder: &Path,
+    certificate: &[u8],
+    key: &[u8],
+) -> Result<(), CertificateError> {
+    if [TRUST, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()) {
+        return Err(CertificateError::AuthorityExists(folder.to_owned()));
+    }
+    make_folder(folder)?;
+    replace(folder, AUTHORITY_KEY, key)?;
+    replace(folder, TRUST, certificate)
+}
+
+fn failed(
+    action: &'static str,
+    folder: &Path,
+    name: &str,
+) -> impl FnOnce(io::Error) -> CertificateError {
+    let path = folder.join(name);
+    move |error| CertificateError::File { action, path, problem: error.to_string() }
+}
+
+fn make_folder(folder: &Path) -> Result<(), CertificateError> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed("make", folder, ""))
+}
+
+fn read(folder: &Path, name: &str) -> Result<Zeroizing<Vec<u8>>, CertificateError> {
+    let path = folder.join(name);
+    let read = || {
+        // Opening a pipe would wait for ever.
+        let length = fs::metadata(&path).map(|it| it.is_file().then_some(it.len()))?;
+        let length = length.filter(|&bytes| bytes <= FILE_BYTES_MAX).ok_or_else(|| {
+            io::Error::other(format!("it is no file of at most {FILE_BYTES_MAX} bytes"))
+        })?;
+        // With room for all, so that growing leaves no copy of a key behind.
+        let mut text = Zeroizing::new(Vec::with_capacity(length as usize + 1));
+        File::open(&path)?.take(FILE_BYTES_MAX).read_to_end(&mut text)?;
+        if text.starts_with("\u{feff}".as_bytes()) {
+            text.drain(..3);
+        }
+        Ok(text)
+    };
+    read().map_err(failed("read", folder, name))
+}
+
+/// A reader sees the old text or the new one, also after a power loss.
+fn replace(folder: &Path, name: &str, text: &[u8]) -> Result<(), CertificateError> {
+    let draft = folder.join(format!(".{name}.new"));
+    let write = || {
+        // One that an interrupted run has left may be readable for others.
+        let _missing = fs::remove_file(&draft);
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
+        file.write_all(text)?;
+        file.sync_all()?;
+        fs::rename(&draft, folder.join(name))?;
+        File::open(folder)?.sync_all()
+    };
+    write().map_err(failed("write", folder, name))
+}

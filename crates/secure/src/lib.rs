@@ -1,0 +1,22 @@
+//! Certificates, the identities that they prove, and TLS on any stream.
+//!
+//! All cryptography is rustls' and AWS-LC's. Never reads a clock: a handshake checks no dates, and
+//! whoever lets a caller in decides whether they count. Only [`Files`] touches a disk.
+//! `docs/guide/security.md` is the page for users.
+
+mod authority;
+mod certificates;
+mod files;
+mod identity;
+pub mod limits;
+mod stream;
+mod verifier;
+
+pub use authority::{Authority, Key, Order};
+pub use certificates::{CertificateError, Certificates, Profile};
+pub use files::Files;
+pub use identity::{Certified, Identity, IdentityError, Role};
+pub use stream::{RecordKey, Secured, TlsError};
+
+/// The target of the log lines that say who was let in, who was refused, and who changed what.
+pub const AUDIT: &str = "audit";

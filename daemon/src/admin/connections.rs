@@ -1,0 +1,129 @@
+//! Accepts the connections for administration, and finds out who has made them.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use ballast_env::linux::check_socket_path;
+use ballast_node::cluster::security::Traffic;
+use ballast_node::security::{Caller, Pass, Security};
+use ballast_secure::Secured;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::UnixListener;
+use tokio::sync::mpsc::UnboundedSender;
+use tonic::transport::server::Connected;
+
+use super::visitor::Visitor;
+use crate::gate::{Gate, PAUSE};
+use crate::limits::FIRST_WORD_SECONDS_MAX;
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// A connection past its handshake.
+pub struct Connection {
+    stream: Box<dyn Stream>,
+    visitor: Visitor,
+    _pass: Pass,
+}
+
+impl Connection {
+    fn new(stream: impl Stream + 'static, visitor: Visitor) -> Self {
+        let _pass = visitor.security.pass(Traffic::Admin, visitor.caller.clone());
+        Self { stream: Box::new(stream), visitor, _pass }
+    }
+}
+
+/// Each handshake has its own task, so a slow one keeps nobody waiting. The gate bounds them.
+pub async fn accept(mut gate: Gate, security: Arc<Security>, server: UnboundedSender<Connection>) {
+    loop {
+        let admitted = gate.accept().await;
+        let (from, security, server) = (admitted.address(), security.clone(), server.clone());
+        tokio::spawn(async move {
+            let mut stream = Secured::new(admitted);
+            let shaken = security.accept_if_offered(&mut stream, Traffic::Admin, &from);
+            let limit = Duration::from_secs(FIRST_WORD_SECONDS_MAX);
+            if let Ok(Ok(())) = tokio::time::timeout(limit, shaken).await {
+                let visitor = Visitor { caller: Caller::of(&stream, &from), from, security };
+                let _has_ended = server.send(Connection::new(stream, visitor));
+            }
+        });
+    }
+}
+
+/// Listens at `path` for root and this process's user, in place of a socket that nobody serves.
+pub fn listen_locally(path: &Path) -> io::Result<UnixListener> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+    check_socket_path(path)?;
+    let tried = std::os::unix::net::UnixStream::connect(path);
+    if tried.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Goes by the client's user: the socket's mode is set only a moment after it is made.
+pub async fn accept_locally(
+    listener: UnixListener,
+    security: Arc<Security>,
+    server: UnboundedSender<Connection>,
+) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        };
+        let user = stream.peer_cred().map_or(u32::MAX, |it| it.uid());
+        let from = format!("user {user}");
+        if user == 0 || user == nix::unistd::geteuid().as_raw() {
+            let visitor = Visitor { caller: Caller::Local, from, security: security.clone() };
+            let _has_ended = server.send(Connection::new(stream, visitor));
+        } else {
+            security.note_refusal(Traffic::Admin, &from, &Caller::Plain(None), &"it is not root");
+        }
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Visitor;
+
+    fn connect_info(&self) -> Visitor {
+        self.visitor.clone()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,150 @@
+//! Who may call what. A call without a row is refused.
+//!
+//! What depends on a request's fields is checked where that is served: `force` and `raise` by
+//! [`Visitor::check_is_admin_if`], and a host's leases in `service/hosts.rs`.
+
+use std::task::{Context, Poll};
+
+use ballast_node::cluster::security::Traffic;
+use ballast_node::security::Denial;
+use ballast_secure::Role::{self, Admin, Controller, Host, Node, Reader};
+use futures_util::future::{Either, Ready, ready};
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{Request, Response};
+use tonic::server::NamedService;
+use tonic::{Code, Status};
+
+use super::visitor::Visitor;
+use crate::process::wall_ms;
+
+/// For probes: it needs no certificate, and tells nothing of volumes.
+const OPEN: &str = "Health";
+
+const TABLE: [(&[Role], &[&str]); 6] = [
+    (
+        &[Reader, Node, Controller, Host, Admin],
+        &["ClusterLevel", "GetStatus", "GetVolume", "ListNodes"],
+    ),
+    (
+        &[Reader, Node, Controller, Admin],
+        &[
+            "CheckStop",
+            "GetDiagnostics",
+            "GetLoad",
+            "GetNode",
+            "GetPlan",
+            "GetSecurity",
+            "GetSnapshot",
+            "ListEvents",
+            "ListLeases",
+            "ListPools",
+            "ListReplicas",
+            "ListSnapshots",
+            "ListVolumes",
+        ],
+    ),
+    (&[Controller, Host, Admin], &["AcquireLease", "CloneVolume", "DeleteVolume", "ReleaseLease"]),
+    (
+        &[Controller, Admin],
+        &[
+            "AcquireSnapshotLease",
+            "ChangeReplicas",
+            "CreateCluster",
+            "CreateSnapshot",
+            "CreateVolume",
+            "DeleteSnapshot",
+            "FlattenVolume",
+            "ReleaseSnapshotLease",
+            "ResizeVolume",
+            "RollbackVolume",
+        ],
+    ),
+    (&[Host, Admin], &["SetVolumeContent"]),
+    (
+        &[Admin],
+        &[
+            "CordonNode",
+            "DrainNode",
+            "MoveLeader",
+            "MuteStatus",
+            "PausePlanner",
+            "Readmit",
+            "RemoveNode",
+            "ReplacePool",
+            "RequireTls",
+            "RetirePool",
+            "Revoke",
+            "SetMaintenance",
+            "VerifySnapshot",
+            "VerifyVolume",
+        ],
+    ),
+];
+
+fn check(visitor: &Visitor, method: &str) -> Result<(), Status> {
+    let Visitor { caller, security, .. } = visitor;
+    if method == OPEN {
+        return Ok(());
+    }
+    security.check(Traffic::Admin, caller, wall_ms()).map_err(|denial| match denial {
+        Denial::Revoked(_) | Denial::Void(_) => visitor.refuse(Code::PermissionDenied, denial),
+        _ => visitor.refuse(Code::Unauthenticated, denial),
+    })?;
+    match TABLE.iter().find(|(_, methods)| methods.contains(&method)) {
+        Some((roles, _)) if roles.contains(&caller.role()) => Ok(()),
+        Some((roles, _)) => {
+            let why = format!("{caller} may not call {method}: the role {} may", roles[0]);
+            Err(visitor.refuse(Code::PermissionDenied, why))
+        }
+        // Clients tell an older node by this code.
+        None => Err(Status::unimplemented("")),
+    }
+}
+
+/// Lets only those calls reach a service that the table allows. No request is read before that.
+#[derive(Clone)]
+pub struct Guarded<S>(pub S);
+
+impl<S: NamedService> NamedService for Guarded<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S: Service<Request<B>, Response = Response<Body>>, B> Service<Request<B>> for Guarded<S> {
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Either<S::Future, Ready<Result<Response<Body>, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let visitor = request.extensions().get().expect("every connection has one");
+        match check(visitor, request.uri().path().rsplit('/').next().unwrap_or_default()) {
+            Ok(()) => Either::Left(self.0.call(request)),
+            Err(refusal) => Either::Right(ready(Ok(refusal.into_http()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_node::security::Caller;
+
+    use super::*;
+
+    #[test]
+    fn every_method_has_one_row_and_one_without_is_refused() {
+        let proto = include_str!("../../../crates/api/proto/ballast/v1/admin.proto");
+        let calls = proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next());
+        let mut calls = Vec::from_iter(calls);
+        let mut rows = Vec::from_iter(TABLE.iter().flat_map(|it| it.1).copied().chain([OPEN]));
+        calls.sort_unstable();
+        rows.sort_unstable();
+        assert_eq!(rows, calls);
+        let root = Visitor { caller: Caller::Local, from: "".into(), security: Default::default() };
+        assert!(calls.iter().all(|method| check(&root, method).is_ok()));
+        assert_eq!(check(&root, "Surprise").unwrap_err().code(), Code::Unimplemented);
+    }
+}

@@ -1,0 +1,75 @@
+//! Removes nodes, abandons pools and raises the feature level: the changes that can't be undone.
+
+use ballast_api::{timeout_of, v1 as api};
+use ballast_node::node::Node;
+use tonic::{Request, Response, Status};
+
+use super::Service;
+use crate::admin::visitor::Visitor;
+use crate::admin::{errors, nodes, pools};
+
+pub(super) async fn remove_node(
+    service: &Service,
+    request: Request<api::RemoveNodeRequest>,
+) -> Result<Response<api::RemoveNodeResponse>, Status> {
+    let api::RemoveNodeRequest { node: name, dead } = request.get_ref().clone();
+    let what = if dead { "remove dead node" } else { "remove node" };
+    let (change, timeout) = (service.event(&request, what, &name), timeout_of(&request));
+    let removed = async {
+        let id = service.ask(async move |node| nodes::find(&node, &name).await).await??;
+        let seen = match dead {
+            true => Some(
+                service.status_report_after(|it| nodes::waits_for_election(it, id)).await?.seen,
+            ),
+            false => None,
+        };
+        service.ask(move |node| nodes::remove(node, id, seen, timeout)).await?
+    };
+    change.came_to(removed.await).map(Response::new)
+}
+
+pub(super) async fn replace_pool(
+    service: &Service,
+    request: Request<api::ReplacePoolRequest>,
+) -> Result<Response<api::ReplacePoolResponse>, Status> {
+    let api::ReplacePoolRequest { node, force, reason, .. } = request.get_ref();
+    let what = if *force { "abandon pool by force" } else { "abandon pool" };
+    let status_report =
+        service.status_report_after(|it| pools::waits_for_election(it, request.get_ref())).await?;
+    let asked = pools::to_replace(&status_report, request.get_ref());
+    let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
+    let change = service.event(&request, what, format!("{pool} of {node}").trim());
+    let change = change.because(reason);
+    let replaced = match asked {
+        Ok(asked) => {
+            service.ask(|node| pools::replace(node, status_report.seen, asked)).await.flatten()
+        }
+        Err(refused) => Err(refused),
+    };
+    change.came_to(replaced).map(Response::new)
+}
+
+pub(super) async fn level(
+    service: &Service,
+    request: Request<api::ClusterLevelRequest>,
+) -> Result<Response<api::ClusterLevelResponse>, Status> {
+    Visitor::of(&request).check_is_admin_if(request.get_ref().raise, "raise the level")?;
+    let raise = request.get_ref().raise;
+    let change = raise.then(|| service.event(&request, "raise feature level", ""));
+    let asked = async move |node: Node| {
+        if raise {
+            node.admin().raise_level().await?;
+        }
+        Ok(node.admin().level().await)
+    };
+    let now = service.ask(asked).await.and_then(|now| now.map_err(errors::status));
+    let now = match change {
+        Some(change) => change.came_to(now)?,
+        None => now?,
+    };
+    Ok(Response::new(api::ClusterLevelResponse {
+        level: now.level.0,
+        next: now.next.map_or(0, |next| next.0),
+        in_the_way: now.in_the_way.iter().map(ToString::to_string).collect(),
+    }))
+}

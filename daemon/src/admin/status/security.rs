@@ -1,0 +1,128 @@
+//! What is still plain, and which certificates need care.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_api::v1 as api;
+use ballast_block::NodeId;
+use ballast_block::show::show_seconds;
+use ballast_node::cluster::health::SecurityV1;
+use ballast_node::cluster::security::{Traffic, revoked_nodes};
+
+use super::reason;
+use crate::admin::status_report::StatusReport;
+
+/// What a node says, if it answers. An older program has no certificate.
+pub fn report_of(seen: &StatusReport, node: NodeId) -> Option<SecurityV1> {
+    Some(seen.node_report(node)?.security.clone().unwrap_or_default())
+}
+
+fn reports(seen: &StatusReport) -> Vec<(&str, SecurityV1)> {
+    seen.state.nodes().filter_map(|it| Some((&*it.name, report_of(seen, it.id)?))).collect()
+}
+
+fn without_certificate<'a>(reports: &[(&'a str, SecurityV1)]) -> Vec<&'a str> {
+    reports.iter().filter(|(_, it)| it.certificate.is_none()).map(|(name, _)| *name).collect()
+}
+
+/// In words, the connections that requiring TLS would close.
+fn plain_connections(reports: &[(&str, SecurityV1)], traffic: Traffic) -> Option<String> {
+    let all = || reports.iter().filter_map(|(_, it)| it.plain.get(traffic.name()));
+    let from = BTreeSet::from_iter(all().flat_map(|it| &it.from).map(String::as_str));
+    all()
+        .next()
+        .map(|_| format!("there are plain connections from {}", Vec::from_iter(from).join(", ")))
+}
+
+/// Why TLS can't be required now. No force cuts off a node that is known to have no certificate.
+pub fn obstacles(seen: &StatusReport, traffic: Traffic, force: bool) -> Vec<String> {
+    let (reports, mut found) = (reports(seen), Vec::new());
+    let bare = without_certificate(&reports).join(", ");
+    found.extend((!bare.is_empty()).then(|| format!("restart {bare} with the table [tls] first")));
+    if !force && found.is_empty() {
+        let silent = seen.state.nodes().filter(|it| seen.node_report(it.id).is_none());
+        found.extend(
+            silent.map(|it| format!("{} does not answer, and may lack a certificate", it.name)),
+        );
+        found.extend(plain_connections(&reports, traffic));
+        let remedy = match traffic {
+            Traffic::Peers => "wait until all nodes run with certificates",
+            Traffic::Admin => "give those clients --tls-dir, this command too",
+            Traffic::Hosts => {
+                "give those hosts certificates (`ballastctl lease list` has their volumes)"
+            }
+        };
+        found.extend((!found.is_empty()).then(|| format!("{remedy}, or give --force")));
+    }
+    found
+}
+
+/// The notes of a status.
+pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
+    if seen.node_report(seen.own).is_none_or(|own| own.security.is_none()) {
+        return Vec::new();
+    }
+    let note = |code, object: &str, message| reason(api::ClusterHealth::Ok, code, object, message);
+    let reports = reports(seen);
+    let plain = plain_text(seen, &reports).into_iter();
+    let mut notes = Vec::from_iter(plain.map(|(object, text)| note("plain-text", object, text)));
+    for (name, it) in reports.iter().filter(|(_, it)| !it.problem.is_empty()) {
+        let message = format!(
+            "node {name} keeps its last certificate, and could not start now: {}",
+            it.problem
+        );
+        notes.push(note("certificate-unusable", name, message));
+    }
+    let now = seen.wall_ms() / 1000;
+    for (identity, &expires) in BTreeMap::from_iter(reports.iter().flat_map(|(_, it)| &it.due)) {
+        let when = match expires.checked_sub(now) {
+            Some(left) => format!("expires in {}", show_seconds(left)),
+            None => format!("has expired {} ago", show_seconds(now - expires)),
+        };
+        let message = format!(
+            "the certificate of {identity} {when}: renew it with `ballastctl cluster issue`"
+        );
+        notes.push(note("certificate-expires", identity, message));
+    }
+    for node in revoked_nodes(&seen.state) {
+        let message = format!(
+            "node {0} is revoked: remove it, or give it a new certificate and run `ballastctl \
+             cluster readmit node/{0}`. Both need a quorum: without one, see docs/guide/security.md",
+            node.name
+        );
+        notes.push(note("node-revoked", &node.name, message));
+    }
+    notes
+}
+
+/// Each way in without a certificate: its traffic, if it is only one, and a message.
+fn plain_text(seen: &StatusReport, reports: &[(&str, SecurityV1)]) -> Vec<(&'static str, String)> {
+    let bare = without_certificate(reports);
+    if !bare.is_empty() {
+        let nodes =
+            if bare.len() == reports.len() { "any node".to_owned() } else { bare.join(", ") };
+        let message = format!(
+            "there is no TLS on {nodes}: whoever reaches a port can read and delete every volume \
+             (docs/guide/security.md)"
+        );
+        return vec![("", message)];
+    }
+    let is_open = |traffic: &Traffic| {
+        !seen.state.security().required.contains(traffic)
+            && reports.iter().any(|(_, it)| !it.requires)
+    };
+    let open = Traffic::ALL.into_iter().filter(is_open).map(|traffic| {
+        let who = match traffic {
+            Traffic::Peers => "anybody may act as a node",
+            Traffic::Admin => "anybody is an administrator",
+            Traffic::Hosts => "anybody may use volumes",
+        };
+        let now =
+            plain_connections(reports, traffic).unwrap_or_else(|| "all have TLS now".to_owned());
+        (traffic.name(), format!("{who} until `ballastctl cluster tls require {traffic}`; {now}"))
+    });
+    let excused = BTreeSet::from_iter(reports.iter().flat_map(|(_, it)| &it.plain_hosts).cloned());
+    let excused = Some(Vec::from_iter(excused).join(", ")).filter(|it| !it.is_empty());
+    let excused =
+        excused.map(|it| ("plain_hosts", format!("anybody in {it} may use volumes without TLS")));
+    open.chain(excused).collect()
+}

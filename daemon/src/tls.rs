@@ -1,0 +1,104 @@
+//! A node's certificate: reads it at the start, and follows its renewals.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_node::config::NodeConfig;
+use ballast_node::security::{Security, TlsConfig};
+use ballast_secure::limits::REREAD_SECONDS;
+use ballast_secure::{AUDIT, Certificates, Certified, Files, Role};
+use ipnet::IpNet;
+
+use crate::config::{ConfigError, ConfigFile};
+
+/// The table `[tls]`, checked.
+#[derive(Clone, Debug)]
+pub struct Tls {
+    dir: PathBuf,
+    require: bool,
+    plain_hosts: Vec<IpNet>,
+}
+
+fn wrong(setting: &'static str, problem: impl Into<String>) -> ConfigError {
+    ConfigError::Setting { setting, problem: problem.into() }
+}
+
+impl Tls {
+    /// Reads no certificate yet: a recovery needs none.
+    ///
+    /// # Errors
+    /// [`ConfigError::Setting`].
+    pub fn of(file: &ConfigFile) -> Result<Option<Self>, ConfigError> {
+        let table = match (&file.tls, file.insecure) {
+            (Some(_), true) => return Err(wrong("insecure", "contradicts [tls]: take it out")),
+            (Some(table), false) => table,
+            (None, false) if file.join.is_some() => {
+                let problem = "is missing: give the node a certificate (docs/guide/security.md), \
+                    or set `insecure = true` to let in whoever reaches a port";
+                return Err(wrong("[tls]", problem));
+            }
+            (None, _) => return Ok(None),
+        };
+        let network = |text: &String| {
+            let network =
+                text.parse().or_else(|_| text.parse::<std::net::IpAddr>().map(IpNet::from));
+            network
+                .map_err(|_| wrong("tls.plain_hosts", format!("has {text:?}: write 10.0.5.0/24")))
+        };
+        let plain_hosts = table.plain_hosts.iter().map(network).collect::<Result<_, _>>()?;
+        Ok(Some(Self { dir: table.dir.clone(), require: table.require, plain_hosts }))
+    }
+
+    /// Reads the certificate, which must be this node's.
+    ///
+    /// # Errors
+    /// [`ConfigError::Setting`].
+    pub fn open(&self, node: &NodeConfig) -> Result<Security, ConfigError> {
+        let unusable = |problem| wrong("tls.dir", format!("is {}: {problem}", self.dir.display()));
+        let certificates = Certificates::open(&self.dir).map_err(|it| unusable(it.to_string()))?;
+        let Certified { cluster, identity, .. } = certificates.own();
+        let name = &node.own().expect("the settings are checked").name;
+        if cluster != node.cluster {
+            return Err(unusable(format!(
+                "its certificate is for cluster {cluster}: make a CA with `ballastctl cluster \
+                 init-ca --cluster {}`",
+                node.cluster
+            )));
+        }
+        if (identity.role(), identity.name()) != (Role::Node, name) {
+            return Err(unusable(format!(
+                "its certificate is that of {identity}: make this node's with `ballastctl cluster \
+                 issue node {name}`"
+            )));
+        }
+        if let Some(warning) = Files::warning(&self.dir) {
+            tracing::warn!("{warning}");
+        }
+        let (require, plain_hosts) = (self.require, self.plain_hosts.clone());
+        Ok(Security::new(TlsConfig { certificates, require, plain_hosts }))
+    }
+}
+
+/// Takes new files until the process ends. It has its own thread, because their disk may hang.
+pub fn follow_renewals(security: Arc<Security>) {
+    if security.certificates().is_none() {
+        return;
+    }
+    std::thread::spawn(move || {
+        let (own, mut is_new, mut told) = (security.certificates().expect("it has"), true, None);
+        loop {
+            if is_new {
+                let Certified { identity, issued, expires, .. } = own.own();
+                tracing::info!(target: AUDIT, %identity, issued, expires, "certificate in use");
+            }
+            std::thread::sleep(Duration::from_secs(REREAD_SECONDS));
+            is_new = own.reread();
+            let problem = own.problem();
+            if let Some(problem) = problem.as_ref().filter(|_| problem != told) {
+                tracing::warn!(%problem, "the files in tls.dir are not taken: the last ones stay");
+            }
+            told = problem;
+        }
+    });
+}

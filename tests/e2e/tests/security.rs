@@ -1,0 +1,480 @@
+//! Certificates, roles and the migration to TLS, as `docs/guide/security.md` says.
+
+use std::fs;
+
+use ballast_api::{Client, names, v1 as api};
+use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
+use ballast_e2e::cluster::{Cluster, Options};
+use ballast_e2e::guide::{Section, Shell};
+use ballast_e2e::plain::{Plain, ballastd};
+use ballast_e2e::process::{Running, output, run};
+use ballast_e2e::scratch::Scratch;
+use ballast_e2e::verify::Verify;
+use ballast_e2e::wait::{until, until_true};
+use ballast_secure::Certificates;
+use tonic::Code;
+
+use crate::csi_driver::{Driver, HOST, mounted};
+
+fn issue(shell: &mut Shell, role: &str, name: &str) {
+    shell.run(&format!(
+        "ballastctl cluster issue {role} {name} --address 127.0.0.1 --ca ca --out {name}"
+    ));
+}
+
+/// A shell in which the guide's certificates were made, and those of the nodes.
+fn with_certificates(plain: &Plain, nodes: usize) -> (Shell, Section) {
+    let ports = plain.ports(1);
+    let mut shell = Shell::new(&plain.scratch, &format!("127.0.0.1:{}", ports.grpc));
+    shell.replace("10.0.0.1", "127.0.0.1").replace("10809", &ports.nbd.to_string());
+    let mut section = Section::of("security", "The first set-up");
+    shell.follow(&mut section, 4);
+    (1..=nodes).for_each(|node| issue(&mut shell, "node", &format!("host-{node}")));
+    (shell, section)
+}
+
+fn tables(node: usize, require: bool) -> String {
+    format!("[tls]\ndir = 'host-{node}'\nrequire = {require}\n[listen]\nlocal = '{node}.sock'\n")
+}
+
+fn until_well(shell: &mut Shell, nodes: usize) {
+    until_true("all is well", 60, || {
+        let said = shell.run("ballastctl --tls-dir ops status --exit-code && echo well || true");
+        said.contains("well") && said.contains(&format!("{nodes} of {nodes} ok"))
+    });
+}
+
+/// A new cluster that requires TLS, with the volume `db`.
+fn secured(test: &str, nodes: usize) -> (Plain, Shell) {
+    let mut plain = Plain::described(test, nodes);
+    let (mut shell, mut section) = with_certificates(&plain, nodes);
+    (1..=nodes).for_each(|node| plain.edit(node, "[listen]\n", &tables(node, true)));
+    plain.install(nodes);
+    until_well(&mut shell, nodes);
+    assert!(shell.follow(&mut section, 1).contains("admin/ops"));
+    shell.run(&format!(
+        "ballastctl --tls-dir ops volume create db --size 8MiB --replicas {} --wait",
+        nodes.min(3)
+    ));
+    (plain, shell)
+}
+
+/// Prints `data` for each packet of these ports on loopback that has 64 bytes of 0x5a in a row.
+const CAPTURE: &str = "
+import socket, struct, sys
+ports = set(map(int, sys.argv[1:]))
+wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(0x800))
+wire.setsockopt(socket.SOL_SOCKET, 33, 64 << 20)
+wire.bind(('lo', 0x800))
+print('listening', flush=True)
+while True:
+    packet = wire.recv(1 << 17)
+    if ports & set(struct.unpack_from('!HH', packet, 20)):
+        print('data' * (b'Z' * 64 in packet) + 'end' * (b'the last words' in packet), end='', flush=True)
+";
+
+/// Whether what `write` writes can be read on any connection to the nodes.
+fn is_on_the_wire(plain: &Plain, write: impl FnOnce()) -> bool {
+    let ports = (1..=3).map(|node| plain.ports(node)).flat_map(|it| [it.peer, it.nbd]);
+    let ports = Vec::from_iter(ports.map(|port| port.to_string()));
+    let command = ["python3", "-c", CAPTURE].into_iter().chain(ports.iter().map(String::as_str));
+    let log = plain.scratch.path().join("capture");
+    let _ = fs::remove_file(&log);
+    let capture = Running::start(&log, &Vec::from_iter(command), false);
+    until_true("the capture", 20, || capture.log().contains("listening"));
+    write();
+    let mut last = std::net::TcpStream::connect(("127.0.0.1", plain.ports(1).nbd)).unwrap();
+    std::io::Write::write_all(&mut last, b"the last words").unwrap();
+    until_true("the capture's end", 20, || capture.log().contains("end"));
+    capture.log().contains("data")
+}
+
+#[test]
+fn a_cluster_migrates_under_load_and_goes_back() {
+    let mut plain = Plain::running("tls-migration", 3);
+    ["db", "other"].iter().for_each(|name| plain.create(1, name, "3"));
+    let uris = [1, 2, 3].map(|node| format!("nbd://127.0.0.1:{}/db", plain.ports(node).nbd));
+    let mut load = Verify::start(&plain.scratch, &uris.each_ref().map(String::as_str), &[]);
+    assert!(plain.say(1, "status").contains("no TLS on any node"));
+    let (mut shell, mut set_up) = with_certificates(&plain, 3);
+    for node in 1..=3 {
+        assert!(shell.run_failing("ballastctl cluster tls require peers").contains("host-3"));
+        plain.stop(node);
+        plain.edit(node, "[listen]\n", &tables(node, false));
+        plain.start(node);
+        plain.wait_well(node, 3);
+        load.progress(20, 60);
+    }
+    assert!(shell.follow(&mut set_up, 1).contains("1 hosts"));
+    let mut steps = Section::of("security", "Migrating a running cluster");
+    let refusal = shell.run_failing("ballastctl cluster tls require admin");
+    assert!(refusal.contains("plain connections from 127.0.0.1"), "it locks itself out: {refusal}");
+    shell.follow(&mut steps, 2);
+    let require_hosts = steps.take();
+    assert!(shell.run_failing(&require_hosts).contains("plain connections"));
+    assert!(shell.run_failing("ballastctl volume list").contains("--tls-dir"));
+    shell.run(&format!("{require_hosts} --force"));
+    assert!(!shell.run("ballastctl --tls-dir ops status").contains("plain-text"));
+    until_true("no plain reader", 20, || !output("nbdinfo", &[&uris[0]]).status.success());
+    let write = "qemu-io --object tls-creds-x509,id=tls,endpoint=client,dir=ops -c 'write -P 0x5a 0 64k' \
+        --image-opts driver=nbd,host=10.0.0.1,port=10809,export=other,tls-creds=tls";
+    assert!(!is_on_the_wire(&plain, || drop(shell.run(write))));
+
+    for traffic in ["hosts", "admin", "peers"] {
+        shell.run(&format!("ballastctl --tls-dir ops cluster tls allow {traffic}"));
+    }
+    for node in 1..=3 {
+        load.progress(20, 60);
+        plain.stop(node);
+        plain.edit(node, &tables(node, false), "[listen]\n");
+        plain.start(node);
+        plain.wait_well(node, 3);
+    }
+    load.finish().assert_ok();
+    plain.io(2, "other", "read -P 0x5a 0 64k");
+    assert!(is_on_the_wire(&plain, || plain.io(1, "other", "write -P 0x5a 0 64k")));
+}
+
+/// The status of a call by curl. It has no message, so one that is let in fails for that.
+fn call(plain: &Plain, folder: Option<&str>, method: &str) -> Code {
+    let port = plain.ports(1).grpc;
+    let way = match folder.map(|it| plain.scratch.file(it)) {
+        Some(it) => format!("--cacert {it}/ca.pem --cert {it}/cert.pem --key {it}/key.pem https"),
+        None => "--http2-prior-knowledge http".to_owned(),
+    };
+    let line = format!(
+        "-s --noproxy * -D - -o /dev/null -H content-type:application/grpc -X POST \
+         {way}://127.0.0.1:{port}/ballast.v1.Admin/{method}"
+    );
+    let said = output("curl", &Vec::from_iter(line.split(' ')));
+    let code =
+        ballast_e2e::guide::number_after(&String::from_utf8_lossy(&said.stdout), "grpc-status: ");
+    Code::from_i32(code.unwrap_or_else(|| panic!("{method}: {said:?}")) as i32)
+}
+
+#[test]
+fn every_method_is_tried_with_every_role_and_without_a_certificate() {
+    let (plain, mut shell) = secured("tls-roles", 1);
+    ["reader", "controller"].iter().for_each(|role| issue(&mut shell, role, role));
+    let proto = ballast_e2e::repository().join("crates/api/proto/ballast/v1/admin.proto");
+    let (proto, mut refusals) = (fs::read_to_string(proto).unwrap(), 0);
+    for method in proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next()) {
+        let begins = |words: &str| words.split(' ').any(|word| method.starts_with(word));
+        let reads = begins("Get List CheckStop ClusterLevel Health");
+        let controls = begins("Create Clone Delete Resize Rollback Flatten Change Acquire Release");
+        let hosts = "GetStatus GetVolume ListNodes ClusterLevel Health SetVolumeContent \
+            CloneVolume DeleteVolume AcquireLease ReleaseLease";
+        for (folder, may) in [
+            (Some("ops"), true),
+            (Some("controller"), reads || controls),
+            (Some("reader"), reads),
+            (Some("host-1"), reads),
+            (Some("web-1"), begins(hosts)),
+            (None, method == "Health"),
+        ] {
+            let refusal =
+                if folder.is_some() { Code::PermissionDenied } else { Code::Unauthenticated };
+            let code = call(&plain, folder, method);
+            assert!(
+                (code != refusal) == may && code != Code::Unimplemented,
+                "{folder:?} {method}: {code:?}"
+            );
+            refusals += u32::from(!may);
+        }
+    }
+    let counted = format!("ballast_callers_refused_total{{traffic=\"admin\"}} {refusals}\n");
+    assert!(refusals > 100 && plain.page(1, "/metrics").1.contains(&counted), "{counted}");
+    shell.run("ballastctl --tls-dir controller snapshot create s --volume db");
+    for forced in [
+        "volume attach db --host a --force --reason r --yes",
+        "volume rollback db --to s --force --yes",
+        "snapshot delete s --force --yes",
+        "cluster level --raise",
+    ] {
+        let said = shell.run_failing(&format!("ballastctl --tls-dir controller {forced}"));
+        assert!(said.contains("needs the role admin"), "{forced}: {said}");
+    }
+    let log = plain.process(1).log();
+    assert!(log.contains("reader/reader may not call DeleteVolume"), "{log}");
+    assert!(log.lines().any(|it| it.contains("audit")
+        && it.contains("create volume")
+        && it.contains("admin/ops")));
+}
+
+#[test]
+fn a_host_has_only_its_leases_until_it_is_revoked() {
+    let (plain, mut shell) = secured("tls-hosts", 1);
+    issue(&mut shell, "host", "web-2");
+    shell.run("BALLAST_MAP_DIR=$PWD/maps; ballastctl --tls-dir ops volume create secret --size 8MiB --replicas 1");
+    shell.replace("volume map db", "volume map db --nbd fuse");
+    assert!(
+        shell.run_failing("ballastctl --tls-dir web-1 volume map db").contains("volume attach db")
+    );
+    let mut hosts = Section::of("security", "Hosts");
+    shell.follow(&mut hosts, 1);
+    let device = shell.follow(&mut hosts, 1);
+    shell.run(&format!("echo hello | dd of={} conv=fsync", device.trim()));
+    shell.follow(&mut hosts, 1);
+    let copy = hosts.take();
+    shell.run(&copy);
+    assert!(fs::read(plain.scratch.file("db.img")).unwrap().starts_with(b"hello"));
+    assert!(shell.follow(&mut hosts, 1).contains("8 MiB"));
+    shell.run_failing(&copy.replace("web-1", "web-2"));
+    shell.run_failing(&copy.replace("@lease=41", "@ro"));
+    assert!(plain.process(1).log().contains("host/web-2 may open only what is leased to web-2"));
+    let listed =
+        shell.run("nbdinfo --list 'nbds://10.0.0.1:10809?tls-certificates=web-1' 2>&1 || true");
+    assert!(!listed.contains("secret"), "{listed}");
+    assert!(shell.run_failing("ballastctl --tls-dir web-2 volume show db").contains("no volume"));
+    another_host_changes_nothing(&plain);
+
+    let mut audit = Section::of("security", "Audit");
+    shell.run("ballastctl --tls-dir ops plan pause");
+    until_true("the event", 20, || {
+        shell.run("ballastctl --tls-dir ops events").contains("admin/ops")
+    });
+    shell.follow(&mut audit, 1);
+    assert!(
+        shell.run("ballastctl --tls-dir ops cluster revoke host/Web-1 2>&1").contains("spelling")
+    );
+    assert!(
+        shell.run("ballastctl --tls-dir ops volume attach db --host web-1 2>&1").contains("nbds:")
+    );
+    let mut barring = Section::of("security", "Keeping somebody out");
+    shell.run("cp -r web-1 stolen");
+    shell.follow(&mut barring, 2);
+    assert!(shell.run_failing("ballastctl --tls-dir web-1 status").contains("is revoked"));
+    shell.run_failing(&copy);
+    shell.follow(&mut barring, 1);
+    shell.run(&copy);
+    shell.run_failing(&copy.replace("web-1", "stolen"));
+    let check = audit.take();
+    assert!(shell.run(&check).contains("unchanged"));
+    shell.run("sed -i -E 's/[0-9a-f]{8}$/00000000/' head.txt");
+    assert!(shell.run_failing(&check).contains("were changed"));
+}
+
+fn another_host_changes_nothing(plain: &Plain) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let [owner, other] = ["web-1", "web-2"].map(|name| {
+            let own = Certificates::open(&plain.scratch.path().join(name)).unwrap();
+            Client::with_certificates([format!("127.0.0.1:{}", plain.ports(1).grpc)], Some(own))
+                .unwrap()
+        });
+        let get = |volume: &str| api::GetVolumeRequest { volume: volume.into(), fresh: false };
+        let db = owner.get_volume(get("db")).await.unwrap().volume.unwrap();
+        let seen = other.get_volume(get(&db.id)).await.unwrap().volume.unwrap();
+        assert_eq!((seen.name, seen.leases), Default::default());
+        let source = Some(api::VolumeSource {
+            source: Some(api::volume_source::Source::Volume(db.id.clone())),
+        });
+        let clone =
+            |name| api::CreateVolumeRequest { name, source: source.clone(), ..Default::default() };
+        let copy = owner
+            .create_volume(clone(names::replay_copy(&db.id, "web-1")))
+            .await
+            .unwrap()
+            .volume
+            .unwrap();
+        let lease = |volume: &str, host: &str| api::AcquireLeaseRequest {
+            volume: volume.into(),
+            host: host.into(),
+            mode: 1,
+            ..Default::default()
+        };
+        let delete = |volume: &str| api::DeleteVolumeRequest { volume: volume.into() };
+        let content = api::SetVolumeContentRequest {
+            volume: db.id.clone(),
+            content: 4,
+            epoch: db.leases[0].epoch,
+            ..Default::default()
+        };
+        let release = api::ReleaseLeaseRequest {
+            volume: db.id.clone(),
+            host: "web-1".into(),
+            ..Default::default()
+        };
+        let refusals = [
+            other.create_volume(clone(names::replay_copy(&db.id, "web-2"))).await.map(drop),
+            other.acquire_lease(lease(&copy.id, "web-2")).await.map(drop),
+            other.delete_volume(delete(&copy.id)).await.map(drop),
+            other.set_volume_content(content.clone()).await.map(drop),
+            other.release_lease(release).await.map(drop),
+            owner.create_volume(clone("loot".into())).await.map(drop),
+            owner.acquire_lease(lease(&copy.id, "web-2")).await.map(drop),
+            owner.delete_volume(delete(&db.id)).await.map(drop),
+            owner.delete_volume(delete("secret")).await.map(drop),
+        ];
+        assert_eq!(
+            refusals.map(|it| it.err().map(|it| it.code())),
+            [Some(Code::PermissionDenied); 9]
+        );
+        owner.set_volume_content(content).await.unwrap();
+        assert!(owner.delete_volume(delete(&copy.id)).await.unwrap().deleted);
+        owner.delete_volume(delete(&copy.id)).await.unwrap();
+    });
+}
+
+#[test]
+fn wrong_files_are_named_and_root_is_never_locked_out() {
+    let (mut plain, mut shell) = secured("tls-files", 1);
+    let as_root = format!("BALLAST_ENDPOINT= BALLAST_CONFIG={} ballastctl", plain.file(1));
+    shell.run("cp host-1/cert.pem good.pem; head -c 200 good.pem >host-1/cert.pem");
+    shell.run("ballastctl --tls-dir ops cluster revoke admin/ops");
+    assert!(shell.run_failing("ballastctl --tls-dir ops status").contains("is revoked"));
+    let noted = || {
+        Some(shell.run(&format!("({as_root} status)")))
+            .filter(|it| it.contains("certificate-unusable"))
+    };
+    assert!(until("the note", 60, noted).contains("cut short"));
+    shell.run(&format!("({as_root} cluster readmit admin/ops --since 0)"));
+    shell.run("ballastctl --tls-dir ops status");
+
+    // The CA is lost, and replaced.
+    let init = "ballastctl cluster init-ca --cluster 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21 --out ca";
+    assert!(shell.run_failing(init).contains("has a CA already"));
+    shell.run(&format!("rm -r ca; {init}; cp -r ops old; cat ca/ca.pem >>old/ca.pem"));
+    issue(&mut shell, "admin", "ops");
+    let said = shell.run_failing("ballastctl --tls-dir ops status");
+    assert!(said.contains("lacks the CA") && !said.contains("check that ballastd"), "{said}");
+    assert!(
+        shell
+            .run_failing("ballastctl cluster issue admin a --ca ca --out ca")
+            .contains("must not travel")
+    );
+    issue(&mut shell, "node", "host-1");
+    shell.run("cp ca/ca.pem host-1/");
+    until_well(&mut shell, 1);
+    assert!(shell.run_failing("ballastctl --tls-dir old status").contains("lacks the CA"));
+
+    plain.stop(1);
+    shell.run(&init.replace("0f2b", "1111").replace("--out ca", "--out foreign"));
+    for (made, words) in [
+        ("node host-2 --ca ca", "cluster issue node host-1"),
+        ("host host-1 --ca ca", "that of host/host-1"),
+        ("node host-1 --ca foreign", "is for cluster 1111"),
+    ] {
+        shell.run(&format!("ballastctl cluster issue {made} --out host-1"));
+        let ended = output(&ballastd(), &["run", "--config", &plain.file(1)]);
+        assert!(String::from_utf8_lossy(&ended.stderr).contains(words), "{ended:?}");
+    }
+}
+
+/// Restarts the nodes with certificates, and makes those of the drivers in its folder.
+pub fn give_certificates(cluster: &mut Cluster) -> Shell {
+    let mut shell = Shell::beside(cluster);
+    let text = fs::read_to_string(cluster.config(1)).unwrap();
+    shell.run(&format!(
+        "ballastctl cluster init-ca --cluster {} --out ca",
+        text.split('"').nth(1).unwrap()
+    ));
+    issue(&mut shell, "controller", "controller");
+    shell.run(&format!("ballastctl cluster issue host {HOST} --ca ca --out host"));
+    for id in 1..=3 {
+        shell.run(&format!(
+            "ballastctl cluster issue node node-{id} --ca ca --out data/node-{id}/tls"
+        ));
+        let (path, tls) =
+            (cluster.config(id), "[tls]\ndir = 'tls'\nrequire = false\n[listen]\nlocal = ''\n");
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace("[listen]\n", tls)).unwrap();
+        cluster.kill(id);
+        cluster.restart(id);
+        cluster.wait_in_sync("demo");
+    }
+    shell
+}
+
+#[test]
+fn the_csi_driver_needs_no_more_than_its_roles() {
+    let mut cluster = Cluster::with("tls-csi", &Options::volume(16));
+    give_certificates(&mut cluster).run("ballastctl cluster tls require hosts");
+    let [mut driver, host] =
+        [("controller", "controller"), ("node", "host")].map(|(mode, folder)| {
+            let mut driver = Driver::new(&cluster.scratch, &format!("csi-{mode}"), mode, HOST);
+            driver.flags = vec!["--tls-dir".to_owned(), cluster.scratch.file(folder)];
+            driver.start(&cluster.nodes(), None);
+            driver
+        });
+    driver.send_node_calls_to(host.endpoint());
+    let used = driver.create("data", 32, mounted(Mode::SingleNodeWriter, "ext4"));
+    driver.stage(&used).unwrap();
+    let target = driver.publish(&used, "pod").unwrap();
+    run("sh", &["-c", &format!("echo hello >{target}/file; sync {target}/file")]);
+
+    // A clone of a mounted file system has a journal, which a reader replays on its own copy.
+    cluster.ballastctl(1, &["volume", "create", "clone", "--from-volume", "data", "--wait"]);
+    let id = cluster.ballastctl(1, &["volume", "show", "clone", "-o", "json"]);
+    let id: serde_json::Value = serde_json::from_str(&id).unwrap();
+    let mut clone = used.clone();
+    clone.volume.volume_id = id["volume"]["id"].as_str().unwrap().to_owned();
+    (clone.capability, clone.staging) =
+        (mounted(Mode::MultiNodeReaderOnly, "ext4"), driver.file("clone"));
+    fs::create_dir(&clone.staging).unwrap();
+    clone.context = driver.attach(&clone).unwrap();
+    driver.stage(&clone).unwrap();
+    assert_eq!(fs::read_to_string(format!("{}/file", clone.staging)).unwrap(), "hello\n");
+    assert!(cluster.ballastctl(1, &["volume", "list"]).contains("replay-"));
+
+    driver.unpublish(&used, "pod").unwrap();
+    [clone, used].iter().for_each(|it| driver.finish(it));
+    assert!((1..=3).all(|id| cluster.metric(id, "ballast_callers_refused_total") == 0));
+}
+
+#[test]
+fn a_development_cluster_has_tls_on_request() {
+    let scratch = Scratch::new("tls-dev");
+    let mut shell = Shell::new(&scratch, "");
+    let starting = (ballast_e2e::scratch::lock("starting"), ballast_e2e::ports::shield_others());
+    let dev = shell
+        .start("ballastd dev --data d --tls --nodes 1 --pool-size 256MiB --volume v=8MiB", "log");
+    until_true("its guide", 60, || dev.log().contains("Ctrl-C"));
+    drop(starting);
+    let line = |words| dev.log().lines().find(|it| it.contains(words)).unwrap().to_owned();
+    assert!(shell.run(&line("nbdinfo")).contains("with TLS"));
+    assert!(!shell.run(&line(" status")).contains("plain-text"));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_revoked_node_is_readmitted_although_another_has_died() {
+        let (mut plain, mut shell) = secured("tls-no-quorum", 3);
+        shell.run("ballastctl --tls-dir ops cluster tls require peers");
+        shell.run("ballastctl --tls-dir ops cluster tls require admin");
+        shell.run("ballastctl --tls-dir ops cluster revoke node/host-2");
+        plain.kill(3);
+        assert!(shell.run("ballastctl --tls-dir ops status").contains("Both need a quorum"));
+        let without = |node| format!("[listen]\nlocal = '{node}.sock'\n");
+        for node in [1, 2] {
+            plain.kill(node);
+            plain.edit(node, &tables(node, true), &without(node));
+            plain.start(node);
+        }
+        let readmit = "ballastctl --endpoint unix:$PWD/1.sock cluster readmit node/host-2 || true";
+        until_true("the readmission", 60, || shell.run(readmit).contains("is readmitted"));
+        assert!(shell.run_failing("ballastctl volume list").contains("listen.local"));
+        issue(&mut shell, "node", "host-2");
+        for node in [1, 2] {
+            plain.kill(node);
+            plain.edit(node, &without(node), &tables(node, true));
+            plain.start(node);
+        }
+        let create = "ballastctl --tls-dir ops snapshot create s --volume db && echo made || true";
+        until_true("a snapshot", 60, || shell.run(create).contains("made"));
+    }
+
+    #[test]
+    fn a_recovery_warns_of_a_revoked_survivor() {
+        let (mut plain, mut shell) = secured("tls-recovery", 4);
+        shell.run("ballastctl --tls-dir ops cluster revoke node/host-4");
+        // A later commit makes sure that node 1 has stored the revocation as applied.
+        shell.run("ballastctl --tls-dir ops plan pause");
+        plain.stop(1);
+        let recover =
+            format!("ballastd recover --config {} --lost host-2 --lost host-3", plain.file(1));
+        assert!(shell.run(&recover).contains("host-4 is revoked"));
+        assert!(!shell.run(&format!("{recover} --lost host-4")).contains("revoked"));
+    }
+}

@@ -1,0 +1,78 @@
+//! Linux's NBD and NVMe clients over TLS, with the driver's handshakes.
+
+use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
+use ballast_e2e::guide::Shell;
+use ballast_e2e::wait::until_true;
+
+use crate::csi_driver::{Used, mounted};
+use crate::guest_driver::{InGuest, Way, Writer};
+use crate::security::give_certificates;
+
+fn restart_with_certificate(host: &mut InGuest) {
+    for name in ["ca.pem", "cert.pem", "key.pem"] {
+        let text = std::fs::read_to_string(host.cluster.scratch.file(&format!("host/{name}")));
+        host.run(&format!("mkdir -p /tmp/tls; echo '{}' >/tmp/tls/{name}", text.unwrap()));
+    }
+    host.kill_node();
+    host.flags = "--tls-dir /tmp/tls";
+    host.start_node();
+}
+
+fn staged(host: &InGuest, name: &str, device: &str) -> Used {
+    let used = host.create(name, 32, mounted(Mode::SingleNodeWriter, "ext4"));
+    host.stage(&used).expect("it is staged");
+    host.run(&format!("grep '^/dev/{device}.* {} ' /proc/self/mounts", used.staging));
+    used
+}
+
+fn until_paths(host: &InGuest, count: usize) {
+    let look = "cat /sys/class/nvme/*/state 2>/dev/null || true";
+    until_true("the paths", 90, || host.run(look).lines().eq(vec!["live"; count]));
+}
+
+fn require_tls(shell: &mut Shell) {
+    let require = "ballastctl cluster tls require hosts || true";
+    until_true("no plain connection", 90, || shell.run(require).contains("TLS is required"));
+}
+
+/// A device in use gets TLS, and then outlives each node and the driver.
+fn migrates_and_fails_over(device: &str, paths: usize) {
+    let way = Way { has_nvme: paths > 0, ..Way::default() };
+    let mut host = InGuest::start_by(&format!("vm-tls-{device}"), &way);
+    let mut shell = give_certificates(&mut host.cluster);
+    let old = staged(&host, "old", device);
+    Writer::start(&host, &old.staging);
+    restart_with_certificate(&mut host);
+    require_tls(&mut shell);
+    for id in 1..=3 {
+        until_paths(&host, paths);
+        host.cluster.kill(id);
+        Writer::running(&host, &old.staging);
+        if id == 2 {
+            host.kill_node();
+        }
+        host.cluster.restart(id);
+        host.cluster.wait_in_sync("old");
+        if id == 2 {
+            host.start_node();
+        }
+    }
+    until_paths(&host, paths);
+    Writer::running(&host, &old.staging).stop(device);
+    let new = staged(&host, "new", device);
+    assert_eq!(host.expand(&new, 48, &new.staging), 48 << 20);
+    [old, new].iter().for_each(|used| host.finish(used));
+    host.end();
+}
+
+#[test]
+fn nvme_paths_get_tls_under_load_and_fail_over() {
+    migrates_and_fails_over("nvme", 3);
+}
+
+mod long {
+    #[test]
+    fn an_nbd_device_gets_tls_under_load_and_fails_over() {
+        super::migrates_and_fails_over("nbd", 0);
+    }
+}
