@@ -2,7 +2,6 @@
 //! in flight in one call, and reads all that has come in one.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use ballast_e2e::nbd;
@@ -42,9 +41,14 @@ pub enum Protocol {
     Nvme,
 }
 
+/// A connection that blocks, and needs no flush.
+pub trait Stream: Read + Write {}
+
+impl<S: Read + Write> Stream for S {}
+
 pub struct Client {
     protocol: Protocol,
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     output: BytesMut,
     input: BytesMut,
     space: Vec<u8>,
@@ -54,10 +58,10 @@ pub struct Client {
 
 impl Client {
     /// Takes over an NBD session or an I/O queue that has no digests and no flow control.
-    pub fn new(protocol: Protocol, stream: TcpStream) -> Self {
+    pub fn new(protocol: Protocol, stream: impl Stream + 'static) -> Self {
         let (output, input) = (BytesMut::new(), BytesMut::new());
         let (space, data) = (vec![0; 1 << 20], vec![0x5a; 1 << 20].into());
-        Self { protocol, stream, output, input, space, data, sent: 0 }
+        Self { protocol, stream: Box::new(stream), output, input, space, data, sent: 0 }
     }
 
     /// Runs `work` for `time`, then lets it end. Returns how many requests there were.

@@ -1,7 +1,9 @@
 //! NVMe/TCP beside NBD: two volumes of one cluster take turns under the same client. Then the cost
-//! of idle NVMe connections. Prints Markdown tables, and judges nothing.
+//! of idle NVMe connections. With `tls`, TLS beside plain text instead. Prints Markdown tables, and
+//! judges nothing.
 
 mod client;
+mod tls;
 
 use std::time::{Duration, Instant};
 
@@ -30,8 +32,14 @@ const WORKS: [Work; 6] = [
 ];
 
 fn main() {
-    let rounds = std::env::args().nth(1).map_or(15, |it| it.parse().expect("a number of rounds"));
-    compare(rounds);
+    let mut words = std::env::args().skip(1).peekable();
+    let of_tls = words.next_if_eq("tls").is_some();
+    let rounds = words.next().map_or(15, |it| it.parse().expect("a number of rounds"));
+    // Each side gets both places on the disk, so that they favour neither.
+    if of_tls {
+        return compare(["plain", "TLS"], [false, true].map(|first| tls::pass(first, rounds)));
+    }
+    compare(["NBD", "NVMe"], [["demo", "twin"], ["twin", "demo"]].map(|it| pass(it, rounds)));
     idle();
 }
 
@@ -51,14 +59,12 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// For NBD and for NVMe: requests a second, and the nodes' CPU for each in microseconds.
+/// For each of two sides: requests a second, and the nodes' CPU for each in microseconds.
 type Turn = [[f64; 2]; 2];
 
-fn compare(rounds: usize) {
-    // Each protocol gets both volumes, so that their places on the disk favour neither.
-    let passes = [["demo", "twin"], ["twin", "demo"]].map(|volumes| pass(volumes, rounds));
+fn compare([a, b]: [&str; 2], passes: [[Vec<Turn>; WORKS.len()]; 2]) {
     println!(
-        "| work | NBD, a second | NVMe, a second | ratio | NBD, CPU us | NVMe, CPU us | ratio |"
+        "| work | {a}, a second | {b}, a second | ratio | {a}, CPU us | {b}, CPU us | ratio |"
     );
     println!("|---|--:|--:|--:|--:|--:|--:|");
     for (index, work) in WORKS.iter().enumerate() {
@@ -66,9 +72,9 @@ fn compare(rounds: usize) {
             passes.iter().map(|pass| median(pass[index].iter().map(of))).product::<f64>().sqrt()
         };
         let cells = |figure: usize, digits: usize| {
-            let [nbd, nvme] = [0, 1].map(|side| mean(&|turn| turn[side][figure]));
+            let [first, second] = [0, 1].map(|side| mean(&|turn| turn[side][figure]));
             let ratio = mean(&|turn| turn[1][figure] / turn[0][figure]);
-            format!("{nbd:.digits$} | {nvme:.digits$} | {ratio:.2}")
+            format!("{first:.digits$} | {second:.digits$} | {ratio:.2}")
         };
         println!("| {} | {} | {} |", work.name, cells(0, 0), cells(1, 1));
     }
@@ -90,17 +96,25 @@ fn pass(volumes: [&str; 2], rounds: usize) -> [Vec<Turn>; WORKS.len()] {
     let demo = usize::from(volumes[1] == "demo");
     for side in [demo, 1 - demo] {
         cluster.move_leader(volumes[side], 1);
-        let mut filled = 0;
-        while filled < VOLUME_BYTES {
-            filled += clients[side].run(FILL, TURN) * FILL.bytes as u64;
-        }
+        fill(&mut clients[side]);
     }
     // Linux does this within three seconds of its first I/O. Until then a majority confirms reads.
     for request in [Request::ana_log(), Request::keep_alive(), Request::keep_alive()] {
         admin.run(request).expect("the node answers");
     }
     let pids: Vec<u32> = cluster.nodes().iter().map(|node| node.pid).collect();
-    WORKS.map(|work| (0..rounds).map(|round| turn(&mut clients, work, round % 2, &pids)).collect())
+    take_turns(&mut clients, rounds, &pids)
+}
+
+fn fill(client: &mut Client) {
+    let mut filled = 0;
+    while filled < VOLUME_BYTES {
+        filled += client.run(FILL, TURN) * FILL.bytes as u64;
+    }
+}
+
+fn take_turns(clients: &mut [Client; 2], rounds: usize, pids: &[u32]) -> [Vec<Turn>; WORKS.len()] {
+    WORKS.map(|work| (0..rounds).map(|round| turn(clients, work, round % 2, pids)).collect())
 }
 
 fn turn(clients: &mut [Client; 2], work: Work, first: usize, pids: &[u32]) -> Turn {

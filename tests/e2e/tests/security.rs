@@ -4,13 +4,14 @@ use std::fs;
 
 use ballast_api::{Client, names, v1 as api};
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
+use ballast_e2e::certificates::give_certificates;
 use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::guide::{Section, Shell};
-use ballast_e2e::plain::{Plain, ballastd};
+use ballast_e2e::plain::Plain;
 use ballast_e2e::process::{Running, output, run};
 use ballast_e2e::scratch::Scratch;
 use ballast_e2e::verify::Verify;
-use ballast_e2e::wait::{until, until_true};
+use ballast_e2e::wait::until_true;
 use ballast_secure::Certificates;
 use tonic::Code;
 
@@ -317,78 +318,9 @@ fn another_host_changes_nothing(plain: &Plain) {
 }
 
 #[test]
-fn wrong_files_are_named_and_root_is_never_locked_out() {
-    let (mut plain, mut shell) = secured("tls-files", 1);
-    let as_root = format!("BALLAST_ENDPOINT= BALLAST_CONFIG={} ballastctl", plain.file(1));
-    shell.run("cp host-1/cert.pem good.pem; head -c 200 good.pem >host-1/cert.pem");
-    shell.run("ballastctl --tls-dir ops cluster revoke admin/ops");
-    assert!(shell.run_failing("ballastctl --tls-dir ops status").contains("is revoked"));
-    let noted = || {
-        Some(shell.run(&format!("({as_root} status)")))
-            .filter(|it| it.contains("certificate-unusable"))
-    };
-    assert!(until("the note", 60, noted).contains("cut short"));
-    shell.run(&format!("({as_root} cluster readmit admin/ops --since 0)"));
-    shell.run("ballastctl --tls-dir ops status");
-
-    // The CA is lost, and replaced.
-    let init = "ballastctl cluster init-ca --cluster 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21 --out ca";
-    assert!(shell.run_failing(init).contains("has a CA already"));
-    shell.run(&format!("rm -r ca; {init}; cp -r ops old; cat ca/ca.pem >>old/ca.pem"));
-    issue(&mut shell, "admin", "ops");
-    let said = shell.run_failing("ballastctl --tls-dir ops status");
-    assert!(said.contains("lacks the CA") && !said.contains("check that ballastd"), "{said}");
-    assert!(
-        shell
-            .run_failing("ballastctl cluster issue admin a --ca ca --out ca")
-            .contains("must not travel")
-    );
-    issue(&mut shell, "node", "host-1");
-    shell.run("cp ca/ca.pem host-1/");
-    until_well(&mut shell, 1);
-    assert!(shell.run_failing("ballastctl --tls-dir old status").contains("lacks the CA"));
-
-    plain.stop(1);
-    shell.run(&init.replace("0f2b", "1111").replace("--out ca", "--out foreign"));
-    for (made, words) in [
-        ("node host-2 --ca ca", "cluster issue node host-1"),
-        ("host host-1 --ca ca", "that of host/host-1"),
-        ("node host-1 --ca foreign", "is for cluster 1111"),
-    ] {
-        shell.run(&format!("ballastctl cluster issue {made} --out host-1"));
-        let ended = output(&ballastd(), &["run", "--config", &plain.file(1)]);
-        assert!(String::from_utf8_lossy(&ended.stderr).contains(words), "{ended:?}");
-    }
-}
-
-/// Restarts the nodes with certificates, and makes those of the drivers in its folder.
-pub fn give_certificates(cluster: &mut Cluster) -> Shell {
-    let mut shell = Shell::beside(cluster);
-    let text = fs::read_to_string(cluster.config(1)).unwrap();
-    shell.run(&format!(
-        "ballastctl cluster init-ca --cluster {} --out ca",
-        text.split('"').nth(1).unwrap()
-    ));
-    issue(&mut shell, "controller", "controller");
-    shell.run(&format!("ballastctl cluster issue host {HOST} --ca ca --out host"));
-    for id in 1..=3 {
-        shell.run(&format!(
-            "ballastctl cluster issue node node-{id} --ca ca --out data/node-{id}/tls"
-        ));
-        let (path, tls) =
-            (cluster.config(id), "[tls]\ndir = 'tls'\nrequire = false\n[listen]\nlocal = ''\n");
-        fs::write(&path, fs::read_to_string(&path).unwrap().replace("[listen]\n", tls)).unwrap();
-        cluster.kill(id);
-        cluster.restart(id);
-        cluster.wait_in_sync("demo");
-    }
-    shell
-}
-
-#[test]
 fn the_csi_driver_needs_no_more_than_its_roles() {
     let mut cluster = Cluster::with("tls-csi", &Options::volume(16));
-    give_certificates(&mut cluster).run("ballastctl cluster tls require hosts");
+    give_certificates(&mut cluster, HOST).run("ballastctl cluster tls require hosts");
     let [mut driver, host] =
         [("controller", "controller"), ("node", "host")].map(|(mode, folder)| {
             let mut driver = Driver::new(&cluster.scratch, &format!("csi-{mode}"), mode, HOST);
@@ -436,6 +368,9 @@ fn a_development_cluster_has_tls_on_request() {
 }
 
 mod long {
+    use ballast_e2e::plain::ballastd;
+    use ballast_e2e::wait::until;
+
     use super::*;
 
     #[test]
@@ -476,5 +411,51 @@ mod long {
             format!("ballastd recover --config {} --lost host-2 --lost host-3", plain.file(1));
         assert!(shell.run(&recover).contains("host-4 is revoked"));
         assert!(!shell.run(&format!("{recover} --lost host-4")).contains("revoked"));
+    }
+
+    #[test]
+    fn wrong_files_are_named_and_root_is_never_locked_out() {
+        let (mut plain, mut shell) = secured("tls-files", 1);
+        let as_root = format!("BALLAST_ENDPOINT= BALLAST_CONFIG={} ballastctl", plain.file(1));
+        shell.run("cp host-1/cert.pem good.pem; head -c 200 good.pem >host-1/cert.pem");
+        shell.run("ballastctl --tls-dir ops cluster revoke admin/ops");
+        assert!(shell.run_failing("ballastctl --tls-dir ops status").contains("is revoked"));
+        let noted = || {
+            Some(shell.run(&format!("({as_root} status)")))
+                .filter(|it| it.contains("certificate-unusable"))
+        };
+        assert!(until("the note", 60, noted).contains("cut short"));
+        shell.run(&format!("({as_root} cluster readmit admin/ops --since 0)"));
+        shell.run("ballastctl --tls-dir ops status");
+
+        // The CA is lost, and replaced.
+        let init =
+            "ballastctl cluster init-ca --cluster 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21 --out ca";
+        assert!(shell.run_failing(init).contains("has a CA already"));
+        shell.run(&format!("rm -r ca; {init}; cp -r ops old; cat ca/ca.pem >>old/ca.pem"));
+        issue(&mut shell, "admin", "ops");
+        let said = shell.run_failing("ballastctl --tls-dir ops status");
+        assert!(said.contains("lacks the CA") && !said.contains("check that ballastd"), "{said}");
+        assert!(
+            shell
+                .run_failing("ballastctl cluster issue admin a --ca ca --out ca")
+                .contains("must not travel")
+        );
+        issue(&mut shell, "node", "host-1");
+        shell.run("cp ca/ca.pem host-1/");
+        until_well(&mut shell, 1);
+        assert!(shell.run_failing("ballastctl --tls-dir old status").contains("lacks the CA"));
+
+        plain.stop(1);
+        shell.run(&init.replace("0f2b", "1111").replace("--out ca", "--out foreign"));
+        for (made, words) in [
+            ("node host-2 --ca ca", "cluster issue node host-1"),
+            ("host host-1 --ca ca", "that of host/host-1"),
+            ("node host-1 --ca foreign", "is for cluster 1111"),
+        ] {
+            shell.run(&format!("ballastctl cluster issue {made} --out host-1"));
+            let ended = output(&ballastd(), &["run", "--config", &plain.file(1)]);
+            assert!(String::from_utf8_lossy(&ended.stderr).contains(words), "{ended:?}");
+        }
     }
 }

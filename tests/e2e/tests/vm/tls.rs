@@ -1,12 +1,12 @@
 //! Linux's NBD and NVMe clients over TLS, with the driver's handshakes.
 
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
+use ballast_e2e::certificates::give_certificates;
 use ballast_e2e::guide::Shell;
 use ballast_e2e::wait::until_true;
 
-use crate::csi_driver::{Used, mounted};
+use crate::csi_driver::{HOST, Used, mounted};
 use crate::guest_driver::{InGuest, Way, Writer};
-use crate::security::give_certificates;
 
 fn restart_with_certificate(host: &mut InGuest) {
     for name in ["ca.pem", "cert.pem", "key.pem"] {
@@ -39,16 +39,17 @@ fn require_tls(shell: &mut Shell) {
 fn migrates_and_fails_over(device: &str, paths: usize) {
     let way = Way { has_nvme: paths > 0, ..Way::default() };
     let mut host = InGuest::start_by(&format!("vm-tls-{device}"), &way);
-    let mut shell = give_certificates(&mut host.cluster);
+    let mut shell = give_certificates(&mut host.cluster, HOST);
     let old = staged(&host, "old", device);
     Writer::start(&host, &old.staging);
     restart_with_certificate(&mut host);
     require_tls(&mut shell);
-    for id in 1..=3 {
+    for id in 1..=ballast_e2e::times(1, 3) as u32 {
         until_paths(&host, paths);
         host.cluster.kill(id);
         Writer::running(&host, &old.staging);
         if id == 2 {
+            // Paths and devices must do without the driver for a while.
             host.kill_node();
         }
         host.cluster.restart(id);
