@@ -128,6 +128,16 @@ fn a_resync_in_place_catches_a_replica_up() {
     });
 }
 
+#[test]
+fn a_page_of_trims_reaches_further_than_one_of_data() {
+    run(async {
+        let Offer { leader, pin, .. } = Offer::new().await;
+        let of_data = leader.replica().diff(&pin, Sequence(0), 0, BLOCK_SIZE).await.unwrap();
+        let of_trims = leader.replica().diff_holes(&pin, Sequence(0), 0, BLOCK_SIZE).await.unwrap();
+        assert!(of_trims.next.unwrap_or(u64::MAX) > of_data.next.unwrap());
+    });
+}
+
 /// The log alone can complete the resync: a new leader may still have entries that the old one
 /// purged.
 #[test]
