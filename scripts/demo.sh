@@ -22,7 +22,7 @@ work='' cluster='' restarted='' verify=''
 
 build() {
     command -v cargo >/dev/null || fail "cargo is missing: install Rust from https://rustup.rs"
-    command -v cc >/dev/null || fail "Rust needs a linker, and cc is missing: apt-get install gcc"
+    command -v cc >/dev/null || fail "the build needs a C compiler, and cc is missing: apt-get install gcc"
     step "Building (minutes the first time)"
     (
         cd "$repository"
