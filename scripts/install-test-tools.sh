@@ -2,9 +2,9 @@
 # Installs what the tests need on a Debian 12 machine that has Rust (rustup). Run as root. Does nothing, in a fraction of a
 # second, when everything is there.
 #
-#   install-test-tools.sh [--bench | --deny | --fuzz]
+#   install-test-tools.sh [--bench | --deny | --fuzz | --vault]
 #
-# --bench adds the peers of the benchmark (Ceph, nbd-server), --deny cargo-deny, and --fuzz cargo-fuzz.
+# --bench adds the peers of the benchmark (Ceph, nbd-server), --deny cargo-deny, --fuzz cargo-fuzz, and --vault Vault.
 set -euo pipefail
 export PATH=$PATH:/usr/local/go/bin
 
@@ -29,6 +29,7 @@ own=/usr/local/lib/ballast-tests
 nextest=0.9.132
 cargo_deny=0.20.2
 cargo_fuzz=0.13.2
+vault=1.21.4
 # Debian 12's Go is too old for csi-sanity and Kubernetes. This one is used unless the machine has one as new.
 go_minor=25
 go_toolchain=go1.25.5
@@ -86,6 +87,14 @@ install_nextest() {
     has_version nextest "$nextest" || build_crate cargo-nextest "$nextest" --no-default-features
 }
 
+install_vault() {
+    command -v vault >/dev/null && return
+    command -v micromamba >/dev/null || { log "Debian has no Vault: install it, or micromamba" >&2; exit 1; }
+    log "installing Vault $vault from conda-forge"
+    micromamba create --quiet --yes --prefix "$own/vault" --channel conda-forge "vault=$vault" >/dev/null
+    ln -sf "$own/vault/bin/vault" /usr/local/bin/
+}
+
 has_go() {
     local minor
     minor=$(go env GOVERSION 2>/dev/null | sed -n 's/^go1\.\([0-9]*\).*/\1/p') || true
@@ -133,5 +142,6 @@ case ${1:-} in
         install_packages g++
         has_version fuzz "$cargo_fuzz" || build_crate cargo-fuzz "$cargo_fuzz"
         ;;
+    --vault) install_vault ;;
     *) log "there is no option $1" >&2; exit 2 ;;
 esac

@@ -32,7 +32,9 @@ pub enum Refusal {
         max: usize,
     },
     /// A StorageClass parameter that this driver does not have.
-    #[error("parameter {0:?} is unknown: use replicas, placement, disks or fsType")]
+    #[error(
+        "parameter {0:?} is unknown: use replicas, placement, disks, encrypted, encryptionKey or fsType"
+    )]
     ParameterUnknown(String),
     /// A VolumeSnapshotClass parameter.
     #[error("parameter {0:?} is unknown: remove it, a snapshot has no parameters")]

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use ballast_block::DiskClass;
+use ballast_block::key::{DEFAULT_KEY, is_key_name};
 use ballast_block::limits::VOLUME_BYTES_MIN;
 
 use crate::error::Refusal;
@@ -20,6 +21,9 @@ pub const FS_TYPE: &str = "fsType";
 
 /// Kubernetes' key for the file system type. Its provisioner strips the key; others may not.
 const KUBERNETES_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
+
+const ENCRYPTED: &str = "encrypted";
+const ENCRYPTION_KEY: &str = "encryptionKey";
 
 /// The key of the claim's name.
 pub const CLAIM_NAME: &str = "csi.storage.k8s.io/pvc/name";
@@ -56,8 +60,27 @@ pub struct Parameters {
     pub placement: Placement,
     /// The class of disks for all replicas; `None` = any.
     pub disks: Option<DiskClass>,
+    /// The wrapping key; `None` = plain, or as the source is.
+    pub key: Option<String>,
     /// For volumes whose capability names no file system; empty if unspecified.
     pub fs_type: String,
+}
+
+/// A class that names a key wants encryption, also without saying so.
+fn key_of(given: &BTreeMap<String, String>) -> Result<Option<String>, Refusal> {
+    let invalid = |name, value: &str, allowed| {
+        Err(Refusal::ParameterInvalid { name, value: value.to_owned(), allowed })
+    };
+    let [encrypted, key] = [ENCRYPTED, ENCRYPTION_KEY].map(|it| given.get(it).map(String::as_str));
+    match (encrypted, key) {
+        (None | Some("false"), None) => Ok(None),
+        (None | Some("true"), Some(key)) if !is_key_name(key) => {
+            invalid(ENCRYPTION_KEY, key, "a key's name without its version")
+        }
+        (None | Some("true"), key) => Ok(Some(key.unwrap_or(DEFAULT_KEY).to_owned())),
+        (Some("false"), Some(_)) => invalid(ENCRYPTED, "false", "true, or no encryptionKey"),
+        (Some(other), _) => invalid(ENCRYPTED, other, "true or false"),
+    }
 }
 
 impl Parameters {
@@ -70,6 +93,7 @@ impl Parameters {
             replicas: DEFAULT_REPLICAS,
             placement: Placement::default(),
             disks: None,
+            key: key_of(given)?,
             fs_type: String::new(),
         };
         for (name, value) in given {
@@ -106,6 +130,7 @@ impl Parameters {
                     }
                     parameters.fs_type = value.clone();
                 }
+                ENCRYPTED | ENCRYPTION_KEY => {}
                 name if ABOUT_THE_CLAIM.contains(&name) => {}
                 _ => return Err(Refusal::ParameterUnknown(name.clone())),
             }
@@ -193,6 +218,8 @@ mod tests {
             ("replicas", ""),
             ("placement", "near"),
             ("disks", "gp3"),
+            ("encrypted", "yes"),
+            ("encryptionKey", "default.1"),
             ("fsType", "btrfs"),
         ] {
             let text = parse(&[(name, value)]).unwrap_err();

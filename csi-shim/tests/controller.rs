@@ -2,6 +2,7 @@
 //! capability.
 
 mod disks;
+mod encryption;
 mod fake;
 mod snapshots;
 mod topology;

@@ -11,6 +11,7 @@ use thiserror::Error;
 
 use crate::address::{ListenAddress, TcpAddress};
 use crate::config_hints::{advised, hint};
+use crate::keys::KeysTable;
 use crate::limits::CONFIG_BYTES_MAX;
 use crate::size::Size;
 
@@ -51,6 +52,9 @@ pub struct ConfigFile {
     /// With `join`: the node is meant to have no certificate.
     #[serde(default)]
     pub insecure: bool,
+    /// The keys of encrypted volumes.
+    #[serde(default)]
+    pub keys: KeysTable,
     /// Where to listen.
     #[serde(default)]
     pub listen: Listen,

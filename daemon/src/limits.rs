@@ -72,3 +72,12 @@ pub const MAINTENANCE_SECONDS_MAX: u32 = 24 * 3600;
 
 /// The end of the log that is kept for a support bundle, in bytes: about a thousand lines.
 pub const LOG_TAIL_BYTES_MAX: usize = 256 << 10;
+
+/// Volumes that are asked to rewrap their keys at a time. Each wakes its group.
+pub const REWRAPS_MAX: usize = 32;
+
+/// Longest wait for Vault, in seconds. The node's other keys are not reread meanwhile.
+pub const VAULT_SECONDS_MAX: u64 = 10;
+
+/// An answer of Vault, in bytes. One with a key has a few hundred.
+pub const VAULT_ANSWER_BYTES_MAX: usize = 64 << 10;

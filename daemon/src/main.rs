@@ -18,6 +18,7 @@ mod format;
 mod gate;
 mod http;
 mod joining;
+mod keys;
 mod limits;
 mod log_limit;
 mod log_tail;
@@ -31,6 +32,7 @@ mod shard;
 mod shell;
 mod size;
 mod tls;
+mod vault;
 mod volume_times;
 mod wipe;
 

@@ -60,7 +60,7 @@ pub fn wall_ms() -> u64 {
     std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
 
-/// A core dump would hold the node's key, and its hosts' data.
+/// A core dump would hold the node's keys, and its hosts' data.
 pub fn forbid_core_dumps() {
     if let Err(error) =
         nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0)

@@ -19,7 +19,7 @@ use crate::joining::{self, Joining, disks};
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
 use crate::shard::{self, Condition, Shard, ShardEnded};
-use crate::{check, disk, http, log_limit, logging, process, tls};
+use crate::{check, disk, http, keys, log_limit, logging, process, tls};
 
 /// Time limit for a graceful stop. The node's log has all data, so a hard stop loses nothing; the
 /// next start just replays more.
@@ -85,6 +85,7 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     // Check in the background, so that slow DNS can't delay startup.
     std::thread::spawn(move || check::listens_unseen(&first).map(|it| tracing::warn!("{it}")));
     tls::follow_renewals(settings.first().security.clone());
+    keys::follow(settings.keys.clone(), settings.first().keys.clone());
     // Before the first handle of a counter is made.
     let metrics = Metrics::install(&settings);
     let runtime = tokio::runtime::Builder::new_current_thread()

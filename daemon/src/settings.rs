@@ -23,6 +23,7 @@ use crate::cli::Overrides;
 use crate::config::{
     ConfigError, ConfigFile, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy, Volumes,
 };
+use crate::keys::KeysTable;
 use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS, SCRUB_DAYS_MAX};
 use crate::size::Size;
 use crate::tls::Tls;
@@ -54,6 +55,8 @@ pub struct Settings {
     pub local: Option<PathBuf>,
     /// Its certificate's folder, and who needs one.
     pub tls: Option<Tls>,
+    /// Where its wrapping keys come from.
+    pub keys: KeysTable,
     /// Where to listen for metrics and health.
     pub metrics: Option<Address>,
     /// Logging.
@@ -92,6 +95,9 @@ impl Settings {
         let (pools, new_pools) = shared::disks(&file)?;
         let classes = shared::classes(&file, pools.len())?;
         let tls = Tls::of(&file)?;
+        if file.keys.vault.as_ref().is_some_and(|vault| !vault.has_url()) {
+            return setting("keys.vault.address", "is no URL: write https://HOST:8200");
+        }
         node.labels = labels(file.labels)?;
         crate::logging::check_level(&file.log.level)
             .map_err(|problem| ConfigError::Setting { setting: "log.level", problem })?;
@@ -121,6 +127,7 @@ impl Settings {
             grpc,
             local,
             tls,
+            keys: file.keys,
             metrics,
             log,
             lock_memory,
@@ -186,7 +193,10 @@ fn place(file: &mut ConfigFile, path: &Path) {
     let folder = path.parent().unwrap_or(Path::new(""));
     let disks = file.disks.iter_mut().flat_map(|it| it.path.iter_mut().chain(&mut it.directory));
     let pools = file.pool.iter_mut().chain(file.pools.iter_mut().flatten()).chain(disks);
-    for path in pools.chain(&mut file.listen.local).chain(file.tls.as_mut().map(|it| &mut it.dir)) {
+    let vault =
+        file.keys.vault.iter_mut().flat_map(|it| it.ca.iter_mut().chain([&mut it.token_file]));
+    let secrets = vault.chain([&mut file.keys.dir]).chain(file.tls.as_mut().map(|it| &mut it.dir));
+    for path in pools.chain(&mut file.listen.local).chain(secrets) {
         if path != Path::new("") {
             *path = folder.join(&*path);
         }

@@ -69,6 +69,8 @@ pub enum Rejection {
     OutsideVolume,
     /// The request was already applied: this entry is one of Ballast's own retries.
     Duplicate,
+    /// The payload is not encrypted with the volume's newest data key.
+    StaleKey,
 }
 
 impl fmt::Display for ApplyReply {

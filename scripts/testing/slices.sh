@@ -22,7 +22,7 @@ slices_for() {
         deploy/prometheus/*) echo simulator sources ;;
         deploy/*) echo sources "${of_kubernetes[@]}" ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
-        crates/secure/*) echo simulator seeds fuzz guest ;;
+        crates/secure/*) echo simulator seeds fuzz processes guest ;;
         crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;
         raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes long-run ;;
         crates/env/src/linux/*) echo faults processes release ;;
@@ -101,6 +101,7 @@ run_long_run() {
 }
 
 run_processes() {
+    stage processes-tools scripts/install-test-tools.sh --vault
     nextest processes "$end_to_end - ($in_guest | $of_faults | $of_csi | $of_sources | $of_packages)" BALLAST_LONG=1
 }
 

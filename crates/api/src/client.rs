@@ -179,6 +179,7 @@ impl Client {
 
     /// Creates a volume, or returns an identical existing one. A request with a source goes out as
     /// `CloneVolume`, so that a node without clones refuses it instead of making an empty volume.
+    /// One with a key goes out as `CreateEncryptedVolume`, so that no node makes a plain one.
     ///
     /// # Errors
     /// As the other calls; FAILED_PRECONDITION also if a node has ignored the class of disks.
@@ -187,8 +188,11 @@ impl Client {
         request: v1::CreateVolumeRequest,
     ) -> Result<v1::CreateVolumeResponse, Status> {
         let (is_clone, disks) = (request.source.is_some(), request.disks.clone());
+        let is_encrypted = !request.encryption_key.is_empty();
         let method = move |mut admin: AdminClient<Channel>, request| async move {
-            if is_clone {
+            if is_encrypted {
+                admin.create_encrypted_volume(request).await
+            } else if is_clone {
                 admin.clone_volume(request).await
             } else {
                 admin.create_volume(request).await
@@ -392,6 +396,14 @@ calls! {
     revoke(RevokeRequest) -> RevokeResponse;
     /// Lets the new certificates of a revoked identity count.
     readmit(ReadmitRequest) -> ReadmitResponse;
+    /// The wrapping keys.
+    list_keys(ListKeysRequest) -> ListKeysResponse;
+    /// Notes that a copy of a key is kept.
+    confirm_key(ConfirmKeyRequest) -> ConfirmKeyResponse;
+    /// Has some of a key's volumes use its newest version.
+    rewrap_key(RewrapKeyRequest) -> RewrapKeyResponse;
+    /// Begins to write a volume anew under a new data key.
+    rekey_volume(RekeyVolumeRequest) -> RekeyVolumeResponse;
     /// The health of the first node that answers.
     health(HealthRequest) -> HealthResponse;
 }

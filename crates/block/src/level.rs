@@ -56,6 +56,8 @@ pub enum Feature {
     JoinedWrites,
     /// Traffic for which the cluster requires TLS, and revoked certificates.
     Security,
+    /// Encrypted volumes, and their keys.
+    Encryption,
 }
 
 impl Feature {
@@ -80,7 +82,8 @@ impl Feature {
             | Feature::AnyPool
             | Feature::StateInParts
             | Feature::JoinedWrites
-            | Feature::Security => Level(6),
+            | Feature::Security
+            | Feature::Encryption => Level(6),
         }
     }
 }

@@ -9,6 +9,7 @@ pub mod class;
 pub mod command;
 pub mod geometry;
 pub mod ids;
+pub mod key;
 pub mod level;
 pub mod limits;
 pub mod show;
@@ -22,4 +23,5 @@ pub use ids::{
     AttachmentId, ClusterId, Epoch, Generation, GroupId, NodeId, NodeShard, PoolId, ReplicaId,
     Sequence, ShardId, SnapshotId, VolumeId,
 };
+pub use key::KeyId;
 pub use level::{Feature, Level};

@@ -14,6 +14,7 @@ use thiserror::Error;
 use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
 use crate::disks::wire::{DiskRecord, class, class_number};
+use crate::keys::wire::KeyRecord;
 use crate::leases::are_sound;
 use crate::notices::wire::NoticesRecord;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
@@ -150,6 +151,7 @@ impl ClusterState {
             notices: NoticesRecord::of(&self.notices),
             is_planner_paused: self.is_planner_paused,
             security: RulesRecord::of(&self.security),
+            keys: self.keys.values().map(KeyRecord::from).collect(),
         }
     }
 
@@ -187,6 +189,7 @@ impl ClusterState {
         *state.notices = record.notices.unwrap_or_default().try_into()?;
         state.is_planner_paused = record.is_planner_paused;
         *state.security = record.security.unwrap_or_default().try_into()?;
+        *state.keys = record.keys.into_iter().map(KeyRecord::by_name).collect();
         for node in record.nodes {
             let node = Node::try_from(node)?;
             once(state.nodes.insert(node.id, node))?;
@@ -413,6 +416,7 @@ impl From<&Volume> for VolumeRecord {
             chosen_leader: volume.chosen_leader.map(|node| node.0),
             chosen_nodes: volume.chosen_nodes.iter().map(|node| node.0).collect(),
             disks: volume.disks.map(class_number),
+            encryption: volume.encryption.clone().map(|it| Box::new((*it).into())),
         };
         record.set_phase(volume.phase.into());
         record
@@ -452,6 +456,7 @@ impl TryFrom<VolumeRecord> for Volume {
             chosen_leader: record.chosen_leader.map(NodeId),
             chosen_nodes: record.chosen_nodes.into_iter().map(NodeId).collect(),
             disks: record.disks.map(class).transpose()?,
+            encryption: record.encryption.map(|it| Box::new((*it).into())),
         })
     }
 }

@@ -11,6 +11,7 @@ use thiserror::Error;
 
 use crate::changes::ChangeReplicas;
 use crate::disks::DiskChange;
+use crate::keys::KeyCommand;
 use crate::notices::Notice;
 use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::roster::RosterCommand;
@@ -194,6 +195,8 @@ pub enum Command {
     Disk(PoolId, DiskChange),
     /// Requires TLS, or revokes certificates; or takes that back.
     Security(RuleChange),
+    /// Takes a wrapping key into use, or asks volumes to change their keys.
+    Key(KeyCommand),
 }
 
 /// See [`Command::RegisterNode`].
@@ -277,6 +280,8 @@ pub struct CreateVolume {
     pub absent: Vec<NodeId>,
     /// The class of disks for its replicas; `None` = any.
     pub disks: Option<DiskClass>,
+    /// The name of its wrapping key; `None` = it is plain.
+    pub key: Option<String>,
 }
 
 /// See [`Command::AcquireLease`].
@@ -361,6 +366,7 @@ impl Command {
             Command::Notice(_) => "notice",
             Command::Disk(..) => "change-disk",
             Command::Security(_) => "change-security",
+            Command::Key(_) => "change-keys",
         }
     }
 
@@ -380,6 +386,11 @@ impl Command {
             Command::SnapshotsApplied(it) if it.rewrites.is_some() => own_writes,
             Command::SnapshotsApplied(it) if it.cuts.iter().any(|cut| cut.at_ms.is_some()) => {
                 Feature::CutTimes.since().reader_version()
+            }
+            Command::Key(_)
+            | Command::CreateVolume(CreateVolume { key: Some(_), .. })
+            | Command::CloneVolume(CloneVolume { key: Some(_), .. }) => {
+                Feature::Encryption.since().reader_version()
             }
             Command::Disk(..)
             | Command::CreateVolume(CreateVolume { disks: Some(_), .. })

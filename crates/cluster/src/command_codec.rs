@@ -1,6 +1,6 @@
 //! Converts commands to and from their replicated form, defined in `wire`. Decides nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{
     Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
@@ -54,10 +54,7 @@ impl From<&Command> for CommandKind {
                 let starts = starts.into_iter().map(start_record).collect();
                 CommandKind::RaiseLevel(wire::RaiseLevel { to: to.0, starts })
             }
-            Command::Recover { generation, lost } => {
-                let lost = lost.iter().map(|pool| pool.as_bytes().to_vec()).collect();
-                CommandKind::Recover(wire::Recover { generation, lost })
-            }
+            Command::Recover { generation, lost } => recover_kind(generation, &lost),
             Command::ReplicasLeft { group_id, members } => {
                 let members = members.iter().map(|replica| replica.0).collect();
                 CommandKind::ReplicasLeft(wire::ReplicasLeft { group_id: group_id.0, members })
@@ -83,9 +80,15 @@ impl From<&Command> for CommandKind {
             Command::Stop(it) => CommandKind::Stop(it.into()),
             Command::Notice(it) => CommandKind::Notice(it.into()),
             Command::Security(it) => CommandKind::Security(it.into()),
+            Command::Key(it) => CommandKind::Key(it.into()),
             Command::Disk(pool, change) => CommandKind::Disk(DiskCommand::of(pool, change)),
         }
     }
+}
+
+fn recover_kind(generation: u64, lost: &BTreeSet<PoolId>) -> CommandKind {
+    let lost = lost.iter().map(|pool| pool.as_bytes().to_vec()).collect();
+    CommandKind::Recover(wire::Recover { generation, lost })
 }
 
 fn report_pool_kind(pool: PoolId, space: PoolSpace, state: PoolState) -> CommandKind {
@@ -187,6 +190,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::Stop(it) => Command::Stop(it.try_into()?),
             CommandKind::Notice(it) => Command::Notice(it.try_into()?),
             CommandKind::Security(it) => Command::Security(it.try_into()?),
+            CommandKind::Key(it) => Command::Key(it.try_into()?),
             CommandKind::Disk(it) => it.parts().map(|(pool, it)| Command::Disk(pool, it))?,
         })
     }
@@ -300,6 +304,7 @@ impl From<CreateVolume> for wire::CreateVolume {
             preferred: it.preferred.into_iter().map(|node| node.0).collect(),
             absent: it.absent.into_iter().map(|node| node.0).collect(),
             disks: it.disks.map(class_number),
+            key: it.key,
         }
     }
 }
@@ -317,6 +322,7 @@ impl TryFrom<wire::CreateVolume> for CreateVolume {
             preferred: it.preferred.into_iter().map(NodeId).collect(),
             absent: it.absent.into_iter().map(NodeId).collect(),
             disks: it.disks.map(class).transpose()?,
+            key: it.key,
         })
     }
 }

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use crate::changes::ChangeRefusal;
 use crate::disks::DiskRefusal;
+use crate::keys::KeyRefusal;
 use crate::limits::{
     LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, NODE_LABELS_MAX,
     NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
@@ -295,6 +296,9 @@ pub enum Refusal {
     /// See [`SecurityRefusal`].
     #[error(transparent)]
     Security(#[from] SecurityRefusal),
+    /// See [`KeyRefusal`].
+    #[error(transparent)]
+    Key(#[from] KeyRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -357,6 +361,7 @@ impl Refusal {
             Refusal::Roster(refusal) => refusal.code(),
             Refusal::Disk(refusal) => refusal.code(),
             Refusal::Security(refusal) => refusal.code(),
+            Refusal::Key(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

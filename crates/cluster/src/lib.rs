@@ -20,6 +20,7 @@ pub mod disks;
 pub mod domains;
 mod error;
 pub mod health;
+pub mod keys;
 mod leases;
 mod level;
 pub mod limits;

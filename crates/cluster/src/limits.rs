@@ -79,6 +79,9 @@ pub const MUTES_MAX: usize = 64;
 /// Revoked identities, with the names of removed nodes. Each change of the state compares them.
 pub const REVOCATIONS_MAX: usize = 1000;
 
+/// Names of wrapping keys. None is ever forgotten, and each change of the state compares them.
+pub const KEYS_MAX: usize = 256;
+
 /// Small moves that the planner runs into a pool, and out of it, at a time. A large one runs alone,
 /// and repairs may take twice as much.
 pub const POOL_MOVES_MAX: u32 = 4;

@@ -10,6 +10,7 @@ use ballast_block::{
 
 use crate::changes::Changes;
 use crate::disks::Disk;
+use crate::keys::Encryption;
 use crate::roster::Duty;
 use crate::snapshots::{Ancestry, Base, Rewrites, Snapshot, SnapshotPhase, Snapshots, Start};
 use crate::stops::Maintenance;
@@ -167,8 +168,8 @@ pub struct Volume {
     pub lease_revision: u64,
     /// Its snapshots.
     pub snapshots: Snapshots,
-    /// Raised by every snapshot that is asked for, deleted or no longer needed, by every rollback
-    /// and flatten, and when it becomes headless.
+    /// Raised by every snapshot that is asked for, deleted or no longer needed, by every
+    /// rollback, flatten, rekey and rewrap, and when it becomes headless.
     pub snapshot_revision: u64,
     /// The newest snapshot revision that its group has reported as applied.
     pub snapshots_reported: u64,
@@ -187,6 +188,8 @@ pub struct Volume {
     pub chosen_nodes: Vec<NodeId>,
     /// The class of disks for its replicas; `None` = any. A clone has its source's.
     pub disks: Option<DiskClass>,
+    /// Present if it is to be encrypted.
+    pub encryption: Option<Box<Encryption>>,
 }
 
 impl Volume {

@@ -21,6 +21,9 @@ const LEASE_BYTES: usize = 48;
 const ANCESTRY_BYTES: usize = 256;
 const REWRITES_BYTES: usize = 256;
 const CHANGES_BYTES: usize = 128;
+/// With its name, and so is the next.
+const KEY_BYTES: usize = 96;
+const ENCRYPTION_BYTES: usize = 96;
 /// With its id in the volume's list.
 const REPLICA_BYTES: usize = 64;
 
@@ -52,6 +55,7 @@ impl ClusterState {
         STATE_BYTES
             + self.notices.length_at_most()
             + self.security.length_at_most()
+            + self.keys.len() * KEY_BYTES
             + self.nodes().map(node_bytes).sum::<usize>()
             + self.removed.len() * NODE_ID_BYTES
             + self.pools.len() * POOL_BYTES
@@ -73,5 +77,6 @@ fn volume_bytes(volume: &Volume) -> usize {
     let changes = if volume.changes == Changes::default() { 0 } else { CHANGES_BYTES };
     let parts =
         ancestry + snapshots + rewrites + changes + volume.chosen_nodes.len() * NODE_ID_BYTES;
-    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + parts
+    let encryption = volume.encryption.as_ref().map_or(0, |_| ENCRYPTION_BYTES);
+    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + parts + encryption
 }

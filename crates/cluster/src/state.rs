@@ -9,6 +9,7 @@ use ballast_block::{
 
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
+use crate::keys::Keys;
 use crate::leases::are_sound;
 use crate::notices::Notices;
 use crate::records::{Node, Pool, PoolState, Replica, Volume};
@@ -17,7 +18,7 @@ use crate::security::Rules;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
-use crate::{changes, disks, roster, security, stops};
+use crate::{changes, disks, keys, roster, security, stops};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -43,6 +44,7 @@ pub struct ClusterState {
     pub(crate) notices: Shared<Notices>,
     pub(crate) is_planner_paused: bool,
     pub(crate) security: Shared<Rules>,
+    pub(crate) keys: Shared<Keys>,
     pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: ReplicaTable,
@@ -132,6 +134,7 @@ impl ClusterState {
             notices: Shared::default(),
             is_planner_paused: false,
             security: Shared::default(),
+            keys: Shared::default(),
             pools: Shared::default(),
             volumes: SharedMap::default(),
             replicas: ReplicaTable::default(),
@@ -187,6 +190,7 @@ impl ClusterState {
             Command::Stop(it) => stops::apply(self, it),
             Command::Disk(pool, change) => disks::apply(self, pool, change),
             Command::Security(it) => security::apply(self, it),
+            Command::Key(it) => keys::apply(self, it),
             Command::Notice(it) => Ok(Outcome::done(self.notices.apply(it))),
         };
         match outcome {
@@ -255,6 +259,11 @@ impl ClusterState {
     /// Whom it keeps out.
     pub fn security(&self) -> &Rules {
         &self.security
+    }
+
+    /// The wrapping keys in use.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
     }
 
     /// Whether the planner is to begin no move.

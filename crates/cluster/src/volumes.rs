@@ -8,6 +8,7 @@ use crate::changes::{self, Changes};
 use crate::command::CreateVolume;
 use crate::disks::DiskRefusal;
 use crate::error::{Leased, Refusal};
+use crate::keys::{self, Encryption};
 use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::{Ancestry, Rewrites, SnapshotRefusal, Snapshots, Start, check_source};
@@ -19,8 +20,10 @@ impl ClusterState {
         check_create_volume(&command)?;
         if let Some(volume) = self.volume_by_name(&command.name) {
             check_source(volume, None)?;
+            keys::check_same(volume, command.key.as_deref())?;
             return existing_volume(volume, command.size_bytes, command.replicas, command.disks);
         }
+        keys::check_known(self, command.key.as_deref())?;
         self.check_id_is_free(command.volume)?;
         let (shard, places) = placement::choose(self, &command)?;
         let volume = self.add_volume(command, shard, places, None);
@@ -47,6 +50,7 @@ impl ClusterState {
         let is_chosen =
             |node: &NodeId| self.level.has(Feature::Upkeep) && command.preferred.contains(node);
         let chosen_nodes = places.iter().map(|&(node, _)| node).filter(is_chosen).collect();
+        let asked = self.revision + 1;
         let volume = Volume {
             id: command.volume,
             name: command.name,
@@ -71,6 +75,9 @@ impl ClusterState {
             chosen_leader: None,
             chosen_nodes,
             disks: command.disks,
+            encryption: command
+                .key
+                .map(|key| Box::new(Encryption { key, asked, from_birth: true })),
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);

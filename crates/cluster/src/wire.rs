@@ -11,6 +11,7 @@ use prost::{Message, Oneof};
 pub use self::numbers::*;
 use crate::changes::wire::{ChangeCommand, ChangesRecord};
 use crate::disks::wire::{DiskCommand, DiskRecord};
+use crate::keys::wire::{EncryptionRecord, KeyCommandRecord, KeyRecord};
 use crate::notices::wire::{NoticeRecord, NoticesRecord};
 use crate::records;
 use crate::roster::wire::{JoinedReply, RosterRecord};
@@ -24,7 +25,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -93,6 +94,8 @@ pub enum CommandKind {
     Disk(DiskCommand),
     #[prost(message, tag = "46")]
     Security(RuleCommand),
+    #[prost(message, tag = "47")]
+    Key(KeyCommandRecord),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -197,6 +200,8 @@ pub struct CreateVolume {
     pub absent: Vec<u32>,
     #[prost(enumeration = "ClassNumber", optional, tag = "8")]
     pub disks: Option<i32>,
+    #[prost(string, optional, tag = "9")]
+    pub key: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -318,6 +323,8 @@ pub struct StateRecord {
     pub is_planner_paused: bool,
     #[prost(message, optional, tag = "16")]
     pub security: Option<RulesRecord>,
+    #[prost(message, repeated, tag = "17")]
+    pub keys: Vec<KeyRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -429,6 +436,8 @@ pub struct VolumeRecord {
     pub chosen_nodes: Vec<u32>,
     #[prost(enumeration = "ClassNumber", optional, tag = "23")]
     pub disks: Option<i32>,
+    #[prost(message, optional, boxed, tag = "24")]
+    pub encryption: Option<Box<EncryptionRecord>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -8,6 +8,7 @@ mod clones;
 mod common;
 mod disks;
 mod golden;
+mod keys;
 mod leases;
 mod level;
 mod nodes_and_pools;

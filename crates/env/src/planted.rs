@@ -126,6 +126,10 @@ pub enum PlantedBug {
     AnyNodesCertificate,
     /// A host with a certificate opens an export under another host's lease.
     AnyHostsLease,
+    /// The leader of an encrypted volume logs a host's bytes as they are.
+    WrittenPlain,
+    /// Apply takes a write under a data key that is no longer the newest.
+    StaleKeyTaken,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

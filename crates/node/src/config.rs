@@ -9,6 +9,7 @@ use ballast_block::{ClusterId, Level, NodeId};
 use ballast_cluster::planner::Patience;
 use ballast_cluster::roster::voters_among;
 use ballast_env::network::Address;
+use ballast_secure::at_rest::Keyring;
 use ballast_volume::group::RaftSettings;
 
 use crate::limits::{
@@ -79,6 +80,8 @@ pub struct NodeConfig {
     pub nvme_listen: Option<Address>,
     /// Who may connect. All shards of a process must have the same one.
     pub security: Arc<Security>,
+    /// The wrapping keys, which all shards of a process share too.
+    pub keys: Arc<Keyring>,
     /// Most NBD clients of this shard.
     pub nbd_connections: usize,
     /// Most NVMe connections to this shard.
@@ -132,6 +135,7 @@ impl NodeConfig {
             nbd_listen: Vec::new(),
             nvme_listen: None,
             security: Arc::default(),
+            keys: Arc::default(),
             nbd_connections: NBD_CONNECTIONS_MAX,
             nvme_connections: NVME_CONNECTIONS_MAX,
             raft: RaftSettings::default(),

@@ -120,21 +120,24 @@ fn make_folder(folder: &Path) -> Result<(), CertificateError> {
 
 fn read(folder: &Path, name: &str) -> Result<Zeroizing<Vec<u8>>, CertificateError> {
     let path = folder.join(name);
-    let read = || {
-        // Opening a pipe would wait for ever.
-        let length = fs::metadata(&path).map(|it| it.is_file().then_some(it.len()))?;
-        let length = length.filter(|&bytes| bytes <= FILE_BYTES_MAX).ok_or_else(|| {
-            io::Error::other(format!("it is no file of at most {FILE_BYTES_MAX} bytes"))
-        })?;
-        // With room for all, so that growing leaves no copy of a key behind.
-        let mut text = Zeroizing::new(Vec::with_capacity(length as usize + 1));
-        File::open(&path)?.take(FILE_BYTES_MAX).read_to_end(&mut text)?;
-        if text.starts_with("\u{feff}".as_bytes()) {
-            text.drain(..3);
-        }
-        Ok(text)
-    };
-    read().map_err(failed("read", folder, name))
+    let mut text = read_secret(&path).map_err(failed("read", folder, name))?;
+    if text.starts_with("\u{feff}".as_bytes()) {
+        text.drain(..3);
+    }
+    Ok(text)
+}
+
+/// Reads a small file that may hold a key.
+pub(crate) fn read_secret(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
+    // Opening a pipe would wait for ever.
+    let length = fs::metadata(path).map(|it| it.is_file().then_some(it.len()))?;
+    let length = length.filter(|&bytes| bytes <= FILE_BYTES_MAX).ok_or_else(|| {
+        io::Error::other(format!("it is no file of at most {FILE_BYTES_MAX} bytes"))
+    })?;
+    // With room for all, so that growing leaves no copy of a key behind.
+    let mut text = Zeroizing::new(Vec::with_capacity(length as usize + 1));
+    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut text)?;
+    Ok(text)
 }
 
 /// A reader sees the old text or the new one, also after a power loss.

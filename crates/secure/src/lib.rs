@@ -1,9 +1,11 @@
-//! Certificates, the identities that they prove, and TLS on any stream.
+//! Certificates, the identities that they prove, TLS on any stream, and encryption at rest.
 //!
 //! All cryptography is rustls' and AWS-LC's. Never reads a clock: a handshake checks no dates, and
-//! whoever lets a caller in decides whether they count. Only [`Files`] touches a disk.
+//! whoever lets a caller in decides whether they count. Only the files of certificates and keys
+//! are on a disk.
 //! `docs/guide/security.md` is the page for users.
 
+pub mod at_rest;
 mod authority;
 mod certificates;
 mod files;

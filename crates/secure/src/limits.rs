@@ -23,3 +23,6 @@ pub const AUTHORITY_DAYS: u64 = 30 * 365;
 
 /// Seconds between two looks of a running program at its files.
 pub const REREAD_SECONDS: u64 = 10;
+
+/// Files in a folder of wrapping keys: a few versions of a hundred keys. Reports list them all.
+pub const KEY_FILES_MAX: usize = 512;

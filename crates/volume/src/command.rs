@@ -6,12 +6,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::content::Content;
+use crate::keys::SetKeysV1;
 
 /// A control command as stored in the log.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeCommandV1 {
     /// The command. A replica halts at an unknown one and never skips it.
-    #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7, 8, 9")]
+    #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7, 8, 9, 10")]
     pub command: Option<VolumeCommand>,
 }
 
@@ -36,9 +37,12 @@ pub enum VolumeCommand {
     /// Adopts a revision of the volume's snapshots. Needs `Feature::History`.
     #[prost(message, tag = "8")]
     SetSnapshots(SetSnapshotsV1),
-    /// Ends a rollback or flatten, all of whose writes are applied. Needs `Feature::OwnWrites`.
+    /// Ends a rewrite, all of whose writes are applied. Needs `Feature::OwnWrites`.
     #[prost(message, tag = "9")]
     EndRewrite(EndRewriteV1),
+    /// Changes the volume's keys. Needs `Feature::Encryption`.
+    #[prost(message, tag = "10")]
+    SetKeys(SetKeysV1),
 }
 
 /// Asks for a rollback or a flatten.

@@ -7,12 +7,15 @@
 pub mod acks;
 mod admission;
 mod batching;
+pub mod ciphers;
 pub mod command;
 pub mod content;
 mod elections;
+mod encryption;
 pub mod group;
 pub mod in_sync;
 mod intake;
+pub mod keys;
 pub mod leases;
 pub mod limits;
 pub mod locks;

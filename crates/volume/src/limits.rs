@@ -59,11 +59,14 @@ pub const FLATTEN_RECENT_WRITES_MAX: usize = 1024;
 /// busy host does; [`GROUP_INFLIGHT_BYTES_MAX`] bounds its payload.
 pub const ROLLBACK_WINDOWS_MAX: usize = 64;
 
-/// The same for a flatten, which leaves most of the pool's speed to the hosts.
+/// The same for a flatten or a rekey, which leave most of the pool's speed to the hosts.
 pub const FLATTEN_WINDOWS_MAX: usize = 4;
 
 /// Writes in flight for one of those MiB, whose changed blocks may be scattered.
 pub const WINDOW_WRITES_MAX: usize = 8;
+
+/// Data keys of one volume. Its snapshots keep old ones, and each rewrap logs them all.
+pub const DATA_KEYS_MAX: usize = 64;
 
 // The list of requests applied ahead must fit one record, with the rest of a volume's state.
 const _: () = assert!(

@@ -6,16 +6,21 @@
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::{BlockRange, SnapshotId};
 use ballast_raft_store::entry::{Body, Command};
-use ballast_raft_store::replica::{Health, Replica, Salvaged};
+use ballast_raft_store::replica::{Health, ReadContent, Replica, Salvaged};
 use ballast_raft_store::types::{EntryPayload, LogId};
+use ballast_secure::at_rest::Keyring;
 use bytes::Bytes;
 use openraft::storage::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 use tokio::sync::watch;
 
+use crate::ciphers::Ciphers;
+use crate::keys::Keys;
 use crate::machine::{DecodeStateError, Machine, StateMachine};
 use crate::snapshots::Snapshots;
 use crate::state::VolumeState;
@@ -29,6 +34,8 @@ pub struct OfflineVolume {
     pub size: u64,
     /// Its snapshots.
     pub snapshots: Snapshots,
+    /// Its data keys.
+    pub keys: Keys,
     /// The last log entry: the replica has everything up to it.
     pub last: Option<LogId>,
     /// The last entry that the replica knew to be committed. Later ones may or may not have been
@@ -53,7 +60,9 @@ impl OfflineVolume {
             doubts.push("later entries may be missing: records of its log were damaged".into());
         }
         if snapshot.is_none() && replica.is_partly_resynced() {
-            doubts.push("it was catching up: blocks are of different moments".into());
+            // A resync brings the keys last.
+            let noise = "and the newest are noise if the volume was rekeyed meanwhile";
+            doubts.push(format!("it was catching up: blocks are of different moments, {noise}"));
         }
         if snapshot.is_none() && !replica.is_voter() {
             doubts.push("it was still being built, or was replaced: it may be far behind".into());
@@ -65,22 +74,40 @@ impl OfflineVolume {
         doubts
     }
 
-    /// What is left of some blocks of the head or of a snapshot: see [`Replica::salvage`].
+    /// What is left of some blocks of the head or of a snapshot: see [`Replica::salvage`]. They
+    /// are decrypted with `ciphers`, or else count as missing.
     pub async fn salvage(
         &self,
         replica: &Replica,
+        ciphers: &Ciphers,
         snapshot: Option<SnapshotId>,
         range: BlockRange,
     ) -> Vec<Salvaged> {
-        match snapshot {
+        let mut parts = match snapshot {
             Some(id) => replica.salvage_snapshot(id, range).await,
             None if has_nothing(replica) => {
-                let problem = Some("this copy has nothing of the volume".to_owned());
-                vec![Salvaged { content: None, count: range.count, problem }]
+                vec![Salvaged::lost(range.count, "this copy has nothing of the volume")]
             }
             None => replica.salvage(range).await,
+        };
+        let mut start = range.start;
+        for part in &mut parts {
+            if let (Some(ReadContent::Data(data)), Some(source)) = (&part.content, &part.source) {
+                match ciphers.decrypt(&self.keys, start, data, source) {
+                    Ok(None) => {}
+                    Ok(Some(plain)) => part.content = Some(ReadContent::Data(plain)),
+                    Err(locked) => *part = Salvaged::lost(part.count, &locked.to_string()),
+                }
+            }
+            start += u64::from(part.count);
         }
+        parts
     }
+}
+
+/// What [`OfflineVolume::salvage`] needs for that replica.
+pub fn ciphers_of(replica: &Replica, keys: Arc<Keyring>) -> Ciphers {
+    Ciphers::new(keys, replica.clone(), BufferPool::default())
 }
 
 /// Whether a replica has no entry of its group. It writes the first one itself, so with only that
@@ -120,10 +147,12 @@ pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateE
     let committed = log.read_committed().await.map_err(unreadable)?;
     let (size, snapshots) = (state.borrow().size(), state.borrow().snapshots().clone());
     let rolling_back_to = state.borrow().rewrites().rolling_back_to();
+    let keys = state.borrow().keys().clone();
     Ok(OfflineVolume {
         name: founding.name,
         size,
         snapshots,
+        keys,
         last: replica.applied(),
         committed,
         voted: vote.map_or(0, |vote| vote.leader_id.term),

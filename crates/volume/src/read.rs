@@ -1,4 +1,5 @@
-//! A read on the leader: gate, map, disk, checksum; repair from a peer where a checksum fails.
+//! A read on the leader: gate, map, disk, checksum, decryption; repair from a peer where a checksum
+//! fails.
 //!
 //! A snapshot never changes, so any replica reads it, without the gate.
 //!
@@ -200,7 +201,10 @@ impl VolumeGroup {
             };
             drop(turn.take());
             match read {
-                Ok(parts) => return Ok(parts),
+                Ok(mut parts) => {
+                    let decrypted = self.decrypt(range.start, &mut parts);
+                    return decrypted.map(|()| parts).map_err(|locked| self.locked(&locked));
+                }
                 Err(ReadError::Damaged { replica, blocks }) => {
                     for damaged in blocks {
                         Box::pin(self.repair(replica, damaged)).await?;
@@ -332,8 +336,8 @@ mod tests {
     #[test]
     fn cut_keeps_just_the_bytes_asked_for() {
         let data = AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze();
-        let hole = |count| StoredPart { count, content: ReadContent::Hole, crcs: Vec::new() };
-        let stored = StoredPart { count: 1, content: ReadContent::Data(data), crcs: vec![5] };
+        let hole = StoredPart::hole;
+        let stored = StoredPart { content: ReadContent::Data(data), crcs: vec![5], ..hole(1) };
         let parts = vec![hole(1), stored.clone(), hole(2)];
         let range = ByteRange::new(4096 + 4095, 4098 + 4096);
         let lengths = |parts: Vec<ReadPart>| {

@@ -1,4 +1,4 @@
-//! A rollback or a flatten on the leader: finds the blocks, and writes them through the log.
+//! A rollback, flatten or rekey on the leader: finds the blocks, and writes them through the log.
 //!
 //! What is left is computed from the map, so nothing is resumed: a new leader looks again. It takes
 //! no lock, and may be dropped at any moment, because apply decides which of its writes count
@@ -212,7 +212,7 @@ impl<'a> Pass<'a> {
         self.check()?;
         match self.member.pieces(self.rewrite.goal, range).await {
             // Every copy has lost a part of a map, so nobody can tell what is inherited there.
-            Err(ExecuteError::Failed(IoError::Damaged)) if self.rewrite.goal == Goal::Flatten => {
+            Err(ExecuteError::Failed(IoError::Damaged)) if self.rewrite.target().is_none() => {
                 let own = self.member.group().replica().lost_of_head().unwrap_or_default();
                 match own.within(range.start..range.end()).next() {
                     // The base is intact there, and an export still needs it.
@@ -283,8 +283,9 @@ impl<'a> Pass<'a> {
     async fn is_same(&self, range: BlockRange) -> bool {
         let _permits = self.member.inner.intake.take(2 * range.count).await;
         let then = self.member.read_stored(self.rewrite.target(), range, None).await;
-        let now = self.member.group().replica().read(range).await;
-        then.ok().zip(now.ok()).is_some_and(|(then, now)| blocks_of(&then).eq(blocks_of(&now)))
+        let mut now = self.member.group().replica().read(range).await.ok();
+        now.take_if(|parts| self.member.decrypt(range.start, parts).is_err());
+        then.ok().zip(now).is_some_and(|(then, now)| blocks_of(&then).eq(blocks_of(&now)))
     }
 
     /// The origin for a change of `range`; `None` if a host has written some of it.
@@ -293,7 +294,7 @@ impl<'a> Pass<'a> {
         // Before the look-up: apply checks the hosts' writes from here on.
         let origin = self.member.state().rewrites().origin(self.rewrite);
         let whole = [Piece { range, work: Work::Write }];
-        let is_due = self.rewrite.goal != Goal::Flatten || self.pieces(range).await? == whole;
+        let is_due = self.rewrite.target().is_some() || self.pieces(range).await? == whole;
         Ok(is_due.then_some(origin))
     }
 
@@ -303,7 +304,7 @@ impl<'a> Pass<'a> {
         self.propose(trim_of(origin, range), 0).await
     }
 
-    /// Writes what the snapshot or the base shows in `range`. Returns whether all was applied.
+    /// Writes what the snapshot or the head shows in `range`. Returns whether all was applied.
     async fn copy(&self, range: BlockRange) -> Result<bool, ExecuteError> {
         self.reserve(range).await?;
         let _permits = self.member.inner.intake.take(range.count).await;
@@ -315,7 +316,9 @@ impl<'a> Pass<'a> {
             let blocks = BlockRange::new(start, parts.iter().map(|part| part.count).sum());
             let (command, bytes) = match is_hole(&parts[0]) {
                 true => (trim_of(origin, blocks), 0),
-                false => (self.write_of(origin, blocks, parts), blocks.count as usize * BLOCK_SIZE),
+                false => {
+                    (self.write_of(origin, blocks, parts)?, blocks.count as usize * BLOCK_SIZE)
+                }
             };
             if !self.propose(command, bytes).await? {
                 return Ok(false);
@@ -326,14 +329,19 @@ impl<'a> Pass<'a> {
         Ok(true)
     }
 
-    /// The blocks keep the checksums that they got when a host wrote them (guarantee **checked**).
-    fn write_of(&self, origin: Origin, blocks: BlockRange, parts: &[ReadPart]) -> Command {
+    /// Plain blocks keep the checksums that they got from a host's write (guarantee **checked**).
+    fn write_of(
+        &self,
+        origin: Origin,
+        blocks: BlockRange,
+        parts: &[ReadPart],
+    ) -> Result<Command, ExecuteError> {
         let mut buffer = self.member.inner.buffers.get(blocks.count as usize * BLOCK_SIZE);
         for (to, from) in buffer.chunks_exact_mut(BLOCK_SIZE).zip(blocks_of(parts).flatten()) {
             to.copy_from_slice(from);
         }
         let crcs = parts.iter().flat_map(|part| part.crcs.iter().copied()).collect();
-        Command::write_of(origin, blocks.start, buffer.freeze(), crcs)
+        self.member.command_to_write(origin, blocks.start, buffer.freeze(), crcs)
     }
 
     /// Waits for space as long as it takes. It holds nothing meanwhile that a host needs.

@@ -1,4 +1,7 @@
-//! A volume's rollback or flatten as its log has it, and which of its writes apply accepts.
+//! A volume's rollback, flatten or rekey as its log has it, and which of its writes apply accepts.
+//!
+//! The cluster group asks for the first two. A rekey begins by itself, whenever the head has blocks
+//! under an old key and nothing else runs.
 //!
 //! Pure, part of the replicated state. The writes are the leader's own: they have attachment 0, and
 //! name their rewrite as their generation. Apply refuses those of any other rewrite, and a
@@ -21,10 +24,10 @@ use crate::snapshots::id_of;
 /// The attachment of a leader's own writes. No host has it.
 pub(crate) const OWN: AttachmentId = AttachmentId(0);
 
-/// A rollback or a flatten that has begun and not ended.
+/// A rollback, a flatten or a rekey that has begun and not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rewrite {
-    /// The snapshot revision that asked for it.
+    /// The snapshot revision that asked for it. A rekey has a number that no revision reaches.
     pub number: u64,
     /// What it is to achieve.
     pub goal: Goal,
@@ -54,7 +57,7 @@ pub(crate) struct RewritesV1 {
     last: u64,
     #[prost(message, optional, tag = "2")]
     running: Option<RewriteV1>,
-    /// The sequence at which the running rollback began.
+    /// The sequence at which the running rollback began, or up to which a rekey replaces blocks.
     #[prost(uint64, tag = "3")]
     upto: u64,
     #[prost(uint64, tag = "4")]
@@ -66,6 +69,8 @@ pub(crate) struct RewritesV1 {
     /// Pairs of first block and length.
     #[prost(uint64, repeated, tag = "7")]
     recent: Vec<u64>,
+    #[prost(bool, tag = "8")]
+    is_rekey: bool,
 }
 
 impl Rewrite {
@@ -82,8 +87,13 @@ impl Rewrite {
     pub fn target(&self) -> Option<SnapshotId> {
         match self.goal {
             Goal::Rollback { to, .. } => Some(to),
-            Goal::Flatten => None,
+            Goal::Flatten | Goal::Rekey { .. } => None,
         }
+    }
+
+    /// Whether it writes blocks anew under the newest data key.
+    pub fn is_rekey(&self) -> bool {
+        matches!(self.goal, Goal::Rekey { .. })
     }
 }
 
@@ -98,9 +108,9 @@ impl Rewrites {
         self.running?.target()
     }
 
-    /// The number of the last rewrite, if that has ended; else 0.
+    /// The number of the last rollback or flatten, if that has ended; else 0.
     pub fn ended(&self) -> u64 {
-        if self.running.is_some() { 0 } else { self.last }
+        if self.running.is_some_and(|it| !it.is_rekey()) { 0 } else { self.last }
     }
 
     /// The sequence from which on the volume reads no base.
@@ -132,6 +142,12 @@ impl Rewrites {
         if rewrite.target().is_some() {
             self.last_rollback = rewrite.number;
         }
+    }
+
+    /// Begins a rekey, while nothing else runs.
+    pub(crate) fn begin_rekey(&mut self, number: u64, upto: Sequence) {
+        assert_eq!(self.running, None, "a rekey takes nothing's place");
+        self.running = Some(Rewrite { number, goal: Goal::Rekey { upto }, skip_damaged: false });
     }
 
     /// Counts a rewrite as ended without beginning it.
@@ -191,10 +207,10 @@ impl Rewrites {
             skip_damaged: it.skip_damaged,
         });
         let upto = match self.running.map(|it| it.goal) {
-            Some(Goal::Rollback { upto, .. }) => upto.0,
+            Some(Goal::Rollback { upto, .. } | Goal::Rekey { upto }) => upto.0,
             Some(Goal::Flatten) | None => 0,
         };
-        (self.last > 0).then(|| RewritesV1 {
+        (self.last > 0 || running.is_some()).then(|| RewritesV1 {
             last: self.last,
             running,
             upto,
@@ -202,12 +218,17 @@ impl Rewrites {
             flattened: self.flattened.map(|from| from.0),
             seen: self.seen,
             recent: self.recent.iter().flat_map(|it| [it.start, it.end - it.start]).collect(),
+            is_rekey: self.running.is_some_and(|it| it.is_rekey()),
         })
     }
 
     pub(crate) fn from_state(state: &RewritesV1) -> Option<Self> {
+        let upto = Sequence(state.upto);
         let running = match &state.running {
-            Some(asked) => Some(Rewrite::of(asked, Sequence(state.upto))?),
+            Some(it) if state.is_rekey => {
+                Some(Rewrite { goal: Goal::Rekey { upto }, ..Rewrite::of(it, upto)? })
+            }
+            Some(asked) => Some(Rewrite::of(asked, upto)?),
             None => None,
         };
         let recent = state.recent.chunks_exact(2).map(|it| it[0]..it[0].saturating_add(it[1]));

@@ -23,18 +23,20 @@ use crate::command::{
     SetContentV1, SetLeasesV1, SetSnapshotsV1, VolumeCommand, VolumeCommandV1, Writer,
 };
 use crate::content::{Author, Content, ContentRecord, ContentV1};
+use crate::keys::{Keys, PLAIN, SetKeysV1};
 use crate::leases::{LeaseTable, LeaseTableV1};
 use crate::machine::{Decision, DecodeStateError, Machine};
 use crate::rewrites::{OWN, Rewrite, Rewrites, RewritesV1};
 use crate::snapshots::{Cut, Snapshots, SnapshotsV1};
 use crate::writers::{WriterV1, Writers};
 
-/// A state with rewrites or the times of cuts is written as version 5, one with snapshots as
-/// version 4, one that names a formatter as version 3, any other as version 2.
+/// A state with rewrites, keys or the times of cuts is written as version 5, one with snapshots
+/// as version 4, one that names a formatter as version 3, any other as version 2.
 const STATE_VERSION: u32 = 5;
 
 /// The planted bugs that change what apply decides.
-pub(crate) const PLANTED: [PlantedBug; 6] = [
+pub(crate) const PLANTED: [PlantedBug; 7] = [
+    PlantedBug::StaleKeyTaken,
     PlantedBug::JoinedAsOneRequest,
     PlantedBug::StaleCut,
     PlantedBug::ServedHalfWay,
@@ -64,6 +66,14 @@ struct StateV1 {
     snapshots: Option<SnapshotsV1>,
     #[prost(message, optional, tag = "10")]
     rewrites: Option<RewritesV1>,
+    #[prost(message, optional, tag = "11")]
+    keys: Option<Keys>,
+}
+
+/// The keys in an encoded state, and its sequence.
+pub(crate) fn keys_in(state: &[u8]) -> Option<(Keys, Sequence)> {
+    let state = StateV1::decode(state).ok()?;
+    Some((state.keys.unwrap_or_default(), Sequence(state.sequence)))
 }
 
 /// The state that a volume is created with, kept in each replica's descriptor.
@@ -78,6 +88,9 @@ pub struct FoundingV1 {
     /// For a clone, what its base holds.
     #[prost(message, optional, tag = "3")]
     pub content: Option<SetContentV1>,
+    /// It takes no write before it has a data key.
+    #[prost(bool, tag = "4")]
+    pub is_encrypted: bool,
 }
 
 /// What a volume is before its first entry.
@@ -86,6 +99,7 @@ struct Birth {
     size: u64,
     sequence: Sequence,
     content: ContentRecord,
+    is_encrypted: bool,
 }
 
 /// A volume's replicated state.
@@ -99,6 +113,7 @@ pub struct VolumeState {
     content: ContentRecord,
     snapshots: Snapshots,
     rewrites: Rewrites,
+    keys: Keys,
     /// One of [`PLANTED`], in the simulator.
     pub(crate) planted: Option<PlantedBug>,
 }
@@ -107,7 +122,12 @@ impl VolumeState {
     /// The state at creation of a volume that has no base.
     pub fn new(founding: &FoundingV1) -> Self {
         let (sequence, content) = (Sequence(0), ContentRecord::default());
-        Self::born(Birth { size: founding.size, sequence, content })
+        Self::born(Birth {
+            size: founding.size,
+            sequence,
+            content,
+            is_encrypted: founding.is_encrypted,
+        })
     }
 
     /// The founding in a replica's descriptor, and the state at creation.
@@ -137,6 +157,7 @@ impl VolumeState {
             content: birth.content.clone(),
             snapshots: Snapshots::default(),
             rewrites: Rewrites::default(),
+            keys: Keys::default(),
             planted: None,
             birth,
         }
@@ -147,7 +168,17 @@ impl VolumeState {
         &self.snapshots
     }
 
-    /// The volume's rollbacks and flattens.
+    /// The volume's data keys.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// Whether writes must be encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.birth.is_encrypted || !self.keys.is_empty()
+    }
+
+    /// The volume's rollbacks, flattens and rekeys.
     pub fn rewrites(&self) -> &Rewrites {
         &self.rewrites
     }
@@ -213,14 +244,31 @@ impl VolumeState {
         self.sequence != Sequence(0)
     }
 
-    fn admit_write(&mut self, origin: &Origin, blocks: Range<u64>) -> Result<(), Rejection> {
+    /// Whether a command has no payload, or one under the key that its sequence will stand for.
+    fn check_key(&self, command: &Command) -> Result<(), Rejection> {
+        let key = command.origin.key;
+        let fits = !matches!(command.body, Body::Write { .. })
+            || key == self.keys.newest() && (key != PLAIN || !self.is_encrypted())
+            || self.planted == Some(PlantedBug::StaleKeyTaken);
+        if fits { Ok(()) } else { Err(Rejection::StaleKey) }
+    }
+
+    /// `key` is the result of [`Self::check_key`].
+    fn admit_write(
+        &mut self,
+        origin: &Origin,
+        blocks: Range<u64>,
+        key: Result<(), Rejection>,
+    ) -> Result<(), Rejection> {
         if origin.attachment == OWN && self.rewrites.admits(origin, &blocks, self.planted) {
-            return Ok(());
+            return key;
         }
         self.writers.check(origin, &self.leases)?;
         if blocks.end > self.size.div_ceil(BLOCK_SIZE_U64) {
             return Err(Rejection::OutsideVolume);
         }
+        // Before it is noted, or its retry would count as a duplicate.
+        key?;
         self.writers.note(origin);
         self.content.note_write(Author::under(origin.epoch));
         self.rewrites.note_host(blocks);
@@ -237,6 +285,10 @@ impl VolumeState {
             }
             VolumeCommand::EndRewrite(EndRewriteV1 { number }) => {
                 self.end_rewrite(number);
+                self.reply(Ok(()))
+            }
+            VolumeCommand::SetKeys(keys) => {
+                self.set_keys(keys);
                 self.reply(Ok(()))
             }
             VolumeCommand::Attach(attach) => match self.attach(&attach) {
@@ -313,10 +365,33 @@ impl VolumeState {
     }
 
     fn end_rewrite(&mut self, number: u64) {
-        let target = self.rewrites.end(number, self.sequence).and_then(|it| it.target());
-        if let Some(cut) = target.and_then(|to| self.snapshots.get(to)) {
+        let Some(ended) = self.rewrites.end(number, self.sequence) else { return };
+        if let Some(cut) = ended.target().and_then(|to| self.snapshots.get(to)) {
             self.content = ContentRecord::inherited(cut.content.clone());
         }
+        if ended.is_rekey() {
+            self.keys.note_rekeyed(self.sequence);
+        }
+    }
+
+    fn set_keys(&mut self, command: SetKeysV1) {
+        let is_unwritten = self.birth.is_encrypted && self.keys.is_empty();
+        let has_added = self.keys.set(command, self.sequence, is_unwritten);
+        // What a running rekey has written is old now, too.
+        if has_added && self.rewrites.running().is_some_and(|it| it.is_rekey()) {
+            self.rewrites.stop();
+        }
+    }
+
+    /// After every control command: begins a rekey if one is due, and drops unneeded keys.
+    fn follow_keys(&mut self) {
+        if self.rewrites.running().is_none()
+            && !self.snapshots.has_ended()
+            && let Some((number, upto)) = self.keys.next_rekey()
+        {
+            self.rewrites.begin_rekey(number, upto);
+        }
+        self.keys.drop_unneeded(|| self.snapshots.iter().map(|(_, cut)| cut.sequence));
     }
 
     fn reply(&self, outcome: Result<(), Refusal>) -> ControlReply {
@@ -399,11 +474,13 @@ fn unknown_content() -> DecodeStateError {
 
 impl Machine for VolumeState {
     fn decide(&mut self, command: &Command) -> Decision {
+        let key = self.check_key(command);
         let blocks = match &command.body {
             Body::Control(bytes) => {
                 let Some((reply, change)) = self.control(bytes) else {
                     return Decision::Halt("unknown volume command: upgrade this node".into());
                 };
+                self.follow_keys();
                 self.assert_sound();
                 let reply = ApplyReply::Control(reply.encode_to_vec().into());
                 return match change {
@@ -419,6 +496,7 @@ impl Machine for VolumeState {
                     self.admit_write(
                         &Origin { request, ..command.origin },
                         range.start..range.end(),
+                        key,
                     )?;
                     Ok(self.next_sequence())
                 };
@@ -426,7 +504,7 @@ impl Machine for VolumeState {
             }
             Body::Trim { start, count } => *start..start + count,
         };
-        if let Err(rejection) = self.admit_write(&command.origin, blocks) {
+        if let Err(rejection) = self.admit_write(&command.origin, blocks, key) {
             return Decision::Nothing(ApplyReply::Rejected(rejection));
         }
         let sequence = self.next_sequence();
@@ -441,7 +519,7 @@ impl Machine for VolumeState {
         let has_times = self.snapshots.iter().any(|(_, cut)| cut.at_ms.is_some());
         let state = StateV1 {
             version: match (&snapshots, self.content.is_bound()) {
-                _ if has_times || rewrites.is_some() => STATE_VERSION,
+                _ if has_times || rewrites.is_some() || !self.keys.is_empty() => STATE_VERSION,
                 (Some(_), _) => 4,
                 (None, true) => 3,
                 (None, false) => 2,
@@ -454,6 +532,7 @@ impl Machine for VolumeState {
             content: Some(self.content.to_state()),
             snapshots,
             rewrites,
+            keys: Some(self.keys.clone()).filter(|keys| !keys.is_empty()),
         };
         state.encode_to_vec().into()
     }
@@ -489,6 +568,7 @@ impl Machine for VolumeState {
         self.writers = Writers::from_state(state.writers);
         self.leases = state.leases.as_ref().map(LeaseTable::from_state).unwrap_or_default();
         self.content = content;
+        self.keys = state.keys.unwrap_or_default();
         Ok(())
     }
 

@@ -9,17 +9,19 @@
 use std::any::Any;
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
 use ballast_block::{
-    AttachmentId, ByteRange, GroupId, IoError, Level, NodeId, NodeShard, Payload, ReplicaId,
+    AttachmentId, ByteRange, GroupId, IoError, KeyId, Level, NodeId, NodeShard, Payload, ReplicaId,
 };
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
 use ballast_raft_store::types::{ApplyReply, Member, TypeConfig};
+use ballast_secure::at_rest::Keyring;
 use futures_util::future::LocalBoxFuture;
 use openraft::RaftNetworkFactory;
 use openraft::network::NetSnapshot;
@@ -29,6 +31,7 @@ use thiserror::Error;
 use crate::acks::NotesAcks;
 use crate::admission::Patch;
 use crate::batching::{self, WriteBatcher};
+use crate::ciphers::Ciphers;
 use crate::command::{ControlReply, VolumeCommand};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
 use crate::intake::Intake;
@@ -68,6 +71,9 @@ pub trait NodeServices: 'static {
     /// Keeps a reservation of `bytes` until the result is dropped. Otherwise it ends with each
     /// member's next space report, which does not know of a write that still waits here.
     fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64, waits: Waits) -> Box<dyn Any>;
+
+    /// The node's wrapping keys.
+    fn keyring(&self) -> Arc<Keyring>;
 
     /// The cluster's feature level.
     fn level(&self) -> Level;
@@ -132,8 +138,8 @@ pub enum ExecuteError {
     /// The volume's group has stopped on this node: ask another.
     #[error("the volume's group has stopped on this node")]
     Stopped,
-    /// The write was not proposed: it waits for space in a pool, or for earlier writes to be
-    /// answered. Retry with the same request number.
+    /// The write has had no effect: it waits for space in a pool or for earlier writes to be
+    /// answered, or the volume's data key has changed. Retry with the same request number.
     #[error("not admitted yet: the write was not proposed")]
     NotAdmittedYet,
     /// The operation failed for good.
@@ -182,7 +188,10 @@ pub(crate) struct Inner {
     founding: FoundingV1,
     /// Whether the volume reads through to a base.
     pub(crate) is_clone: bool,
-    /// Set while this member runs a rollback or a flatten.
+    pub(crate) ciphers: Ciphers,
+    /// See [`VolumeGroup::take_missed_key`].
+    pub(crate) missed_key: Cell<Option<KeyId>>,
+    /// Set while this member runs a rewrite.
     pub(crate) progress: Cell<Option<Progress>>,
 }
 
@@ -220,6 +229,7 @@ impl VolumeGroup {
             .map_err(|problem| StartGroupError::StateUnreadable { group_id, problem })?;
         state.planted = PLANTED.into_iter().find(|bug| env.is_planted(*bug));
         let (state, is_clone) = (Rc::new(RefCell::new(state)), replica.descriptor().base.is_some());
+        let ciphers = Ciphers::new(services.keyring(), replica.clone(), buffers.clone());
         let group =
             Group::start(env, replica, state.clone(), network, settings, checkpoint).await?;
         let inner = Inner {
@@ -235,6 +245,8 @@ impl VolumeGroup {
             _batches: OnceCell::new(),
             founding,
             is_clone,
+            ciphers,
+            missed_key: Cell::new(None),
             progress: Cell::new(None),
         };
         let inner = Rc::new(inner);

@@ -57,7 +57,7 @@ impl VolumeGroup {
             }
         };
         let command = match content {
-            Some((data, crcs)) => Command::write_of(origin, blocks.start, data, crcs),
+            Some((data, crcs)) => self.command_to_write(origin, blocks.start, data, crcs)?,
             // A hole stays one. The log must still confirm the leader and the writer's lease.
             None => Command { origin, body: Body::Trim { start: blocks.start, count: 0 } },
         };
@@ -217,6 +217,8 @@ fn outcome(reply: ApplyReply) -> Result<OperationReply, ExecuteError> {
             Err(IoError::Fenced.into())
         }
         ApplyReply::Rejected(Rejection::OutsideVolume) => Err(IoError::RangeOutside.into()),
+        // The serving node sends it again, and it is encrypted anew.
+        ApplyReply::Rejected(Rejection::StaleKey) => Err(ExecuteError::NotAdmittedYet),
         ApplyReply::Control(_) | ApplyReply::Joined(_) => unreachable!("a write got {reply}"),
     }
 }

@@ -44,6 +44,7 @@ impl ControllerService {
                     replicas: parameters.replicas,
                     preferred_nodes,
                     disks: parameters.disks.map(|it| it.to_string()).unwrap_or_default(),
+                    encryption_key: parameters.key.clone().unwrap_or_default(),
                     source: source.map(Source::into_api),
                 };
                 let create = |client: Client| {
@@ -124,7 +125,10 @@ fn same(
     });
     let disks = parameters.disks.filter(|it| it.name() != volume.disks);
     let disks = disks.map(|class| format!("it does not ask for {class} disks, which are wanted"));
-    match source.or(wanted.problem_with(volume.size_bytes)).or(replicas).or(disks) {
+    let has = volume.encryption.as_ref().map(|it| &it.key);
+    let key = parameters.key.as_ref().filter(|&key| Some(key) != has);
+    let key = key.map(|key| format!("it is not encrypted with the key {key}, which is wanted"));
+    match source.or(wanted.problem_with(volume.size_bytes)).or(replicas).or(disks).or(key) {
         None => Ok(volume),
         Some(difference) => Err(Refusal::VolumeDiffers { name: volume.name, difference }),
     }

@@ -196,6 +196,9 @@ impl Admin for Fake {
             replicas: request.replicas,
             // As a node that is too old, for one name.
             disks: if request.name == "ignored" { String::new() } else { request.disks.clone() },
+            encryption: Some(request.encryption_key.clone())
+                .filter(|key| !key.is_empty())
+                .map(|key| api::Encryption { key, ..Default::default() }),
             phase: api::VolumePhase::Creating as i32,
             lease_revision: Some(0),
             ..Default::default()
@@ -203,6 +206,13 @@ impl Admin for Fake {
         state.created.push(request);
         state.volumes.insert(volume.name.clone(), volume.clone());
         Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume), existed: false }))
+    }
+
+    async fn create_encrypted_volume(
+        &self,
+        request: Request<api::CreateVolumeRequest>,
+    ) -> Answer<api::CreateVolumeResponse> {
+        self.create_volume(request).await
     }
 
     async fn clone_volume(

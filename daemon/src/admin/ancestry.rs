@@ -142,7 +142,9 @@ pub fn api_rollback(volume: &Volume) -> Option<api::Rollback> {
 
 /// The progress of a volume's open rollback or flatten, from the report of its leader.
 pub fn api_progress(volume: &Volume, leader: &ReplicaReportV1) -> Option<api::RewriteProgress> {
-    let it = leader.rewrite.filter(|it| Some(it.number) == volume.rewrites.open())?;
+    let is_rekeying = leader.key.as_ref().is_some_and(|it| it.has_old_blocks);
+    let is_current = |number| volume.rewrites.open().map_or(is_rekeying, |open| open == number);
+    let it = leader.rewrite.filter(|it| is_current(it.number))?;
     let RewriteReportV1 { percent, written_bytes, damaged_offset, waits_for_space, .. } = it;
     Some(api::RewriteProgress { percent, written_bytes, damaged_offset, waits_for_space })
 }

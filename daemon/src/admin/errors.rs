@@ -55,7 +55,7 @@ pub fn status(error: AdminError) -> Status {
         AdminError::SnapshotUnknown(_) | AdminError::PoolKept(Objection::PoolUnknown(_)) => {
             Code::NotFound
         }
-        AdminError::StateFull { .. } => Code::ResourceExhausted,
+        AdminError::StateFull { .. } | AdminError::TooManyDataKeys(_) => Code::ResourceExhausted,
         AdminError::NoQuorum(_)
         | AdminError::PoolKept(Objection::ShardUnseen(_))
         | AdminError::NotReady(_)
@@ -71,6 +71,9 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::CantMove { .. }
         | AdminError::PoolKept(_)
         | AdminError::InUse { .. }
+        | AdminError::KeyMissing { .. }
+        | AdminError::NoSuchKeyFile(_)
+        | AdminError::KeyNotInUse { .. }
         | AdminError::LeaseGone { .. }
         | AdminError::NotTaken(LeaseError::NotLeased { .. }) => Code::FailedPrecondition,
     };

@@ -2,6 +2,7 @@
 
 mod asking;
 mod hosts;
+mod keys;
 mod lasting;
 mod leasing;
 mod moves;
@@ -48,6 +49,9 @@ impl Admin for Service {
             }
         };
         let request = request.into_inner();
+        if let Err(refusal) = keys::before_creation(self, &request).await {
+            return change.came_to(Err(refusal));
+        }
         let limits = (timeout, self.access.overcommit_percent);
         let create = async move |node: Node| {
             let before = node.admin().find_volume(&request.name).map(|volume| volume.id);
@@ -69,6 +73,15 @@ impl Admin for Service {
             Some(_) => self.create_volume(request).await,
             None => Err(volumes::source_missing(&request.get_ref().name)),
         }
+    }
+
+    async fn create_encrypted_volume(
+        &self,
+        request: Request<api::CreateVolumeRequest>,
+    ) -> Result<Response<api::CreateVolumeResponse>, Status> {
+        ballast_node::cluster::keys::check_name(&request.get_ref().encryption_key)
+            .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
+        self.create_volume(request).await
     }
 
     async fn get_volume(
@@ -512,6 +525,34 @@ impl Admin for Service {
         request: Request<api::ReadmitRequest>,
     ) -> Result<Response<api::ReadmitResponse>, Status> {
         security::readmit(self, request).await.map(Response::new)
+    }
+
+    async fn list_keys(
+        &self,
+        request: Request<api::ListKeysRequest>,
+    ) -> Result<Response<api::ListKeysResponse>, Status> {
+        keys::list(self, request.get_ref().brief).await.map(Response::new)
+    }
+
+    async fn confirm_key(
+        &self,
+        request: Request<api::ConfirmKeyRequest>,
+    ) -> Result<Response<api::ConfirmKeyResponse>, Status> {
+        keys::confirm(self, request).await.map(Response::new)
+    }
+
+    async fn rewrap_key(
+        &self,
+        request: Request<api::RewrapKeyRequest>,
+    ) -> Result<Response<api::RewrapKeyResponse>, Status> {
+        keys::rewrap(self, request).await.map(Response::new)
+    }
+
+    async fn rekey_volume(
+        &self,
+        request: Request<api::RekeyVolumeRequest>,
+    ) -> Result<Response<api::RekeyVolumeResponse>, Status> {
+        keys::rekey(self, request).await.map(Response::new)
     }
 
     async fn get_status(

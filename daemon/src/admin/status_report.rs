@@ -182,7 +182,24 @@ impl StatusReport {
             change: self.change(volume),
             change_cancelled: volume.changes.cancelled.map(|it| it.to_string()).unwrap_or_default(),
             disks: volume.disks.map(|it| it.to_string()).unwrap_or_default(),
+            encryption: self.encryption(volume),
         }
+    }
+
+    /// How a volume is encrypted. After a recovery, only its replicas may know that it is.
+    pub fn encryption(&self, volume: &Volume) -> Option<api::Encryption> {
+        let (asked, report) = (volume.encryption.as_ref(), self.measured_by(volume));
+        let said = report.and_then(|it| it.key.as_ref());
+        let used = said.map(|it| it.key.id());
+        let key = asked.map(|it| &it.key).or(used.as_ref().map(|it| &it.name))?.clone();
+        let is_rekeyed = said.is_some_and(|said| {
+            !said.has_old_blocks && asked.is_none_or(|it| it.asked <= said.asked)
+        });
+        Some(api::Encryption {
+            key_version: used.filter(|it| it.name == key).map_or(0, |it| it.version),
+            rekeying: report.map(|_| !is_rekeyed && volume.phase == VolumePhase::Ready),
+            key,
+        })
     }
 
     /// A replica's progress, while it copies blocks from its leader.

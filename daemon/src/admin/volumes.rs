@@ -45,7 +45,8 @@ pub async fn create(
     let disks = (!request.disks.is_empty()).then(|| request.disks.parse::<DiskClass>()).transpose();
     let disks = disks.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let preferred = surely(&node, |state| preferred(state, &request.preferred_nodes)).await?;
-    let placing = Placing { preferred, disks };
+    let key = Some(request.encryption_key.clone()).filter(|it| !it.is_empty());
+    let placing = Placing { preferred, disks, key };
     let may = |state: &ClusterState| {
         let default = match &source {
             None => (0, REPLICAS_DEFAULT),
@@ -320,6 +321,7 @@ pub(super) mod tests {
                 preferred: Vec::new(),
                 absent: Vec::new(),
                 disks: None,
+                key: None,
             })) else {
                 panic!("not a volume")
             };

@@ -214,6 +214,7 @@ impl Folder {
                 replace(&config, super::node::config_text(&description, node).as_bytes())?;
             }
         }
+        super::keys::share(self, &description)?;
         for node in &description.nodes {
             for shard in node.pools_made()..description.pools_per_node {
                 let pool = self.make_pool(node.id, ShardId(shard), pool_size)?;

@@ -7,6 +7,7 @@ mod certificates;
 mod client;
 mod folder;
 mod guide;
+mod keys;
 pub mod node;
 mod ports;
 mod supervise;

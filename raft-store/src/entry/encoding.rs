@@ -18,7 +18,8 @@ use super::{Body, Command, JoinedWrite, Origin, Targets, WriteData};
 use crate::limits::{JOINED_BLOCKS_MAX, JOINED_WRITES_MAX};
 use crate::types::{Entry, EntryPayload, LogId, Member, Membership, log_id, term_of};
 
-/// The newest version of the encoding that this build reads. Only joined writes need more than 1.
+/// The newest version of the encoding that this build reads. Joined writes and encrypted ones need
+/// it, all others 1.
 pub const ENTRY_VERSION: u16 = 2;
 
 /// Largest encoded header, in bytes: a write of 256 blocks with a checksum each, plus a margin.
@@ -77,7 +78,9 @@ pub fn encode(entry: &Entry, out: &mut Vec<u8>) -> Option<WriteData> {
     };
     out.put_u8(kind);
     out.put_u8(0);
-    out.put_u16_le(if kind == KIND_JOINED { ENTRY_VERSION } else { 1 });
+    // A program of version 1 would ignore the key, and serve ciphertext.
+    let is_encrypted = matches!(&entry.payload, EntryPayload::Normal(it) if it.origin.key != 0);
+    out.put_u16_le(if kind == KIND_JOINED || is_encrypted { ENTRY_VERSION } else { 1 });
     out.put_u64_le(term_of(&entry.log_id));
     out.put_u64_le(entry.log_id.index);
     match &entry.payload {

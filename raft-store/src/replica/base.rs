@@ -15,7 +15,7 @@ use crate::pool::Base;
 use crate::pool::shared::Shared;
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::ReadTarget;
-use crate::replica::{ReadContent, ReadError, ReadPart, Replica};
+use crate::replica::{ReadError, ReadPart, Replica};
 
 impl Replica {
     /// Whether everything that this replica reads through to is here and whole. True without a
@@ -119,10 +119,7 @@ impl ReplicaInner {
                 let read = Box::pin(holder.read(ReadTarget::Snapshot(base.snapshot), range)).await;
                 read.map_err(|error| self.base_error(&holder, error))
             }
-            None if self.takes_base_for_empty() => {
-                let (content, crcs) = (ReadContent::Hole, Vec::new());
-                Ok(vec![ReadPart { count: range.count, content, crcs }])
-            }
+            None if self.takes_base_for_empty() => Ok(vec![ReadPart::hole(range.count)]),
             None => Err(ReadError::BaseMissing(self.descriptor.replica)),
         }
     }

@@ -61,7 +61,7 @@ pub use snapshots::{SnapshotChange, Snapshots};
 pub use transfer::Pin;
 pub use types::{
     ClearSuspectError, DamagedBlock, DiffChange, DiffPage, DiffRecord, Health, InstallState,
-    ReadContent, ReadError, ReadPart, RepairError, ResyncBase, ResyncError,
+    ReadContent, ReadError, ReadPart, RepairError, ResyncBase, ResyncError, Source,
 };
 
 pub use ballast_extent_map::{DiffCursor, LostBlocks};

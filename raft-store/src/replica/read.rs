@@ -18,7 +18,7 @@ use futures_util::future::{join, join_all};
 
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
-use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart};
+use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart, Source};
 
 /// The indexes, within a payload, of the blocks that are unreadable or fail their checksum.
 pub(crate) type BadBlocks = Vec<usize>;
@@ -219,14 +219,14 @@ impl ReplicaInner {
     async fn read_run(&self, run: Run) -> Result<ReadPart, ReadError> {
         let RunContent::Data { first, versions } = run.what else {
             assert_eq!(run.what, RunContent::Hole, "inherited blocks are read from the base");
-            let (content, crcs) = (ReadContent::Hole, Vec::new());
-            return Ok(ReadPart { count: run.count, content, crcs });
+            return Ok(ReadPart::hole(run.count));
         };
         let crcs: Vec<u32> = versions.iter().map(|version| version.crc).collect();
         let (payload, bad) = self.read_for_host(first, &crcs).await?;
         if bad.is_empty() {
             let content = ReadContent::Data(payload);
-            return Ok(ReadPart { count: run.count, content, crcs });
+            let source = Some(Source { replica: self.descriptor.replica, versions });
+            return Ok(ReadPart { count: run.count, content, crcs, source });
         }
         let name = |&nth: &usize| {
             let BlockVersion { crc, sequence } = versions[nth];

@@ -1,5 +1,5 @@
-//! Finds the blocks that a rollback or a flatten has yet to write. Reads only maps, and changes
-//! nothing: `crates/volume/src/rewrite.rs` writes them through the log.
+//! Finds the blocks that a rollback, a flatten or a rekey has yet to write. Reads only maps, and
+//! changes nothing: `crates/volume/src/rewrite.rs` writes them through the log.
 //!
 //! What a map has lost looks unchanged. So no range is skipped while a map has lost any, and the
 //! look-up of that range says so.
@@ -23,6 +23,11 @@ pub enum Goal {
     },
     /// The same as now, without its base.
     Flatten,
+    /// The same as now, without old versions of its own.
+    Rekey {
+        /// The sequence of the last old one.
+        upto: Sequence,
+    },
 }
 
 /// What blocks need.
@@ -61,6 +66,7 @@ impl Goal {
                 None => Some(from),
             },
             Goal::Flatten => next_in_base(replica, None, from),
+            Goal::Rekey { .. } => next_changed(replica, from, Sequence(0)),
         };
         let start = start.filter(|start| *start < end)?;
         let end = end.min((start / RANGE_BLOCKS + 1) * RANGE_BLOCKS);
@@ -81,6 +87,7 @@ impl Goal {
         match self {
             Goal::Rollback { to, upto } => changed_since(replica, to, upto, window).await,
             Goal::Flatten => inherited(replica, window).await,
+            Goal::Rekey { upto } => written_upto(replica, upto, window).await,
         }
     }
 }
@@ -134,6 +141,21 @@ async fn inherited(replica: &ReplicaInner, window: BlockRange) -> Result<Vec<Pie
                 push(&mut pieces, start, count, Work::Write);
             }
             start += u64::from(count);
+        }
+    }
+    Ok(pieces)
+}
+
+async fn written_upto(
+    replica: &ReplicaInner,
+    upto: Sequence,
+    window: BlockRange,
+) -> Result<Vec<Piece>, ReadError> {
+    let mut pieces = Vec::new();
+    for Run { start, what, .. } in replica.lookup(None, window).await? {
+        let RunContent::Data { versions, .. } = what else { continue };
+        for (block, _) in (start..).zip(versions).filter(|(_, it)| it.sequence <= upto) {
+            push(&mut pieces, block, 1, Work::Write);
         }
     }
     Ok(pieces)

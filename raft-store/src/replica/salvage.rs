@@ -5,10 +5,10 @@
 //! returns no byte whose checksum fails.
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
+use ballast_block::{BlockRange, Sequence, SnapshotId};
 use ballast_extent_map::{Loss, MapError, Run, RunContent};
 
-use crate::replica::{ReadContent, Replica};
+use crate::replica::{ReadContent, Replica, Source};
 
 /// The outcome of salvaging a run of blocks.
 #[derive(Clone, Debug)]
@@ -19,11 +19,14 @@ pub struct Salvaged {
     pub count: u32,
     /// Why the content is missing or, if present, why it may be stale.
     pub problem: Option<String>,
+    /// Where its data is from.
+    pub source: Option<Source>,
 }
 
 impl Salvaged {
-    fn lost(count: u32, problem: &str) -> Self {
-        Self { content: None, count, problem: Some(problem.to_owned()) }
+    /// So many blocks that are missing.
+    pub fn lost(count: u32, problem: &str) -> Self {
+        Self { content: None, count, problem: Some(problem.to_owned()), source: None }
     }
 }
 
@@ -131,9 +134,14 @@ impl Replica {
         if run.what == RunContent::Inherited {
             return parts.extend(self.salvage_base(BlockRange::new(run.start, run.count)).await);
         }
-        let whole = |content, count| Salvaged { content: Some(content), count, problem: None };
+        let whole = |content, count, source| Salvaged {
+            content: Some(content),
+            count,
+            problem: None,
+            source,
+        };
         let RunContent::Data { first, versions } = run.what else {
-            parts.push(whole(ReadContent::Hole, run.count));
+            parts.push(whole(ReadContent::Hole, run.count, None));
             return;
         };
         let crcs: Vec<u32> = versions.iter().map(|version| version.crc).collect();
@@ -145,12 +153,14 @@ impl Replica {
             }
         };
         let mut from = 0;
-        let good = |from: usize, to: usize| -> Payload {
-            payload.slice(from * BLOCK_SIZE..to * BLOCK_SIZE)
+        let good = |from: usize, to: usize| {
+            let data = ReadContent::Data(payload.slice(from * BLOCK_SIZE..to * BLOCK_SIZE));
+            let source = Source { replica: self.id(), versions: versions[from..to].to_vec() };
+            whole(data, (to - from) as u32, Some(source))
         };
         for at in bad.into_iter().chain([crcs.len()]) {
             if at > from {
-                parts.push(whole(ReadContent::Data(good(from, at)), (at - from) as u32));
+                parts.push(good(from, at));
             }
             if at < crcs.len() {
                 parts.push(Salvaged::lost(1, "the data can't be read, or its checksum is wrong"));

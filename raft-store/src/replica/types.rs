@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ballast_block::{Payload, ReplicaId, Sequence, SnapshotId};
-use ballast_extent_map::DiffCursor;
+use ballast_extent_map::{BlockVersion, DiffCursor};
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -37,6 +37,30 @@ pub struct ReadPart {
     pub content: ReadContent,
     /// The checksum of each block; none for a hole.
     pub crcs: Vec<u32>,
+    /// Where the blocks are from; none for a hole.
+    pub source: Option<Source>,
+}
+
+impl ReadPart {
+    /// So many blocks of zeroes.
+    pub fn hole(count: u32) -> Self {
+        Self { count, content: ReadContent::Hole, crcs: Vec::new(), source: None }
+    }
+}
+
+/// The writes that made some blocks. The layer above tells their keys from that.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// The replica that has them: the one that was read, or a base of it.
+    pub replica: ReplicaId,
+    pub(crate) versions: Vec<BlockVersion>,
+}
+
+impl Source {
+    /// The sequence of each block, in that replica's log.
+    pub fn sequences(&self) -> impl Iterator<Item = Sequence> {
+        self.versions.iter().map(|version| version.sequence)
+    }
 }
 
 /// What blocks hold.

@@ -20,6 +20,7 @@ mod deploy;
 mod dev;
 mod discard;
 mod disks;
+mod encryption;
 mod export;
 mod failover;
 mod grow;

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 
 use ballast_block::command::{ReadPart, StatusExtent};
 use ballast_block::limits::{CONNECTION_INFLIGHT_BYTES_MAX, NBD_REQUEST_BYTES_MAX};
-use ballast_session::limits::CONNECTION_INFLIGHT_COMMANDS_MAX;
-use ballast_nbd::limits::NBD_STATUS_EXTENTS_MAX;
 use ballast_block::{AlignedBuf, ByteRange, IoCommand, IoError, IoReply};
+use ballast_nbd::limits::NBD_STATUS_EXTENTS_MAX;
 use ballast_nbd::{
     Access, CommandId, Event, ExportInfo, OpenExport, OpenExportError, Session, Want,
 };
+use ballast_session::limits::CONNECTION_INFLIGHT_COMMANDS_MAX;
 use bytes::{Buf, Bytes};
 
 /// Size of the volume in bytes: large enough for the largest request.

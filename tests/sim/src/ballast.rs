@@ -6,6 +6,7 @@ mod bounds;
 mod certificates;
 mod copies;
 mod digest;
+pub mod keys;
 mod members;
 mod mixing;
 mod never_forgets;
@@ -29,11 +30,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_cluster::{LeaseMode, Volume};
 use ballast_env::network::Address;
 use ballast_node::Reads;
 use ballast_node::admin::LeaseAsk;
+use ballast_node::admin::keys::adopt;
 use ballast_node::config::LeasePolicy;
 use ballast_node::config::NodeConfig;
 use ballast_node::node::Node;
@@ -98,6 +101,7 @@ struct Inner {
     /// The longest election timeout, where it is not the product's.
     election_max: Cell<Option<Duration>>,
     security: certificates::Loaded,
+    keys: keys::KeyFolders,
 }
 
 impl Ballast {
@@ -120,6 +124,7 @@ impl Ballast {
             checkpoints: Cell::new(0),
             election_max: Cell::new(None),
             security: certificates::Loaded::default(),
+            keys: keys::KeyFolders::default(),
         }))
     }
 
@@ -138,6 +143,16 @@ impl Ballast {
         self.0.security.of(id)
     }
 
+    /// What the cluster and its volumes are like.
+    pub fn sizes(&self) -> Sizes {
+        self.0.sizes
+    }
+
+    /// The nodes' wrapping keys.
+    pub fn keys(&self) -> &keys::KeyFolders {
+        &self.0.keys
+    }
+
     /// All storage nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.0.machines.borrow().present().into_iter()
@@ -151,6 +166,7 @@ impl Ballast {
     fn config(&self, id: NodeId, shard: ShardId) -> NodeConfig {
         let mut config = self.0.machines.borrow().config(self.0.cluster, id, shard);
         config.security = self.security(id);
+        config.keys = self.0.keys.of(id);
         config.voter_patience = self.0.sizes.voter_patience;
         (config.patience, config.move_rate) = (self.0.sizes.patience, self.0.sizes.move_rate);
         config.nbd_listen = vec![self.nbd_address(id)];
@@ -262,6 +278,7 @@ impl Ballast {
     /// Once, after the first start of all nodes: makes the cluster and its volumes.
     pub async fn prepare(&self, world: &World) {
         world.note(format!("{:?}", self.0.sizes));
+        world.keyring().forbid_plain_blocks(self.0.sizes.encrypted);
         let first = NodeId(1);
         let ready = |id| {
             let level = if self.takes_widest_writes() { Level::NEWEST } else { Level::FIRST };
@@ -281,8 +298,11 @@ impl Ballast {
             for index in 0..sizes.volumes {
                 let node = this.running(first).expect("it was ready");
                 let bytes = sizes.volume_blocks * BLOCK_SIZE_U64;
+                if sizes.encrypted {
+                    adopt(node.admin(), DEFAULT_KEY).await.expect("all have it");
+                }
                 let made =
-                    node.admin().create_volume(&volume_name(index), bytes, sizes.replicas).await;
+                    sizes.create_volume(&node, &volume_name(index), bytes, sizes.replicas).await;
                 made.expect("a volume can be created while all is well");
                 created.set(created.get() + 1);
             }

@@ -3,11 +3,15 @@
 use std::time::Duration;
 
 use ballast_block::NodeId;
+use ballast_block::key::DEFAULT_KEY;
+use ballast_cluster::Volume;
 use ballast_cluster::planner::Patience;
 use ballast_node::Reads;
+use ballast_node::admin::{AdminError, Placing, READY_MAX};
 use ballast_node::config::RISE_AFTER;
 use ballast_node::config::{SLEEP_AFTER, VOTER_PATIENCE};
 use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, MOVE_RATE, NO_SPACE_SECONDS_MAX};
+use ballast_node::node::Node;
 
 use crate::host::islands;
 use crate::rng::Rng;
@@ -60,6 +64,8 @@ pub struct Sizes {
     pub move_rate: u64,
     /// Whether every machine has a certificate, and the nodes require TLS.
     pub tls: bool,
+    /// Whether the volumes are made encrypted. That needs a feature level that rises at once.
+    pub encrypted: bool,
 }
 
 /// Size in blocks of a volume that does not fit the smallest pools.
@@ -92,6 +98,7 @@ impl Default for Sizes {
             patience: Patience::default(),
             move_rate: MOVE_RATE,
             tls: false,
+            encrypted: false,
         }
     }
 }
@@ -155,8 +162,24 @@ impl Sizes {
         };
         let may_mix = shards > 1 && sizes.level_after_ms == LEVEL_AT_ONCE_MS;
         let sizes = Self { mixes_shards: may_mix && !seed.is_multiple_of(4), ..sizes };
+        let may_encrypt = sizes.level_after_ms == LEVEL_AT_ONCE_MS;
+        let encrypted = may_encrypt && Rng::named(seed, "encrypted", 0).chance(400_000);
+        let sizes = Self { encrypted, ..sizes };
         let rises = sizes.level_after_ms != LEVEL_AFTER_MS;
         sizes.with_snapshots(rises && Rng::named(seed, "snapshots", 0).chance(500_000))
+    }
+
+    /// Creates a volume, which is encrypted if all are.
+    pub(crate) async fn create_volume(
+        self,
+        node: &Node,
+        name: &str,
+        bytes: u64,
+        replicas: u32,
+    ) -> Result<Volume, AdminError> {
+        let key = self.encrypted.then(|| DEFAULT_KEY.to_owned());
+        let placing = Placing { key, ..Placing::default() };
+        node.admin().create_volume_near(name, bytes, replicas, placing, READY_MAX).await
     }
 
     /// With the smallest pools, and volumes that do not fit them and lie on every node.

@@ -446,7 +446,14 @@ fn the_export_of_a_replica_without_entries_is_missing_and_not_zeroes() {
             };
             let replica = pool.create_replica(descriptor).await.unwrap();
             let volume = replay_log(&replica).await.unwrap();
-            let parts = volume.salvage(&replica, None, page(0)).await;
+            let parts = volume
+                .salvage(
+                    &replica,
+                    &ballast_volume::offline::ciphers_of(&replica, Default::default()),
+                    None,
+                    page(0),
+                )
+                .await;
             assert_eq!((parts.len(), parts[0].count), (1, 256));
             assert!(parts[0].content.is_none() && parts[0].problem.is_some());
         });

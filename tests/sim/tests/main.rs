@@ -12,6 +12,7 @@ mod copies;
 mod cuts;
 mod disks;
 mod diverged;
+mod encryption;
 mod env;
 mod fairness;
 mod forgotten;

@@ -41,7 +41,7 @@ async fn many_volumes(scene: &Scene) {
     let create = scene.ask(N1, async |node| {
         for number in 1..VOLUMES {
             let name = format!("more-{number}");
-            let placing = Placing { preferred: vec![N1], disks: None };
+            let placing = Placing { preferred: vec![N1], ..Placing::default() };
             node.admin().create_volume_near(&name, 1 << 20, 3, placing, READY_MAX).await.unwrap();
         }
     });

@@ -256,7 +256,7 @@ fn a_dead_node_stays_until_a_volume_that_was_being_created_on_it_is_deleted() {
         let (asked, dead) = (NodeId(1), NodeId(4));
         cut_power(&scene, &[dead]);
         let create = async move |it: Node| {
-            let placing = Placing { preferred: vec![dead], disks: None };
+            let placing = Placing { preferred: vec![dead], ..Placing::default() };
             it.admin().create_volume_near("new", 1 << 20, 1, placing, Duration::ZERO).await
         };
         scene.ask(asked, create).await.expect_err("its only node is down");

@@ -80,7 +80,7 @@ fn phase(scene: &Scene, id: NodeId, name: &str) -> Option<SnapshotPhase> {
 async fn volume_on(scene: &Scene, name: &'static str, nodes: [u32; 3]) -> Volume {
     let made = scene.ask(N1, |node| async move {
         let admin = node.admin();
-        let placing = Placing { preferred: nodes.map(NodeId).into(), disks: None };
+        let placing = Placing { preferred: nodes.map(NodeId).into(), ..Placing::default() };
         let made = admin.create_volume_near(name, 1 << 20, 3, placing, READY_MAX);
         let made = made.await?;
         admin.move_leader(name, N1).await.map(|()| made)

@@ -15,10 +15,14 @@ const FILES_PER_TYPE: usize = 12;
 /// The types that have more, with their numbers of files, which must not rise.
 const LARGE_TYPES: [(&str, usize); 3] =
     [("ReplicaInner", 24), ("Groups", 19), ("ClusterState", 14)];
-/// Where `unsafe` may stand: aligned buffers, the outside world, and the simulator's replacement of
-/// a C function.
-const UNSAFE_PLACES: [&str; 3] =
-    ["crates/block/src/buffer.rs", "crates/env/src/", "tests/sim/src/os_entropy.rs"];
+/// Where `unsafe` may stand: aligned buffers, the outside world, the calls of AWS-LC's XTS, and the
+/// simulator's replacement of a C function.
+const UNSAFE_PLACES: [&str; 4] = [
+    "crates/block/src/buffer.rs",
+    "crates/env/src/",
+    "crates/secure/src/at_rest/cipher.rs",
+    "tests/sim/src/os_entropy.rs",
+];
 
 fn assert_none(rule: &str, findings: Vec<String>) {
     assert!(findings.is_empty(), "{rule}:\n  {}\n", findings.join("\n  "));
@@ -114,10 +118,7 @@ fn unsafe_stays_in_its_places() {
         let lines = words(&masked, "unsafe").map(|o| masked[..o].matches('\n').count() + 1);
         findings.extend(lines.map(|line| format!("{}:{line}", file.path)));
     }
-    assert_none(
-        "unsafe belongs into crates/block/src/buffer.rs, crates/env/src and tests/sim/src/os_entropy.rs",
-        findings,
-    );
+    assert_none(&format!("unsafe belongs into {UNSAFE_PLACES:?}"), findings);
 }
 
 #[test]

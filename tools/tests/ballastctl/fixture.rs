@@ -360,6 +360,7 @@ impl Admin for Fixture {
             preferred: Vec::new(),
             absent: Vec::new(),
             disks: None,
+            key: None,
         }))?;
         let Reply::Volume(volume) = reply else { panic!("not a volume") };
         let volume = Some(world.volume(&volume));

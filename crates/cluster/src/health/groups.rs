@@ -106,12 +106,25 @@ impl Observation {
             && working.len() * 2 <= voters
     }
 
+    /// Whether replicas of a volume or of its base answer, and none has the key.
+    pub fn is_locked(&self, volume: &Volume) -> bool {
+        let base = volume.held().filter(|_| volume.can_be_flattened());
+        if base.and_then(|id| self.state.snapshot(id)).is_some_and(|(it, _)| self.is_locked(it)) {
+            return true;
+        }
+        let mut reports = self.counted(volume).filter_map(|it| self.report(it)).peekable();
+        reports.peek().is_some() && reports.all(|it| it.key.as_ref().is_some_and(|it| it.is_locked))
+    }
+
     /// A volume's health.
     pub fn health(&self, volume: &Volume) -> VolumeHealth {
         if volume.phase_for_users() != VolumePhase::Ready || !self.sees(volume.shard) {
             return VolumeHealth::Unknown;
         }
-        if self.leader(volume.group_id).is_none() || self.needs_stalled_voter(volume) {
+        if self.leader(volume.group_id).is_none()
+            || self.needs_stalled_voter(volume)
+            || self.is_locked(volume)
+        {
             return VolumeHealth::Unavailable;
         }
         let replicas = self.counted(volume);

@@ -23,8 +23,8 @@ pub use self::provisioning::{
     Overcommitted, Provisioning, check_growth, check_new, check_replicas,
 };
 pub use self::reports::{
-    DatesV1, NodeReportV1, PlainV1, RebuildV1, ReplicaReportV1, RewriteReportV1, Role, SecurityV1,
-    StallV1, WatchV1, WriterV1,
+    DatesV1, NodeReportV1, PlainV1, RebuildV1, ReplicaKeyV1, ReplicaReportV1, RewriteReportV1,
+    Role, SecurityV1, StallV1, WatchV1, WriterV1,
 };
 pub use self::stops::Shortfall;
 use crate::{ClusterState, Replica};

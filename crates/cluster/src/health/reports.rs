@@ -3,6 +3,8 @@
 
 use prost::Message;
 
+use crate::keys::KeyV1;
+
 /// How many entries a replica may lag and still count as in sync. Used only if the leader's version
 /// does not report which members are caught up.
 const NEAR_ENTRIES: u64 = 256;
@@ -127,12 +129,38 @@ pub struct ReplicaReportV1 {
     /// It is a clone's replica, and its pool does not have the base now. `suspect` is set as well.
     #[prost(bool, tag = "25")]
     pub base_missing: bool,
-    /// On the leader: how far it has come with a rollback or a flatten.
+    /// On the leader: how far it has come with a rollback, a flatten or a rekey.
     #[prost(message, optional, tag = "26")]
     pub rewrite: Option<RewriteReportV1>,
     /// It has committed entries that its group has lost. `suspect` is set as well.
     #[prost(bool, tag = "43")]
     pub diverged: bool,
+    /// Present if it has data keys.
+    #[prost(message, optional, tag = "44")]
+    pub key: Option<ReplicaKeyV1>,
+}
+
+/// What a replica knows of its volume's keys.
+#[derive(Clone, PartialEq, Message)]
+pub struct ReplicaKeyV1 {
+    /// The key that wraps its data keys.
+    #[prost(message, required, tag = "1")]
+    pub key: KeyV1,
+    /// Its node lacks that key.
+    #[prost(bool, tag = "2")]
+    pub is_missing: bool,
+    /// And it has not unwrapped its data key before that went, so it can't serve.
+    #[prost(bool, tag = "3")]
+    pub is_locked: bool,
+    /// The [`crate::keys::Encryption::asked`] of its newest data key.
+    #[prost(uint64, tag = "4")]
+    pub asked: u64,
+    /// A rekey has not ended.
+    #[prost(bool, tag = "5")]
+    pub has_old_blocks: bool,
+    /// It takes no further data key.
+    #[prost(bool, tag = "6")]
+    pub is_full: bool,
 }
 
 impl ReplicaReportV1 {
@@ -293,6 +321,12 @@ pub struct NodeReportV1 {
     /// Of shard 0, in a report on all volumes. Older versions omit it.
     #[prost(message, optional, tag = "47")]
     pub security: Option<SecurityV1>,
+    /// Of shard 0, unless the report is on one volume: the node's wrapping keys.
+    #[prost(message, repeated, tag = "48")]
+    pub keys: Vec<KeyV1>,
+    /// With them: why files gave no key.
+    #[prost(string, repeated, tag = "49")]
+    pub key_problems: Vec<String>,
 }
 
 /// A node's certificate, and who is connected to it.

@@ -36,14 +36,18 @@ impl fmt::Display for Shortfall {
 
 impl Observation {
     /// The groups that need one of `nodes`. Nodes in maintenance count as stopped, and so do the
-    /// replicas of a shard that the observing node does not serve.
+    /// replicas of a shard that the observing node does not serve, and those without their key.
     pub fn shortfalls(&self, nodes: &BTreeSet<NodeId>) -> Vec<Shortfall> {
         let voters = self.state.nodes().filter(|it| it.votes);
         let voters = voters.map(|it| (it.id, self.is_member_in_sync(it.id)));
         let mut all = Vec::from_iter(self.shortfall(None, voters.collect(), nodes));
         let ready = self.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
         all.extend(ready.filter_map(|volume| {
-            let member = |it: &Replica| (it.node, self.is_good_when_it_votes(volume, it));
+            let member = |it: &Replica| {
+                let key = self.report(it).and_then(|report| report.key.as_ref());
+                let has_key = key.is_none_or(|key| !key.is_missing);
+                (it.node, has_key && self.is_good_when_it_votes(volume, it))
+            };
             let now = self.counted(volume).map(member).collect();
             self.shortfall(Some(volume), now, nodes).or_else(|| {
                 volume.change().filter(|_| volume.changes.cancelled.is_none())?;

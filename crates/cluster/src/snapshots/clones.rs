@@ -18,11 +18,11 @@ use crate::command::CreateVolume;
 use crate::disks::DiskRefusal;
 use crate::error::Refusal;
 use crate::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
-use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_name};
 use crate::volumes::existing_volume;
+use crate::{keys, placement};
 
 /// The sequence of a volume with a base until its first write or trim.
 const AS_BORN: Sequence = Sequence(1);
@@ -51,6 +51,7 @@ impl ClusterState {
                 (create.name, create.replicas, parent.replica_count);
             return Err(SnapshotRefusal::CloneTooWide { name, asked, source_replicas }.into());
         }
+        keys::check_known(self, create.key.as_deref())?;
         self.check_id_is_free(create.volume)?;
         let start = start_from(parent, &snapshot);
         let depth = match &start {
@@ -237,6 +238,7 @@ fn as_creation(
     if let Some(asked) = command.disks.filter(|&it| disks != Some(it)) {
         return Err(DiskRefusal::NotTheSources { volume: name, asked, source_has: disks }.into());
     }
+    let key = keys::of_clone(&name, parent, command.key)?;
     let create = CreateVolume {
         volume,
         name,
@@ -246,6 +248,7 @@ fn as_creation(
         preferred,
         absent,
         disks,
+        key,
     };
     check_create_volume(&create)?;
     Ok(create)
@@ -253,6 +256,7 @@ fn as_creation(
 
 fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Outcome, Refusal> {
     check_source(volume, Some(command.source))?;
+    keys::check_same(volume, command.key.as_deref())?;
     let first = volume.ancestry.as_ref().map(|ancestry| ancestry.asked_bytes);
     let size_bytes = command.size_bytes.filter(|&asked| Some(asked) != first);
     let replicas = command.replicas.unwrap_or(volume.replica_count);

@@ -210,6 +210,7 @@ impl From<CloneVolume> for wire::CloneVolume {
             preferred: it.preferred.into_iter().map(|node| node.0).collect(),
             absent: it.absent.into_iter().map(|node| node.0).collect(),
             disks: it.disks.map(class_number),
+            key: it.key,
         }
     }
 }
@@ -229,6 +230,7 @@ impl TryFrom<wire::CloneVolume> for CloneVolume {
             preferred: it.preferred.into_iter().map(NodeId).collect(),
             absent: it.absent.into_iter().map(NodeId).collect(),
             disks: it.disks.map(class).transpose()?,
+            key: it.key,
         })
     }
 }

@@ -44,6 +44,8 @@ pub struct CloneVolume {
     pub absent: Vec<NodeId>,
     /// The class of disks that the source must have; `None` = whichever it has.
     pub disks: Option<DiskClass>,
+    /// The name of its wrapping key; `None` = the source's, if that has one.
+    pub key: Option<String>,
 }
 
 /// See [`crate::Command::RollbackVolume`].

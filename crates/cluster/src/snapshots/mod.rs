@@ -83,7 +83,7 @@ impl ClusterState {
     }
 
     /// A volume that users may change.
-    fn usable(&self, id: VolumeId) -> Result<&Volume, Refusal> {
+    pub(crate) fn usable(&self, id: VolumeId) -> Result<&Volume, Refusal> {
         let volume = self.volume(id).filter(|volume| !volume.headless);
         let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
         let name = || volume.name.clone();

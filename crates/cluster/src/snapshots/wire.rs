@@ -194,6 +194,8 @@ pub struct CloneVolume {
     pub absent: Vec<u32>,
     #[prost(enumeration = "crate::wire::ClassNumber", optional, tag = "10")]
     pub disks: Option<i32>,
+    #[prost(string, optional, tag = "11")]
+    pub key: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -95,6 +95,7 @@ pub fn create_sized(name: &str, id: u8, replicas: u32, size_bytes: u64) -> Comma
         preferred: Vec::new(),
         absent: Vec::new(),
         disks: None,
+        key: None,
     })
 }
 

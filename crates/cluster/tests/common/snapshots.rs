@@ -136,6 +136,7 @@ pub fn clone_of(source: Source, id: u8) -> CloneVolume {
         preferred: Vec::new(),
         absent: Vec::new(),
         disks: None,
+        key: None,
     }
 }
 

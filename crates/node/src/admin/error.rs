@@ -1,6 +1,6 @@
 //! Why an administrator's request was not carried out.
 
-use ballast_block::{Level, NodeId};
+use ballast_block::{KeyId, Level, NodeId};
 use ballast_cluster::health::{Objection, Shortfall};
 use ballast_cluster::{InTheWay, Refusal};
 use thiserror::Error;
@@ -118,6 +118,41 @@ pub enum AdminError {
         /// What keeps the cluster from rising that far.
         in_the_way: Vec<InTheWay>,
     },
+    /// Not every node that answers has the key.
+    #[error(
+        "the key {key} with the fingerprint {:016x} is missing on {}: give every node that file, \
+         which it reads within 10 seconds (`ballastctl key status`)",
+        .key.fingerprint,
+        .nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    KeyMissing {
+        /// The key.
+        key: KeyId,
+        /// Those that lack it.
+        nodes: Vec<NodeId>,
+    },
+    /// A file that was to be a copy of a key is none.
+    #[error(
+        "{0} has not read a key like that file: keep the file, and see `ballastctl key status` for \
+         what the nodes have"
+    )]
+    NoSuchKeyFile(NodeId),
+    /// The copy is of another version than the one in use.
+    #[error(
+        "that file is a copy of {copied}, but {used} with the fingerprint {:016x} is in use: confirm \
+         a copy of that, or take a newer version into use with `ballastctl key rewrap {}`",
+        .used.fingerprint,
+        .used.name
+    )]
+    KeyNotInUse {
+        /// What the file holds.
+        copied: KeyId,
+        /// What wraps data keys.
+        used: KeyId,
+    },
+    /// A volume has as many data keys as it may have.
+    #[error("volume {0:?} takes no further data key: delete the snapshots that keep its old ones")]
+    TooManyDataKeys(String),
     /// No replica can be read.
     #[error("no replica of volume {0:?} can be read now: {1}")]
     NotRead(String, String),

@@ -2,6 +2,7 @@
 //! gRPC.
 
 mod error;
+pub mod keys;
 mod leasing;
 mod level;
 pub mod load;
@@ -87,6 +88,8 @@ pub struct Admin {
     disk: Cell<DiskNow>,
     state_room: state_room::StateRoom,
     watch: RefCell<Option<WatchV1>>,
+    /// Held while a rekey begins, so that the next one counts its space.
+    rekey_turn: tokio::sync::Mutex<()>,
     recovery: RecoveryReport,
     stopping: watch::Sender<bool>,
     levels: PoolLevels,
@@ -117,6 +120,7 @@ impl Admin {
             begun: context.begun,
             opened_in: context.opened_in,
             is_new: context.is_new,
+            rekey_turn: tokio::sync::Mutex::default(),
             stands_in: context.stands_in.clone(),
             disk: Cell::default(),
             state_room: Default::default(),
@@ -282,6 +286,10 @@ impl Admin {
         report.nvme_address = self.hosts.nvme_portal().address;
         if cover == Cover::All && self.cluster.member().is_some() {
             report.security = Some(self.config.security.report(report.wall_ms));
+        }
+        if matches!(cover, Cover::All | Cover::NODE) && self.groups.place().shard == ShardId(0) {
+            report.keys = self.config.keys.keys().iter().map(|it| it.id().clone().into()).collect();
+            report.key_problems = self.config.keys.problems();
         }
         report
     }

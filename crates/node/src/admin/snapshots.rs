@@ -208,7 +208,7 @@ impl Admin {
         let end = self.env.now().after(ready_max);
         self.need(Feature::Clones, "clones").await?;
         let CloneAsk { name, source, size_bytes, replicas, placing } = ask;
-        let Placing { preferred, disks } = placing;
+        let Placing { preferred, disks, key } = placing;
         self.need_classes(disks).await?;
         let source = self.surely(|state| source_to_clone(state, &source, &name)).await?;
         let mut absent = self.absent();
@@ -229,6 +229,7 @@ impl Admin {
             preferred,
             absent,
             disks,
+            key,
         });
         let clone = self.propose_about_volume(&command).await?;
         let awaited = clone.held().filter(|_| clone.awaits_cut());

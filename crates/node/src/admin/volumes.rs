@@ -25,13 +25,16 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// Where the replicas of a new volume are to go.
+/// Where the replicas of a new volume are to go, and how they are stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placing {
     /// Nodes that get one if they can, the most preferred first.
     pub preferred: Vec<NodeId>,
     /// The class of their disks; `None` = any, or for a clone its source's.
     pub disks: Option<DiskClass>,
+    /// The wrapping key, which [`super::keys::adopt`] has taken into use; `None` = plain, or for a
+    /// clone its source's.
+    pub key: Option<String>,
 }
 
 impl Admin {
@@ -58,7 +61,7 @@ impl Admin {
         name: &str,
         size_bytes: u64,
         replicas: u32,
-        Placing { preferred, disks }: Placing,
+        Placing { preferred, disks, key }: Placing,
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
         self.need_classes(disks).await?;
@@ -76,6 +79,7 @@ impl Admin {
             preferred,
             absent: self.absent(),
             disks,
+            key,
         });
         let volume = self.propose_about_volume(&command).await?;
         self.until_ready(&volume, end).await

@@ -63,7 +63,9 @@ fn descriptor(replica: &Replica, volume: &Volume) -> ReplicaDescriptor {
             SnapshotContent::Raw => Content::Raw,
         })
     });
-    let founding = FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes, content };
+    let is_encrypted = volume.encryption.as_ref().is_some_and(|it| it.from_birth);
+    let (name, size) = (volume.name.clone(), volume.founded_bytes);
+    let founding = FoundingV1 { name, size, content, is_encrypted };
     let base = volume.founding_base().map(|base| Base {
         volume: base.volume,
         snapshot: base.snapshot,

@@ -15,7 +15,7 @@ use ballast_env::clock::timeout;
 use ballast_raft_store::pool::PoolFailure;
 use ballast_raft_store::types::{Member, Membership};
 
-use super::{Groups, member_of};
+use super::{Groups, keys, member_of};
 
 /// How long a new volume waits for a reachable node to create its replica, which normally takes
 /// milliseconds.
@@ -48,7 +48,8 @@ pub(crate) async fn begin_log(groups: &Groups, own: &Replica) -> Result<(), Pool
     }
 }
 
-/// Tells the cluster that a new volume is ready, once its group has committed an entry.
+/// Tells the cluster that a new volume is ready, once its group has committed an entry, and its
+/// data key if it is encrypted.
 pub(crate) async fn form(groups: &Groups, own: &Replica) {
     let group_id = own.group_id;
     let (Some(all), Some(group)) = (founders(groups, group_id), groups.group(group_id)) else {
@@ -72,7 +73,9 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
             return;
         }
     }
-    if group.applied_id().is_some() {
+    if group.applied_id().is_some()
+        && timeout(&groups.env, ELECTION_MAX, keys::has_first(groups, group_id)).await == Some(true)
+    {
         let _ = groups.cluster.propose(&Command::GroupFormed { group_id }).await;
     }
 }

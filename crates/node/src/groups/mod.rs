@@ -16,6 +16,7 @@ mod fetch;
 mod flattening;
 mod forgotten;
 mod forming;
+mod keys;
 mod leadership;
 mod leading;
 mod leases;

@@ -441,6 +441,7 @@ mod tests {
             preferred: Vec::new(),
             absent: Vec::new(),
             disks: None,
+            key: None,
         };
         state.apply(Command::CreateVolume(create));
         let wanted = on_pool(&state, 1);

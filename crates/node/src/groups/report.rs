@@ -14,7 +14,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::report_messages::{Cover, rewrite_report};
-use super::{Groups, linking};
+use super::{Groups, keys, linking};
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
@@ -47,6 +47,7 @@ impl Groups {
             report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
             report.size = state.size();
             report.rewrite = member.progress().map(rewrite_report);
+            report.key = keys::report(self, member);
             let waits =
                 self.space.table().waits(member.group().replica().group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
@@ -74,6 +75,8 @@ impl Groups {
             nvme_address: String::new(),
             watch: None,
             security: None,
+            keys: Vec::new(),
+            key_problems: Vec::new(),
             write_micros: None,
             pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,
@@ -159,6 +162,7 @@ fn replica(group: &Group) -> ReplicaReportV1 {
         base_missing: !store.has_base(),
         diverged: store.has_diverged(),
         rewrite: None,
+        key: None,
     }
 }
 

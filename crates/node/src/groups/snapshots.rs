@@ -1,5 +1,5 @@
-//! Has each volume's group cut and delete the snapshots that the cluster group asks for, roll back
-//! and flatten.
+//! Has each volume's group cut and delete the snapshots that the cluster group asks for, roll back,
+//! flatten and change its keys.
 //!
 //! The volume's leader proposes all that is open in one entry, under the cluster's snapshot
 //! revision, and reports the result to the cluster group. Both are idempotent, so the next leader
@@ -23,7 +23,7 @@ use ballast_volume::snapshots::Cut;
 use ballast_volume::state::VolumeState;
 use ballast_volume::volume_group::VolumeGroup;
 
-use super::{Groups, leases};
+use super::{Groups, keys, leases};
 use crate::peers::redirect::Redirect;
 
 /// How long a round waits for an event. It then visits only what is on the agenda.
@@ -72,7 +72,7 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
                 groups.env.spawn(rewrite(groups.clone(), member.clone()));
             }
         }
-        if !is_due(volume, &member.state(), state.level()) {
+        if !is_due(volume, &member.state(), state.level()) && !awaits_key(volume, &member) {
             continue;
         }
         groups.snapshot_agenda.keep(id);
@@ -102,6 +102,10 @@ fn is_due(volume: &Volume, applied: &VolumeState, level: Level) -> bool {
         || known.flattened.is_none() && done.flattened().is_some() && level.has(Feature::OwnWrites);
     let revision = volume.snapshots_reported.min(applied.snapshots().revision());
     volume.phase == VolumePhase::Ready && (revision < volume.snapshot_revision || has_news)
+}
+
+fn awaits_key(volume: &Volume, member: &VolumeGroup) -> bool {
+    volume.phase == VolumePhase::Ready && keys::awaited(volume, &member.state()).is_some()
 }
 
 /// The volume's log says what is to be written, so this needs no cluster group.
@@ -145,14 +149,30 @@ async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
     groups.committing_snapshots.borrow_mut().remove(&id);
 }
 
-/// Commits the open snapshots of `volume`, a copy of the cluster's record, and reports the result.
+/// Commits what is open in `volume`, a copy of the cluster's record.
 async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<(), Redirect> {
     let level = groups.cluster.state().level();
-    if !is_due(volume, &member.state(), level) {
+    let has_snapshots = is_due(volume, &member.state(), level);
+    if !has_snapshots && !awaits_key(volume, member) {
         return Ok(());
     }
     // From here on this replica has applied all that earlier leaders have committed.
     member.group().wake_and_pass_gate().await?;
+    // First, so that a flatten writes under the new key. A missing key holds up no snapshot.
+    let keyed = keys::commit(groups, member, volume).await;
+    if has_snapshots {
+        commit_snapshots(groups, member, volume, level).await?;
+    }
+    keyed
+}
+
+/// Commits the open snapshots, and reports the result.
+async fn commit_snapshots(
+    groups: &Groups,
+    member: &VolumeGroup,
+    volume: &Volume,
+    level: Level,
+) -> Result<(), Redirect> {
     let taken = member.state().snapshots().revision();
     if taken < volume.snapshots_reported && !volume.has_snapshots_in_doubt() {
         // The next entry would hide this, so the cluster must know it first.

@@ -2,10 +2,12 @@
 
 use std::any::Any;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use ballast_block::{GroupId, Level, NodeId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::ReplicaState;
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
+use ballast_secure::at_rest::Keyring;
 use ballast_volume::group::RaftSettings;
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup, Waits};
 use futures_util::future::LocalBoxFuture;
@@ -39,6 +41,10 @@ impl NodeServices for Services {
 
     fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64, waits: Waits) -> Box<dyn Any> {
         Box::new(self.space.keep(members, bytes, waits))
+    }
+
+    fn keyring(&self) -> Arc<Keyring> {
+        self.groups.upgrade().map(|groups| groups.config.keys.clone()).unwrap_or_default()
     }
 
     fn level(&self) -> Level {

@@ -57,6 +57,7 @@ impl Repair {
                 repair_entries(&self, &group, &mut held_up).await;
                 refill(&self, &group, &mut refills).await;
                 leave_lead_without_base(&self, &group).await;
+                leave_lead_without_key(&self, &group).await;
                 match vote_lost(&group) {
                     true => self.groups.replace_voteless(&group).await,
                     false => ask_for_newer_term(&self, &group).await,
@@ -239,6 +240,16 @@ async fn leave_lead_without_base(repair: &Repair, group: &Group) {
     if group.leading_term().is_some() && !group.replica().has_base() {
         let heir = repair.groups.pass_lead_on(group).await;
         tracing::warn!(replica = %group.replica().id(), ?heir, "the leader of a clone lacks its base: transferring the leadership");
+    }
+}
+
+/// Hands over only once a request has failed for want of the key, or a key that is missing
+/// everywhere would keep the leads of idle volumes going round.
+async fn leave_lead_without_key(repair: &Repair, group: &Group) {
+    let Some(member) = repair.groups.volume_group(group.replica().group_id()) else { return };
+    if let Some(key) = member.take_missed_key().filter(|it| repair.config.keys.find(it).is_none()) {
+        let (volume, heir) = (&member.founding().name, repair.groups.pass_lead_on(group).await);
+        tracing::warn!(volume, %key, ?heir, "the leader lacks the volume's key: transferring the leadership");
     }
 }
 

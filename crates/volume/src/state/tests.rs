@@ -63,7 +63,7 @@ fn rejected(rejection: Rejection) -> Decision {
 }
 
 fn fresh() -> VolumeState {
-    VolumeState::new(&FoundingV1 { name: "v".into(), size: 1 << 20, content: None })
+    VolumeState::new(&FoundingV1 { name: "v".into(), size: 1 << 20, ..Default::default() })
 }
 
 #[test]
@@ -374,7 +374,9 @@ fn a_clone_is_born_written_with_its_content_and_is_never_formatted() {
         (None, Content::Formatting(ext4()), (Content::Blank, false)),
     ] {
         let content = Some(SetContentV1::of(&held));
-        let bytes = FoundingV1 { name: "v".into(), size: 4096, content }.encode_to_vec().into();
+        let bytes = FoundingV1 { name: "v".into(), size: 4096, content, is_encrypted: false }
+            .encode_to_vec()
+            .into();
         let (replica, group_id) = Default::default();
         let descriptor = ReplicaDescriptor { replica, group_id, volume, bytes, base };
         let (_, mut state) = VolumeState::of(&descriptor).unwrap();
@@ -529,4 +531,53 @@ fn joined_writes_are_decided_as_if_each_had_its_own_entry() {
     assert_eq!(decide(&current), Decision::Joined(results));
     let fenced = vec![Err(Rejection::StaleGeneration); 2];
     assert_eq!(decide(&[(0, 5, 0), (0, 6, 1)]), Decision::Joined(fenced));
+}
+
+fn add_key(state: &mut VolumeState) {
+    let command = crate::keys::tests::change(state.keys(), 1, true);
+    control(state, VolumeCommand::SetKeys(command));
+}
+
+fn write_with_key(state: &mut VolumeState, request: u64, key: u32) -> Decision {
+    let origin = Origin { key, ..origin((7, 1, 0), request) };
+    state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
+}
+
+#[test]
+fn only_a_write_under_the_newest_key_is_applied_and_a_refused_one_may_come_again() {
+    let founding = FoundingV1 { size: 1 << 20, is_encrypted: true, ..Default::default() };
+    let mut state = VolumeState::new(&founding);
+    attach(&mut state, 7, 0);
+    assert_eq!(write_with_key(&mut state, 1, 0), rejected(Rejection::StaleKey));
+    add_key(&mut state);
+    assert_eq!(state.rewrites().running(), None, "it has no plain block");
+    assert!(is_written(write_with_key(&mut state, 1, 1)));
+    add_key(&mut state);
+    assert_eq!(write_with_key(&mut state, 1, 1), rejected(Rejection::Duplicate));
+    assert_eq!(write_with_key(&mut state, 2, 1), rejected(Rejection::StaleKey));
+    assert!(is_written(write_with_key(&mut state, 2, 2)));
+}
+
+#[test]
+fn a_rekey_gives_way_and_its_earlier_copies_do_not_count_when_it_goes_on() {
+    let mut state = written(None);
+    add_key(&mut state);
+    let copy = |state: &VolumeState| {
+        let command = own_write(state, 5);
+        Command { origin: Origin { key: 1, ..command.origin }, ..command }
+    };
+    let (first, late) = (state.rewrites().running().unwrap(), copy(&state));
+    let rewrite = Some(RewriteV1 { number: 9, back_to: None, skip_damaged: false });
+    let flatten = SetSnapshotsV1 { rewrite, ..SetSnapshotsV1::new(9, &[], &[], false) };
+    control(&mut state, VolumeCommand::SetSnapshots(flatten));
+    end_rewrite(&mut state, first.number);
+    end_rewrite(&mut state, 9);
+    let mut restored = fresh();
+    restored.restore(&state.encode()).unwrap();
+    let second = restored.rewrites().running().unwrap();
+    assert_eq!((second.goal, restored.rewrites().ended()), (first.goal, 9));
+    assert!(!is_written(restored.decide(&late)));
+    assert!(is_written(restored.decide(&copy(&restored))));
+    end_rewrite(&mut restored, second.number);
+    assert!(restored.rewrites().running().is_none() && !restored.keys().has_old_blocks());
 }

@@ -1,6 +1,7 @@
 //! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
 mod disks;
+pub mod keys;
 mod moves;
 mod nodes;
 mod notes;
@@ -65,6 +66,7 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
         }
         reasons.extend(failing);
         pools::provisioned(status_report, &mut reasons);
+        keys::all(status_report, &mut reasons);
         snapshots::all(status_report, &mut reasons);
         volumes::all(status_report, &mut reasons);
     }
@@ -80,7 +82,13 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
         revision: status_report.state.revision(),
         answering_node: status_report.own.0,
         counts: Some(counts(status_report)),
-        notes: [of_disks, notes::all(status_report), security::notes(status_report)].concat(),
+        notes: [
+            of_disks,
+            notes::all(status_report),
+            security::notes(status_report),
+            keys::notes(status_report),
+        ]
+        .concat(),
     }
 }
 

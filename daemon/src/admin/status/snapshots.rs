@@ -209,6 +209,7 @@ mod tests {
             preferred: Vec::new(),
             absent: Vec::new(),
             disks: None,
+            key: None,
         })) else {
             panic!("not a volume")
         };

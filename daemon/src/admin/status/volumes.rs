@@ -102,6 +102,12 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     let all: Vec<&Replica> = status_report.counted(volume).collect();
     let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
     let name = &handle(volume);
+    if status_report.is_locked(volume) {
+        return format!(
+            "volume {name} is encrypted, and no replica that answers has its key or that of its \
+             source: its hosts wait until one has (`ballastctl key status`)"
+        );
+    }
     if volume.is_switching() {
         return unavailable_in_switch(status_report, volume);
     }

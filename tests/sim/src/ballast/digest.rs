@@ -18,7 +18,11 @@ pub(super) async fn digest(member: &VolumeGroup, blocks: u64) -> Result<u64, Rea
     while start < blocks {
         let range = BlockRange::new(start, STEP.min((blocks - start) as u32));
         let mut block = start;
-        for part in member.group().replica().read(range).await? {
+        let mut parts = member.group().replica().read(range).await?;
+        // It has its key, so a rekey has ended meanwhile.
+        let changed = |_| ReadError::PartlyResynced(member.group().replica().id());
+        member.decrypt(start, &mut parts).map_err(changed)?;
+        for part in parts {
             if let ReadContent::Data(data) = &part.content {
                 digest ^= digest_of(block, data);
             }

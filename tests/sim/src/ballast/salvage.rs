@@ -13,9 +13,10 @@ use ballast_block::{BlockRange, GroupId, NodeId, ReplicaId, SnapshotId};
 use ballast_env::Env;
 use ballast_raft_store::replica::{ReadContent, Replica};
 use ballast_raft_store::salvage::SalvagedPool;
-use ballast_volume::offline::{OfflineVolume, replay_log};
+use ballast_volume::offline::{OfflineVolume, ciphers_of, replay_log};
 
 use super::digest::digest_of;
+use super::keys::all_keys;
 use super::{Ballast, ReplicaContents, parts_of, pool_of, volume_name};
 use crate::env::disk::DiskImage;
 use crate::machine::{Crash, MachineOptions};
@@ -200,11 +201,12 @@ async fn export_one(
     snapshot: Option<SnapshotId>,
     blocks_max: u64,
 ) -> Vec<Exported> {
+    let ciphers = ciphers_of(replica, all_keys());
     let is_in_doubt = !volume.doubts(replica, snapshot).is_empty();
     let (end, mut blocks) = (volume.size.div_ceil(BLOCK_SIZE_U64).min(blocks_max), Vec::new());
     for start in (0..end).step_by(STEP as usize) {
         let range = BlockRange::new(start, STEP.min(end - start) as u32);
-        for part in volume.salvage(replica, snapshot, range).await {
+        for part in volume.salvage(replica, &ciphers, snapshot, range).await {
             let is_certain = part.problem.is_none() && !is_in_doubt;
             for nth in 0..part.count as usize {
                 let digest = part.content.as_ref().map(|content| match content {

@@ -64,8 +64,9 @@ impl Claim {
     pub(super) async fn create(&self, env: &SimEnv, bytes: u64) -> Option<VolumeId> {
         let asking = Asking { env, rng: &self.rng, patience_ms: PATIENCE_MS };
         let (name, replicas) = (self.name(), self.ballast.volumes()[0].replicas);
+        let sizes = self.ballast.sizes();
         let created = self.ask(&asking, move |node| async move {
-            let error = match node.admin().create_volume(&name, bytes, replicas).await {
+            let error = match sizes.create_volume(&node, &name, bytes, replicas).await {
                 Ok(volume) => return Some(volume.id),
                 Err(error) => error,
             };

@@ -71,9 +71,9 @@ impl Cluster {
     }
 
     async fn create_filler(&self, through: NodeId) -> Result<Volume, Failure> {
-        let replicas = self.plan.nodes;
+        let (replicas, sizes) = (self.plan.nodes, self.ballast.sizes());
         let create = move |node: Node| async move {
-            node.admin().create_volume(FILLER, 8 * FILLER_BYTES, replicas).await.ok()
+            sizes.create_volume(&node, FILLER, 8 * FILLER_BYTES, replicas).await.ok()
         };
         let creating = async {
             loop {

@@ -518,6 +518,7 @@ impl File for SimFile {
             checked = Err(opened_read_only());
         }
         if checked.is_ok() && self.env.process().is_alive() {
+            parts.iter().for_each(|it| self.env.world().keyring().check_disk(self.env.node(), it));
             let overlaps = content.is_being_written(offset..offset + length as u64);
             assert!(!overlaps, "two writes to {offset}+{length} are in flight: either may win");
             content.in_flight.borrow_mut().insert(number, (offset, parts));

@@ -4,8 +4,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{Epoch, ShardId, SnapshotId};
 use ballast_cluster::Volume;
+use ballast_node::admin::keys;
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource, RollbackAsk};
 use ballast_node::node::Node;
 
@@ -120,6 +122,45 @@ impl History {
         let id = clone.id;
         let call = |node: Node| async move { node.admin().flatten(id, false).await };
         self.ask(clone, call).await.map(drop)
+    }
+
+    /// Begins to write a volume anew under a new data key.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn rekey(&self, source: &Source) -> Result<(), AdminError> {
+        self.world.note(format!("{} gets a new data key", volume_name(source.index)));
+        let id = source.id.to_string();
+        let call = move |node: Node| async move { keys::rekey(node.admin(), &id, None).await };
+        self.ask_once(call).await.map(drop)
+    }
+
+    /// Takes the newest version of the default key into use, and asks all volumes to rewrap.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn rewrap(&self) -> Result<(), AdminError> {
+        self.world.note("the data keys are wrapped anew");
+        let call = |node: Node| async move {
+            keys::adopt(node.admin(), DEFAULT_KEY).await?;
+            let volumes = node.admin().cluster_state().volumes().map(|it| it.id).collect();
+            keys::rewrap(node.admin(), volumes).await
+        };
+        self.ask_once(call).await
+    }
+
+    /// Asks shard 0 of any node, and does not repeat a request that gets no answer.
+    async fn ask_once<T: 'static, F: Future<Output = Result<T, AdminError>> + 'static>(
+        &self,
+        call: impl FnOnce(Node) -> F + 'static,
+    ) -> Result<T, AdminError> {
+        let through = self.ballast.any_node(&self.rng);
+        let answer = tokio::select! {
+            biased;
+            answer = self.ballast.call(&self.world, through, ShardId(0), call) => answer,
+            () = self.world.sleep_ms(PATIENCE_MS) => None,
+        };
+        answer.unwrap_or_else(|| Err(AdminError::NotHeard(String::new())))
     }
 
     /// Tries once to raise the feature level, as a refusal for a low one advises.

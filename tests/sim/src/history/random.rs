@@ -1,5 +1,6 @@
 //! The administrator of a random run: makes, reads and deletes snapshots and clones while faults
-//! happen, two things at a time, gives each clone a host, and flattens some.
+//! happen, two things at a time, gives each clone a host, and flattens some. In some runs
+//! it also rotates keys, and takes them away from a node for a while.
 //!
 //! Never deletes the run's own volumes. Clones are the sources that go before their snapshots.
 
@@ -10,6 +11,7 @@ use ballast_block::NodeId;
 use ballast_node::admin::AdminError;
 
 use super::{History, READER, Source, Taken};
+use crate::ballast::keys::KEY_VERSIONS_MAX;
 use crate::ballast::volume_name;
 use crate::host::workload::{Host, Mix};
 use crate::machine::MachineOptions;
@@ -26,6 +28,9 @@ const SAMPLE: usize = 16;
 /// A request that is aimed at a fault begins at most this many milliseconds before it.
 const RUN_UP_MS: u64 = 60;
 
+/// Longest time without keys, in milliseconds: enough for a restart and a change of leader.
+const KEYS_AWAY_MS_MAX: u64 = 4_000;
+
 /// Drives a [`History`] at random.
 pub struct Administrator {
     history: Rc<History>,
@@ -35,6 +40,10 @@ pub struct Administrator {
     /// What the hosts of clones do.
     mix: Mix,
     rng: Rng,
+    /// Present if this run rotates keys.
+    keys: Option<Rng>,
+    /// The newest version of the wrapping key.
+    key_version: Cell<u32>,
     hosts: RefCell<Vec<(NodeId, Rc<Host>)>>,
     requests: Cell<u64>,
     working: Cell<u32>,
@@ -52,6 +61,8 @@ impl Administrator {
             pause_ms: plan.faults.every_ms.clamp(100, 1_500),
             mix,
             rng: history.world.rng("administrator", 0),
+            keys: Some(history.world.rng("keys", 0)).filter(|rng| rng.chance(500_000)),
+            key_version: Cell::new(1),
             history,
             hosts: RefCell::default(),
             requests: Cell::new(0),
@@ -125,8 +136,36 @@ impl Administrator {
                 7..9 => self.take_snapshot().await,
                 _ => self.delete_clone().await,
             }
+            if let Some(rng) = self.keys.as_ref().filter(|rng| rng.chance(400_000)) {
+                self.change_keys(rng).await;
+            }
         }
         self.working.set(self.working.get() - 1);
+    }
+
+    /// A refusal is no failure: the level may be too low, a pool too full, or a key away.
+    async fn change_keys(&self, rng: &Rng) {
+        let History { ballast, world, .. } = &*self.history;
+        let give_all = |id| ballast.keys().give(id, 1..=self.key_version.get());
+        match rng.below(4) {
+            0 => {
+                self.key_version.set(KEY_VERSIONS_MAX.min(self.key_version.get() + 1));
+                ballast.nodes().for_each(give_all);
+                let _ = self.history.rewrap().await;
+            }
+            1 => {
+                let id = ballast.any_node(rng);
+                world.note(format!("{id} loses its keys"));
+                ballast.keys().give(id, []);
+                world.sleep_ms(rng.below(KEYS_AWAY_MS_MAX)).await;
+                give_all(id);
+            }
+            _ => {
+                let volumes = self.history.volumes();
+                let volume: &Rc<Source> = rng.pick(&volumes);
+                let _ = self.history.rekey(volume).await;
+            }
+        }
     }
 
     fn any<T: Clone>(&self, all: &[T]) -> Option<T> {

@@ -1,5 +1,5 @@
-//! The certificates of the world's machines, and the check that no host's data crosses a wire in
-//! plain text. Machines run the real rustls.
+//! The certificates of the world's machines, and the checks that no host's data crosses a wire
+//! or reaches a disk in plain text. Machines run the real rustls.
 
 mod provider;
 
@@ -30,13 +30,20 @@ pub struct Keyring {
     held: RefCell<BTreeMap<NodeId, Option<Arc<Certificates>>>>,
     is_everywhere: Cell<bool>,
     forbids_plain_text: Cell<bool>,
+    forbids_plain_blocks: Cell<bool>,
 }
 
 impl Keyring {
     pub(crate) fn new(seed: u64) -> Self {
         provider::seed(seed);
         let (authorities, held, is_everywhere, forbids_plain_text) = Default::default();
-        Self { authorities, held, is_everywhere, forbids_plain_text }
+        Self {
+            authorities,
+            held,
+            is_everywhere,
+            forbids_plain_text,
+            forbids_plain_blocks: false.into(),
+        }
     }
 
     /// Makes a CA, which signs from now on.
@@ -65,6 +72,16 @@ impl Keyring {
     pub(crate) fn check_wire(&self, from: NodeId, to: NodeId, bytes: &[u8]) {
         let is_plain = self.forbids_plain_text.get() && stamp::is_within(bytes);
         assert!(!is_plain, "a host's data goes from {from} to {to} in plain text");
+    }
+
+    /// From now on a run fails if a host's data is stored in plain text; or no longer.
+    pub fn forbid_plain_blocks(&self, forbids: bool) {
+        self.forbids_plain_blocks.set(forbids);
+    }
+
+    pub(crate) fn check_disk(&self, of: NodeId, bytes: &[u8]) {
+        let is_plain = self.forbids_plain_blocks.get() && stamp::is_within(bytes);
+        assert!(!is_plain, "a host's data is written to the disk of {of} in plain text");
     }
 
     /// The PEM of all CAs.

@@ -100,6 +100,9 @@ pub enum Command {
     /// List pools with their disks, retire and replace them
     #[command(subcommand, visible_alias = "disk")]
     Pool(PoolCommand),
+    /// Make, check and rotate the keys of encrypted volumes
+    #[command(subcommand)]
+    Key(crate::keys::KeyCommand),
     /// What concerns the whole cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -229,6 +232,8 @@ pub enum VolumeCommand {
     Rollback(crate::rewrites::Rollback),
     /// Copy into a clone what it reads from its source, so that the source's space can be freed
     Flatten(crate::rewrites::Flatten),
+    /// Write a volume anew under a new data key; a plain one becomes encrypted
+    Rekey(crate::keys::Rekey),
     /// Change how many replicas a volume has
     Set(crate::replicas::Set),
     /// Move one of a volume's replicas to another node
@@ -403,6 +408,12 @@ pub struct CreateVolume {
     /// The class of disks for all copies: nvme, ssd or hdd [default: any; a clone has its source's]
     #[arg(long, value_name = "CLASS")]
     pub disks: Option<DiskClass>,
+    /// Encrypt it, with the key `default`; a clone of an encrypted source always is
+    #[arg(long)]
+    pub encrypted: bool,
+    /// Encrypt it with this key
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub key: Option<String>,
     /// Wait until it can be used
     #[arg(long)]
     pub wait: bool,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use ballast_api::v1::volume_source::Source;
 use ballast_api::{Client, v1};
+use ballast_block::key::DEFAULT_KEY;
 use tonic::{Code, Status};
 
 use crate::cli::CreateVolume;
@@ -79,7 +80,9 @@ fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
             "a size of 0 for volume {name:?} is not valid: leave --size out for its source's size"
         )));
     }
+    let key = create.key.as_deref().or(create.encrypted.then_some(DEFAULT_KEY));
     Ok(v1::CreateVolumeRequest {
+        encryption_key: key.unwrap_or_default().to_owned(),
         name: name.clone(),
         size_bytes: size.unwrap_or_default(),
         replicas: replicas.unwrap_or_default(),

@@ -28,6 +28,7 @@ impl<'a> Named<'a> {
                 volume.or(it.from_snapshot.as_deref().map(Self::Snapshot))
             }
             Command::Volume(V::Flatten(it)) => Some(Self::Volume(&it.volume)),
+            Command::Volume(V::Rekey(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Set(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Move(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Attach(it)) => Some(Self::Volume(&it.volume)),

@@ -14,6 +14,7 @@ mod create;
 mod explain;
 mod find;
 mod history;
+mod keys;
 mod kinds;
 mod leases;
 mod line;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use ballast_api::v1;
 use serde::Serialize;
 
+use crate::keys::Encryption;
 use crate::leases::Lease;
 use crate::replicas::Change;
 use crate::rewrites::{LastRollback, Progress};
@@ -35,7 +36,7 @@ pub struct Volume {
     /// Its last rollback.
     pub rollback: Option<LastRollback>,
     pub flattening: bool,
-    /// Of the rollback that is running, or else of the flatten.
+    /// Of the rollback that is running, or else of the flatten or the rekey.
     pub progress: Option<Progress>,
     /// The change of its replicas that is under way.
     pub change: Option<Change>,
@@ -43,6 +44,8 @@ pub struct Volume {
     pub change_cancelled: Option<String>,
     /// The class of disks that it asks for.
     pub disks: Option<String>,
+    /// `null` if it is plain.
+    pub encryption: Option<Encryption>,
 }
 
 /// What a clone was made from. The snapshot is `null` if a volume was named.
@@ -315,6 +318,7 @@ impl From<v1::Volume> for Volume {
             source: it.origin.map(Source::from),
             rollback: it.rollback.map(LastRollback::from),
             flattening: it.flattening,
+            encryption: it.encryption.map(Encryption::from),
             disks: known(it.disks),
             progress: it.progress.map(Progress::from),
             change: it.change.map(Change::from),

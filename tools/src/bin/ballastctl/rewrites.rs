@@ -228,7 +228,12 @@ pub async fn flatten(cli: &Cli, client: &Client, it: &Flatten) -> Result<String,
 }
 
 /// Each call has the whole time-out, because a rewrite takes as long as it takes.
-async fn get(cli: &Cli, client: &Client, volume: &str, fresh: bool) -> Result<v1::Volume, Failure> {
+pub async fn get(
+    cli: &Cli,
+    client: &Client,
+    volume: &str,
+    fresh: bool,
+) -> Result<v1::Volume, Failure> {
     let client = client.clone().with_deadline(Instant::now() + cli.timeout);
     let answer =
         client.get_volume(v1::GetVolumeRequest { volume: volume.to_owned(), fresh }).await?;
@@ -236,7 +241,7 @@ async fn get(cli: &Cli, client: &Client, volume: &str, fresh: bool) -> Result<v1
 }
 
 /// Polls a volume until `is_over`, and shows its progress on a terminal.
-async fn watch(
+pub async fn watch(
     cli: &Cli,
     client: &Client,
     id: &str,

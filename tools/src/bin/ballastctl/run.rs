@@ -16,8 +16,8 @@ use crate::nodes::{self, NodeCommand};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
 use crate::{
-    bundle, certificates, create, explain, find, history, leases, names, notices, plan, record,
-    replicas, rewrites, security, top, verify,
+    bundle, certificates, create, explain, find, history, keys, leases, names, notices, plan,
+    record, replicas, rewrites, security, top, verify,
 };
 
 /// Why a command failed.
@@ -81,6 +81,9 @@ pub enum Failure {
     /// A rollback or a flatten was not confirmed, or has not ended.
     #[error(transparent)]
     Rewrite(#[from] rewrites::RewriteFailure),
+    /// A key's file can't be used, or a rotation is not over.
+    #[error(transparent)]
+    Key(#[from] keys::KeyFailure),
     /// A volume's replicas were not changed, or not yet.
     #[error(transparent)]
     Change(#[from] replicas::ChangeFailure),
@@ -227,6 +230,7 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
         Command::Snapshot(command) => snapshots::run(cli, client, command).await,
         Command::Lease(command) => leases::lease(cli, client, command).await,
         Command::Node(command) => nodes::run(cli, client, command).await,
+        Command::Key(command) => keys::run(cli, client, command).await,
         Command::Cluster(command) => cluster(cli, client, command).await,
         Command::Pool(PoolCommand::List { node }) => {
             let node = node.clone().unwrap_or_default();
@@ -334,6 +338,7 @@ async fn volume(
         }
         VolumeCommand::Rollback(it) => rewrites::roll_back(cli, client, it).await,
         VolumeCommand::Flatten(it) => rewrites::flatten(cli, client, it).await,
+        VolumeCommand::Rekey(it) => keys::rekey(cli, client, it).await,
         VolumeCommand::Set(it) => replicas::set(cli, client, it).await,
         VolumeCommand::Move(it) => replicas::relocate(cli, client, it).await,
         VolumeCommand::MoveLeader { volume, node, stay } => {

@@ -16,11 +16,13 @@ use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::stream::OpenStoreError;
-use ballast_volume::offline::{OfflineVolume, replay_log, unapplied_commands};
+use ballast_volume::ciphers::Ciphers;
+use ballast_volume::offline::{OfflineVolume, ciphers_of, replay_log, unapplied_commands};
 use clap::Args;
 use futures_util::{StreamExt, stream};
 
 use crate::image::Image;
+use crate::keys;
 use crate::report::{Report, list};
 
 /// Exit code: the file was written but is incomplete.
@@ -53,6 +55,9 @@ pub struct Export {
     /// Write this snapshot of the volume, by its name or id in the list
     #[arg(long, requires = "volume")]
     snapshot: Option<String>,
+    /// The folder of the wrapping keys, for an encrypted volume; the image is plain
+    #[arg(long, value_name = "DIR", requires = "volume")]
+    keys: Option<PathBuf>,
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
@@ -161,9 +166,10 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
     let volume =
         &OfflineVolume { size: snapshot.map_or(volume.size, |it| it.size), ..volume.clone() };
     let snapshot = snapshot.map(|kept| kept.id);
+    let ciphers = ciphers_of(&copy.replica, keys::for_export(asked.keys.as_deref(), volume)?);
     let mut image = Image::create(path, volume.size, asked.force, &asked.pool)?;
     let mut report = Report::new(&pool, copy, volume, snapshot);
-    let written = write(copy, snapshot, volume, &mut image, &mut report).await;
+    let written = write(copy, &ciphers, snapshot, volume, &mut image, &mut report).await;
     written
         .and_then(|()| image.finish())
         .map_err(|error| format!("{}: {error}; what was written is not whole", path.display()))?;
@@ -229,6 +235,7 @@ fn explained(error: &OpenPoolError) -> String {
 
 async fn write(
     copy: &Copy,
+    ciphers: &Ciphers,
     snapshot: Option<SnapshotId>,
     volume: &OfflineVolume,
     image: &mut Image,
@@ -240,12 +247,14 @@ async fn write(
         let count = (blocks - start).min(u64::from(STEP));
         BlockRange::new(start, count as u32)
     });
-    let read = |range| async move { (range, volume.salvage(&copy.replica, snapshot, range).await) };
+    let read = |range| async move {
+        (range, volume.salvage(&copy.replica, ciphers, snapshot, range).await)
+    };
     let mut parts = stream::iter(ranges).map(read).buffered(DEPTH);
     let mut progress = Progress::new(blocks);
     while let Some((range, parts)) = parts.next().await {
         let mut block = range.start;
-        for Salvaged { content, count, problem } in parts {
+        for Salvaged { content, count, problem, .. } in parts {
             let bytes = u64::from(count) * BLOCK_SIZE_U64;
             if let Some(problem) = problem {
                 let offset = block * BLOCK_SIZE_U64;

@@ -3,6 +3,7 @@
 
 mod export;
 mod image;
+mod keys;
 mod report;
 
 use std::io::{self, Write};

@@ -218,6 +218,7 @@ mod tests {
                 name: "db".to_owned(),
                 size: 1 << 20,
                 snapshots: Default::default(),
+                keys: Default::default(),
                 last: Some(log_id(2, 9)),
                 committed: Some(log_id(2, 7)),
                 voted: 3,

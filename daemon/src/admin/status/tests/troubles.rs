@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use ballast_api::v1 as api;
-use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId, VolumeId};
+use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId, VolumeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::changes::Step;
+use ballast_node::cluster::health::ReplicaKeyV1;
 use ballast_node::cluster::{
     ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply,
     Volume,
@@ -15,7 +16,7 @@ use ballast_node::config::Contact;
 use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1, StallV1};
 
 use crate::admin::pools::{to_replace, waits_for_election};
-use crate::admin::status::{Standstills, status};
+use crate::admin::status::{Standstills, keys, status};
 use crate::admin::status_report::StatusReport;
 use crate::admin::volumes::tests::{status_report, with_snapshots};
 
@@ -63,6 +64,7 @@ fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
         preferred: vec![NodeId(1)],
         absent: Vec::new(),
         disks: None,
+        key: None,
     })) else {
         panic!("not a volume")
     };
@@ -314,4 +316,13 @@ fn a_diverged_replica_is_not_said_to_catch_up() {
     let diverged = replica(&mut report, 3);
     (diverged.diverged, diverged.suspect) = (true, true);
     assert_says(&report, &["on n3 has diverged", "export it"], &["by itself"]);
+}
+
+#[test]
+fn a_volume_that_only_its_replicas_know_as_encrypted_is_named_and_keeps_old_keys_needed() {
+    let mut report = well(3);
+    let key = KeyId { name: "k".to_owned(), version: 2, fingerprint: 7 }.into();
+    node(&mut report, 1).replicas[1].key = Some(ReplicaKeyV1 { key, ..Default::default() });
+    assert!(status(&report).notes.iter().any(|it| it.code == "rekey-forgotten"));
+    assert_eq!(keys::list(&report).unheard_nodes, ["n2", "n3"]);
 }

@@ -1,0 +1,188 @@
+//! Which version of each wrapping key is in use, and which volumes are to be encrypted.
+//!
+//! Only intent, and never a key: a volume's own log has its data keys
+//! (`crates/volume/src/keys.rs`). Its leader looks here whenever the snapshot revision rises.
+
+pub(crate) mod wire;
+
+use std::collections::BTreeMap;
+
+use ballast_block::key::is_key_name;
+use ballast_block::{KeyId, VolumeId};
+use thiserror::Error;
+
+pub use self::wire::KeyV1;
+use crate::error::{Refusal, RefusalCode};
+use crate::limits::KEYS_MAX;
+use crate::records::{Volume, VolumePhase};
+use crate::state::{ClusterState, Outcome, Reply};
+
+/// The wrapping keys, by name.
+pub type Keys = BTreeMap<String, Key>;
+
+/// The version of a wrapping key that wraps data keys from now on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Key {
+    /// Which one.
+    pub id: KeyId,
+    /// An administrator has shown a copy of it.
+    pub is_saved: bool,
+}
+
+/// That a volume is to be encrypted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Encryption {
+    /// The name of its wrapping key.
+    pub key: String,
+    /// The state's revision that asked for its newest data key.
+    pub asked: u64,
+    /// It was created so, and its log takes no plain write. Never changes.
+    pub from_birth: bool,
+}
+
+/// A command about keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyCommand {
+    /// Makes that version the one in use. A no-op unless it is higher.
+    Use(KeyId),
+    /// Notes that a copy of that version is kept. A no-op unless it is the one in use.
+    Confirm(KeyId),
+    /// Has these volumes' leaders wrap their data keys with the version in use.
+    Rewrap(Vec<VolumeId>),
+    /// Asks for a new data key, and for all blocks to be written under it. Returns the volume.
+    Rekey(Rekey),
+}
+
+/// See [`KeyCommand::Rekey`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rekey {
+    /// The volume, which may be plain.
+    pub volume: VolumeId,
+    /// The name of its wrapping key from now on.
+    pub key: String,
+    /// The [`Encryption::asked`] that the caller saw. If it has changed, this is a repetition.
+    pub seen: Option<u64>,
+    /// For a clone, which is flattened too: see [`crate::FlattenVolume::adds_bytes`].
+    pub adds_bytes: u64,
+}
+
+/// Why a command about keys is refused.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum KeyRefusal {
+    #[error("{0:?} is no name for a key: use 1 to 63 of a-z, 0-9 and '-'")]
+    NameInvalid(String),
+    #[error(
+        "no node has a key {0:?}: see `ballastctl key status` for unusable files, or make it with \
+         `ballastctl key new {0} --dir keys` and give it to every node (docs/guide/security.md)"
+    )]
+    Unknown(String),
+    #[error("the cluster has {KEYS_MAX} keys and takes no more: use one of them")]
+    TooMany,
+    #[error(
+        "clone {0:?} can't be encrypted, because it would read the plain blocks of its source: \
+         make a plain clone, then run `ballastctl volume rekey` on it"
+    )]
+    SourceIsPlain(String),
+    #[error(
+        "volume {volume:?} exists, and is not encrypted with the key {key:?}: use another name"
+    )]
+    Differs { volume: String, key: String },
+}
+
+impl KeyRefusal {
+    pub(crate) fn code(&self) -> RefusalCode {
+        match self {
+            Self::NameInvalid(_) | Self::SourceIsPlain(_) => RefusalCode::InvalidArgument,
+            Self::Unknown(_) => RefusalCode::FailedPrecondition,
+            Self::TooMany => RefusalCode::ResourceExhausted,
+            Self::Differs { .. } => RefusalCode::AlreadyExists,
+        }
+    }
+}
+
+/// Checks a key's name.
+///
+/// # Errors
+/// [`KeyRefusal::NameInvalid`].
+pub fn check_name(name: &str) -> Result<(), KeyRefusal> {
+    if is_key_name(name) { Ok(()) } else { Err(KeyRefusal::NameInvalid(name.to_owned())) }
+}
+
+/// Refuses a key that no [`KeyCommand::Use`] has named.
+pub(crate) fn check_known(state: &ClusterState, name: Option<&str>) -> Result<(), KeyRefusal> {
+    let Some(name) = name.filter(|name| !state.keys.contains_key(*name)) else { return Ok(()) };
+    check_name(name)?;
+    Err(KeyRefusal::Unknown(name.to_owned()))
+}
+
+/// Refuses unless an existing volume has the key that is asked for, if one is.
+pub(crate) fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), KeyRefusal> {
+    match asked.filter(|&key| volume.encryption.as_ref().is_none_or(|it| it.key != key)) {
+        Some(key) => Err(KeyRefusal::Differs { volume: volume.name.clone(), key: key.to_owned() }),
+        None => Ok(()),
+    }
+}
+
+/// The key of a clone of `parent`.
+pub(crate) fn of_clone(
+    name: &str,
+    parent: &Volume,
+    asked: Option<String>,
+) -> Result<Option<String>, KeyRefusal> {
+    match (&parent.encryption, asked) {
+        (None, Some(_)) => Err(KeyRefusal::SourceIsPlain(name.to_owned())),
+        (inherited, asked) => Ok(asked.or(inherited.as_ref().map(|it| it.key.clone()))),
+    }
+}
+
+pub(crate) fn apply(state: &mut ClusterState, command: KeyCommand) -> Result<Outcome, Refusal> {
+    Ok(Outcome::done(match command {
+        KeyCommand::Use(id) => use_key(state, id)?,
+        KeyCommand::Confirm(id) => {
+            let key = state.keys.get_mut(&id.name).filter(|it| it.id == id && !it.is_saved);
+            key.map(|it| it.is_saved = true).is_some()
+        }
+        KeyCommand::Rewrap(volumes) => {
+            volumes.into_iter().filter(|&id| rewrap(state, id)).count() > 0
+        }
+        KeyCommand::Rekey(it) => return rekey(state, it),
+    }))
+}
+
+fn use_key(state: &mut ClusterState, id: KeyId) -> Result<bool, KeyRefusal> {
+    check_name(&id.name)?;
+    match state.keys.get(&id.name) {
+        Some(old) if old.id.version >= id.version => return Ok(false),
+        None if state.keys.len() >= KEYS_MAX => return Err(KeyRefusal::TooMany),
+        _ => {}
+    }
+    state.keys.insert(id.name.clone(), Key { id, is_saved: false });
+    Ok(true)
+}
+
+/// A leader that has yet to report looks at the keys anyway.
+fn rewrap(state: &mut ClusterState, id: VolumeId) -> bool {
+    let is_idle = |it: &&mut Volume| {
+        it.phase == VolumePhase::Ready && it.snapshots_reported == it.snapshot_revision
+    };
+    state.volumes.get_mut(&id).filter(is_idle).map(|it| it.snapshot_revision += 1).is_some()
+}
+
+fn rekey(state: &mut ClusterState, command: Rekey) -> Result<Outcome, Refusal> {
+    let Rekey { volume: id, key, seen, adds_bytes } = command;
+    let volume = state.usable(id)?;
+    if volume.encryption.as_ref().map(|it| it.asked) != seen {
+        return Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: false });
+    }
+    check_known(state, Some(&key))?;
+    let asked = state.revision + 1;
+    let volume = state.volumes.get_mut(&id).expect("it was found");
+    let from_birth = volume.encryption.as_ref().is_some_and(|it| it.from_birth);
+    volume.encryption = Some(Box::new(Encryption { key, asked, from_birth }));
+    volume.snapshot_revision += 1;
+    if volume.can_be_flattened() && volume.rewrites.flatten.is_none() {
+        volume.ask_to_flatten(false, adds_bytes);
+    }
+    Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: true })
+}

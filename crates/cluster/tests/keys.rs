@@ -1,0 +1,108 @@
+//! Wrapping keys in the state, and which volumes are to be encrypted.
+
+use ballast_block::KeyId;
+use ballast_cluster::keys::{KeyCommand, Rekey};
+use ballast_cluster::{CloneVolume, ClusterState, Command, CreateVolume, Source};
+
+use crate::common::snapshots::{
+    checked, clone_of, form, ready_clone, ready_snapshot, refusal_of, volume, with_rewrites,
+};
+use crate::common::{create, volume_id};
+use crate::golden::compare_both;
+
+pub fn key(name: &str, version: u32) -> KeyId {
+    KeyId { name: name.to_owned(), version, fingerprint: u64::from(version) << 40 }
+}
+
+pub fn with_key(key: &str, create: Command) -> Command {
+    let Command::CreateVolume(it) = create else { panic!("not a creation: {create}") };
+    Command::CreateVolume(CreateVolume { key: Some(key.to_owned()), ..it })
+}
+
+pub fn rekey(id: u8, key: &str, seen: Option<u64>) -> Command {
+    let (volume, key) = (volume_id(id), key.to_owned());
+    Command::Key(KeyCommand::Rekey(Rekey { volume, key, seen, adds_bytes: 0 }))
+}
+
+/// Volume 1 is plain.
+fn with_keys() -> ClusterState {
+    let mut state = with_rewrites(3);
+    for name in ["a", "b"] {
+        checked(&mut state, Command::Key(KeyCommand::Use(key(name, 1))));
+    }
+    state
+}
+
+fn key_of(state: &ClusterState, id: u8) -> Option<String> {
+    volume(state, id).encryption.map(|it| it.key)
+}
+
+#[test]
+fn only_a_higher_version_is_taken_into_use_and_needs_its_own_copy() {
+    let mut state = with_keys();
+    let mut apply = |command| {
+        checked(&mut state, Command::Key(command));
+        (state.keys()["a"].id.clone(), state.keys()["a"].is_saved)
+    };
+    let namesake = KeyId { fingerprint: 9, ..key("a", 1) };
+    assert_eq!(apply(KeyCommand::Use(namesake.clone())), (key("a", 1), false));
+    assert_eq!(apply(KeyCommand::Confirm(namesake)), (key("a", 1), false));
+    assert_eq!(apply(KeyCommand::Confirm(key("a", 1))), (key("a", 1), true));
+    assert_eq!(apply(KeyCommand::Use(key("a", 2))), (key("a", 2), false));
+    assert_eq!(apply(KeyCommand::Use(key("a", 1))), (key("a", 2), false));
+}
+
+#[test]
+fn a_volume_that_is_to_be_encrypted_is_never_made_plain() {
+    let mut state = with_keys();
+    assert!(refusal_of(&mut state, with_key("c", create("x", 2, 3))).contains("key new c"));
+    checked(&mut state, create("plain", 2, 3));
+    let refusal = refusal_of(&mut state, with_key("a", create("plain", 3, 3)));
+    assert!(refusal.contains("is not encrypted"), "{refusal}");
+    let source = Source::Snapshot(ready_snapshot(&mut state, 1, "base", 7));
+    let clone = CloneVolume { key: Some("a".to_owned()), ..clone_of(source, 4) };
+    assert!(refusal_of(&mut state, Command::CloneVolume(clone)).contains("volume rekey"));
+}
+
+#[test]
+fn a_clone_has_the_key_of_its_source_unless_it_names_one() {
+    let mut state = with_keys();
+    checked(&mut state, with_key("a", create("secret", 2, 3)));
+    form(&mut state, 2);
+    let source = Source::Snapshot(ready_snapshot(&mut state, 2, "base", 7));
+    checked(&mut state, Command::CloneVolume(clone_of(source, 3)));
+    let other = CloneVolume { key: Some("b".to_owned()), ..clone_of(source, 4) };
+    checked(&mut state, Command::CloneVolume(other));
+    assert_eq!([3, 4].map(|id| key_of(&state, id).unwrap()), ["a", "b"]);
+}
+
+#[test]
+fn a_repeated_rekey_asks_for_one_key_and_flattens_a_clone() {
+    let mut state = with_keys();
+    let base = ready_snapshot(&mut state, 1, "base", 7);
+    ready_clone(&mut state, base, 2);
+    checked(&mut state, rekey(2, "a", None));
+    let asked = volume(&state, 2);
+    assert!(asked.rewrites.flatten.is_some() && !asked.encryption.as_ref().unwrap().from_birth);
+    checked(&mut state, rekey(2, "b", None));
+    assert_eq!(volume(&state, 2), asked);
+    checked(&mut state, rekey(2, "b", Some(asked.encryption.unwrap().asked)));
+    assert_eq!(key_of(&state, 2).unwrap(), "b");
+}
+
+#[test]
+fn keys_v11() {
+    let mut state = with_rewrites(3);
+    let source = Source::Snapshot(ready_snapshot(&mut state, 1, "base", 7));
+    let commands = vec![
+        Command::Key(KeyCommand::Use(key("a", 2))),
+        Command::Key(KeyCommand::Confirm(key("a", 2))),
+        with_key("a", create("secret", 2, 3)),
+        Command::Key(KeyCommand::Rewrap(vec![volume_id(1), volume_id(2)])),
+        rekey(1, "a", None),
+        Command::CloneVolume(CloneVolume { key: Some("a".to_owned()), ..clone_of(source, 4) }),
+    ];
+    assert!(commands.iter().all(|command| command.min_reader() == 11));
+    commands.iter().for_each(|command| _ = checked(&mut state, command.clone()));
+    compare_both(include_str!("golden/keys-v11.txt"), commands, state);
+}

@@ -1,0 +1,73 @@
+//! Has a volume's leader log the keys that the cluster group asks for: the first data key, a new
+//! one, or all of them under a newer wrapping key. Also reports which key a replica needs.
+
+use ballast_block::GroupId;
+use ballast_cluster::Volume;
+use ballast_cluster::health::ReplicaKeyV1;
+use ballast_cluster::keys::Encryption;
+use ballast_volume::state::VolumeState;
+use ballast_volume::volume_group::VolumeGroup;
+
+use super::Groups;
+use crate::peers::redirect::Redirect;
+
+/// What the cluster asks for, if the volume's log lacks that data key.
+pub(super) fn awaited<'a>(volume: &'a Volume, applied: &VolumeState) -> Option<&'a Encryption> {
+    volume.encryption.as_deref().filter(|it| it.asked > applied.keys().asked())
+}
+
+/// On the leader, which has passed the read gate. `volume` is a copy of the cluster's record.
+pub(super) async fn commit(
+    groups: &Groups,
+    member: &VolumeGroup,
+    volume: &Volume,
+) -> Result<(), Redirect> {
+    let new = awaited(volume, &member.state());
+    let used = member.state().keys().wrapper();
+    let name = new.map(|it| &it.key).or(used.as_ref().map(|it| &it.name));
+    let wanted = name.and_then(|name| Some(groups.cluster.state().keys().get(name)?.id.clone()));
+    // This copy of the cluster's state may be older than what another leader has acted on, and the
+    // version that it names may have been destroyed since.
+    let wrapper = match (wanted, used) {
+        (Some(wanted), Some(used))
+            if wanted.name == used.name && wanted.version <= used.version =>
+        {
+            new.map(|_| used)
+        }
+        (wanted, _) => wanted,
+    };
+    match wrapper {
+        Some(wrapper) => Ok(member.set_keys(&wrapper, new.map(|it| it.asked)).await?),
+        None => Ok(()),
+    }
+}
+
+/// Whether a new volume has the data key that it needs to be ready. Its leader logs that.
+pub(super) async fn has_first(groups: &Groups, group_id: GroupId) -> bool {
+    let known = groups.cluster.state().volume_of_group(group_id).cloned();
+    let Some((member, volume)) = groups.volume_group(group_id).zip(known) else { return false };
+    let has_it = || awaited(&volume, &member.state()).is_none();
+    if !has_it()
+        && member.group().leading_term().is_some()
+        && member.group().wake_and_pass_gate().await.is_ok()
+    {
+        // The next round tries again.
+        let _ = commit(groups, &member, &volume).await;
+    }
+    has_it()
+}
+
+/// `None` for a replica without data keys.
+pub(super) fn report(groups: &Groups, member: &VolumeGroup) -> Option<ReplicaKeyV1> {
+    let state = member.state();
+    let (keys, key) = (state.keys(), state.keys().wrapper()?);
+    let is_missing = groups.config.keys.find(&key).is_none();
+    Some(ReplicaKeyV1 {
+        key: key.into(),
+        is_missing,
+        is_locked: is_missing && member.is_locked(),
+        asked: keys.asked(),
+        has_old_blocks: keys.has_old_blocks() && !state.snapshots().has_ended(),
+        is_full: keys.count() >= ballast_volume::limits::DATA_KEYS_MAX,
+    })
+}

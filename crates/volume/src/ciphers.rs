@@ -1,0 +1,191 @@
+//! Unwraps the data keys of a replica and of its bases, and decrypts what was read from them.
+//!
+//! A clone's base keeps its own keys, in its own replica's state. So a rewrap of the base's volume
+//! needs nothing of its clones. Never takes a block of an unknown key for a plain one.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ballast_block::buffer::BufferPool;
+use ballast_block::checksum::block_crcs;
+use ballast_block::geometry::BLOCK_SIZE;
+use ballast_block::limits::BASES_MAX;
+use ballast_block::{KeyId, Payload, ReplicaId, Sequence, VolumeId};
+use ballast_raft_store::replica::{ReadContent, ReadPart, Replica, Source};
+use ballast_secure::at_rest::{BlockCipher, DataKey, Keyring};
+use bytes::Bytes;
+use thiserror::Error;
+
+use crate::keys::{DataKeyV1, Keys, Under};
+use crate::state::keys_in;
+
+/// Why blocks can't be encrypted or decrypted here.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum Locked {
+    /// This process lacks the wrapping key.
+    #[error("the key {0} with the fingerprint {print:016x} is missing", print = .0.fingerprint)]
+    Missing(KeyId),
+    /// The replica's state has no key for them, or none that opens.
+    #[error("this replica has no data key for these blocks")]
+    Unknown,
+}
+
+/// The ciphers of one volume's data keys.
+struct Unwrapped {
+    volume: VolumeId,
+    /// By number, each with the bytes that it was unwrapped from.
+    ciphers: RefCell<BTreeMap<u32, (Bytes, Rc<BlockCipher>)>>,
+}
+
+impl Unwrapped {
+    fn of(replica: &Replica) -> Self {
+        Self { volume: replica.descriptor().volume, ciphers: RefCell::default() }
+    }
+
+    fn unwrap(&self, ring: &Keyring, keys: &Keys, key: &DataKeyV1) -> Result<DataKey, Locked> {
+        let id = keys.wrapper().ok_or(Locked::Unknown)?;
+        let wrapper = ring.find(&id).ok_or(Locked::Missing(id))?;
+        wrapper.unwrap(&key.wrapped, self.volume, key.number).ok_or(Locked::Unknown)
+    }
+
+    fn cipher(
+        &self,
+        ring: &Keyring,
+        keys: &Keys,
+        key: &DataKeyV1,
+    ) -> Result<Rc<BlockCipher>, Locked> {
+        let mut all = self.ciphers.borrow_mut();
+        if let Some((_, cipher)) = all.get(&key.number).filter(|it| it.0 == key.wrapped) {
+            return Ok(cipher.clone());
+        }
+        let cipher = Rc::new(BlockCipher::new(&self.unwrap(ring, keys, key)?));
+        all.retain(|_, (wrapped, _)| keys.all().iter().any(|it| it.wrapped == *wrapped));
+        all.insert(key.number, (key.wrapped.clone(), cipher.clone()));
+        Ok(cipher)
+    }
+}
+
+/// A copy of another replica's keys.
+struct Layer {
+    keys: Keys,
+    /// The sequence of the state that they are from. A later block may have a later key.
+    known_upto: Sequence,
+    unwrapped: Unwrapped,
+}
+
+/// The ciphers that reads and writes of one replica have needed so far.
+pub struct Ciphers {
+    ring: Arc<Keyring>,
+    replica: Replica,
+    own: Unwrapped,
+    bases: RefCell<BTreeMap<ReplicaId, Rc<Layer>>>,
+    buffers: BufferPool,
+}
+
+impl Ciphers {
+    pub(crate) fn new(ring: Arc<Keyring>, replica: Replica, buffers: BufferPool) -> Self {
+        Self { ring, own: Unwrapped::of(&replica), replica, bases: RefCell::default(), buffers }
+    }
+
+    pub(crate) fn ring(&self) -> &Keyring {
+        &self.ring
+    }
+
+    /// One of the replica's own `keys`.
+    pub(crate) fn unwrap(&self, keys: &Keys, key: &DataKeyV1) -> Result<DataKey, Locked> {
+        self.own.unwrap(&self.ring, keys, key)
+    }
+
+    /// Unwraps all of the replica's own `keys` that it can, so that they outlast their wrapping
+    /// key's file.
+    pub(crate) fn keep_all(&self, keys: &Keys) {
+        keys.all().iter().for_each(|key| _ = self.own.cipher(&self.ring, keys, key));
+    }
+
+    /// The cipher for the replica's writes.
+    pub(crate) fn newest(&self, keys: &Keys) -> Result<Rc<BlockCipher>, Locked> {
+        self.own.cipher(&self.ring, keys, keys.all().last().ok_or(Locked::Unknown)?)
+    }
+
+    /// Decrypts `parts`, which begin at block `start`. `keys` are the replica's own.
+    pub(crate) fn decrypt_all(
+        &self,
+        keys: &Keys,
+        mut start: u64,
+        parts: &mut [ReadPart],
+    ) -> Result<(), Locked> {
+        for part in parts {
+            if let (ReadContent::Data(data), Some(source)) = (&part.content, &part.source)
+                && let Some(plain) = self.decrypt(keys, start, data, source)?
+            {
+                part.crcs = block_crcs(&plain).collect();
+                part.content = ReadContent::Data(plain);
+            }
+            start += u64::from(part.count);
+        }
+        Ok(())
+    }
+
+    /// The plain text of stored blocks from `start` on; `None` if they are plain already.
+    pub(crate) fn decrypt(
+        &self,
+        keys: &Keys,
+        start: u64,
+        data: &[u8],
+        source: &Source,
+    ) -> Result<Option<Payload>, Locked> {
+        if source.replica == self.replica.id() {
+            return self.decrypt_under(keys, &self.own, start, data, source);
+        }
+        let with = |layer: &Layer| match source.sequences().all(|it| it <= layer.known_upto) {
+            true => self.decrypt_under(&layer.keys, &layer.unwrapped, start, data, source),
+            false => Err(Locked::Unknown),
+        };
+        let known = self.bases.borrow().get(&source.replica).cloned();
+        match known.as_deref().map(with) {
+            Some(Ok(plain)) => Ok(plain),
+            // Its keys may have been wrapped anew.
+            Some(Err(_)) | None => with(&*self.copy_keys_of(source.replica)?),
+        }
+    }
+
+    fn copy_keys_of(&self, id: ReplicaId) -> Result<Rc<Layer>, Locked> {
+        let base = self.replica.layer(id).ok_or(Locked::Unknown)?;
+        let (keys, known_upto) = keys_in(&base.applied_state()).ok_or(Locked::Unknown)?;
+        let layer = Rc::new(Layer { keys, known_upto, unwrapped: Unwrapped::of(&base) });
+        let mut bases = self.bases.borrow_mut();
+        // Some are of replicas that have been replaced.
+        if bases.len() > BASES_MAX as usize {
+            bases.clear();
+        }
+        bases.insert(id, layer.clone());
+        Ok(layer)
+    }
+
+    fn decrypt_under(
+        &self,
+        keys: &Keys,
+        unwrapped: &Unwrapped,
+        start: u64,
+        data: &[u8],
+        source: &Source,
+    ) -> Result<Option<Payload>, Locked> {
+        if source.sequences().all(|it| keys.of(it) == Under::Nothing) {
+            return Ok(None);
+        }
+        // A copy, because the caches and the log share the stored bytes.
+        let mut plain = self.buffers.get(data.len());
+        plain.copy_from_slice(data);
+        let blocks = plain.chunks_exact_mut(BLOCK_SIZE).zip(start..);
+        for ((block, number), sequence) in blocks.zip(source.sequences()) {
+            match keys.of(sequence) {
+                Under::Nothing => {}
+                Under::Key(key) => unwrapped.cipher(&self.ring, keys, key)?.decrypt(number, block),
+                Under::Dropped => return Err(Locked::Unknown),
+            }
+        }
+        Ok(Some(plain.freeze()))
+    }
+}

@@ -1,0 +1,180 @@
+//! Which wrapping keys the nodes have and the replicas need, and what is wrong with that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_api::v1 as api;
+use ballast_block::show::show_size;
+use ballast_block::{KeyId, NodeId};
+use ballast_node::cluster::health::RewriteReportV1;
+use ballast_node::cluster::keys::KeyV1;
+use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
+
+use super::reason;
+use crate::admin::ancestry::handle;
+use crate::admin::status_report::{StatusReport, count};
+
+/// Volumes that are named as examples.
+const EXAMPLES: usize = 3;
+
+/// The replicas of volumes that stay, unless they are lost.
+fn replicas(seen: &StatusReport) -> impl Iterator<Item = (&Volume, &Replica)> {
+    let volumes = seen.state.volumes().filter(|it| it.phase != VolumePhase::Deleting);
+    volumes.flat_map(|volume| {
+        let members = seen.state.members_of(volume.group_id);
+        members.filter(|it| it.state != ReplicaState::Lost).map(move |it| (volume, it))
+    })
+}
+
+/// The volumes that have a replica whose data keys an older version of `key` wraps, by group.
+pub fn wrapped_before<'a>(seen: &'a StatusReport, key: &KeyId) -> Vec<&'a Volume> {
+    let is_old = |replica: &Replica| {
+        let used = seen.report(replica).and_then(|it| Some(it.key.as_ref()?.key.id()));
+        used.is_some_and(|it| it.name == key.name && it.version < key.version)
+    };
+    let old = replicas(seen).filter(|(_, replica)| is_old(replica));
+    BTreeMap::from_iter(old.map(|(it, _)| (it.group_id, it))).into_values().collect()
+}
+
+/// Whether only its replicas know that a volume is encrypted, as after a recovery.
+fn is_forgotten(seen: &StatusReport, volume: &Volume) -> bool {
+    let has_key = |replica| seen.report(replica).is_some_and(|it| it.key.is_some());
+    volume.encryption.is_none() && seen.state.members_of(volume.group_id).any(has_key)
+}
+
+/// The answer to `ListKeys`.
+pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
+    let nodes = seen.state.nodes().filter_map(|it| Some((&it.name, seen.node_report(it.id)?)));
+    let held: Vec<(&String, Vec<KeyId>)> =
+        nodes.map(|(name, it)| (name, it.keys.iter().map(KeyV1::id).collect())).collect();
+    let in_use = seen.state.keys().values().map(|it| &it.id);
+    let known = held.iter().flat_map(|(_, keys)| keys).chain(in_use);
+    let mut needs: BTreeMap<KeyId, BTreeSet<String>> =
+        known.map(|key| (key.clone(), BTreeSet::new())).collect();
+    let mut unheard = Vec::new();
+    for (volume, replica) in replicas(seen) {
+        let said = seen.report(replica).and_then(|it| it.key.as_ref());
+        if let Some(said) = said {
+            needs.entry(said.key.id()).or_default().insert(handle(volume));
+        }
+        // A key that is asked for may yet be wrapped with any version.
+        let asked = volume.encryption.as_ref().map(|it| it.asked);
+        let asked = asked.or_else(|| is_forgotten(seen, volume).then_some(0));
+        if asked.is_some_and(|asked| said.is_none_or(|said| said.asked < asked)) {
+            unheard.push(seen.name_of(replica.node).to_owned());
+        }
+    }
+    let key = |id: &KeyId| {
+        let is_same = |other: &KeyId| other.fingerprint == id.fingerprint;
+        let lacking = held.iter().filter(|(_, keys)| !keys.iter().any(is_same));
+        // A file may hold a needed key under another name.
+        let all = needs.iter().filter(|(other, _)| is_same(other)).flat_map(|(_, volumes)| volumes);
+        let volumes = BTreeSet::from_iter(all);
+        let used = seen.state.keys().values().find(|it| is_same(&it.id));
+        api::Key {
+            name: id.name.clone(),
+            version: id.version,
+            fingerprint: id.fingerprint,
+            in_use: used.is_some(),
+            saved: used.is_some_and(|it| it.is_saved),
+            missing_on: lacking.map(|(name, _)| (*name).clone()).collect(),
+            volumes: count(volumes.len()),
+            some_volumes: volumes.into_iter().take(EXAMPLES).cloned().collect(),
+        }
+    };
+    api::ListKeysResponse {
+        keys: needs.keys().map(key).collect(),
+        unheard_replicas: count(unheard.len()),
+        unheard_nodes: BTreeSet::from_iter(unheard).into_iter().collect(),
+        problems: problems(seen).map(|(node, problem)| format!("{node}: {problem}")).collect(),
+    }
+}
+
+fn problems(seen: &StatusReport) -> impl Iterator<Item = (&String, &String)> {
+    let nodes = seen.state.nodes().filter_map(|it| Some((&it.name, seen.node_report(it.id)?)));
+    nodes.flat_map(|(name, report)| report.key_problems.iter().map(move |it| (name, it)))
+}
+
+/// Adds a reason for each missing key, and for each rekey.
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let mut missing: BTreeMap<KeyId, (BTreeSet<NodeId>, BTreeSet<String>)> = BTreeMap::new();
+    for (volume, replica) in replicas(seen) {
+        let said = seen.report(replica).and_then(|it| it.key.as_ref());
+        if let Some(said) = said.filter(|it| it.is_missing) {
+            let (nodes, volumes) = missing.entry(said.key.id()).or_default();
+            nodes.insert(replica.node);
+            volumes.insert(handle(volume));
+        }
+    }
+    for (key, (nodes, volumes)) in missing {
+        let nodes = Vec::from_iter(nodes.into_iter().map(|it| seen.name_of(it))).join(", ");
+        let more = if volumes.len() > EXAMPLES { ", ..." } else { "" };
+        let some = Vec::from_iter(volumes.into_iter().take(EXAMPLES)).join(", ");
+        let message = format!(
+            "the key {key} with the fingerprint {:016x} is missing on {nodes}, where replicas need \
+             it to serve ({some}{more}): put its file into keys.dir there. No data is harmed",
+            key.fingerprint
+        );
+        reasons.push(reason(
+            api::ClusterHealth::Degraded,
+            "key-missing",
+            &key.to_string(),
+            message,
+        ));
+    }
+    let ready = seen.state.volumes().filter(|it| it.is_live() && it.phase == VolumePhase::Ready);
+    reasons.extend(ready.filter_map(|volume| rekey(seen, volume)));
+}
+
+fn rekey(seen: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
+    seen.encryption(volume)?.rekeying.filter(|&is_rekeying| is_rekeying)?;
+    let progress = seen.leader(volume.group_id).and_then(|(_, leader)| leader.rewrite);
+    let (ok, degraded) = (api::ClusterHealth::Ok, api::ClusterHealth::Degraded);
+    let (severity, code, state) = match progress.filter(|_| volume.rewrites.open().is_none()) {
+        None if volume.rewrites.open().is_some() => {
+            (ok, "rekeying", "it waits for its rollback or flatten".to_owned())
+        }
+        None => (ok, "rekeying", "it waits for a leader that has the key".to_owned()),
+        Some(RewriteReportV1 { damaged_offset: Some(offset), .. }) => {
+            let state = format!(
+                "no replica that answers can read the block at byte {offset}; start the volume's \
+                 other nodes, or write that block anew"
+            );
+            (degraded, "rewrite-damaged", state)
+        }
+        Some(RewriteReportV1 { waits_for_space: true, .. }) => {
+            let state = "a pool is full; it goes on when snapshots or volumes there are deleted";
+            (degraded, "rewrite-waits", state.to_owned())
+        }
+        Some(RewriteReportV1 { percent, written_bytes, .. }) => {
+            (ok, "rekeying", format!("{percent}%, {} written", show_size(written_bytes)))
+        }
+    };
+    let name = &volume.name;
+    Some(reason(severity, code, name, format!("volume {name} gets a new data key: {state}")))
+}
+
+/// The notes of a status.
+pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
+    let note = |code, object: &str, message| reason(api::ClusterHealth::Ok, code, object, message);
+    let used = seen.state.volumes().filter_map(|it| Some(&it.encryption.as_ref()?.key));
+    let used = BTreeSet::from_iter(used).into_iter().filter_map(|name| seen.state.keys().get(name));
+    let unsaved = used.filter(|it| !it.is_saved).map(|it| {
+        let message = format!(
+            "without the key {} its volumes are lost: keep a copy of its file away from the nodes, \
+             then run `ballastctl key confirm COPY`",
+            it.id
+        );
+        note("key-not-saved", &it.id.to_string(), message)
+    });
+    let unusable = problems(seen)
+        .map(|(node, problem)| note("key-unusable", node, format!("node {node}: {problem}")));
+    let forgotten = seen.state.volumes().filter(|it| it.is_live() && is_forgotten(seen, it));
+    let forgotten = forgotten.map(|Volume { name, .. }| {
+        let message = format!(
+            "a recovery has lost the record that volume {name} is encrypted, so new clones of it \
+             would be plain: run `ballastctl volume rekey {name}`"
+        );
+        note("rekey-forgotten", name, message)
+    });
+    unsaved.chain(unusable).chain(forgotten).collect()
+}

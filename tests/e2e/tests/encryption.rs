@@ -1,0 +1,218 @@
+//! Encrypted volumes and their keys, as `docs/guide/security.md` says.
+
+use std::fs;
+
+use ballast_e2e::guide::{Section, Shell};
+use ballast_e2e::plain::Plain;
+use ballast_e2e::process::output;
+use ballast_e2e::verify::Verify;
+use ballast_e2e::wait::until_true;
+
+/// A cluster whose nodes share the folder `keys`, which `make_key` fills first.
+fn cluster(test: &str, nodes: usize, make_key: impl FnOnce(&Plain, &mut Shell)) -> (Plain, Shell) {
+    let mut plain = Plain::described(test, nodes);
+    let endpoints = (1..=nodes).map(|node| format!("127.0.0.1:{}", plain.ports(node).grpc));
+    let mut shell = Shell::new(&plain.scratch, &Vec::from_iter(endpoints).join(","));
+    make_key(&plain, &mut shell);
+    plain.install(nodes);
+    plain.wait_well(1, nodes);
+    until_true("the newest level", 60, || plain.json(1, "cluster level")["level"] == 6);
+    (plain, shell)
+}
+
+/// Whether a pool has 64 of these letters in a row.
+fn is_on_a_pool(plain: &Plain, letter: char) -> bool {
+    let pools = [1, 2, 3].map(|node| plain.scratch.file(&format!("pool-{node}")));
+    let row = letter.to_string().repeat(64);
+    let code = output("grep", &["-qaF", &row, &pools[0], &pools[1], &pools[2]]).status.code();
+    assert!(matches!(code, Some(0 | 1)), "grep has ended with {code:?}");
+    code == Some(0)
+}
+
+fn restart_all(plain: &mut Plain, nodes: usize) {
+    (1..=nodes).for_each(|node| plain.kill(node));
+    (1..=nodes).for_each(|node| plain.start(node));
+}
+
+#[test]
+fn pools_hold_no_plain_text_and_a_missing_key_harms_nothing() {
+    let mut guide = Section::of("security", "Encrypted volumes");
+    let (mut plain, mut shell) = cluster("encrypted", 3, |_, shell| drop(shell.run(&guide.take())));
+    shell.replace("100GiB", "8MiB").follow(&mut guide, 1);
+    plain.io(1, "db", "write -P 0x5a 512 1M");
+    shell.run("ballastctl volume create copy --from-volume db --wait");
+    plain.io(2, "copy", "write -P 0x5a 2M 64k");
+    plain.create(1, "open", "3");
+    plain.io(1, "open", "write -P 0x59 0 4k");
+    assert_eq!((is_on_a_pool(&plain, 'Y'), is_on_a_pool(&plain, 'Z')), (true, false));
+    assert_eq!(plain.json(1, "volume show copy")["volume"]["encryption"]["key_version"], 1);
+    let refusal = shell.run_failing("ballastctl volume create x --size 8MiB --key other");
+    assert!(refusal.contains("key new other"), "{refusal}");
+
+    assert!(shell.run("ballastctl status").contains("key-not-saved"));
+    shell.run("mkdir safe && cp keys/default.1 safe/");
+    shell.replace("/mnt/safe", "safe").follow(&mut guide, 1);
+    assert!(!shell.run("ballastctl status").contains("key-not-saved"));
+
+    // As after a new installation, which has made another key of that name.
+    shell.run("rm -r keys && ballastctl key new --dir keys");
+    assert!(shell.run_failing("ballastctl key confirm keys/default.1").contains("error"));
+    restart_all(&mut plain, 3);
+    let status = plain.wait_status(1, "no replica that answers has its key");
+    assert!(status.contains("key-missing"), "{status}");
+    let refusal = shell.run_failing("ballastctl volume create x --size 8MiB --encrypted");
+    assert!(refusal.contains("is missing on"), "{refusal}");
+    for command in ["ballastctl key confirm safe/default.1", "ballastctl volume rekey db"] {
+        let refusal = shell.run_failing(command);
+        assert!(refusal.contains("default.1") && refusal.contains("is missing on"), "{refusal}");
+    }
+    assert!(!plain.ctl(1, &["node", "ok-to-stop", "host-1"]).status.success());
+    plain.io(1, "open", "read -P 0x59 0 4k");
+    shell.run("cp safe/default.1 keys/old.1");
+    plain.io(3, "copy", "read -P 0x5a 512 1M");
+    plain.wait_well(1, 3);
+    shell.run("ballastctl volume verify db");
+
+    (1..=3).for_each(|node| plain.stop(node));
+    let export = "ballast-inspect export pool-2 copy copy.raw";
+    assert!(shell.run_failing(export).contains("give --keys"));
+    shell.run(&format!("{export} --keys safe"));
+    let image = fs::read(plain.scratch.file("copy.raw")).unwrap();
+    let is_written = |at: usize| (512..512 + (1 << 20)).contains(&at) || at >> 16 == 32;
+    assert!(image.iter().enumerate().all(|(at, &byte)| byte == 0x5a * u8::from(is_written(at))));
+}
+
+#[test]
+fn keys_are_rotated_under_load() {
+    let new = "ballastctl key new --dir keys";
+    let (mut plain, mut shell) = cluster("rotated", 3, |_, shell| drop(shell.run(new)));
+    plain.create(1, "db", "3");
+    let uris = [1, 2, 3].map(|node| format!("nbd://127.0.0.1:{}/db", plain.ports(node).nbd));
+    let mut load = Verify::start(&plain.scratch, &uris.each_ref().map(String::as_str), &[]);
+    load.progress(200, 60);
+    shell.run("ballastctl volume rekey db");
+    plain.kill(1);
+    load.progress(20, 60);
+    plain.start(1);
+    plain.wait_well(1, 3);
+
+    let mut guide = Section::of("security", "Rotating keys");
+    assert!(shell.follow(&mut guide, 1).contains("default.2"));
+    let has_it = |it: &serde_json::Value| it["missing_on"].as_array().is_some_and(Vec::is_empty);
+    until_true("all have it", 60, || has_it(&plain.json(1, "key status")["keys"][1]));
+    let confirm = "ballastctl key confirm keys/default.2";
+    assert!(shell.run_failing(confirm).contains("default.1 with the fingerprint"));
+    shell.run("ballastctl volume create new --size 8MiB --encrypted --wait");
+    assert!(shell.run_failing(confirm).contains("volume db needs an older version"));
+    plain.stop(3);
+    assert!(shell.run_failing("ballastctl key rewrap default").contains("keep the older"));
+    assert!(shell.run("ballastctl key status").contains("perhaps needed"));
+    plain.start(3);
+    plain.wait_well(1, 3);
+    assert!(shell.follow(&mut guide, 2).contains("no longer needed"));
+    assert!(shell.follow(&mut guide, 1).contains("is encrypted with a new data key"));
+    shell.run(&format!("{confirm} && rm keys/default.1"));
+    restart_all(&mut plain, 3);
+    load.progress(20, 60);
+    load.finish().assert_ok();
+    plain.wait_well(1, 3);
+    shell.run("ballastctl volume verify db");
+}
+
+mod long {
+    use std::net::TcpListener;
+
+    use ballast_e2e::process::Running;
+
+    use super::*;
+
+    #[test]
+    fn a_clone_is_unavailable_without_the_key_of_its_deleted_source() {
+        let new = "ballastctl key new --dir keys && ballastctl key new other --dir keys";
+        let (mut plain, mut shell) = cluster("source-key", 1, |_, shell| drop(shell.run(new)));
+        shell.run("ballastctl volume create db --size 8MiB --replicas 1 --encrypted --wait");
+        plain.io(1, "db", "write -P 0x5a 0 1M");
+        shell.run("ballastctl volume create copy --from-volume db --key other --wait");
+        shell.run("ballastctl volume delete db --yes && mv keys/default.1 .");
+        restart_all(&mut plain, 1);
+        plain.wait_status(1, "volume copy is encrypted, and no replica that answers has its key");
+        shell.run("mv default.1 keys");
+        plain.io(1, "copy", "read -P 0x5a 0 1M");
+    }
+
+    #[test]
+    fn rekeys_that_fit_only_one_by_one_are_not_all_begun() {
+        let new = "ballastctl key new --dir keys";
+        let (plain, mut shell) = cluster("rekey-space", 1, |_, shell| drop(shell.run(new)));
+        let pool = |field: &str| plain.json(1, "pool list")["pools"][0][field].as_u64().unwrap();
+        let mib = (pool("capacity_bytes") * 15 / 100) >> 20;
+        for name in ["a", "b", "c", "d"] {
+            plain.say(1, &format!("volume create {name} --size {mib}MiB --replicas 1 --wait"));
+            plain.io(1, name, &format!("write -P 0x5a 0 {mib}M"));
+            plain.say(1, &format!("snapshot create of-{name} --volume {name}"));
+            let used =
+                || plain.json(1, &format!("volume show {name}"))["volume"]["used_bytes"].take();
+            until_true("its space", 60, || used() == mib << 20);
+        }
+        until_true("the pool's space", 120, || pool("used_bytes") >= (4 * mib) << 20);
+        let said = shell.run("for it in a b c d; do ballastctl volume rekey $it 2>&1 & done; wait");
+        assert!((1..4).contains(&said.matches("let other rekeys end").count()), "{said}");
+    }
+
+    fn start_vault(plain: &Plain, port: u16) -> Running {
+        let (home, address) = (plain.scratch.path().display(), format!("127.0.0.1:{port}"));
+        let (home, listen) = (format!("HOME={home}"), format!("-dev-listen-address={address}"));
+        let certificates = format!("-dev-tls-cert-dir={}", plain.scratch.path().display());
+        let server =
+            ["vault", "server", "-dev-tls", "-dev-root-token-id=root", &listen, &certificates];
+        let command = [&["env", &home, "VAULT_DISABLE_MLOCK=true"][..], &server].concat();
+        let vault = Running::start(&plain.scratch.path().join("vault"), &command, false);
+        until_true("Vault", 60, || vault.log().contains("Root Token"));
+        vault
+    }
+
+    #[test]
+    fn keys_come_from_vault_whose_outage_harms_only_a_node_that_starts() {
+        // Vault also listens on the next port.
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let mut vault = None;
+        let (mut plain, mut shell) = cluster("vault", 1, |plain, shell| {
+            vault = Some(start_vault(plain, port));
+            let address = format!("https://127.0.0.1:{port}");
+            shell.run(&format!(
+                "export VAULT_ADDR={address} VAULT_TOKEN=root VAULT_CACERT=vault-ca.pem; \
+                 mkdir keys; echo root >token; vault secrets enable transit"
+            ));
+            shell.follow(&mut Section::of("security", "Keys in Vault"), 2);
+            let table = format!(
+                "[keys.vault]\naddress = '{address}'\nkey = 'ballast'\ntoken_file = 'token'\n\
+                 ca = 'vault-ca.pem'\n[memory]\n"
+            );
+            plain.edit(1, "[memory]\n", &table);
+        });
+        until_true("the key", 60, || plain.say(1, "key status").contains("not in use"));
+        shell.run("ballastctl volume create db --size 8MiB --replicas 1 --encrypted --wait");
+        shell.run("ballastctl key confirm keys/default.1");
+        plain.io(1, "db", "write -P 0x5a 0 1M");
+
+        shell.run("echo wrong >token");
+        plain.io(1, "db", "read -P 0x5a 0 1M");
+        restart_all(&mut plain, 1);
+        assert!(plain.wait_status(1, "permission denied").contains("key-unusable"));
+        plain.wait_status(1, "key-missing");
+        let vault = vault.unwrap();
+        vault.signal(nix::sys::signal::Signal::SIGSTOP);
+        shell.run("echo root >token");
+        plain.wait_status(1, "Vault does not answer");
+        vault.signal(nix::sys::signal::Signal::SIGCONT);
+        plain.io(1, "db", "read -P 0x5a 0 1M");
+
+        plain.stop(1);
+        let export = "ballast-inspect export pool-1 db db.raw --keys keys";
+        assert!(shell.run_failing(export).contains("decrypt it first"));
+        shell.run("mkdir plain");
+        shell.replace("/dev/nvme1n1", "pool-1");
+        shell.follow(&mut Section::of("security", "Exporting an encrypted volume"), 2);
+        shell.run("head -c 1M db.raw | tr -d Z | cmp - /dev/null");
+    }
+}
