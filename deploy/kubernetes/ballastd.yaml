@@ -110,11 +110,15 @@ spec:
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: config, mountPath: /etc/ballast, readOnly: true}
+            - {name: keys, mountPath: /etc/ballast/keys, readOnly: true}
             - {name: dev, mountPath: /dev}
             - {name: nbd-socket, mountPath: /run/ballast}
       volumes:
         - name: config
           configMap: {name: ballast}
+        # The wrapping keys of encrypted volumes (docs/guide/security.md). A node starts without.
+        - name: keys
+          secret: {secretName: ballast-keys, optional: true, defaultMode: 256}
         # The pools' disks, by their names in /dev/disk/by-id, which are links to others in /dev.
         - name: dev
           hostPath: {path: /dev, type: Directory}

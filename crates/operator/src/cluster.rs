@@ -53,6 +53,17 @@ pub async fn members(nodes: &[StorageNode]) -> Result<Vec<api::Node>, Problem> {
     Err(problem)
 }
 
+/// The wrapping keys, from the first node that tells; none if all are silent or too old.
+pub async fn keys(nodes: &[StorageNode]) -> Vec<api::Key> {
+    for client in nodes.iter().filter_map(|node| Client::new([node.endpoint()]).ok()) {
+        let request = api::ListKeysRequest { brief: true };
+        if let Ok(answer) = client.with_call_timeout(ANSWER_TIME).list_keys(request).await {
+            return answer.keys;
+        }
+    }
+    Vec::new()
+}
+
 fn has_quorum(nodes: &[api::Node]) -> bool {
     let voters = || nodes.iter().filter(|node| !node.learner);
     voters().filter(|node| node.liveness() == api::NodeLiveness::Up).count() * 2 > voters().count()

@@ -23,7 +23,7 @@ pub enum Problem {
     Settings { key: &'static str, problem: String },
     #[error("the value `settings` is no valid TOML, so the nodes keep their files: {0}")]
     Shared(String),
-    #[error("no id can be drawn for the cluster ({0}): the pod needs /proc")]
+    #[error("no id or key can be drawn ({0}): the pod needs /proc and /dev/urandom")]
     NoEntropy(std::io::Error),
     #[error(
         "the value `cluster` is {given}, but the installed cluster is {running}, and its id never \

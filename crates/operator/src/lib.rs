@@ -8,6 +8,7 @@
 mod cluster;
 mod error;
 mod guards;
+mod keys;
 pub mod limits;
 mod nodes;
 mod record;
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 
 pub use crate::error::Problem;
 use crate::guards::{BUDGET, GUARDS, Step};
+use crate::keys::SECRET;
 use crate::limits::PAGE_OBJECTS;
 use crate::nodes::{STORAGE_KEY, StorageNode};
 use crate::record::{RECORD, Record, Stage};
@@ -31,6 +33,7 @@ const DRIVER: &str = "csi.ballast.storage";
 pub struct Operator {
     api: Kubernetes,
     config_maps: String,
+    secrets: String,
     deployments: String,
     budget: String,
 }
@@ -51,6 +54,7 @@ impl Operator {
         Operator {
             api,
             config_maps: format!("api/v1/namespaces/{namespace}/configmaps"),
+            secrets: format!("api/v1/namespaces/{namespace}/secrets"),
             deployments: format!("apis/apps/v1/namespaces/{namespace}/deployments"),
             budget: format!("apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets/{BUDGET}"),
         }
@@ -59,8 +63,10 @@ impl Operator {
     /// Reads everything anew, and does what is due.
     pub async fn round(&self) -> Round {
         let mut round = Round::default();
+        // First, so that a storage pod has the key from its start. A failure stops nothing else.
+        let has_keys = self.make_keys().await;
         let done = self.work(&mut round).await;
-        round.problems.extend(done.err());
+        round.problems.extend(done.err().into_iter().chain(has_keys.err()));
         round
     }
 
@@ -99,9 +105,28 @@ impl Operator {
                 members.retain(|it| record.knows(&it.name) || it.liveness() != NodeLiveness::Up);
                 self.keep_guards(&members, &nodes, &settings).await?;
                 record.forget_others(|name| members.iter().any(|member| member.name == name));
-                self.store(&record, stored.as_ref()).await.map(drop)
+                self.store(&record, stored.as_ref()).await?;
+                self.guard_keys(&nodes).await
             }
         }
+    }
+
+    async fn make_keys(&self) -> Result<(), Problem> {
+        match self.api.get(&format!("{}/{SECRET}", self.secrets)).await {
+            Err(KubernetesError::NotFound(_)) => {}
+            found => return Ok(found.map(drop)?),
+        }
+        self.api.create(&self.secrets, &keys::new_secret().map_err(Problem::NoEntropy)?).await?;
+        tracing::info!(secret = SECRET, "made a new default key");
+        Ok(())
+    }
+
+    async fn guard_keys(&self, nodes: &[StorageNode]) -> Result<(), Problem> {
+        let (keys, path) = (cluster::keys(nodes).await, format!("{}/{SECRET}", self.secrets));
+        if let Some(secret) = keys::guarded(&self.api.get(&path).await?, &keys) {
+            self.api.replace(&path, &secret).await?;
+        }
+        Ok(())
     }
 
     /// Takes the record a stage further, but to no new cluster while an old one may exist.

@@ -42,6 +42,15 @@ rules:
     resources: [configmaps]
     resourceNames: [ballast-cluster]
     verbs: [update]
+  # It makes the Secret with the default key. A creation can't be limited to a name.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [create]
+  # It holds that Secret by a finalizer while no copy of a key is confirmed.
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [ballast-keys]
+    verbs: [get, update]
   # One guard for each storage node.
   - apiGroups: [apps]
     resources: [deployments]

@@ -9,7 +9,8 @@ use ballast_e2e::process::run;
 use serde_json::json;
 
 use crate::database::Database;
-use crate::space::{READY, Space, claim, list, on, pod};
+use crate::space::{READY, Space, claim, list, of_class, on, pod};
+use crate::uses::class;
 
 const WORKER: &str = "worker";
 
@@ -58,6 +59,29 @@ pub fn await_guards(cluster: &Cluster, nodes: &[&str]) {
 
 fn cluster_id(cluster: &Cluster) -> String {
     cluster.ballast(&["status"])["cluster_id"].as_str().expect("it has one").to_owned()
+}
+
+/// A class needs no set-up for encryption, and the guide's commands save and add keys.
+pub fn encrypted(space: &Space) {
+    let (cluster, mut reader) = (space.cluster, space.reader());
+    let data = of_class("secret", claim("data", "1Gi", "ReadWriteOnce"));
+    space.apply(&[class("secret", "encrypted", "true"), data, pod("first", "data")]);
+    space.ready("first");
+    space.shell("first", "echo first >/data/file && sync /data/file");
+    let volume = cluster.ballast(&["volume", "show", &space.volume_of("data")]);
+    assert_eq!(volume["volume"]["encryption"]["key_version"], 1, "{volume}");
+    let get = ["-n", SYSTEM, "get", "secret/ballast-keys", "-o=jsonpath={.metadata.finalizers}"];
+    let is_held = || cluster.kubectl(&get).contains("key-not-saved");
+    until_true("the finalizer", READY, is_held);
+    let mut guide = Section::for_kubernetes("security", "On Kubernetes");
+    reader.follow(&mut guide, 2);
+    until_true("its end", READY, || !is_held());
+    reader.run("mkdir keys && mv default.1 keys && head -c 32 /dev/urandom >keys/other.1");
+    reader.follow(&mut guide, 1);
+    until_true("the second key", 2 * READY, || {
+        cluster.ballast(&["key", "status"])["keys"][1]["missing_on"] == json!([])
+    });
+    assert_eq!(space.shell("first", "cat /data/file"), "first");
 }
 
 /// One value gives a cluster without the snapshot API all that a restore needs.

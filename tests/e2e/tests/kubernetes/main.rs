@@ -66,6 +66,7 @@ const ALONE: &[Test] = &[
 /// Tests that run in order on a cluster of their own, which has the operator.
 const LIFE: &[Test] = &[
     ("life-first-pod", uses::first_volume),
+    ("life-encrypted", life::encrypted),
     ("life-snapshots", life::snapshots),
     ("life-reboots", life::drains),
     ("life-update", life::update),

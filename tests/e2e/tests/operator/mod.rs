@@ -21,6 +21,7 @@ use api::Api;
 
 const RECORD: &str = "/api/v1/namespaces/test/configmaps/ballast-cluster";
 const SETTINGS: &str = "/api/v1/namespaces/test/configmaps/ballast";
+const KEYS: &str = "/api/v1/namespaces/test/secrets/ballast-keys";
 const GUARDS: &str = "/apis/apps/v1/namespaces/test/deployments";
 
 struct Bed {
@@ -80,6 +81,9 @@ impl Bed {
     fn start(&mut self, node: u8) {
         let file = self.scratch.file(&format!("n{node}/ballastd.toml"));
         fs::write(&file, self.record(&format!("n{node}.toml"))).unwrap();
+        let keys = self.scratch.file(&format!("n{node}/keys"));
+        let key = self.api.get(KEYS)["stringData"]["default.1"].as_str().unwrap().to_owned();
+        fs::create_dir_all(&keys).and_then(|()| fs::write(keys + "/default.1", key)).unwrap();
         let log = self.scratch.path().join(format!("log-{node}"));
         let process = Running::start(&log, &[&ballastd(), "run", "--config", &file], false);
         self.running.insert(node, process);
@@ -108,6 +112,19 @@ impl Bed {
 
 fn page(node: u8, name: &str) -> Option<u16> {
     Some(get(&format!("http://{}:7432/{name}", address(node))).ok()?.0)
+}
+
+fn assert_holds_its_key_until_a_copy_is_confirmed(bed: &Bed) {
+    let is_held = || {
+        bed.round();
+        bed.api.get(KEYS)["metadata"]["finalizers"][0].is_string()
+    };
+    assert!(!is_held());
+    bed.ctl("volume create secret --size 8MiB --encrypted --wait");
+    until_true("the finalizer", 60, is_held);
+    bed.ctl("key confirm - <n1/keys/default.1");
+    until_true("its end", 60, || !is_held());
+    bed.ctl("volume delete secret --yes");
 }
 
 /// Neither a deleted record nor wrong values change the files, or keep a new pod waiting.
@@ -161,6 +178,7 @@ fn labelled_nodes_become_one_cluster_and_never_a_second() {
     assert!(bed.ctl("node show n2").contains("zone-2"));
     assert_eq!(sums(), before);
 
+    assert_holds_its_key_until_a_copy_is_confirmed(&bed);
     assert_survives_mistakes(&bed);
 
     bed.label(4);
@@ -185,8 +203,11 @@ fn labelled_nodes_become_one_cluster_and_never_a_second() {
         let said = get(&format!("http://{}:7432/in-sync", address(4))).unwrap_or_default().1;
         ["maintenance", "voters", "volume show db"].iter().all(|it| said.contains(it))
     });
+    assert_makes_no_second_cluster(&mut bed);
+}
 
-    // Every disk is gone, so each node waits as that of a new cluster does.
+/// Every disk is gone, so each node waits as that of a new cluster does.
+fn assert_makes_no_second_cluster(bed: &mut Bed) {
     bed.running.clear();
     for node in [2, 4] {
         bed.disk(node, "empty");
