@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Measures NVMe/TCP beside NBD, or TLS beside plain text, and prints Markdown tables.
+# Measures NVMe/TCP beside NBD, or TLS beside plain text, also with encryption at rest, and prints Markdown tables.
 #
-#   benches/protocols.sh [tls] [ROUNDS]   15 rounds unless said: about three minutes after the build
+#   benches/protocols.sh [tls | encrypted] [ROUNDS]   15 rounds unless said: about three minutes after the build
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 cargo build --release --locked -p ballast-daemon -p ballast-tools -p ballast-benches

@@ -1,6 +1,6 @@
 //! NVMe/TCP beside NBD: two volumes of one cluster take turns under the same client. Then the cost
-//! of idle NVMe connections. With `tls`, TLS beside plain text instead. Prints Markdown tables, and
-//! judges nothing.
+//! of idle NVMe connections. With `tls`, TLS beside plain text instead, and with `encrypted` also
+//! encryption at rest. Prints Markdown tables, and judges nothing.
 
 mod client;
 mod tls;
@@ -33,11 +33,12 @@ const WORKS: [Work; 6] = [
 
 fn main() {
     let mut words = std::env::args().skip(1).peekable();
-    let of_tls = words.next_if_eq("tls").is_some();
+    let secured = words.next_if(|it| it == "tls" || it == "encrypted");
     let rounds = words.next().map_or(15, |it| it.parse().expect("a number of rounds"));
     // Each side gets both places on the disk, so that they favour neither.
-    if of_tls {
-        return compare(["plain", "TLS"], [false, true].map(|first| tls::pass(first, rounds)));
+    if let Some(encrypts) = secured.map(|it| it == "encrypted") {
+        let passes = [false, true].map(|first| tls::pass(first, encrypts, rounds));
+        return compare(["plain", if encrypts { "encrypted" } else { "TLS" }], passes);
     }
     compare(["NBD", "NVMe"], [["demo", "twin"], ["twin", "demo"]].map(|it| pass(it, rounds)));
     idle();

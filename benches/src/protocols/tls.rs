@@ -16,21 +16,25 @@ use crate::client::{Client, Protocol, VOLUME_BYTES};
 use crate::{Turn, WORKS, fill, take_turns};
 
 /// Runs all works on two new clusters. Their pools are made in the order that `tls_first` says.
-pub fn pass(tls_first: bool, rounds: usize) -> [Vec<Turn>; WORKS.len()] {
-    let mut sides = [tls_first, !tls_first].map(side);
+/// With `encrypts`, the one with TLS also has an encrypted volume.
+pub fn pass(tls_first: bool, encrypts: bool, rounds: usize) -> [Vec<Turn>; WORKS.len()] {
+    let mut sides = [tls_first, !tls_first].map(|has_tls| side(has_tls, encrypts));
     sides.rotate_left(usize::from(tls_first));
     let pids = Vec::from_iter(sides.iter().flat_map(|(it, _)| it.nodes()).map(|node| node.pid));
     let [(_plain, plain), (_secured, secured)] = sides;
     take_turns(&mut [plain, secured], rounds, &pids)
 }
 
-fn side(has_tls: bool) -> (Cluster, Client) {
+fn side(has_tls: bool, encrypts: bool) -> (Cluster, Client) {
     let options = Options::volume(VOLUME_BYTES / MIB).large_pools();
     let mut cluster = Cluster::with(&format!("tls-bench-{has_tls}"), &options);
     turn_read_cache_off(&mut cluster);
     let own = has_tls.then(|| {
         let mut shell = give_certificates(&mut cluster, "host");
         shell.run("ballastctl cluster tls require peers");
+        if encrypts {
+            shell.run("ballastctl volume rekey demo --wait");
+        }
         shell.run("ballastctl cluster issue admin bench --ca ca --out bench");
         Certificates::open(&cluster.scratch.path().join("bench")).expect("it was made")
     });
