@@ -7,17 +7,17 @@ use std::time::Duration;
 use ballast_block::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::DnsName;
 use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
-use crate::certificates::{CertificateError, Certificates, parse};
+use crate::certificates::{CertificateError, parse};
 use crate::files::{self, Files, TRUST};
 use crate::identity::{Identity, Role, cluster_uri, split_uri};
 use crate::limits::AUTHORITY_DAYS;
+use crate::request::PublicKey;
 
 const DAY: u64 = 24 * 3600;
 
@@ -37,7 +37,8 @@ impl Key {
     /// # Errors
     /// [`CertificateError::NotMade`].
     pub fn generate() -> Result<Self, CertificateError> {
-        KeyPair::generate().map(|key| Self(Zeroizing::new(key))).map_err(not_made)
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(not_made)?;
+        Ok(Self(Zeroizing::new(key)))
     }
 
     /// From PKCS #8.
@@ -48,7 +49,17 @@ impl Key {
         KeyPair::try_from(der).map(|key| Self(Zeroizing::new(key))).map_err(not_made)
     }
 
-    fn pem(&self) -> Zeroizing<Vec<u8>> {
+    /// A signing request for it, as PEM.
+    ///
+    /// # Errors
+    /// [`CertificateError::NotMade`].
+    pub fn request(&self) -> Result<Vec<u8>, CertificateError> {
+        let request = named("Ballast".to_owned()).serialize_request(&*self.0);
+        Ok(request.and_then(|it| it.pem()).map_err(not_made)?.into_bytes())
+    }
+
+    /// As a file has it.
+    pub fn pem(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(self.0.serialize_pem().into_bytes())
     }
 }
@@ -92,13 +103,31 @@ impl Authority {
     /// [`CertificateError`].
     pub fn read(folder: &Path) -> Result<Self, CertificateError> {
         let (certificate, key) = files::read_authority(folder)?;
-        let first = parse(&certificate, TRUST)?.swap_remove(0);
-        let parsed = EndEntityCert::try_from(&first).ok();
-        let cluster = parsed.and_then(|it| Some(it.valid_uri_names().find_map(split_uri)?.0));
-        let key = str::from_utf8(&key).ok().and_then(|text| KeyPair::from_pem(text).ok());
-        let (cluster, key) =
-            cluster.zip(key).ok_or_else(|| CertificateError::NoAuthority(folder.to_owned()))?;
-        Ok(Self { cluster, key: Key(Zeroizing::new(key)), certificate })
+        parse(&certificate, TRUST)?;
+        Self::from_pem(certificate, &key)
+            .ok_or_else(|| CertificateError::NoAuthority(folder.to_owned()))
+    }
+
+    /// From the texts of its two files; `None` if they are no CA's.
+    pub fn from_pem(certificate: Vec<u8>, key: &[u8]) -> Option<Self> {
+        let first = parse(&certificate, TRUST).ok()?.swap_remove(0);
+        let cluster =
+            EndEntityCert::try_from(&first).ok()?.valid_uri_names().find_map(split_uri)?.0;
+        let key = KeyPair::from_pem(str::from_utf8(key).ok()?).ok()?;
+        Some(Self { cluster, key: Key(Zeroizing::new(key)), certificate })
+    }
+
+    /// Its key, for whoever stores it elsewhere than in a folder.
+    pub fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// A CA with the same key for another cluster.
+    ///
+    /// # Errors
+    /// [`CertificateError::NotMade`].
+    pub fn for_cluster(self, cluster: ClusterId, now: u64) -> Result<Self, CertificateError> {
+        Self::new(cluster, self.key, now)
     }
 
     /// Writes it to a folder that has no CA.
@@ -124,6 +153,21 @@ impl Authority {
     /// # Errors
     /// [`CertificateError`], also if the CA's key and certificate do not belong together.
     pub fn issue(&self, order: &Order, key: &Key) -> Result<Files, CertificateError> {
+        let files = Files::new(self.certificate.clone(), self.sign(order, &*key.0)?, key.pem());
+        files.certified()?;
+        Ok(files)
+    }
+
+    /// Signs a certificate for the key in a signing request. The caller knows that it is the
+    /// sender's.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn answer(&self, order: &Order, request: &[u8]) -> Result<Vec<u8>, CertificateError> {
+        self.sign(order, &PublicKey::in_request(request).ok_or(CertificateError::NoRequest)?)
+    }
+
+    fn sign(&self, order: &Order, key: &impl PublicKeyData) -> Result<Vec<u8>, CertificateError> {
         let Order { identity, addresses, issued, lifetime } = order;
         let mut params = named(identity.to_string().chars().take(COMMON_NAME_CHARS).collect());
         set_dates(&mut params, *issued, *lifetime);
@@ -139,10 +183,7 @@ impl Authority {
             params.subject_alt_names.push(address(text)?);
         }
         let issuer = Issuer::new(own_params(&self.key), &*self.key.0);
-        let chain = params.signed_by(&*key.0, &issuer).map_err(not_made)?.pem().into_bytes();
-        let files = Files { trust: self.certificate.clone(), chain, key: key.pem() };
-        Certificates::new(files.clone(), aws_lc_rs::default_provider())?;
-        Ok(files)
+        Ok(params.signed_by(key, &issuer).map_err(not_made)?.pem().into_bytes())
     }
 }
 
@@ -178,4 +219,28 @@ fn address(text: &str) -> Result<SanType, CertificateError> {
     }
     DnsName::try_from(text).map_err(|_| CertificateError::Address(text.to_owned()))?;
     text.try_into().map(SanType::DnsName).map_err(not_made)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_gets_the_issuers_names_and_anything_else_gets_nothing() {
+        let new = || Key::generate().unwrap();
+        let authority = Authority::new(ClusterId::from_bytes([1; 16]), new(), DAY).unwrap();
+        let (identity, lifetime) = ("host/a".parse().unwrap(), Duration::from_secs(DAY));
+        let (order, key) =
+            (Order { identity, addresses: Vec::new(), issued: DAY, lifetime }, new());
+        let request = key.request().unwrap();
+        let chain = authority.answer(&order, &request).unwrap();
+        let with =
+            |key: &Key| Files::new(authority.certificate().to_vec(), chain.clone(), key.pem());
+        assert_eq!(with(&key).certified().unwrap().identity, order.identity);
+        assert!(matches!(with(&new()).certified(), Err(CertificateError::KeyDiffers(_))));
+        let other = Key(Zeroizing::new(KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap()));
+        for wrong in [&other.request().unwrap(), &request[..100], &chain, &request.repeat(100)] {
+            assert_eq!(authority.answer(&order, wrong), Err(CertificateError::NoRequest));
+        }
+    }
 }

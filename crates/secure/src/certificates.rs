@@ -44,6 +44,8 @@ pub enum CertificateError {
     NoAuthority(PathBuf),
     #[error("{0:?} is neither an IP address nor a host's name: give it without a port")]
     Address(String),
+    #[error("that is no signing request in PEM for a key of ECDSA with P-256")]
+    NoRequest,
     #[error("the certificate can't be made: {0}")]
     NotMade(String),
 }
@@ -89,13 +91,21 @@ impl Certificates {
     /// # Errors
     /// [`CertificateError`].
     pub fn open(folder: &Path) -> Result<Arc<Self>, CertificateError> {
-        let read = Self::new(Files::read(folder)?, aws_lc_rs::default_provider())?;
+        let read = Self::of(Files::read(folder)?)?;
         // Helpers that the program starts run in other working directories.
         let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
         Ok(Arc::new(Self { folder: Some(folder), ..read }))
     }
 
-    /// From their text. The simulator has a `provider` whose randomness follows from its seed.
+    /// From their text.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn of(files: Files) -> Result<Self, CertificateError> {
+        Self::new(files, aws_lc_rs::default_provider())
+    }
+
+    /// The same. The simulator has a `provider` whose randomness follows from its seed.
     ///
     /// # Errors
     /// [`CertificateError`].
@@ -136,11 +146,16 @@ impl Certificates {
                 return Ok(None);
             }
             let (loaded, own) = (Loaded::of(&files, &self.provider)?, self.own());
-            let uri = |it: &Certified| Identity::uri(&it.identity, it.cluster);
-            match (uri(&own), uri(&loaded.own)) {
-                (own, new) if own != new => Err(CertificateError::OtherIdentity { own, new }),
-                _ => Ok(Some(State { files, loaded, problem: None })),
+            // A node's pools bind it to its cluster. A client follows its files, as it follows
+            // those of its endpoints.
+            let may_move = own.identity.role() != Role::Node;
+            if own.identity == loaded.own.identity
+                && (may_move || own.cluster == loaded.own.cluster)
+            {
+                return Ok(Some(State { files, loaded, problem: None }));
             }
+            let uri = |it: &Certified| Identity::uri(&it.identity, it.cluster);
+            Err(CertificateError::OtherIdentity { own: uri(&own), new: uri(&loaded.own) })
         });
         let mut state = self.state();
         match renewed {

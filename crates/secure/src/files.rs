@@ -1,4 +1,4 @@
-//! A program's folder of certificates, and a CA's. Reads and writes their text, and parses nothing.
+//! A program's folder of certificates, and a CA's. Reads and writes their text.
 
 #![allow(
     clippy::disallowed_methods,
@@ -13,7 +13,8 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-use crate::certificates::CertificateError;
+use crate::certificates::{CertificateError, Certificates};
+use crate::identity::Certified;
 use crate::limits::FILE_BYTES_MAX;
 
 pub(crate) const TRUST: &str = "ca.pem";
@@ -36,6 +37,24 @@ pub struct Files {
 }
 
 impl Files {
+    /// From their texts.
+    pub fn new(trust: Vec<u8>, chain: Vec<u8>, key: Zeroizing<Vec<u8>>) -> Self {
+        Self { trust, chain, key }
+    }
+
+    /// The private key.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// What the certificate says, if the three fit together. Its dates do not matter.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn certified(&self) -> Result<Certified, CertificateError> {
+        Ok(Certificates::of(self.clone())?.own())
+    }
+
     /// Reads the three files of a folder.
     ///
     /// # Errors
@@ -79,6 +98,28 @@ impl Files {
             symlink(name, folder.join(link)).map_err(failed("make", folder, link))?;
         }
         Ok(())
+    }
+
+    /// Writes them to a new folder beside the link `name`, and then turns that to it. So no power
+    /// loss leaves a key with another's certificate, and the old CAs are not kept.
+    ///
+    /// # Errors
+    /// [`CertificateError::File`].
+    pub fn write_behind(&self, folder: &Path, name: &str) -> Result<(), CertificateError> {
+        let is_first = fs::read_link(folder.join(name)).is_ok_and(|it| it == Path::new("1"));
+        let (old, new) = if is_first { ("1", "2") } else { ("2", "1") };
+        let remove = |name| match fs::remove_dir_all(folder.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(failed("remove", folder, name)),
+        };
+        let draft = folder.join(new).join("link");
+        remove(new)?;
+        self.write(&folder.join(new))?;
+        let sync = || File::open(folder)?.sync_all();
+        let turn = || fs::rename(&draft, folder.join(name)).and_then(|()| sync());
+        let turned = sync().and_then(|()| symlink(new, &draft)).and_then(|()| turn());
+        turned.map_err(failed("write", folder, name))?;
+        remove(old)
     }
 }
 

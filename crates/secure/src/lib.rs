@@ -10,7 +10,9 @@ mod authority;
 mod certificates;
 mod files;
 mod identity;
+mod lease_secrets;
 pub mod limits;
+mod request;
 mod stream;
 mod verifier;
 
@@ -18,6 +20,7 @@ pub use authority::{Authority, Key, Order};
 pub use certificates::{CertificateError, Certificates, Profile};
 pub use files::Files;
 pub use identity::{Certified, Identity, IdentityError, Role};
+pub use lease_secrets::{LeaseSecrets, NVME_KEY, Secret};
 pub use stream::{RecordKey, Secured, TlsError};
 
 /// The target of the log lines that say who was let in, who was refused, and who changed what.

@@ -4,6 +4,9 @@
 /// file.
 pub const FILE_BYTES_MAX: u64 = 256 << 10;
 
+/// A signing request, in bytes: ours have 400.
+pub const REQUEST_BYTES_MAX: usize = 8 << 10;
+
 /// Ciphertext that one read takes from a socket, in bytes: two full records. Every TLS connection
 /// has a buffer of this size.
 pub const READ_BYTES: usize = 33 << 10;

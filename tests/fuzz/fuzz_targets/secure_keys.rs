@@ -1,9 +1,27 @@
-//! Takes arbitrary bytes for a key's file, and for a wrapped data key.
+//! Takes arbitrary bytes for a key's file, a wrapped data key and a signing request.
 #![no_main]
 
-use ballast_block::VolumeId;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use ballast_block::{ClusterId, VolumeId};
 use ballast_secure::at_rest::{KeyText, WrappingKey};
+use ballast_secure::{Authority, Key, Order};
+use base64::Engine;
 use libfuzzer_sys::fuzz_target;
+
+static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| {
+    Authority::new(ClusterId::from_bytes([1; 16]), Key::generate().unwrap(), 0).unwrap()
+});
+
+fn answer(request: &[u8]) {
+    let (identity, lifetime) = ("host/a".parse().unwrap(), Duration::from_secs(1));
+    let order = Order { identity, addresses: Vec::new(), issued: 1, lifetime };
+    let text = base64::engine::general_purpose::STANDARD.encode(request);
+    let label = "CERTIFICATE REQUEST-----";
+    let request = format!("-----BEGIN {label}\n{text}\n-----END {label}\n");
+    drop(AUTHORITY.answer(&order, request.as_bytes()));
+}
 
 fuzz_target!(|bytes: &[u8]| {
     if let Some(KeyText::Plain(key)) = KeyText::parse(bytes) {
@@ -12,4 +30,5 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let key = WrappingKey::new("a", 1, &[7; 32]);
     assert!(key.unwrap(bytes, VolumeId::from_bytes([1; 16]), 1).is_none());
+    answer(bytes);
 });

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::hmac;
 use ballast_block::{KeyId, VolumeId};
 use zeroize::Zeroizing;
 
@@ -20,6 +21,7 @@ pub struct WrappingKey {
     id: KeyId,
     file_fingerprint: u64,
     key: LessSafeKey,
+    derivation: hmac::Key,
 }
 
 pub(super) fn fingerprint(bytes: &[u8]) -> u64 {
@@ -39,7 +41,14 @@ impl WrappingKey {
     pub fn new(name: &str, version: u32, bytes: &[u8; WRAPPING_KEY_BYTES]) -> Self {
         let id = KeyId { name: name.to_owned(), version, fingerprint: fingerprint(bytes) };
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, bytes).expect("it has 32 bytes"));
-        Self { file_fingerprint: id.fingerprint, id, key }
+        let derivation = hmac::Key::new(hmac::HMAC_SHA256, bytes);
+        Self { file_fingerprint: id.fingerprint, id, key, derivation }
+    }
+
+    /// A secret for that purpose, which tells nothing of this key or of other purposes' secrets.
+    pub(crate) fn derive(&self, purpose: &str) -> Zeroizing<[u8; 32]> {
+        let tag = hmac::sign(&self.derivation, purpose.as_bytes());
+        Zeroizing::new(tag.as_ref().try_into().expect("it has 32 bytes"))
     }
 
     /// The same key, from a file that holds it encrypted.
