@@ -13,6 +13,9 @@ use nix::sys::signal::{Signal, raise};
 /// Names of points as `Debug` prints them, separated by commas.
 pub const STOP_AT: &str = "BALLAST_CSI_TEST_STOP_AT";
 
+/// Any value fakes a kernel that sends past TLS.
+pub const SEND_PAST_TLS: &str = "BALLAST_CSI_TEST_SEND_PAST_TLS";
+
 /// The calls that have points in them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
@@ -191,6 +194,11 @@ pub fn reached(step: Step) {
     if let Err(error) = raise(Signal::SIGSTOP) {
         tracing::error!(%error, ?step, "cannot stop the process for its test");
     }
+}
+
+/// Whether a test wants a kernel that ignores TLS when it sends. Never in a release build.
+pub(crate) fn fakes_sending_past_tls() -> bool {
+    cfg!(debug_assertions) && std::env::var_os(SEND_PAST_TLS).is_some()
 }
 
 /// A tool was started.

@@ -483,10 +483,7 @@ impl Attacher for KernelAttacher {
         sysfs::check_requests_every(&device, ASK_AGAIN_TIME);
         // The node in /dev and its size come a moment later.
         let there = || can_be_read(&device, 0, ANSWER_TIME).then_some(());
-        poll(DEVICE_TIME, there).ok_or_else(|| HostError::Slow {
-            what: format!("the device {}", device.display()),
-            after: DEVICE_TIME,
-        })?;
+        poll(DEVICE_TIME, there).ok_or_else(|| self.shared.unreadable(attachment, &device))?;
         let sector = u64::from(super::sector(&device)?);
         if sector != BLOCK {
             let held = self.shared.device(index);

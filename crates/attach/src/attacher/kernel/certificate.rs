@@ -1,6 +1,7 @@
 //! Which devices use this host's certificate: all new ones, and older ones from when TLS has worked
 //! for them. So a device in use is never left without a server by a change of the driver's flags.
 
+use std::path::Path;
 use std::time::Duration;
 
 use ballast_secure::Certificates;
@@ -9,6 +10,7 @@ use super::super::Attachment;
 use super::Shared;
 use super::sockets::{self, NotOpen, Opened};
 use crate::host::HostError;
+use crate::limits::DEVICE_TIME;
 use crate::route::Route;
 use crate::tls;
 
@@ -26,6 +28,17 @@ impl Shared {
     /// For questions to a device's server.
     pub(super) fn own_of(&self, volume_id: &str) -> Option<&Certificates> {
         self.own.as_deref().filter(|_| self.records.read(volume_id).needs_tls)
+    }
+
+    /// The error for a new device whose first block does not come. Nobody may write to it: if its
+    /// kernel sends past TLS, the node has refused that read, and data would go out in plain text.
+    pub(super) fn unreadable(&self, attachment: &Attachment, device: &Path) -> HostError {
+        let doubt = match self.own_of(&attachment.volume_id) {
+            Some(_) => " (if the volume is well, this kernel may send past TLS: use NVMe)",
+            None => "",
+        };
+        let what = format!("the first read of {}{doubt}", device.display());
+        HostError::Slow { what, after: DEVICE_TIME }
     }
 
     /// Tries each server once.
