@@ -143,11 +143,24 @@ pub struct TlsTable {
     pub require: bool,
     /// The networks whose hosts need no TLS.
     pub plain_hosts: Vec<String>,
+    /// What other hosts need.
+    pub hosts: HostsNeed,
+}
+
+/// What a host's connection must be where TLS is required.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HostsNeed {
+    /// It has TLS.
+    Encrypted,
+    /// That, or it is NVMe with DH-HMAC-CHAP.
+    Authenticated,
 }
 
 impl Default for TlsTable {
     fn default() -> Self {
-        Self { dir: "/etc/ballast/tls".into(), require: true, plain_hosts: Vec::new() }
+        let (dir, hosts) = ("/etc/ballast/tls".into(), HostsNeed::Encrypted);
+        Self { dir, require: true, plain_hosts: Vec::new(), hosts }
     }
 }
 

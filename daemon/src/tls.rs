@@ -10,7 +10,7 @@ use ballast_secure::limits::REREAD_SECONDS;
 use ballast_secure::{AUDIT, Certificates, Certified, Files, Role};
 use ipnet::IpNet;
 
-use crate::config::{ConfigError, ConfigFile};
+use crate::config::{ConfigError, ConfigFile, HostsNeed};
 
 /// The table `[tls]`, checked.
 #[derive(Clone, Debug)]
@@ -18,6 +18,7 @@ pub struct Tls {
     dir: PathBuf,
     require: bool,
     plain_hosts: Vec<IpNet>,
+    takes_secrets: bool,
 }
 
 fn wrong(setting: &'static str, problem: impl Into<String>) -> ConfigError {
@@ -47,7 +48,13 @@ impl Tls {
                 .map_err(|_| wrong("tls.plain_hosts", format!("has {text:?}: write 10.0.5.0/24")))
         };
         let plain_hosts = table.plain_hosts.iter().map(network).collect::<Result<_, _>>()?;
-        Ok(Some(Self { dir: table.dir.clone(), require: table.require, plain_hosts }))
+        let takes_secrets = table.hosts == HostsNeed::Authenticated;
+        Ok(Some(Self {
+            dir: table.dir.clone(),
+            require: table.require,
+            plain_hosts,
+            takes_secrets,
+        }))
     }
 
     /// Reads the certificate, which must be this node's.
@@ -69,14 +76,14 @@ impl Tls {
         if (identity.role(), identity.name()) != (Role::Node, name) {
             return Err(unusable(format!(
                 "its certificate is that of {identity}: make this node's with `ballastctl cluster \
-                 issue node {name}`"
+                 issue node {name}`, or correct `name` before the node joins"
             )));
         }
         if let Some(warning) = Files::warning(&self.dir) {
             tracing::warn!("{warning}");
         }
-        let (require, plain_hosts) = (self.require, self.plain_hosts.clone());
-        Ok(Security::new(TlsConfig { certificates, require, plain_hosts }))
+        let Self { require, plain_hosts, takes_secrets, .. } = self.clone();
+        Ok(Security::new(TlsConfig { certificates, require, plain_hosts, takes_secrets }))
     }
 }
 

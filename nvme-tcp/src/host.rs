@@ -8,6 +8,7 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::authentication::{self, Challenge, HASH_BYTES, header, message};
 use crate::connect::{self, ANY_CONTROLLER, Connect, NO_FLOW_CONTROL};
 use crate::controller::{
     ANA_CHANGED, ANA_EVENTS, AnaState, ENABLE, NAMESPACE_EVENTS, feature, register,
@@ -63,6 +64,39 @@ impl Request {
             connect.keep_alive.as_millis() as u32,
         ];
         Self::new(fabrics::OPCODE, fabrics::CONNECT.into(), &dwords, 0).with_data(data.into())
+    }
+
+    /// Sends any message of an authentication.
+    pub fn authenticate(message: Vec<u8>) -> Self {
+        let (kind, length) = (fabrics::AUTHENTICATION_SEND.into(), message.len() as u32);
+        Self::new(fabrics::OPCODE, kind, &[authentication::PROTOCOL, length], 0)
+            .with_data(message.into())
+    }
+
+    /// Begins an authentication, with SHA-256 and the null group.
+    pub fn negotiate(transaction: u16) -> Self {
+        let mut offer = vec![0; 72];
+        set(&mut offer, 4, &transaction.to_le_bytes());
+        set(&mut offer, 7, &[1, authentication::DH_HMAC_CHAP, 0, 1, 1, authentication::SHA_256]);
+        Self::authenticate(offer)
+    }
+
+    /// Fetches the node's next message: see [`Completion::challenge`].
+    pub fn authentication_message() -> Self {
+        let kind = fabrics::AUTHENTICATION_RECEIVE.into();
+        Self::new(fabrics::OPCODE, kind, &[authentication::PROTOCOL, 4096], 4096)
+    }
+
+    /// Responds to the node's challenge, perhaps with one of the host's `own`.
+    pub fn reply(transaction: u16, response: [u8; HASH_BYTES], own: Option<Challenge>) -> Self {
+        let (value, sequence) = own.map_or(([0; HASH_BYTES], 0), |it| (it.value, it.sequence));
+        let start = header(message::REPLY, transaction, own.is_some().into(), sequence);
+        Self::authenticate([&start[..], &response, &value].concat())
+    }
+
+    /// Accepts the node's response.
+    pub fn success(transaction: u16) -> Self {
+        Self::authenticate(header(message::SUCCESS_2, transaction, 0, 0))
     }
 
     /// Enables the controller, or resets it.
@@ -162,6 +196,11 @@ impl Completion {
     /// Whether an event is about the path's state. Any other is about the namespace.
     pub fn is_ana_event(&self) -> bool {
         self.result == ANA_CHANGED
+    }
+
+    /// The challenge in the node's first message. In its second, the value is its response.
+    pub fn challenge(&self) -> Option<Challenge> {
+        Challenge::in_message(&self.data, 16)
     }
 
     /// The state in an ANA log.

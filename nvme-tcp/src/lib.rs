@@ -5,6 +5,7 @@
 //! Knows no volumes and has no clock: `crates/node/src/hosts/nvme` decides which path may run
 //! commands. `docs/reference/nvme.md` describes what is supported. On the write path it is step 2.
 
+pub mod authentication;
 mod connect;
 mod controller;
 pub mod discovery;

@@ -1,4 +1,4 @@
-//! One connection: ICReq, Connect, and then the commands of an admin queue or of the I/O queue.
+//! One connection: ICReq, Connect, perhaps authentication, and then the commands of its queue.
 //!
 //! Never reads, writes or waits: see [`Want`]. Write path, step 2.
 
@@ -10,6 +10,7 @@ use ballast_block::{AlignedBuf, ByteRange, IoCommand, IoError, IoReply};
 use ballast_session::{CommandId, Input, ReplyQueue, RequestMemory, Share, Want};
 use bytes::Buf;
 
+use crate::authentication::{self, Challenge, Exchange, Progress, Verdict};
 use crate::connect::{self, Connect, ConnectError, NO_FLOW_CONTROL};
 use crate::controller::Answer;
 use crate::error::SessionError;
@@ -43,6 +44,8 @@ enum Phase {
     Initialized,
     /// Waits for the caller to answer this Connect.
     Connecting(Command),
+    /// The Connect for that queue is answered, and its host must prove who it is.
+    Authenticating(u16, Box<Exchange>),
     /// An admin queue, which has yet to discard so many bytes of a command's data. No supported
     /// command has any.
     Admin {
@@ -51,6 +54,15 @@ enum Phase {
     Io(Box<IoQueue>),
     /// Nothing more is read.
     Closing,
+}
+
+impl Phase {
+    fn of_queue(queue: u16) -> Self {
+        match queue {
+            0 => Self::Admin { discarding: 0 },
+            _ => Self::Io(Box::new(IoQueue::new())),
+        }
+    }
 }
 
 /// A session that is moving to the thread that can answer its [`Event::Connect`].
@@ -63,8 +75,10 @@ pub struct SuspendedSession {
 /// What the caller is asked to do.
 #[derive(Debug)]
 pub enum Event {
-    /// Answer with [`Session::connected`].
+    /// Answer with [`Session::connected`] or [`Session::challenge`].
     Connect(Connect),
+    /// What has come of [`Session::challenge`].
+    Authentication(Progress),
     /// Pass it to the queue's [`crate::Controller`], and its answer to [`Session::answer`].
     Admin(Command),
     /// A command's data is arriving: answer with [`Session::payload_buffer`].
@@ -146,6 +160,7 @@ impl Session {
         }
         match &mut self.phase {
             Phase::Initialized => self.connect(),
+            Phase::Authenticating(..) => self.authenticate(),
             // An admin command is read only when the answers before it are sent.
             Phase::Admin { discarding } if !self.replier.out.has_remaining() => {
                 *discarding -= self.input.skip(*discarding);
@@ -201,14 +216,7 @@ impl Session {
             self.phase = Phase::Closing;
             return Ok(None);
         }
-        let Some(pdu) = self.input.take_slice(layout.before + layout.data + digests.data_bytes())
-        else {
-            return Ok(None);
-        };
-        let (data, digest) = pdu[layout.before..].split_at(layout.data);
-        if digests.data && digest != crc32c::crc32c(data).to_le_bytes() {
-            return Err(SessionError::DataDigest);
-        }
+        let Some(data) = take_capsule(&mut self.input, layout, digests)? else { return Ok(None) };
         let decoded = Connect::decode(&command, data);
         self.phase = Phase::Connecting(command);
         if let Err(error) = decoded {
@@ -225,14 +233,7 @@ impl Session {
         let Phase::Connecting(command) = self.phase else { panic!("no Connect is waiting") };
         let (status, result) = match controller {
             Ok(controller) => {
-                let queue = u16_at(&command.0, 42);
-                let has_flow_control = command.0[46] & NO_FLOW_CONTROL == 0;
-                let entries = has_flow_control.then(|| connect::entries(&command) as u16);
-                self.replier.connected(queue, entries);
-                self.phase = match queue {
-                    0 => Phase::Admin { discarding: 0 },
-                    _ => Phase::Io(Box::new(IoQueue::new())),
-                };
+                self.phase = Phase::of_queue(self.make_queue(&command));
                 (Status::SUCCESS, u64::from(controller))
             }
             Err(error) => {
@@ -241,6 +242,60 @@ impl Session {
             }
         };
         self.replier.respond(command.id(), status, result);
+    }
+
+    /// Returns the number of the queue that Connect asks for.
+    fn make_queue(&mut self, command: &Command) -> u16 {
+        let queue = u16_at(&command.0, 42);
+        let has_flow_control = command.0[46] & NO_FLOW_CONTROL == 0;
+        self.replier.connected(queue, has_flow_control.then(|| connect::entries(command) as u16));
+        queue
+    }
+
+    /// Answers [`Event::Connect`] with the controller's id, and has the host authenticate. Until
+    /// [`Progress::Done`], all events are about that.
+    ///
+    /// # Panics
+    /// When it was not asked: a bug of the caller.
+    pub fn challenge(&mut self, controller: u16, names: Connect, challenge: Challenge) {
+        let Phase::Connecting(command) = self.phase else { panic!("no Connect is waiting") };
+        let exchange = Box::new(Exchange::new(names, challenge));
+        self.phase = Phase::Authenticating(self.make_queue(&command), exchange);
+        let result = authentication::REQUIRED | u64::from(controller);
+        self.replier.respond(command.id(), Status::SUCCESS, result);
+    }
+
+    /// Takes one command, once the answers before it are sent.
+    fn authenticate(&mut self) -> Result<Option<Event>, SessionError> {
+        let Phase::Authenticating(queue, exchange) = &mut self.phase else { return Ok(None) };
+        if exchange.awaits_verdict() || self.replier.out.has_remaining() {
+            return Ok(None);
+        }
+        let digests = self.replier.digests();
+        let Some((command, layout)) = next_command(&self.input, digests)? else { return Ok(None) };
+        if layout.data > connect::DATA_BYTES {
+            return Err(SessionError::Sequence("data before the authentication"));
+        }
+        let Some(data) = take_capsule(&mut self.input, layout, digests)? else { return Ok(None) };
+        let (answer, progress) = exchange.take(&command, data);
+        if progress == Some(Progress::Done) {
+            self.phase = Phase::of_queue(*queue);
+        }
+        self.replier.fetched();
+        if let Some(answer) = answer {
+            self.answer(command.id(), answer);
+        }
+        Ok(progress.map(Event::Authentication))
+    }
+
+    /// Answers [`Progress::Claimed`].
+    ///
+    /// # Panics
+    /// When it was not asked: a bug of the caller.
+    pub fn judged(&mut self, verdict: Verdict) {
+        let Phase::Authenticating(_, exchange) = &mut self.phase else { panic!("nobody claims") };
+        let (id, answer) = exchange.judged(verdict);
+        self.answer(id, answer);
     }
 
     /// Completes the admin command that the host numbered `id`.
@@ -258,9 +313,10 @@ impl Session {
         match &mut self.phase {
             _ if is_over && is_drained => Want::Close,
             Phase::Io(queue) => queue.want(&mut self.input, &self.replier),
-            Phase::Admin { .. } if !is_drained => Want::Nothing,
+            Phase::Admin { .. } | Phase::Authenticating(..) if !is_drained => Want::Nothing,
+            Phase::Authenticating(_, exchange) if exchange.awaits_verdict() => Want::Nothing,
             Phase::Connecting(_) | Phase::Closing => Want::Nothing,
-            Phase::New | Phase::Initialized | Phase::Admin { .. } => {
+            Phase::New | Phase::Initialized | Phase::Authenticating(..) | Phase::Admin { .. } => {
                 Want::read(self.input.space(usize::MAX), &mut [])
             }
         }
@@ -343,6 +399,21 @@ pub(crate) fn next_header(input: &Input, digests: Digests) -> Result<Option<Layo
         pdu::H2C_TERM => Err(SessionError::Terminated(u16_at(bytes, 8))),
         pdu::IC_REQ => Err(SessionError::Sequence("a second connection request")),
         _ => Err(SessionError::HeaderField { offset: 0 }),
+    }
+}
+
+/// Takes the PDU at the front of `input` once all of it is there, and returns its data.
+fn take_capsule(
+    input: &mut Input,
+    Layout { before, data }: Layout,
+    digests: Digests,
+) -> Result<Option<&[u8]>, SessionError> {
+    let digest_bytes = if data > 0 { digests.data_bytes() } else { 0 };
+    let Some(pdu) = input.take_slice(before + data + digest_bytes) else { return Ok(None) };
+    let (data, digest) = pdu[before..].split_at(data);
+    match digest.is_empty() || digest == crc32c::crc32c(data).to_le_bytes() {
+        true => Ok(Some(data)),
+        false => Err(SessionError::DataDigest),
     }
 }
 

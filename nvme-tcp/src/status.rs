@@ -22,6 +22,9 @@ impl Status {
     pub const INVALID_NAMESPACE: Self = Self(0x400b);
     /// Command Sequence Error.
     pub const OUT_OF_SEQUENCE: Self = Self(0x400c);
+    /// The same without DNR, after a failed authentication. With the standard's failure message
+    /// Linux would remove the path for good, although this node's key may be the wrong one.
+    pub const NOT_AUTHENTICATED: Self = Self(0x000c);
     /// Data SGL Length Invalid.
     pub const INVALID_LENGTH: Self = Self(0x400f);
     /// SGL Descriptor Type Invalid.

@@ -6,13 +6,14 @@ mod target;
 use std::time::Duration;
 
 use ballast_block::IoError;
+use ballast_nvme_tcp::authentication::{Challenge, REQUIRED};
 use ballast_nvme_tcp::host::{Completion, Habits, HostQueue, Request};
 use ballast_nvme_tcp::wire::Digests;
 use ballast_nvme_tcp::{AnaState, Connect, SessionError, Status};
 use ballast_session::{RequestMemory, Share};
 use bytes::Bytes;
 
-use self::target::{BLOCKS, CONTROLLER, Target};
+use self::target::{BLOCKS, CONTROLLER, RESPONSE, Target};
 
 const BOTH: Digests = Digests { header: true, data: true };
 
@@ -277,5 +278,54 @@ fn reads_and_writes_are_charged_whole_buffers() {
         }
         // A buffer of 256 KiB, less the connection's own allowance.
         assert_eq!(memory.used(), 128 << 10);
+    }
+}
+
+fn challenged(controller: Option<u16>, piece: usize) -> Pair {
+    let host = HostQueue::new(Habits { digests: BOTH, ..Habits::default() });
+    let mut pair = Pair { host, target: Target::new(), piece };
+    pair.target.is_locked = true;
+    let connected = pair.run(Request::connect(&connect(controller), piece == 1));
+    assert_eq!(connected.result, REQUIRED | u64::from(CONTROLLER));
+    pair
+}
+
+fn authentication(is_mutual: bool) -> Vec<Request> {
+    let own = is_mutual.then_some(Challenge { value: [8; 32], sequence: 1 });
+    let (fetch, reply) = (Request::authentication_message, Request::reply(7, RESPONSE, own));
+    let all = [Request::negotiate(7), fetch(), reply, fetch()].into_iter();
+    all.chain(is_mutual.then(|| Request::success(7))).collect()
+}
+
+#[test]
+fn a_queue_runs_commands_after_its_authentication() {
+    for (controller, command) in
+        [(None, Request::enable(true)), (Some(CONTROLLER), Request::flush())]
+    {
+        for (is_mutual, piece) in [(true, 1), (false, usize::MAX)] {
+            let mut pair = challenged(controller, piece);
+            for request in authentication(is_mutual).into_iter().chain([command.clone()]) {
+                assert_eq!(pair.run(request).status, Status::SUCCESS);
+            }
+        }
+    }
+}
+
+#[test]
+fn any_wrong_step_of_an_authentication_fails_all_that_follows_but_not_for_good() {
+    let right = authentication(true);
+    for at in 0..right.len() {
+        let mut wrong =
+            vec![Request::flush(), Request::reply(7, [6; 32], None), Request::success(8)];
+        wrong.extend([Request::authenticate(vec![0; 72]), Request::authenticate(vec![1])]);
+        wrong.push(right[(at + 1) % right.len()].clone());
+        for request in wrong {
+            let mut pair = challenged(Some(CONTROLLER), usize::MAX);
+            right[..at].iter().for_each(|it| assert_eq!(pair.run(it.clone()).status.0, 0));
+            for request in [request].iter().chain(&right).chain([&Request::read(0, 1)]) {
+                let status = pair.run(request.clone()).status;
+                assert!(status != Status::SUCCESS && !status.is_final(), "{at}: {status:?}");
+            }
+        }
     }
 }

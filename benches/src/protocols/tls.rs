@@ -30,13 +30,12 @@ fn side(has_tls: bool, encrypts: bool) -> (Cluster, Client) {
     let mut cluster = Cluster::with(&format!("tls-bench-{has_tls}"), &options);
     turn_read_cache_off(&mut cluster);
     let own = has_tls.then(|| {
-        let mut shell = give_certificates(&mut cluster, "host");
+        let mut shell = give_certificates(&mut cluster, "host", "");
         shell.run("ballastctl cluster tls require peers");
         if encrypts {
             shell.run("ballastctl volume rekey demo --wait");
         }
-        shell.run("ballastctl cluster issue admin bench --ca ca --out bench");
-        Certificates::open(&cluster.scratch.path().join("bench")).expect("it was made")
+        Certificates::open(&cluster.scratch.path().join("admin")).expect("it was made")
     });
     let address = Address::parse(cluster.node(1).nbd.trim_start_matches("nbd://"));
     let address = address.expect("it has a port");

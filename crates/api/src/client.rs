@@ -392,6 +392,8 @@ calls! {
     get_security(GetSecurityRequest) -> GetSecurityResponse;
     /// Requires TLS for some traffic, or ends that.
     require_tls(RequireTlsRequest) -> RequireTlsResponse;
+    /// The secrets of a lease, for NVMe without TLS.
+    reveal_lease_secrets(RevealLeaseSecretsRequest) -> RevealLeaseSecretsResponse;
     /// Bars an identity.
     revoke(RevokeRequest) -> RevokeResponse;
     /// Lets the new certificates of a revoked identity count.

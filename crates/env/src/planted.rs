@@ -126,6 +126,8 @@ pub enum PlantedBug {
     AnyNodesCertificate,
     /// A host with a certificate opens an export under another host's lease.
     AnyHostsLease,
+    /// An NVMe Connect ends the host's older association before its queue is authenticated.
+    SupersededByStranger,
     /// The leader of an encrypted volume logs a host's bytes as they are.
     WrittenPlain,
     /// Apply takes a write under a data key that is no longer the newest.

@@ -32,6 +32,8 @@ pub struct TlsConfig {
     pub require: bool,
     /// Where hosts may connect from without TLS all the same.
     pub plain_hosts: Vec<IpNet>,
+    /// Whether an NVMe host may prove itself by its lease's secret where TLS is required.
+    pub takes_secrets: bool,
 }
 
 /// Who is at the other end of a connection.
@@ -43,6 +45,8 @@ pub enum Caller {
     Plain(Option<IpAddr>),
     /// The holder of a certificate.
     Certified(Certified),
+    /// An NVMe host without TLS that has its lease's secret.
+    Authenticated(Identity),
 }
 
 impl Caller {
@@ -61,10 +65,11 @@ impl Caller {
         self.identity().map_or(Role::Admin, Identity::role)
     }
 
-    /// What its certificate names.
+    /// Who it has proved to be.
     pub fn identity(&self) -> Option<&Identity> {
         match self {
             Self::Certified(certified) => Some(&certified.identity),
+            Self::Authenticated(identity) => Some(identity),
             Self::Local | Self::Plain(_) => None,
         }
     }
@@ -81,6 +86,7 @@ impl fmt::Display for Caller {
             Self::Local => f.write_str("local"),
             Self::Plain(_) => f.write_str("not proven"),
             Self::Certified(certified) => certified.identity.fmt(f),
+            Self::Authenticated(identity) => write!(f, "{identity} by its secret"),
         }
     }
 }
@@ -121,6 +127,11 @@ pub enum Denial {
         "host/{0} may open only what is leased to {0}: `ballastctl volume attach` prints its name"
     )]
     NotLeased(String),
+    #[error(
+        "this node lacks the key `nvme`: make it with `ballastctl key new nvme`, and give every \
+         node that file"
+    )]
+    NoNvmeKey,
 }
 
 fn remedy(traffic: Traffic) -> &'static str {
@@ -223,9 +234,24 @@ impl Security {
         traffic == Traffic::Hosts && ip.is_some_and(|ip| networks.any(|it| it.contains(&ip)))
     }
 
+    /// Whether the node's file lets NVMe hosts in by their secrets.
+    pub fn takes_secrets(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.takes_secrets)
+    }
+
+    /// Whether an NVMe host gets in that way, and no other.
+    pub(crate) fn takes_secret_of(&self, caller: &Caller) -> bool {
+        let Caller::Plain(ip) = caller else { return false };
+        self.takes_secrets()
+            && self.requires(Traffic::Hosts)
+            && !self.is_excused(Traffic::Hosts, *ip)
+    }
+
     fn judge(&self, rules: &Rules, traffic: Traffic, caller: &Caller) -> Result<(), Denial> {
-        let Certified { identity, issued, .. } = match caller {
-            Caller::Certified(certified) => certified,
+        let (identity, issued) = match caller {
+            Caller::Certified(it) => (&it.identity, it.issued),
+            // A secret has no date. It ends with its lease.
+            Caller::Authenticated(identity) => (identity, u64::MAX),
             Caller::Plain(ip)
                 if self.is_required(rules, traffic) && !self.is_excused(traffic, *ip) =>
             {
@@ -243,7 +269,7 @@ impl Security {
         }
         match rules.revoked.get(&identity.to_string()).map(|it| it.readmitted_from) {
             Some(None) => Err(Denial::Revoked(identity.clone())),
-            Some(Some(from)) if *issued < from => Err(Denial::Void(identity.clone())),
+            Some(Some(from)) if issued < from => Err(Denial::Void(identity.clone())),
             _ => Ok(()),
         }
     }
@@ -332,7 +358,8 @@ impl Security {
     pub fn report(&self, now_ms: u64) -> SecurityV1 {
         let dates = |it: &Certified| DatesV1 { issued: it.issued, expires: it.expires };
         let mut report = SecurityV1::default();
-        if let Some(TlsConfig { certificates, require, plain_hosts }) = &self.tls {
+        if let Some(TlsConfig { certificates, require, plain_hosts, takes_secrets }) = &self.tls {
+            report.takes_secrets = *takes_secrets;
             (report.certificate, report.requires) = (Some(dates(&certificates.own())), *require);
             report.problem = certificates.problem().map(|it| it.to_string()).unwrap_or_default();
             report.plain_hosts = plain_hosts.iter().map(IpNet::to_string).collect();

@@ -62,7 +62,7 @@ const TABLE: [(&[Role], &[&str]); 6] = [
             "RollbackVolume",
         ],
     ),
-    (&[Host, Admin], &["SetVolumeContent"]),
+    (&[Host, Admin], &["RevealLeaseSecrets", "SetVolumeContent"]),
     (
         &[Admin],
         &[

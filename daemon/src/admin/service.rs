@@ -506,6 +506,13 @@ impl Admin for Service {
         security::get(self, Visitor::of(&request)).await.map(Response::new)
     }
 
+    async fn reveal_lease_secrets(
+        &self,
+        request: Request<api::RevealLeaseSecretsRequest>,
+    ) -> Result<Response<api::RevealLeaseSecretsResponse>, Status> {
+        security::reveal(self, request).await.map(Response::new)
+    }
+
     async fn require_tls(
         &self,
         request: Request<api::RequireTlsRequest>,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use ballast_block::command::ReadPart;
 use ballast_block::{AlignedBuf, ByteRange, IoCommand, IoError, IoReply, VolumeId};
+use ballast_nvme_tcp::authentication::{Challenge, Progress, Verdict};
 use ballast_nvme_tcp::names::Subsystem;
 use ballast_nvme_tcp::wire::Command;
 use ballast_nvme_tcp::{Answer, Controller, Event, Identity, Session, SessionError, Step};
@@ -13,11 +14,17 @@ use bytes::{Buf, Bytes};
 
 pub const BLOCKS: u64 = 1024;
 pub const CONTROLLER: u16 = 65;
+/// The response that it takes from a host, and gives itself.
+pub const RESPONSE: [u8; 32] = [5; 32];
 
 pub struct Target {
     pub session: Session,
     pub controller: Controller,
     pub is_open: bool,
+    /// Whether the host has yet to authenticate.
+    pub is_locked: bool,
+    /// Whether it has sent the right response.
+    pub has_proof: bool,
     pub blocks: BTreeMap<u64, Bytes>,
     /// Commands that have run, and are not completed yet.
     pub done: Vec<(CommandId, Result<IoReply, IoError>)>,
@@ -32,6 +39,8 @@ impl Target {
             session: Session::default(),
             controller: Controller::new(identity, Default::default()),
             is_open: true,
+            is_locked: false,
+            has_proof: false,
             blocks: BTreeMap::new(),
             done: Vec::new(),
             error: None,
@@ -68,6 +77,12 @@ impl Target {
             match self.session.next_event(self.is_open) {
                 Ok(None) => return,
                 Err(error) => self.error = Some(error),
+                Ok(Some(Event::Authentication(progress))) => self.authenticate(progress),
+                Ok(Some(Event::Connect(names))) if self.is_locked => {
+                    let challenge = Challenge { value: [3; 32], sequence: 9 };
+                    self.session.challenge(CONTROLLER, names, challenge);
+                }
+                Ok(Some(event)) if self.is_locked => panic!("{event:?} before the authentication"),
                 Ok(Some(Event::Connect(_))) => self.session.connected(Ok(CONTROLLER)),
                 Ok(Some(Event::Admin(command))) => self.admin(&command),
                 Ok(Some(Event::PayloadBuffer { length })) => {
@@ -83,6 +98,21 @@ impl Target {
                     self.done.push((id, result));
                 }
             }
+        }
+    }
+
+    fn authenticate(&mut self, progress: Progress) {
+        match progress {
+            Progress::Claimed(claim) => {
+                self.has_proof = claim.response == RESPONSE;
+                let right = Verdict::Right(claim.to_sign.map(|_| RESPONSE));
+                self.session.judged(if self.has_proof { right } else { Verdict::Wrong });
+            }
+            Progress::Done => {
+                assert!(self.has_proof, "a host is let in without its response");
+                self.is_locked = false;
+            }
+            Progress::Failed(_) => {}
         }
     }
 

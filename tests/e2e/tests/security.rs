@@ -163,7 +163,7 @@ fn every_method_is_tried_with_every_role_and_without_a_certificate() {
         let begins = |words: &str| words.split(' ').any(|word| method.starts_with(word));
         let reads = begins("Get List CheckStop ClusterLevel Health");
         let controls = begins("Create Clone Delete Resize Rollback Flatten Change Acquire Release");
-        let hosts = "GetStatus GetVolume ListNodes ClusterLevel Health SetVolumeContent \
+        let hosts = "GetStatus GetVolume ListNodes ClusterLevel Health SetVolumeContent Reveal \
             CloneVolume DeleteVolume AcquireLease ReleaseLease";
         for (folder, may) in [
             (Some("ops"), true),
@@ -318,9 +318,57 @@ fn another_host_changes_nothing(plain: &Plain) {
 }
 
 #[test]
+fn only_a_leases_holder_learns_its_secrets() {
+    let (mut plain, mut shell) = secured("tls-secrets", 1);
+    issue(&mut shell, "host", "web-2");
+    let attach = "ballastctl --tls-dir ops volume attach db --host web-1 -o json";
+    let granted: serde_json::Value = serde_json::from_str(&shell.run(attach)).unwrap();
+    let (volume, epoch) =
+        (granted["lease"]["volume_id"].as_str(), granted["lease"]["epoch"].as_u64());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (grpc, folder) =
+        (format!("127.0.0.1:{}", plain.ports(1).grpc), plain.scratch.path().to_owned());
+    let ask = |name: Option<&str>, later: u64| {
+        let own = name.map(|it| Certificates::open(&folder.join(it)).unwrap());
+        let (volume, epoch) = (volume.unwrap().to_owned(), epoch.unwrap() + later);
+        let request = api::RevealLeaseSecretsRequest { volume, epoch };
+        let answer = runtime.block_on(async {
+            Client::with_certificates([&grpc], own).unwrap().reveal_lease_secrets(request).await
+        });
+        answer.map(|it| it.host_secret).map_err(|it| it.code())
+    };
+    assert_eq!(ask(Some("web-1"), 0), Ok(String::new()), "they would be of no use");
+    plain.stop(1);
+    plain.edit(1, "require = true", "require = false\nhosts = 'authenticated'");
+    plain.start(1);
+    until_well(&mut shell, 1);
+    assert!(shell.run("ballastctl --tls-dir ops status --detail").contains("have no encryption"));
+    assert_eq!(ask(Some("web-1"), 0), Err(Code::FailedPrecondition), "there is no key");
+    assert!(shell.run("ballastctl --tls-dir ops status").contains("nvme-key-missing"));
+    shell.follow(&mut Section::of("security", "NVMe hosts without TLS"), 1);
+    until_true("the key", 60, || ask(Some("web-1"), 0).is_ok_and(|it| it.starts_with("DHHC-1:")));
+    assert_eq!(ask(Some("ops"), 0), ask(Some("web-1"), 0));
+    assert!(shell.run("ballastctl --tls-dir ops key status").contains("for NVMe hosts"));
+    assert!(!shell.run("ballastctl --tls-dir ops status").contains("nvme-key-missing"));
+    for misuse in
+        ["volume create e --size 1MiB --key nvme", "volume rekey db --key nvme", "key rewrap nvme"]
+    {
+        assert!(
+            shell
+                .run_failing(&format!("ballastctl --tls-dir ops {misuse}"))
+                .contains("give volumes another")
+        );
+    }
+    let refusals = [ask(Some("web-2"), 0), ask(Some("web-1"), 1), ask(None, 0)];
+    let codes = [Code::PermissionDenied, Code::PermissionDenied, Code::FailedPrecondition];
+    assert_eq!(refusals, codes.map(Err));
+    assert!(!plain.process(1).log().contains("DHHC"));
+}
+
+#[test]
 fn the_csi_driver_needs_no_more_than_its_roles() {
     let mut cluster = Cluster::with("tls-csi", &Options::volume(16));
-    give_certificates(&mut cluster, HOST).run("ballastctl cluster tls require hosts");
+    give_certificates(&mut cluster, HOST, "").run("ballastctl cluster tls require hosts");
     let [mut driver, host] =
         [("controller", "controller"), ("node", "host")].map(|(mode, folder)| {
             let mut driver = Driver::new(&cluster.scratch, &format!("csi-{mode}"), mode, HOST);

@@ -1,5 +1,5 @@
-//! An NVMe/TCP host's admin or I/O queue: well-formed commands, any commands, damaged PDUs and
-//! arbitrary bytes, cut and completed in any order.
+//! An NVMe/TCP host's admin or I/O queue: authentication, well-formed commands, any commands,
+//! damaged PDUs and arbitrary bytes, cut and completed in any order.
 #![no_main]
 
 #[path = "../../../nvme-tcp/tests/target/mod.rs"]
@@ -7,15 +7,17 @@ mod target;
 
 use arbitrary::Arbitrary;
 use ballast_nvme_tcp::Connect;
+use ballast_nvme_tcp::authentication::Challenge;
 use ballast_nvme_tcp::host::{Habits, HostQueue, Request};
 use ballast_nvme_tcp::wire::Digests;
 use libfuzzer_sys::fuzz_target;
-use target::{CONTROLLER, Target};
+use target::{CONTROLLER, RESPONSE, Target};
 
 #[derive(Arbitrary, Debug)]
 struct Input {
     is_admin: bool,
     is_open: bool,
+    is_locked: bool,
     has_flow_control: bool,
     digests: (bool, bool),
     in_capsule_max: u16,
@@ -30,6 +32,11 @@ enum Step {
     Trim(u16, u16),
     Enable(bool),
     Log(u8, u8),
+    Negotiate,
+    Fetch,
+    Reply(bool),
+    Success,
+    Message(Vec<u8>),
     Any {
         opcode: u8,
         namespace: u32,
@@ -55,6 +62,15 @@ fn request(step: &Step) -> Option<Request> {
         Step::Trim(start, count) => Request::trim(&[(start.into(), count.into())]),
         Step::Enable(is_enabled) => Request::enable(is_enabled),
         Step::Log(page, dwords) => Request::log(page, 4 * (usize::from(dwords) + 1)),
+        Step::Negotiate => Request::negotiate(1),
+        Step::Fetch => Request::authentication_message(),
+        Step::Reply(is_mutual) => Request::reply(
+            1,
+            RESPONSE,
+            is_mutual.then_some(Challenge { value: [8; 32], sequence: 1 }),
+        ),
+        Step::Success => Request::success(1),
+        Step::Message(ref bytes) => Request::authenticate(bytes.clone()),
         Step::Any { opcode, namespace, dwords, length, has_data } => {
             let request = Request::new(opcode, namespace, &dwords, length.into());
             if has_data {
@@ -78,7 +94,7 @@ fuzz_target!(|input: Input| {
         Connect { subsystem: name.clone(), host: name, controller, keep_alive: Default::default() };
     host.submit(Request::connect(&connect, input.has_flow_control));
     let (mut target, mut is_damaged) = (Target::new(), false);
-    target.is_open = input.is_open;
+    (target.is_open, target.is_locked) = (input.is_open, input.is_locked);
     let end = [Step::Send(u16::MAX), Step::Complete(0), Step::Answers];
     for step in input.steps.iter().take(100).chain(end.iter().cycle().take(12)) {
         match step {
@@ -101,7 +117,9 @@ fuzz_target!(|input: Input| {
                 host.input.extend_from_slice(&target.sent());
                 let outcome =
                     std::iter::from_fn(|| host.next_completion().transpose()).find(Result::is_err);
-                assert!(is_damaged || (outcome.is_none() && target.error.is_none()), "{outcome:?}");
+                // A write before the authentication ends the connection.
+                let may_end = is_damaged || target.is_locked;
+                assert!(may_end || (outcome.is_none() && target.error.is_none()), "{outcome:?}");
             }
             Step::Open => target.is_open = true,
             step => request(step).into_iter().for_each(|request| _ = host.submit(request)),

@@ -48,6 +48,7 @@ mod rot;
 mod runs;
 mod scale;
 mod scrub;
+mod secrets;
 mod security;
 mod shards;
 mod small_writes;

@@ -80,7 +80,7 @@ async fn require(scene: &Scene, traffic: Traffic, on: bool) {
     scene.world.sleep_ms(500).await;
 }
 
-async fn revoke(scene: &Scene, identity: &str) -> Result<(), String> {
+pub async fn revoke(scene: &Scene, identity: &str) -> Result<(), String> {
     let identity: Identity = identity.parse().unwrap();
     let ask = async move |it: Node| security::revoke(it.admin(), &identity).await;
     scene.ask(FIRST, ask).await.map_err(|error| error.to_string())

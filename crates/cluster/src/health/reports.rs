@@ -351,6 +351,9 @@ pub struct SecurityV1 {
     /// its callers'.
     #[prost(btree_map = "string, uint64", tag = "6")]
     pub due: std::collections::BTreeMap<String, u64>,
+    /// Its file lets NVMe hosts in by their secrets, without TLS.
+    #[prost(bool, tag = "7")]
+    pub takes_secrets: bool,
 }
 
 /// A certificate's dates, in seconds since 1970.

@@ -6,9 +6,15 @@ use std::time::Duration;
 use ballast_block::Feature;
 use ballast_cluster::Command;
 use ballast_cluster::security::{Revocation, RuleChange, Traffic};
-use ballast_secure::Identity;
+pub use ballast_nvme_tcp::names::Subsystem;
+use ballast_secure::{Identity, LeaseSecrets};
 
 use super::{Admin, AdminError};
+
+/// What new hosts of a lease connect with; `None` if this node lacks their key.
+pub fn lease_secrets(admin: &Admin, subsystem: Subsystem) -> Option<LeaseSecrets> {
+    LeaseSecrets::all(&admin.config.keys, &subsystem.to_string()).into_iter().next()
+}
 
 /// On shard 0: hands every change of the rules to the process's listeners.
 pub(crate) async fn run_rules(admin: Rc<Admin>) {

@@ -117,11 +117,22 @@ pub(super) async fn check_content(
     service: &Service,
     request: &Request<api::SetVolumeContentRequest>,
 ) -> Result<(), Status> {
-    let (visitor, asked) = (Visitor::of(request), request.get_ref().clone());
-    let is_question = asked.epoch == 0 && asked.content == 0;
+    let api::SetVolumeContentRequest { volume, epoch, content, .. } = request.get_ref();
+    let is_question = *epoch == 0 && *content == 0;
+    check_lease(service, Visitor::of(request), volume, (!is_question).then_some(*epoch)).await
+}
+
+/// A host must hold the lease of that epoch, or any lease of the volume if none is named.
+pub(super) async fn check_lease(
+    service: &Service,
+    visitor: &Visitor,
+    id: &str,
+    epoch: Option<u64>,
+) -> Result<(), Status> {
+    let id = id.to_owned();
     let allows = move |state: &ClusterState, host: &str, _| {
-        let mut leases = by_id(state, &asked.volume).into_iter().flat_map(|it| &it.leases);
-        leases.any(|it| it.host == host && (is_question || it.epoch.get() == asked.epoch))
+        let mut leases = by_id(state, &id).into_iter().flat_map(|it| &it.leases);
+        leases.any(|it| it.host == host && epoch.is_none_or(|epoch| it.epoch.get() == epoch))
     };
     if is_allowed(service, visitor, allows).await? {
         return Ok(());

@@ -7,6 +7,7 @@ use ballast_block::KeyId;
 use ballast_node::admin::keys;
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
+use ballast_secure::NVME_KEY;
 use tonic::{Request, Status};
 
 use super::Service;
@@ -18,7 +19,14 @@ use crate::limits::REWRAPS_MAX;
 /// After this long, a call for a rewrap asks no further volumes and tells where to go on.
 const REWRAP_CALL: Duration = Duration::from_secs(5);
 
+/// Its old versions are removed when no host needs them, whatever a volume would.
+fn check_is_for_volumes(name: &str) -> Result<(), Status> {
+    let why = "the key nvme is for the secrets of NVMe hosts: give volumes another";
+    if name == NVME_KEY { Err(Status::invalid_argument(why)) } else { Ok(()) }
+}
+
 async fn adopt(service: &Service, name: &str) -> Result<KeyId, Status> {
+    check_is_for_volumes(name)?;
     let name = name.to_owned();
     let adopt = async move |node: Node| keys::adopt(node.admin(), &name).await;
     service.ask(adopt).await?.map_err(errors::status)
@@ -97,6 +105,7 @@ pub(super) async fn rekey(
     request: Request<api::RekeyVolumeRequest>,
 ) -> Result<api::RekeyVolumeResponse, Status> {
     let api::RekeyVolumeRequest { volume, key } = request.get_ref().clone();
+    check_is_for_volumes(&key)?;
     let change = service.event(&request, "rekey volume", &volume);
     let rekey = async move |node: Node| {
         let key = Some(&*key).filter(|it| !it.is_empty());

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
-use ballast_node::admin::security;
+use ballast_node::admin::security::{self, Subsystem};
 use ballast_node::cluster::health::SecurityV1;
 use ballast_node::cluster::security::{Revocation, Traffic};
 use ballast_node::node::Node;
-use ballast_secure::{Identity, Role};
+use ballast_node::security::Caller;
+use ballast_secure::{AUDIT, Identity, Role};
 use tonic::{Request, Status};
 
-use super::Service;
+use super::{Service, hosts};
 use crate::admin::errors;
-use crate::admin::status::security::{obstacles, report_of};
+use crate::admin::status::security::{nvme_key_missing, obstacles, report_of};
 use crate::admin::visitor::Visitor;
 
 pub(super) async fn get(
@@ -121,4 +122,32 @@ pub(super) async fn readmit(
     };
     let was_revoked = change.came_to_if(service.ask(readmit).await.flatten(), |it| *it)?;
     Ok(api::ReadmitResponse { was_revoked })
+}
+
+pub(super) async fn reveal(
+    service: &Service,
+    request: Request<api::RevealLeaseSecretsRequest>,
+) -> Result<api::RevealLeaseSecretsResponse, Status> {
+    let (visitor, asked) = (Visitor::of(&request), request.get_ref().clone());
+    if !visitor.security.takes_secrets() {
+        return Ok(Default::default());
+    }
+    if matches!(visitor.caller, Caller::Plain(_)) {
+        return Err(Status::failed_precondition(
+            "a lease's secrets are not sent in plain text: give --tls-dir, or ask as root on a node",
+        ));
+    }
+    hosts::check_lease(service, visitor, &asked.volume, Some(asked.epoch)).await?;
+    let subsystem = Subsystem::of_lease(&asked.volume, asked.epoch)
+        .ok_or_else(|| Status::invalid_argument("give a volume's id and a lease's epoch"))?;
+    let find = async move |node: Node| security::lease_secrets(node.admin(), subsystem);
+    let secrets = service.ask(find).await?;
+    let secrets =
+        secrets.ok_or_else(|| Status::failed_precondition(nvme_key_missing("the asked node")))?;
+    let caller = visitor.caller.to_string();
+    tracing::info!(target: AUDIT, caller, %subsystem, "a lease's secrets are revealed");
+    Ok(api::RevealLeaseSecretsResponse {
+        host_secret: secrets.host.text(),
+        controller_secret: secrets.controller.text(),
+    })
 }

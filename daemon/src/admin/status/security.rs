@@ -7,6 +7,7 @@ use ballast_block::NodeId;
 use ballast_block::show::show_seconds;
 use ballast_node::cluster::health::SecurityV1;
 use ballast_node::cluster::security::{Traffic, revoked_nodes};
+use ballast_secure::NVME_KEY;
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -56,6 +57,20 @@ pub fn obstacles(seen: &StatusReport, traffic: Traffic, force: bool) -> Vec<Stri
     found
 }
 
+fn lacks_nvme_key(seen: &StatusReport, node: NodeId) -> bool {
+    let mut keys = seen.node_report(node).into_iter().flat_map(|it| &it.keys);
+    report_of(seen, node).is_some_and(|it| it.takes_secrets)
+        && keys.all(|key| key.id().name != NVME_KEY)
+}
+
+/// The message about that.
+pub fn nvme_key_missing(node: &str) -> String {
+    format!(
+        "{node} lacks the key nvme: put the other nodes' file into its folder `keys`, and wait 10 \
+         seconds. If there is none yet, make it with `ballastctl key new nvme --dir DIR`"
+    )
+}
+
 /// The notes of a status.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     if seen.node_report(seen.own).is_none_or(|own| own.security.is_none()) {
@@ -72,6 +87,9 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
         );
         notes.push(note("certificate-unusable", name, message));
     }
+    for node in seen.state.nodes().filter(|node| lacks_nvme_key(seen, node.id)) {
+        notes.push(note("nvme-key-missing", &node.name, nvme_key_missing(&node.name)));
+    }
     let now = seen.wall_ms() / 1000;
     for (identity, &expires) in BTreeMap::from_iter(reports.iter().flat_map(|(_, it)| &it.due)) {
         let when = match expires.checked_sub(now) {
@@ -79,7 +97,8 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
             None => format!("has expired {} ago", show_seconds(now - expires)),
         };
         let message = format!(
-            "the certificate of {identity} {when}: renew it with `ballastctl cluster issue`"
+            "the certificate of {identity} {when}: renew it with `ballastctl cluster issue`, or \
+             on Kubernetes see the log of ballast-operator"
         );
         notes.push(note("certificate-expires", identity, message));
     }
@@ -124,5 +143,8 @@ fn plain_text(seen: &StatusReport, reports: &[(&str, SecurityV1)]) -> Vec<(&'sta
     let excused = Some(Vec::from_iter(excused).join(", ")).filter(|it| !it.is_empty());
     let excused =
         excused.map(|it| ("plain_hosts", format!("anybody in {it} may use volumes without TLS")));
-    open.chain(excused).collect()
+    let by_secret = reports.iter().any(|(_, it)| it.takes_secrets).then(|| {
+        ("authenticated", "NVMe hosts that connect by their secrets have no encryption".to_owned())
+    });
+    open.chain(excused).chain(by_secret).collect()
 }

@@ -37,6 +37,8 @@ pub struct InGuest {
     pub has_nvme: bool,
     /// Further words of its command line.
     pub flags: &'static str,
+    /// Commands of the shell that starts it.
+    pub variables: String,
 }
 
 /// How the guest's kernel gets to the servers.
@@ -92,6 +94,7 @@ impl InGuest {
             has_socket,
             has_nvme,
             flags: "",
+            variables: String::new(),
         };
         started.start_node();
         started
@@ -113,7 +116,7 @@ impl InGuest {
     #[track_caller]
     pub fn start_node_stopping_at(&self, step: Option<Step>) {
         let stop_at = step.map(|step| format!("export {}={step:?};", steps::STOP_AT));
-        let stop_at = stop_at.unwrap_or_default();
+        let stop_at = stop_at.unwrap_or_default() + &self.variables;
         let (daemons, nbd) = self.addresses();
         let connections = self.connections.map(|count| format!("--nbd-connections {count}"));
         let connections = connections.unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Linux's NVMe/TCP initiator and nvme-cli, connected by the line that `ballastctl` prints.
 
+use ballast_e2e::certificates::give_certificates;
 use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::network::Cut;
 use ballast_e2e::nvme::lease;
@@ -122,6 +123,48 @@ fn goes_on(host: &Host) {
     let completed = || host.guest.run(look).trim().parse::<u64>().unwrap();
     let before = completed();
     until_true("requests", 60, || completed() > before + 100);
+}
+
+#[test]
+fn a_host_proves_its_secret_and_a_wrong_one_disturbs_no_path() {
+    let guest = Guest::take();
+    let mut cluster = Cluster::with("vm-nvme-secret", &Options::volume(16));
+    let mut shell = give_certificates(&mut cluster, "host-1", "hosts = 'authenticated'");
+    shell.run("ballastctl cluster tls require hosts");
+    let attach =
+        "ballastctl --tls-dir admin volume attach demo --host host-1 -o json | jq -r .nvme.command";
+    let line = shell.run(attach).trim().replace("127.0.0.1", vm::HOST);
+    guest.run("dmesg -c >/dev/null");
+    let mut host = Host { guest, cluster, line, disk: String::new() };
+    host.connect("");
+    under_fio(&mut host, "strangers, and a restart", |host, open| {
+        let words = || host.line.split([' ', '=']);
+        let after = |flag| words().skip_while(|it| *it != flag).nth(1).unwrap();
+        let (own, nodes) = (after("--dhchap-secret"), after("--dhchap-ctrl-secret"));
+        let names = format!("nqn={},hostnqn={},hostid={}", after("-n"), after("-q"), after("-I"));
+        let paths = || host.guest.run("cat /sys/class/nvme/*/cntlid");
+        let before = paths();
+        for wrong in [
+            format!(",dhchap_secret={nodes},dhchap_ctrl_secret={nodes}"),
+            format!(",dhchap_secret={own},dhchap_ctrl_secret={own}"),
+            String::new(),
+        ] {
+            // nvme-cli would say that it is connected already.
+            host.guest.run(&format!(
+                "for path in $(cut -d , -f 1,2 /sys/class/nvme/*/address); do
+                    ! echo transport=tcp,$path,{names},duplicate_connect{wrong} >/dev/nvme-fabrics || exit 1
+                done"
+            ));
+        }
+        until_true("a refusal of each", 60, || {
+            (1..=3).all(|id| host.cluster.metric(id, "ballast_callers_refused_total") == 3)
+        });
+        assert_eq!(paths(), before);
+        host.cluster.kill(open);
+        goes_on(host);
+        host.cluster.restart(open);
+    });
+    host.end();
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn require_tls(shell: &mut Shell) {
 fn migrates_and_fails_over(device: &str, paths: usize) {
     let way = Way { has_nvme: paths > 0, ..Way::default() };
     let mut host = InGuest::start_by(&format!("vm-tls-{device}"), &way);
-    let mut shell = give_certificates(&mut host.cluster, HOST);
+    let mut shell = give_certificates(&mut host.cluster, HOST, "");
     let old = staged(&host, "old", device);
     Writer::start(&host, &old.staging);
     restart_with_certificate(&mut host);
@@ -72,8 +72,73 @@ fn nvme_paths_get_tls_under_load_and_fail_over() {
 }
 
 mod long {
+    use super::*;
+
+    fn secured(test: &str, has_nvme: bool) -> InGuest {
+        let mut host = InGuest::start_by(test, &Way { has_nvme, ..Way::default() });
+        require_tls(&mut give_certificates(&mut host.cluster, HOST, ""));
+        restart_with_certificate(&mut host);
+        host
+    }
+
+    #[test]
+    fn a_kernel_that_sends_past_tls_gets_no_device() {
+        let mut host = secured("vm-tls-past", false);
+        host.kill_node();
+        host.variables = format!("export {}=1;", ballast_csi_shim::steps::SEND_PAST_TLS);
+        host.start_node();
+        let used = host.create("raw", 16, mounted(Mode::SingleNodeWriter, "ext4"));
+        let refusal = host.stage(&used).expect_err("no read works");
+        assert!(refusal.message().contains("may send past TLS"), "{refusal}");
+        host.unstage(&used).expect("its device goes, although reads hang");
+        host.kill_node();
+        host.variables.clear();
+        host.start_node();
+        host.stage(&used).expect("an honest kernel gets one");
+        host.finish(&used);
+        host.end();
+    }
+
+    /// fio's pages can be freed only by writing them, through TLS.
+    #[test]
+    fn fio_verifies_with_little_memory_while_nodes_and_the_driver_are_killed() {
+        for (device, paths) in [("nbd", 0), ("nvme", 3)] {
+            let mut host = secured(&format!("vm-tls-fio-{device}"), paths > 0);
+            let used = host.create("data", 96, mounted(Mode::SingleNodeWriter, "ext4"));
+            host.stage(&used).expect("it is staged");
+            host.run(&format!(
+                "grep '^/dev/{device}.* {0} ' /proc/self/mounts; cd /tmp; rm -f fio.*; mkdir -p /run/full
+                mount -t tmpfs -o size=100% full /run/full
+                dd if=/dev/zero of=/run/full/all bs=1M count=$(awk '/MemAvailable/ {{ print int($2 / 1024) - 60 }}' /proc/meminfo)
+                (while [ ! -e fio.stop ] && fio --name=load --thread --filename={0}/file --size=64m --bs=64k \
+                    --rw=randwrite --verify=crc32c --verify_state_save=0 --end_fsync=1 --output=fio.out; do
+                    echo >>fio.rounds
+                done; touch fio.ended) >/dev/console 2>&1 &",
+                used.staging
+            ));
+            let rounds = |host: &InGuest| {
+                host.run("test ! -e /tmp/fio.ended; cat /tmp/fio.rounds 2>/dev/null | wc -l")
+            };
+            for id in 1..=3 {
+                until_paths(&host, paths);
+                host.cluster.kill(id);
+                host.kill_node();
+                host.start_node();
+                let before = rounds(&host);
+                until_true("a verified round", 180, || rounds(&host) != before);
+                host.cluster.restart(id);
+                host.cluster.wait_in_sync("data");
+            }
+            host.run("touch /tmp/fio.stop");
+            until_true("fio's end", 180, || host.run("ls /tmp").contains("fio.ended"));
+            host.run("grep 'err= 0' /tmp/fio.out; umount /run/full");
+            host.finish(&used);
+            host.end();
+        }
+    }
+
     #[test]
     fn an_nbd_device_gets_tls_under_load_and_fails_over() {
-        super::migrates_and_fails_over("nbd", 0);
+        migrates_and_fails_over("nbd", 0);
     }
 }

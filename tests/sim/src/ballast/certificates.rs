@@ -27,8 +27,9 @@ impl Loaded {
             world.keyring().forbid_plain_text(true);
         }
         let own = world.keyring().of(id, &format!("node/n{}", id.0));
+        let (plain_hosts, takes_secrets) = (Vec::new(), true);
         let tls =
-            own.map(|certificates| TlsConfig { certificates, require, plain_hosts: Vec::new() });
+            own.map(|certificates| TlsConfig { certificates, require, plain_hosts, takes_secrets });
         self.0.borrow_mut().insert(id, Arc::new(tls.map(Security::new).unwrap_or_default()));
     }
 

@@ -164,6 +164,11 @@ const PLANTS: &[(&str, Plant)] = &[
     ("credit-while-idle", Plant::Bug(PlantedBug::CreditWhileIdle)),
     ("follower-outrun", Plant::Bug(PlantedBug::FollowerOutrun)),
     ("joined-as-one-request", Plant::Bug(PlantedBug::JoinedAsOneRequest)),
+    ("any-nodes-certificate", Plant::Bug(PlantedBug::AnyNodesCertificate)),
+    ("any-hosts-lease", Plant::Bug(PlantedBug::AnyHostsLease)),
+    ("superseded-by-stranger", Plant::Bug(PlantedBug::SupersededByStranger)),
+    ("written-plain", Plant::Bug(PlantedBug::WrittenPlain)),
+    ("stale-key-taken", Plant::Bug(PlantedBug::StaleKeyTaken)),
     ("hidden-moves", Plant::HiddenMoves),
     ("trusted-clock", Plant::TrustedClock),
 ];

@@ -70,7 +70,7 @@ struct Association {
 }
 
 /// The NVMe port of the node that has this address for NBD.
-fn portal(nbd: &Address) -> Address {
+pub fn portal(nbd: &Address) -> Address {
     let Address::Tcp(nbd) = nbd else { panic!("hosts reach nodes by TCP") };
     Address::Tcp(std::net::SocketAddr::new(nbd.ip(), PORT))
 }

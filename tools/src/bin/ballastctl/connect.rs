@@ -1,12 +1,13 @@
 //! The command lines that make a leased volume a device of its host, ready to be pasted.
 //!
-//! Everything in them is an id, a number or a checked name or address, so nothing needs quoting.
+//! Everything in them is an id, a number, Base64 or a checked name or address: none needs quoting.
 
 use ballast_api::{Client, v1};
 use ballast_attach::address::Address;
 use ballast_attach::servers;
 use ballast_nvme_tcp::names::{OPTIONS, Subsystem, host_id, host_nqn};
 use serde::Serialize;
+use tonic::Code;
 
 use crate::leases::Lease;
 
@@ -21,8 +22,38 @@ pub struct Nvme {
     pub host_id: String,
     /// One for each path, the best first.
     pub addresses: Vec<String>,
+    /// Only where nodes let hosts in by them.
+    #[serde(flatten)]
+    pub secrets: Option<Secrets>,
     /// A line for a POSIX shell.
     pub command: String,
+}
+
+/// What a lease's host and the nodes prove themselves with (DH-HMAC-CHAP).
+#[derive(Serialize)]
+pub struct Secrets {
+    host_secret: String,
+    controller_secret: String,
+}
+
+impl std::fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secrets")
+    }
+}
+
+async fn secrets(client: &Client, lease: &Lease) -> Option<Secrets> {
+    let (volume, epoch) = (lease.volume_id.clone(), lease.epoch);
+    match client.reveal_lease_secrets(v1::RevealLeaseSecretsRequest { volume, epoch }).await {
+        Ok(v1::RevealLeaseSecretsResponse { host_secret, controller_secret }) => {
+            (!host_secret.is_empty()).then_some(Secrets { host_secret, controller_secret })
+        }
+        Err(older_node) if older_node.code() == Code::Unimplemented => None,
+        Err(refusal) => {
+            eprintln!("warning: the line for NVMe has no secrets: {}", refusal.message());
+            None
+        }
+    }
 }
 
 /// Says why a cluster that has begun to serve NVMe does not offer it yet.
@@ -48,19 +79,25 @@ pub async fn nvme(client: &Client, nodes: &[v1::Node], lease: &Lease) -> Option<
     }
     let subsystem = Subsystem::of_lease(&lease.volume_id, lease.epoch)?.to_string();
     let (host_nqn, host_id) = (host_nqn(&lease.host), host_id(&lease.host).to_string());
-    let command = nvme_line(&paths, &subsystem, &host_nqn, &host_id);
+    let (mut names, secrets) =
+        (format!("-n {subsystem} -q {host_nqn} -I {host_id}"), secrets(client, lease).await);
+    if let Some(Secrets { host_secret, controller_secret }) = &secrets {
+        names +=
+            &format!(" --dhchap-secret={host_secret} --dhchap-ctrl-secret={controller_secret}");
+    }
+    let command = nvme_line(&paths, &names);
     let addresses = paths.iter().map(Address::to_string).collect();
-    Some(Nvme { subsystem, host_nqn, host_id, addresses, command })
+    Some(Nvme { subsystem, host_nqn, host_id, addresses, secrets, command })
 }
 
 /// Connects nothing without native multipath: each path would become a disk of its own, and none of
 /// them would fail over.
-fn nvme_line(paths: &[Address], subsystem: &str, host_nqn: &str, host_id: &str) -> String {
+fn nvme_line(paths: &[Address], names: &str) -> String {
     let option = |(name, value): &(&str, i32)| format!(" --{}={value}", name.replace('_', "-"));
     format!(
         "modprobe nvme-tcp; if grep -qsx Y {MULTIPATH}; then \
-         for at in {}; do nvme connect -t tcp -a ${{at%:*}} -s ${{at##*:}} -n {subsystem} \
-         -q {host_nqn} -I {host_id}{} --disable-sqflow; done; \
+         for at in {}; do nvme connect -t tcp -a ${{at%:*}} -s ${{at##*:}} \
+         {names}{} --disable-sqflow; done; \
          else echo 'not connected: needs nvme-tcp with nvme_core.multipath=Y' >&2; false; fi",
         paths.iter().map(without_brackets).collect::<Vec<_>>().join(" "),
         OPTIONS.iter().map(option).collect::<String>(),
@@ -87,7 +124,7 @@ mod tests {
     #[test]
     fn the_line_for_nvme_connects_only_with_native_multipath() {
         let paths = parse_addresses("127.0.0.1:4420,[::1]:4421").unwrap();
-        let line = nvme_line(&paths, "subsystem", "host", "id").replace(MULTIPATH, "-");
+        let line = nvme_line(&paths, "-n subsystem").replace(MULTIPATH, "-");
         let run = |multipath: &str| {
             let tools = "modprobe() { echo $1; }; nvme() { echo $5 $7; }";
             let script = format!("{tools}; echo {multipath} | {{ {line}; }} 2>&1");

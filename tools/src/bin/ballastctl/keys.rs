@@ -129,8 +129,12 @@ impl Answer for Done {
         match self {
             Self::New { key, file, .. } => format!(
                 "key {key} is in {}. Give that file to every node, and keep a copy elsewhere: \
-                 without it, its volumes are lost\n",
-                file.display()
+                 without it, {}\n",
+                file.display(),
+                match key.to_string().rsplit_once('.') {
+                    Some((ballast_secure::NVME_KEY, _)) => "hosts need new secrets",
+                    _ => "its volumes are lost",
+                }
             ),
             Self::Confirmed { confirmed } => {
                 format!("that is a copy of {confirmed}: keep it safe\n")
@@ -203,6 +207,7 @@ impl Keys {
             Key { in_use: true, saved: true, .. } => "in use",
             Key { in_use: true, .. } => "in use, no copy confirmed",
             Key { volumes: 1.., .. } => "still needed",
+            _ if key.name == ballast_secure::NVME_KEY => "for NVMe hosts' secrets",
             _ if self.unheard_replicas > 0 => "perhaps needed",
             _ if self.keys.iter().any(is_newer) => "no longer needed",
             _ => "not in use",

@@ -66,6 +66,7 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
     let nvme_obstacle = connect::nvme_obstacle(&nodes);
     let uri = server.as_ref().map(|server| format!("nbd://{server}/{export}"));
     if let Some(server) = server.as_ref()
+        && nvme.as_ref().is_none_or(|it| it.secrets.is_none())
         && crate::security::hosts_need_tls(client).await
     {
         eprintln!(

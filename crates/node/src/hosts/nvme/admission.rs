@@ -90,25 +90,50 @@ fn target(hosts: &Hosts, subsystem: Subsystem, host: &str) -> Result<Target, Con
     })
 }
 
-/// Makes the association of an admin queue.
+/// For a Connect that is answered before its host is authenticated: the lease's holder, and the
+/// controller's id. Changes no association.
+pub(super) fn foresee(
+    hosts: &Hosts,
+    subsystem: Subsystem,
+    connect: &Connect,
+) -> Result<(String, u16), ConnectError> {
+    let target = target(hosts, subsystem, &connect.host)?;
+    let holder = find(&hosts.cluster.state(), subsystem)?.1.map(|lease| lease.host.clone());
+    let holder = holder.ok_or(ConnectError::LeaseNeeded)?;
+    if hosts.env.is_planted(PlantedBug::SupersededByStranger) && connect.controller.is_none() {
+        supersede(hosts, &target, &connect.host);
+    }
+    Ok((holder, connect.controller.map_or_else(|| free_id(hosts, target.group_id), Ok)?))
+}
+
+/// Linux connects again only when it has given up the association that it had.
+fn supersede(hosts: &Hosts, target: &Target, host: &str) {
+    let siblings = hosts.nvme.of_volume(target.group_id);
+    for older in
+        siblings.iter().filter(|it| it.target.subsystem == target.subsystem && it.host == host)
+    {
+        older.end(hosts, Ending::Superseded);
+    }
+}
+
+/// Makes the association of an admin queue, with the id that the host was `told`, if any.
 pub(super) fn associate(
     hosts: &Hosts,
     subsystem: Subsystem,
     connect: &Connect,
     from: &str,
+    told: Option<u16>,
 ) -> Result<Rc<Association>, ConnectError> {
     let target = target(hosts, subsystem, &connect.host)?;
-    let mut siblings = hosts.nvme.of_volume(target.group_id);
-    siblings.retain(|it| it.target.subsystem == subsystem);
-    // Linux connects again only when it has given up the association that it had.
-    for older in siblings.iter().filter(|it| it.host == connect.host) {
-        older.end(hosts, Ending::Superseded);
-    }
+    supersede(hosts, &target, &connect.host);
     // An association counts for two, so that no open path is left without its I/O queue.
     if 2 * hosts.nvme.living.borrow().len() >= hosts.config.nvme_connections {
         return Err(ConnectError::NotNow("this pool has as many NVMe paths as it can have"));
     }
-    let id = free_id(hosts, target.group_id)?;
+    let id = told.map_or_else(|| free_id(hosts, target.group_id), Ok)?;
+    if hosts.nvme.living.borrow().contains_key(&(target.group_id, id)) {
+        return Err(ConnectError::NotNow("another host has got that controller meanwhile"));
+    }
     let identity =
         Identity { subsystem: Some(subsystem), controller: id, read_only: target.read_only };
     let controller = (id, Controller::new(identity, connect.keep_alive));

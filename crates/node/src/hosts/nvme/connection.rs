@@ -19,7 +19,7 @@ use ballast_nvme_tcp::{Connect, ConnectError, Event, Session, SuspendedSession};
 use ballast_secure::{AUDIT, Secured};
 use ballast_session::Want;
 
-use super::{admin_queue, admission, discovery, io_queue};
+use super::{admin_queue, admission, authentication, discovery, io_queue};
 use crate::hosts::Hosts;
 use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close};
 use crate::limits::{NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_ONE_IN};
@@ -118,10 +118,15 @@ impl Connection {
         };
         let Some(connect) = connect else { return drop(self.close().await) };
         let caller = Caller::of(&self.stream, &self.from);
-        if let Err(error) = self.check_caller(&caller, &connect) {
-            return self.refuse(&connect, error).await;
+        // Discovery has no lease, and so no secret.
+        let needs_secret =
+            connect.subsystem != DISCOVERY && hosts.config.security.takes_secret_of(&caller);
+        if !needs_secret {
+            if let Err(error) = self.check_caller(&caller, &connect) {
+                return self.refuse(&connect, error).await;
+            }
+            self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
         }
-        self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
         if connect.subsystem == DISCOVERY && connect.controller.is_none() {
             hosts.env.spawn(discovery::serve(self, connect));
             return;
@@ -135,15 +140,43 @@ impl Connection {
         if let Some(shard) = shard.flatten().filter(|_| !was_handed_over) {
             return self.hand_over(shard, connect);
         }
+        if !needs_secret {
+            return self.admit(subsystem, connect, caller, None).await;
+        }
+        match Box::pin(authentication::prove(&mut self, subsystem, &connect)).await {
+            Ok(Some((caller, told))) => {
+                self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
+                self.admit(subsystem, connect, caller, Some(told)).await;
+            }
+            Ok(None) => drop(self.close().await),
+            Err(error) => self.refuse(&connect, error).await,
+        }
+    }
+
+    /// Gives the connection to its queue. `told` is the controller's id if Connect is answered.
+    async fn admit(
+        mut self,
+        subsystem: Subsystem,
+        connect: Connect,
+        caller: Caller,
+        told: Option<u16>,
+    ) {
+        let hosts = self.hosts.clone();
         let admitted = match connect.controller {
-            None => admission::associate(&hosts, subsystem, &connect, &self.from),
+            None => admission::associate(&hosts, subsystem, &connect, &self.from, told),
             Some(controller) => admission::join(&hosts, subsystem, &connect.host, controller),
         };
         let association = match admitted {
             Ok(association) => association,
-            Err(error) => return self.refuse(&connect, error).await,
+            Err(error) if told.is_none() => return self.refuse(&connect, error).await,
+            Err(error) => {
+                tracing::warn!(from = self.from, %error, "authenticated NVMe host refused");
+                return drop(self.close().await);
+            }
         };
-        self.session.connected(Ok(association.id));
+        if told.is_none() {
+            self.session.connected(Ok(association.id));
+        }
         if connect.controller.is_none() {
             let (from, volume, caller) =
                 (&self.from, &association.target.volume, caller.to_string());

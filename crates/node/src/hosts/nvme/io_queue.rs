@@ -108,7 +108,9 @@ impl IoQueue {
             Event::Trim { id, ranges } => {
                 self.running.push(Box::pin(async move { (id, Some(trim(&client, ranges).await)) }));
             }
-            Event::Connect(_) | Event::Admin(_) => unreachable!("not on an I/O queue"),
+            Event::Connect(_) | Event::Authentication(_) | Event::Admin(_) => {
+                unreachable!("not on an I/O queue")
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ mod activity;
 mod admin_queue;
 mod admission;
 mod association;
+mod authentication;
 mod connection;
 mod discovery;
 mod io_queue;
