@@ -19,6 +19,7 @@ import (
 	"os"
 
 	snapshot "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumesnapshot/v1"
+	admission "k8s.io/api/admissionregistration/v1"
 	apps "k8s.io/api/apps/v1"
 	batch "k8s.io/api/batch/v1"
 	core "k8s.io/api/core/v1"
@@ -48,6 +49,9 @@ type kustomization struct {
 
 // types are those that our manifests use, by apiVersion and kind.
 var types = map[string]func() any{
+	"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicy":        func() any { return new(admission.ValidatingAdmissionPolicy) },
+	"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicyBinding": func() any { return new(admission.ValidatingAdmissionPolicyBinding) },
+
 	"apps/v1 DaemonSet":             func() any { return new(apps.DaemonSet) },
 	"apps/v1 Deployment":            func() any { return new(apps.Deployment) },
 	"apps/v1 StatefulSet":           func() any { return new(apps.StatefulSet) },

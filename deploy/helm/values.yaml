@@ -24,6 +24,11 @@ cluster: ""
 # 0.0.0.0. Set `listen` if the machine resolves its own name to 127.0.1.1, as Debian does.
 nodes: []
 
+# Mutual TLS on every connection, with certificates from the operator (docs/guide/security.md). If
+# empty: required with `disks` or `directory`, and off with `nodes`. A running cluster changes one
+# step at a time: off, storage, optional, required. Give it whenever you give `cluster`.
+tls: ""
+
 # The address for /metrics and the kubelet's probes. If empty, the node's listening address, which
 # must then be its InternalIP. Use 0.0.0.0 if storage has a network of its own.
 metrics: ""
@@ -39,7 +44,8 @@ logLevel: ""
 settings:
   # Top-level keys, such as: level_max = 5
   keys: ""
-  # Tables with their keys, except [listen], [log] and [[nodes]], which the chart generates.
+  # Tables with their keys, except [listen], [log] and [[nodes]], which the chart generates. [tls]
+  # takes `plain_hosts` and `hosts`.
   tables: ""
 
 # One image has all programs; deploy/Containerfile builds it. The tag defaults to the chart's
@@ -66,8 +72,8 @@ resources: {}
 # The StorageClass for claims that name none: ballast or ballast-retain. If empty, neither.
 defaultStorageClass: ""
 
-# Whether the node plugin loads the kernel's nbd and nvme-tcp. Set false where no container may, as
-# on Talos, and have the machine load at least one of them.
+# Whether the node plugin loads the kernel's nbd, nvme-tcp and tls. Set false where no container
+# may, as on Talos, and have the machine load tls and at least one of the others.
 loadModules: true
 
 # Whether an unprivileged ballastd gets CAP_SYS_RESOURCE (docs/guide/memory.md). Set false only where

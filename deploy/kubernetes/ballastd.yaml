@@ -4,7 +4,7 @@ kind: ServiceAccount
 metadata:
   name: ballastd
   namespace: ballast-system
-# ballastd does not use Kubernetes' API.
+# ballastd does not use Kubernetes' API. Only the chart's sidecar for certificates gets a token.
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1

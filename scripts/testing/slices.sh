@@ -4,9 +4,9 @@
 
 slices=(
     simulator processes kubernetes seeds faults conformance fuzz csi kubernetes-faults guest conformance-multi release
-    sources packages long-run volumes scale kubernetes-life kubernetes-turnover
+    sources packages long-run volumes scale kubernetes-life kubernetes-turnover kubernetes-tls
 )
-of_operator=(kubernetes-life kubernetes-turnover)
+of_operator=(kubernetes-life kubernetes-turnover kubernetes-tls)
 of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conformance-multi)
 
 # slices_for PATH: the slices that a change of this file calls for.
@@ -130,7 +130,13 @@ run_kubernetes() { on_kubernetes kubernetes kubernetes "${kubernetes_faults[@]/#
 
 kubernetes_turnover=(life-reinstalled life-all-replaced life-in-files)
 
-run_kubernetes_life() { on_kubernetes kubernetes-life kubernetes life- "${kubernetes_turnover[@]/#/--skip=}"; }
+kubernetes_tls=(life-tls life-certificates life-migrated)
+
+run_kubernetes_life() {
+    on_kubernetes kubernetes-life kubernetes life- "${kubernetes_turnover[@]/#/--skip=}" "${kubernetes_tls[@]/#/--skip=}"
+}
+
+run_kubernetes_tls() { on_kubernetes kubernetes-tls kubernetes "${kubernetes_tls[@]}"; }
 
 run_kubernetes_turnover() { on_kubernetes kubernetes-turnover kubernetes "${kubernetes_turnover[@]}"; }
 

@@ -81,14 +81,15 @@ impl Kubernetes {
         self.request("GET", path, TABLE, None).await
     }
 
-    /// Adds an object to the collection at `path`, unless one has its name.
-    pub async fn create(&self, path: &str, object: &Value) -> Result<(), KubernetesError> {
-        self.request("POST", path, OBJECT, Some(object)).await.map(drop)
+    /// Adds an object to the collection at `path`, unless one has its name. Returns it as stored.
+    pub async fn create(&self, path: &str, object: &Value) -> Result<Value, KubernetesError> {
+        self.request("POST", path, OBJECT, Some(object)).await
     }
 
     /// Replaces an object, unless it has changed since the `resourceVersion` that `object` names.
-    pub async fn replace(&self, path: &str, object: &Value) -> Result<(), KubernetesError> {
-        self.request("PUT", path, OBJECT, Some(object)).await.map(drop)
+    /// Returns it as stored.
+    pub async fn replace(&self, path: &str, object: &Value) -> Result<Value, KubernetesError> {
+        self.request("PUT", path, OBJECT, Some(object)).await
     }
 
     /// Deletes an object.

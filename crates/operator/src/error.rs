@@ -2,12 +2,15 @@
 
 use ballast_api::EndpointError;
 use ballast_kubernetes::KubernetesError;
+use ballast_secure::CertificateError;
 use thiserror::Error;
 
+use crate::issuer::AUTHORITY;
 use crate::limits::STORAGE_NODES_MAX;
 use crate::nodes::{ADDRESS_KEY, STORAGE_KEY};
 use crate::record::RECORD;
 use crate::settings::SETTINGS;
+use crate::trust::TRUST;
 
 /// Something that an administrator may have to mend. The next round tries again.
 #[derive(Debug, Error)]
@@ -44,7 +47,7 @@ pub enum Problem {
     )]
     NotAllWait(Vec<String>),
     #[error(
-        "no node of cluster {0} answers. With the value `cluster` none is created: label the nodes \
+        "no node of cluster {0} answers. None is created under a known id: label the nodes \
          that have its pools, or run `ballastctl cluster create` if it is new"
     )]
     NotFound(String),
@@ -58,12 +61,31 @@ pub enum Problem {
     NotCreated { node: String, answer: String },
     #[error(
         "node {0} was asked to create the cluster, and has lost its label: put it back. If that node \
-         is gone for good, delete the ConfigMap {RECORD} and the ballastd pods"
+         is gone for good, delete the ConfigMaps {RECORD} and {TRUST}, and the ballastd pods"
     )]
     FounderGone(String),
     #[error(
-        "the cluster does not answer, so its guards stay. Only if all its pools are gone, delete the \
-         ConfigMap {RECORD} and the ballastd pods for a new one. The last node said: {0}"
+        "the cluster can't be asked, so its guards stay ({0}). After a change of the CA that ends \
+         by itself. Only if all its pools are gone, delete the ConfigMaps {RECORD} and {TRUST}, and \
+         the ballastd pods, for a new one"
     )]
     MembersUnknown(String),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error("the ConfigMap {RECORD} has {0:?} for the cluster's id: delete it")]
+    NoId(String),
+    #[error(
+        "no certificate is issued, because the Secret {AUTHORITY} lacks the ca.pem and ca-key.pem \
+         of `ballastctl cluster init-ca`: correct it, or delete it for a new CA"
+    )]
+    NoAuthority,
+    #[error("the request got no certificate, and is made again: {0}")]
+    NotSigned(String),
+    #[error(
+        "the new certificate does not fit the ConfigMap {TRUST} as this pod sees it: the kubelet \
+         should update that within two minutes"
+    )]
+    TrustBehind,
+    #[error("the stored certificate stays until the new CA has spread, which takes ten minutes")]
+    Spreading,
 }

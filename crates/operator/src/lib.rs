@@ -1,5 +1,5 @@
-//! `ballast-operator`: makes a cluster of the labelled nodes of Kubernetes, and guards it against
-//! drains (docs/decisions/0030-operator.md).
+//! `ballast-operator`: makes a cluster of the labelled nodes of Kubernetes, issues its
+//! certificates, and guards it against drains (docs/decisions/0030-operator.md).
 //!
 //! It remembers nothing between rounds, and each write names the version that it has read. So it
 //! may be killed at any moment, and two may run at once. It never removes a node or a pool, and no
@@ -8,23 +8,31 @@
 mod cluster;
 mod error;
 mod guards;
+mod issuer;
 mod keys;
 pub mod limits;
 mod nodes;
 mod record;
+mod renewal;
+mod requests;
 mod settings;
+mod stored;
+mod trust;
 
 use ballast_api::v1::{self as api, NodeLiveness};
-use ballast_kubernetes::{Kubernetes, KubernetesError, escaped, list};
-use serde_json::{Value, json};
+use ballast_kubernetes::{Kubernetes, escaped, list};
 
+use crate::cluster::Cluster;
 pub use crate::error::Problem;
 use crate::guards::{BUDGET, GUARDS, Step};
+use crate::issuer::Issuer;
 use crate::keys::SECRET;
 use crate::limits::PAGE_OBJECTS;
 use crate::nodes::{STORAGE_KEY, StorageNode};
 use crate::record::{RECORD, Record, Stage};
-use crate::settings::{SETTINGS, Settings};
+pub use crate::renewal::Renewal;
+use crate::settings::{SETTINGS, Settings, Tls};
+use crate::stored::Stored;
 
 /// The name of Ballast's CSI driver.
 const DRIVER: &str = "csi.ballast.storage";
@@ -32,6 +40,7 @@ const DRIVER: &str = "csi.ballast.storage";
 /// The operator of one installation.
 pub struct Operator {
     api: Kubernetes,
+    namespace: String,
     config_maps: String,
     secrets: String,
     deployments: String,
@@ -50,9 +59,10 @@ pub struct Round {
 impl Operator {
     /// For the Helm release in this namespace.
     pub fn new(api: Kubernetes, namespace: &str) -> Operator {
-        let namespace = escaped(namespace);
+        let (given, namespace) = (namespace.to_owned(), escaped(namespace));
         Operator {
             api,
+            namespace: given,
             config_maps: format!("api/v1/namespaces/{namespace}/configmaps"),
             secrets: format!("api/v1/namespaces/{namespace}/secrets"),
             deployments: format!("apis/apps/v1/namespaces/{namespace}/deployments"),
@@ -71,14 +81,12 @@ impl Operator {
     }
 
     async fn work(&self, round: &mut Round) -> Result<(), Problem> {
-        let settings = Settings::read(&self.config_map(SETTINGS).await?)?;
-        let stored = match self.config_map(RECORD).await {
-            Err(KubernetesError::NotFound(_)) => None,
-            found => Some(found?),
-        };
-        let mut record = match stored.as_ref().and_then(Record::read) {
+        let settings = self.api.get(&format!("{}/{SETTINGS}", self.config_maps)).await?;
+        let settings = Settings::read(&settings)?;
+        let stored = Stored::read(&self.api, &self.config_maps, RECORD).await?;
+        let mut record = match stored.object.as_ref().and_then(Record::read) {
             Some(record) => record,
-            None => Record::new(draw_id()?),
+            None => self.new_record(&settings).await?,
         };
         round.has_cluster = record.stage == Stage::Running;
         round.problems.extend(settings.cluster.as_ref().and_then(|it| record.take_id(it).err()));
@@ -86,43 +94,77 @@ impl Operator {
         let mut nodes = self.storage_nodes(&mut round.problems).await?;
         let too_many = record.sort(&mut nodes);
         round.problems.extend(too_many.into_iter().map(|it| Problem::TooManyNodes(it.name)));
-        if record.stage != Stage::Running {
+        if record.stage != Stage::Running
+            && let Some(cluster) = self.cluster(&nodes, &settings).await?
+        {
             let are_all_asked = round.problems.is_empty();
-            round.problems.extend(self.advance(&mut record, &nodes, are_all_asked).await.err());
+            round.problems.extend(self.advance(&mut record, &cluster, are_all_asked).await.err());
         }
         record.describe(&nodes, &settings);
         // Before the cluster is asked anything: it may need the new files to run, and its founder
         // must be on record.
-        if self.store(&record, stored.as_ref()).await? {
+        let is_changed = stored.write(record.data()).await?;
+        if settings.tls != Tls::Off {
+            round.problems.extend(self.issuer().round(&record.cluster, &nodes).await.err());
+        }
+        if is_changed {
             return Ok(());
         }
+        let Some(cluster) = self.cluster(&nodes, &settings).await? else { return Ok(()) };
         match record.stage.clone() {
             Stage::New | Stage::Given => Ok(()),
-            Stage::Founding(founder) => cluster::create(&nodes, &founder).await,
+            Stage::Founding(founder) => cluster.create(&founder).await,
             Stage::Running => {
-                let mut members = cluster::members(&nodes).await?;
+                let mut members = cluster.members().await?;
                 // One outside Kubernetes needs no guard, unless it is to hold all drains back.
                 members.retain(|it| record.knows(&it.name) || it.liveness() != NodeLiveness::Up);
                 self.keep_guards(&members, &nodes, &settings).await?;
                 record.forget_others(|name| members.iter().any(|member| member.name == name));
-                self.store(&record, stored.as_ref()).await?;
-                self.guard_keys(&nodes).await
+                stored.write(record.data()).await?;
+                self.guard_keys(&cluster).await
             }
         }
     }
 
+    fn issuer(&self) -> Issuer<'_> {
+        let Operator { api, namespace, secrets, config_maps, .. } = self;
+        Issuer { api, namespace, secrets, config_maps }
+    }
+
+    /// Certificates keep their id. With those of a drawn one, no running node could be asked again.
+    async fn new_record(&self, settings: &Settings) -> Result<Record, Problem> {
+        let mut record = Record::new(draw_id()?);
+        if settings.tls != Tls::Off
+            && let Some(id) = self.issuer().cluster().await?
+        {
+            record.take_id(&id)?;
+        }
+        Ok(record)
+    }
+
+    /// `None` without the certificate that it needs: every node would then seem to be down.
+    async fn cluster<'a>(
+        &self,
+        nodes: &'a [StorageNode],
+        settings: &Settings,
+    ) -> Result<Option<Cluster<'a>>, Problem> {
+        if settings.tls < Tls::Optional {
+            return Ok(Some(Cluster { nodes, own: None }));
+        }
+        Ok(self.issuer().controller().await?.map(|own| Cluster { nodes, own: Some(own) }))
+    }
+
     async fn make_keys(&self) -> Result<(), Problem> {
-        match self.api.get(&format!("{}/{SECRET}", self.secrets)).await {
-            Err(KubernetesError::NotFound(_)) => {}
-            found => return Ok(found.map(drop)?),
+        if Stored::read(&self.api, &self.secrets, SECRET).await?.object.is_some() {
+            return Ok(());
         }
         self.api.create(&self.secrets, &keys::new_secret().map_err(Problem::NoEntropy)?).await?;
         tracing::info!(secret = SECRET, "made a new default key");
         Ok(())
     }
 
-    async fn guard_keys(&self, nodes: &[StorageNode]) -> Result<(), Problem> {
-        let (keys, path) = (cluster::keys(nodes).await, format!("{}/{SECRET}", self.secrets));
+    async fn guard_keys(&self, cluster: &Cluster<'_>) -> Result<(), Problem> {
+        let (keys, path) = (cluster.keys().await, format!("{}/{SECRET}", self.secrets));
         if let Some(secret) = keys::guarded(&self.api.get(&path).await?, &keys) {
             self.api.replace(&path, &secret).await?;
         }
@@ -133,11 +175,11 @@ impl Operator {
     async fn advance(
         &self,
         record: &mut Record,
-        nodes: &[StorageNode],
+        cluster: &Cluster<'_>,
         are_all_asked: bool,
     ) -> Result<(), Problem> {
         let mut next = record.clone();
-        next.advance(&cluster::survey(nodes).await)?;
+        next.advance(&cluster.survey().await)?;
         if record.stage == Stage::New && matches!(next.stage, Stage::Founding(_)) {
             self.check_has_no_volumes().await?;
             if !are_all_asked {
@@ -164,10 +206,6 @@ impl Operator {
         }
     }
 
-    async fn config_map(&self, name: &str) -> Result<Value, KubernetesError> {
-        self.api.get(&format!("{}/{name}", self.config_maps)).await
-    }
-
     async fn storage_nodes(
         &self,
         problems: &mut Vec<Problem>,
@@ -176,20 +214,6 @@ impl Operator {
         let found = self.api.get(&format!("api/v1/nodes?labelSelector={labelled}")).await?;
         let read = |node| StorageNode::read(node).map_err(|it| problems.push(it)).ok();
         Ok(list(&found["items"]).filter_map(read).collect())
-    }
-
-    /// Returns whether that was a change. The next round then goes on from what is stored.
-    async fn store(&self, record: &Record, stored: Option<&Value>) -> Result<bool, Problem> {
-        let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": RECORD}});
-        let mut object = stored.cloned().unwrap_or(new);
-        object["data"] = record.data();
-        match stored {
-            Some(stored) if *stored == object => return Ok(false),
-            Some(_) => self.api.replace(&format!("{}/{RECORD}", self.config_maps), &object).await?,
-            None => self.api.create(&self.config_maps, &object).await?,
-        }
-        tracing::info!(cluster = record.cluster, stage = ?record.stage, "wrote the nodes' files");
-        Ok(true)
     }
 
     async fn keep_guards(
@@ -204,14 +228,19 @@ impl Operator {
         for (name, step) in guards::plan(members, nodes, list(&existing["items"]), &template) {
             let path = format!("{}/{name}", self.deployments);
             match &step {
-                Step::Create(guard) => self.api.create(&self.deployments, guard).await?,
-                Step::Replace(guard) => self.api.replace(&path, guard).await?,
+                Step::Create(guard) => drop(self.api.create(&self.deployments, guard).await?),
+                Step::Replace(guard) => drop(self.api.replace(&path, guard).await?),
                 Step::Delete => self.api.delete(&path).await?,
             }
             tracing::info!(guard = name, is_needed = step != Step::Delete, "changed a guard");
         }
         Ok(())
     }
+}
+
+/// Seconds since 1970.
+pub fn now() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 fn draw_id() -> Result<String, Problem> {

@@ -7,6 +7,8 @@ use serde_json::Value;
 use toml::Table;
 
 use crate::error::Problem;
+use crate::renewal::CURRENT;
+use crate::settings::Tls;
 
 /// The label of storage nodes.
 pub const STORAGE_KEY: &str = "ballast.storage/storage-node";
@@ -24,12 +26,15 @@ const METRICS_PORT: u16 = 7432;
 const NVME_PORT: u16 = 4420;
 const NBD_PORT: u16 = 10809;
 
+/// Where the chart mounts the folder of a storage pod's certificate.
+const TLS_FOLDER: &str = "/var/lib/ballast-tls";
+
 pub struct StorageNode {
     pub name: String,
     /// Where the kubelet probes it.
     internal: IpAddr,
     /// Where peers and hosts reach it.
-    address: IpAddr,
+    pub address: IpAddr,
     labels: Table,
     disks: Vec<String>,
     pub taints: Vec<Value>,
@@ -78,12 +83,12 @@ impl StorageNode {
         SocketAddr::new(self.address, port).to_string()
     }
 
-    /// Its configuration file. The shared part's listeners and labels win over the node's.
-    pub fn file(&self, shared: &Table, cluster: &str, join: &[String]) -> String {
+    /// Its configuration file. The shared part's listeners, labels and `[tls]` win over the node's.
+    pub fn file(&self, shared: &Table, tls: Tls, cluster: &str, join: &[String]) -> String {
         let mut file = shared.clone();
         file.insert("cluster".into(), cluster.into());
         file.insert("join".into(), join.to_vec().into());
-        if !file.contains_key("tls") {
+        if tls == Tls::Off && !file.contains_key("tls") {
             file.insert("insecure".into(), true.into());
         }
         file.insert("name".into(), self.name.as_str().into());
@@ -100,7 +105,11 @@ impl StorageNode {
             ("grpc", self.at(GRPC_PORT).into()),
             ("metrics", SocketAddr::new(self.internal, METRICS_PORT).to_string().into()),
         ]);
-        for (key, mut own) in [("listen", listen), ("labels", self.labels.clone())] {
+        let dir = format!("{TLS_FOLDER}/{CURRENT}");
+        let secured = table([("dir", dir.into()), ("require", (tls == Tls::Required).into())]);
+        let secured = (tls != Tls::Off).then_some(("tls", secured));
+        let tables = [("listen", listen), ("labels", self.labels.clone())];
+        for (key, mut own) in tables.into_iter().chain(secured) {
             own.extend(file.get(key).and_then(toml::Value::as_table).cloned().unwrap_or_default());
             file.insert(key.into(), own.into());
         }
@@ -131,7 +140,8 @@ pub mod tests {
         object["metadata"]["annotations"] =
             json!({ADDRESS_KEY: " fd00::1", DISKS_KEY: "/dev/\"x\"*, /dev/y,"});
         let shared = "[[disks]]\nmatch = '/dev/z'\n[listen]\nnvme = '[::]:9'\n".parse().unwrap();
-        let file = StorageNode::read(&object).unwrap().file(&shared, "id", &["b:1".into()]);
+        let file =
+            StorageNode::read(&object).unwrap().file(&shared, Tls::Off, "id", &["b:1".into()]);
         let expected = toml::toml! {
             cluster = "id"
             join = ["b:1"]

@@ -151,7 +151,9 @@ impl Record {
         let join = Vec::from_iter(join);
         // A pod that an upgrade has replaced must start, if need be with its old file.
         if let Ok(shared) = &settings.shared {
-            let file = |it: &StorageNode| (it.name.clone(), it.file(shared, &self.cluster, &join));
+            let file = |it: &StorageNode| {
+                (it.name.clone(), it.file(shared, settings.tls, &self.cluster, &join))
+            };
             self.files.extend(nodes.iter().map(file));
         }
         self.order = nodes.iter().map(|node| node.name.clone()).collect();

@@ -18,6 +18,19 @@ pub struct Settings {
     pub revision: String,
     /// The Deployment of a guard, without its node.
     pub guard: Value,
+    pub tls: Tls,
+}
+
+/// The value `tls`: the steps of a migration, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tls {
+    Off,
+    /// The storage nodes have certificates.
+    Storage,
+    /// Their clients have them too.
+    Optional,
+    /// Plain text is refused.
+    Required,
 }
 
 impl Settings {
@@ -28,7 +41,15 @@ impl Settings {
         let cluster = cluster.transpose().map_err(|it| invalid("cluster", it.to_string()))?;
         let shared = text("shared").parse::<Table>();
         let guard = serde_json::from_str::<serde_json::Map<_, _>>(text("guard"));
+        let tls = match text("tls") {
+            "" | "off" => Tls::Off,
+            "storage" => Tls::Storage,
+            "optional" => Tls::Optional,
+            "required" => Tls::Required,
+            other => return Err(invalid("tls", format!("{other:?} is unknown"))),
+        };
         Ok(Settings {
+            tls,
             cluster: cluster.map(|id| id.to_string()),
             shared: shared.map_err(|it| it.to_string()),
             revision: text("revision").to_owned(),

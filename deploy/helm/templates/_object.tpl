@@ -14,6 +14,7 @@
 {{- end -}}
 {{- if include "ballast.hasOperator" .root }}{{ include "ballast.operatorFiles" . }}{{ end -}}
 {{- include "ballast.modules" . -}}
+{{- include "ballast.certificates" . -}}
 {{- include "ballast.pod" . -}}
 {{- include "ballast.counts" . -}}
 {{- include "ballast.metrics" . -}}

@@ -29,8 +29,9 @@ level = {{ toJson . }}
 {{ trim .Values.settings.tables }}
 {{- end -}}
 
+{{- /* The nodes' files are the same at `storage` and `optional`. */ -}}
 {{- define "ballast.revision" -}}
-{{ print .Values.cluster (include "ballast.shared" .) | sha256sum }}
+{{ print .Values.cluster (include "ballast.tls" . | replace "storage" "optional") (include "ballast.shared" .) | sha256sum }}
 {{- end -}}
 
 {{- /* The ConfigMap's data: crates/operator/src/settings.rs reads it. */ -}}
@@ -43,6 +44,7 @@ level = {{ toJson . }}
 {{- $_ := set $guard.metadata "annotations" (dict "ballast.storage/revision" (toJson $guard | sha256sum)) -}}
 endpoints: file:/etc/ballast/endpoints
 cluster: {{ toJson .Values.cluster }}
+tls: {{ include "ballast.tls" . | toJson }}
 revision: {{ include "ballast.revision" . | toJson }}
 guard: {{ toJson $guard | toJson }}
 shared: |

@@ -23,7 +23,7 @@
 {{- $remedy := "Restore the value. If no pool is formatted with it, delete the ConfigMap ballast instead" }}
 {{- with $record := (lookup "v1" "ConfigMap" .Release.Namespace "ballast-cluster").data }}
 {{- if and $.Values.cluster (eq (toString $record.stage) "running") (ne $record.cluster (lower $.Values.cluster)) }}
-{{- fail (printf "cluster: the installed cluster is %s, and its id never changes. Correct the value, or leave it out. Only if all its pools are gone, delete the ConfigMap ballast-cluster" $record.cluster) }}
+{{- fail (printf "cluster: the installed cluster is %s, and its id never changes. Correct the value, or leave it out. Only if all its pools are gone, delete the ConfigMaps ballast-cluster and ballast-trust" $record.cluster) }}
 {{- end }}
 {{- $shared := dig "data" "shared" "" (lookup "v1" "ConfigMap" $.Release.Namespace "ballast") }}
 {{- $line := "(?m)^directory = .*$" }}
@@ -41,5 +41,26 @@
 {{- if and $id (eq $file (print .name ".toml")) (ne (int $id) (int .id)) }}
 {{- fail (printf "nodes: %s has the id %s, which never changes. %s" .name $id $remedy) }}
 {{- end }}
+{{- end }}
+{{- end }}
+{{- $tls := include "ballast.tls" . }}
+{{- if and .Values.nodes (ne $tls "off") }}
+{{- fail "tls: the operator issues the certificates, and a list of nodes has none. Change to the operator first (docs/guide/listed-nodes.md)" }}
+{{- end }}
+{{- with regexFind "(?ms)^\\s*\\[tls\\].*?(^\\s*\\[|\\z)" .Values.settings.tables }}
+{{- if or (eq $tls "off") (regexMatch "(?m)^\\s*(dir|require)\\s*=" .) }}
+{{- fail "settings.tables: [tls] takes only plain_hosts and hosts, and only while the value `tls` is not off" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.cluster (not .Values.nodes) (empty (dig "tls" "" .Values.AsMap | toString)) }}
+{{- fail "tls: with the value `cluster`, say what that cluster has. That is `required` if this chart made it by default, and `off` if it had a list of nodes" }}
+{{- end }}
+{{- with $installed := (lookup "v1" "ConfigMap" .Release.Namespace "ballast").data }}
+{{- $runs := or (not $installed.shared) (eq (dig "data" "stage" "" (lookup "v1" "ConfigMap" $.Release.Namespace "ballast-cluster")) "running") }}
+{{- $steps := dict "off" 0 "storage" 1 "optional" 2 "required" 3 }}
+{{- $before := $installed.tls | default "off" }}
+{{- $distance := sub (get $steps $tls) (get $steps $before) }}
+{{- if and $runs (gt (mul $distance $distance) 1) }}
+{{- fail (printf "tls: the cluster has `%s`, and `%s` would cut nodes and hosts off. Keep that value, or go one step at a time: off, storage, optional, required (docs/guide/security.md)" $before $tls) }}
 {{- end }}
 {{- end }}

@@ -6,6 +6,9 @@
 {{- if include "ballast.hasOperator" . }}
 {{- $files = append $files "files/operator.yaml" }}
 {{- end }}
+{{- if ne (include "ballast.tls" .) "off" }}
+{{- $files = append $files "files/tls.yaml" }}
+{{- end }}
 {{- if .Values.snapshots }}
 {{- $files = concat $files (list "copies/snapshots/rbac.yaml" "copies/snapshots/csi-snapshotter.yaml" "copies/snapshots/snapshotclass.yaml") }}
 {{- end }}

@@ -55,5 +55,5 @@ spec:
 {{- /* Where the controller runs, the storage nodes can be reached. */ -}}
 {{- $controller := dig "pods" "controller" dict .Values.AsMap | deepCopy }}
 {{- $_ := mergeOverwrite $object.spec.template.spec (pick $controller "nodeSelector" "tolerations") }}
-{{- with $controller.affinity }}{{ $_ := set $object.spec.template.spec "affinity" (pick . "nodeAffinity") }}{{ end }}
+{{- with $controller.affinity }}{{ $_ := mergeOverwrite $object.spec.template.spec (dict "affinity" (pick . "nodeAffinity")) }}{{ end }}
 {{ toYaml $object }}

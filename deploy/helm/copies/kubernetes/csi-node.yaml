@@ -41,7 +41,7 @@ spec:
       # The driver waits up to 20 s for running calls (docs/reference/csi.md).
       terminationGracePeriodSeconds: 30
       initContainers:
-        # Loads the kernel's NBD and NVMe/TCP clients if they are modules. Either is enough. Where no
+        # Loads the kernel's NBD and NVMe/TCP clients and its TLS. Either client is enough. Where no
         # container may load modules, as on Talos, remove this one and the volume `modules`.
         - name: load-nbd
           image: ballast
@@ -49,7 +49,7 @@ spec:
           # No partitions by NBD: a raw volume's contents belong to its pod, and a host that used
           # them would keep the volume from being detached. NVMe has no such option, so see
           # deploy/udev. A built-in client needs no loading.
-          command: [sh, -c, "modprobe nvme-tcp; modprobe nbd max_part=0; test -e /sys/module/nbd -o -e /sys/module/nvme_tcp"]
+          command: [sh, -c, "modprobe -a nvme-tcp tls; modprobe nbd max_part=0; test -e /sys/module/nbd -o -e /sys/module/nvme_tcp"]
           resources: {requests: {cpu: 5m, memory: 8Mi}, limits: {memory: 64Mi}}
           securityContext:
             allowPrivilegeEscalation: false

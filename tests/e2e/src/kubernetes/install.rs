@@ -185,7 +185,10 @@ impl Cluster {
         let values = read("tests/e2e/kubernetes/values.yaml");
         let (cluster, _nodes) = values.split_once("nodes:").expect("they come last");
         let mut shell = self.shell("default");
-        shell.write("my-cluster.yaml", &format!("{cluster}disks: [/dev/disk/by-id/nvme-*]\n"));
+        shell.write(
+            "my-cluster.yaml",
+            &format!("{cluster}tls: off\ndisks: [/dev/disk/by-id/nvme-*]\n"),
+        );
         let [_apply, wait, upgrade] = listed("Update").all();
         shell.run(&upgrade);
         shell.run(&wait);

@@ -12,7 +12,7 @@ use crate::database::Database;
 use crate::space::{READY, Space, claim, list, of_class, on, pod};
 use crate::uses::class;
 
-const WORKER: &str = "worker";
+pub const WORKER: &str = "worker";
 
 fn job(heading: &str) -> Section {
     Section::for_kubernetes("kubernetes", heading)
@@ -227,8 +227,9 @@ pub fn all_replaced(space: &Space) {
     space.ready("late");
 }
 
-/// A new cluster in files, once nothing is left of the old one but its disks.
-pub fn in_files(space: &Space) {
+/// A new cluster in files, once nothing is left of the old one but its disks. Further values may
+/// follow the directory.
+pub fn install_anew_in(space: &Space, directory: &str) {
     let cluster = space.cluster;
     until_true("the end of all volumes", READY, || space.kubectl(&["get", "pv"]).is_empty());
     cluster.uninstall_chart();
@@ -236,8 +237,12 @@ pub fn in_files(space: &Space) {
     let ([_label, install, ..], mut reader) = (installation(), space.reader());
     let (install, _disks) = install.split_once("--set 'disks").expect("they come last");
     // Root may lack that capability on the test's machine.
-    let values = "directory=/var/lib/ballast,size=1GiB,sysResource=false";
-    reader.run(&format!("{install} --set {values}"));
+    reader.run(&format!("{install} --set size=1GiB,sysResource=false,directory={directory}"));
+}
+
+pub fn in_files(space: &Space) {
+    let cluster = space.cluster;
+    install_anew_in(space, "/var/lib/ballast");
     space.apply(&[claim("data", "400Mi", "ReadWriteOnce"), pod("first", "data")]);
     space.ready("first");
     space.shell("first", "echo first >/data/file && sync /data/file");

@@ -11,6 +11,7 @@ mod installation;
 mod life;
 mod snapshots;
 mod space;
+mod tls;
 mod topology;
 mod uses;
 
@@ -66,13 +67,16 @@ const ALONE: &[Test] = &[
 /// Tests that run in order on a cluster of their own, which has the operator.
 const LIFE: &[Test] = &[
     ("life-first-pod", uses::first_volume),
+    ("life-tls", tls::by_default),
     ("life-encrypted", life::encrypted),
     ("life-snapshots", life::snapshots),
     ("life-reboots", life::drains),
     ("life-update", life::update),
+    ("life-certificates", tls::never_locked_out),
     ("life-reinstalled", life::installed_again),
     ("life-all-replaced", life::all_replaced),
     ("life-in-files", life::in_files),
+    ("life-migrated", tls::migrated),
 ];
 
 fn main() -> ExitCode {

@@ -175,6 +175,17 @@ fn wrong_values_are_refused_with_their_reason() {
         (EXAMPLE.replace("cluster: 0f", "# "), "needs the cluster's id"),
         ("directory: /data".to_owned(), "directory and size go together"),
         ("disks: [nvme-*]".to_owned(), "'/disks/0'"),
+        (format!("{EXAMPLE}\ntls: required"), "a list of nodes has none"),
+        (
+            EXAMPLE.split("nodes:").next().unwrap().to_owned() + "disks: [/x]",
+            "what that cluster has",
+        ),
+        ("disks: [/x]\ntls: true".to_owned(), "'/tls'"),
+        ("disks: [/x]\ntls: off\nsettings: {tables: '[tls]'}".to_owned(), "[tls] takes only"),
+        (
+            "disks: [/x]\nsettings: {tables: \"[tls]\\nrequire = false\"}".to_owned(),
+            "[tls] takes only",
+        ),
     ] {
         let refused = helm(&scratch, &values);
         let message = String::from_utf8_lossy(&refused.stderr);
@@ -331,4 +342,23 @@ fn each_further_disk_gets_its_memory() {
     let objects = made(&Scratch::new("chart-disks"), "disks: [/dev/a*, /dev/b*, /dev/c*]");
     let resources = &pod_of(&objects, "DaemonSet", "ballastd")["containers"][0]["resources"];
     assert_eq!([&resources["requests"]["memory"], &resources["limits"]["memory"]], ["4608Mi"; 2]);
+}
+
+#[test]
+fn each_step_of_tls_gives_more_pods_a_certificate_and_the_default_is_the_last() {
+    let scratch = Scratch::new("chart-tls");
+    for (tls, named, renewing, clients) in [
+        ("off", "off", 0, 0),
+        ("storage", "storage", 1, 0),
+        ("optional", "optional", 2, 4),
+        ("''", "required", 2, 4),
+    ] {
+        let objects = made(&scratch, &format!("disks: [/x]\nsnapshots: true\ntls: {tls}"));
+        let count = |words| objects.values().filter(|it| it.to_string().contains(words)).count();
+        assert_eq!(find(&objects, "ConfigMap", "ballast")["data"]["tls"], named);
+        assert_eq!([count("await-certificate"), count("BALLAST_TLS_DIR")], [renewing, clients]);
+        assert_eq!(count("ballast-ca"), renewing.min(1), "only the operator's role names the CA");
+        let storage = pod_of(&objects, "DaemonSet", "ballastd")["containers"][0].to_string();
+        assert!(!storage.contains("serviceaccount"), "{storage}");
+    }
 }

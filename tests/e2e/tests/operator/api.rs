@@ -49,8 +49,16 @@ impl Api {
         let mut body = vec![0; length.map_or(0, |it| it.parse().unwrap())];
         stream.read_exact(&mut body).unwrap();
         let words = Vec::from_iter(head.split(' '));
-        let (status, answer) =
-            self.answer(words[0], words[1], serde_json::from_slice(&body).unwrap_or_default());
+        let mut object: Value = serde_json::from_slice(&body).unwrap_or_default();
+        // A pod's token is NAMESPACE:ACCOUNT@NODE here.
+        let token = head.lines().find_map(|it| it.strip_prefix("Authorization: Bearer "));
+        if let (Some((account, node)), "POST") = (token.unwrap().split_once('@'), words[0]) {
+            object["metadata"]["name"] = format!("request-{}", self.below(words[1]).len()).into();
+            object["spec"]["username"] = format!("system:serviceaccount:{account}").into();
+            object["spec"]["extra"]["authentication.kubernetes.io/node-name"] = json!([node]);
+        }
+        let path = words[1].trim_end_matches("/approval").trim_end_matches("/status");
+        let (status, answer) = self.answer(words[0], path, object);
         write!(stream.get_mut(), "HTTP/1.0 {status} -\r\n\r\n{answer}").unwrap();
     }
 
@@ -72,6 +80,6 @@ impl Api {
             _ if is_current => self.put(&path, object),
             _ => return (409, json!({})),
         }
-        (200, old)
+        (200, if method == "DELETE" { old } else { self.get(&path) })
     }
 }

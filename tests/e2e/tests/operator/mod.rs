@@ -2,6 +2,7 @@
 //! the kubelet; `tests/e2e/tests/kubernetes/life.rs` has the real ones.
 
 mod api;
+mod tls;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -68,8 +69,7 @@ impl Bed {
     /// One round, each by an operator of its own: one that was killed leaves nothing else behind.
     fn round(&self) -> Vec<Problem> {
         let api = Kubernetes::new(self.api.url.clone(), self.scratch.path().to_owned());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let round = runtime.block_on(Operator::new(api, "test").round());
+        let round = runtime().block_on(Operator::new(api, "test").round());
         fs::write(self.scratch.file("endpoints"), self.record("endpoints")).unwrap();
         round.problems
     }
@@ -108,6 +108,10 @@ impl Bed {
             guarded == nodes && nodes.iter().all(|&node| page(node, "in-sync") == Some(200))
         });
     }
+}
+
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
 fn page(node: u8, name: &str) -> Option<u16> {
