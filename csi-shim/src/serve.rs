@@ -14,6 +14,7 @@ use ballast_attach::cluster::Cluster;
 use ballast_attach::host::HostError;
 use ballast_attach::protocols::{Attachers, Nbd};
 use ballast_secure::{CertificateError, Certificates, Identity, Role};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use thiserror::Error;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -217,6 +218,17 @@ async fn told_to_stop() {
     }
 }
 
+/// A killed driver keeps its socket open while one of its threads waits for a device that has lost
+/// its server. Only the next driver can reconnect that device, so it must not wait in turn.
+fn is_served(path: &Path) -> bool {
+    let is_killed = |stream: &UnixStream| {
+        let pid = getsockopt(stream, PeerCredentials).ok()?.pid();
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        Some(status.contains("\nState:\tZ"))
+    };
+    UnixStream::connect(path).is_ok_and(|stream| is_killed(&stream) != Some(true))
+}
+
 /// Binds the socket, for its owner only; one that nobody serves is removed first.
 fn listen(path: &Path) -> Result<UnixListener, ServeError> {
     let failed = |error| ServeError::Socket(path.to_owned(), error);
@@ -226,7 +238,7 @@ fn listen(path: &Path) -> Result<UnixListener, ServeError> {
         Ok(there) if !there.file_type().is_socket() => {
             return Err(ServeError::NotASocket(path.to_owned()));
         }
-        Ok(_) if UnixStream::connect(path).is_ok() => {
+        Ok(_) if is_served(path) => {
             return Err(ServeError::SocketInUse(path.to_owned()));
         }
         Ok(_) => std::fs::remove_file(path).map_err(failed)?,

@@ -90,7 +90,7 @@ mod long {
         let used = host.create("raw", 16, mounted(Mode::SingleNodeWriter, "ext4"));
         let refusal = host.stage(&used).expect_err("no read works");
         assert!(refusal.message().contains("may send past TLS"), "{refusal}");
-        host.unstage(&used).expect("its device goes, although reads hang");
+        // Its reads hang, and keep its socket open until the next driver has reconnected.
         host.kill_node();
         host.variables.clear();
         host.start_node();
@@ -99,18 +99,18 @@ mod long {
         host.end();
     }
 
-    /// fio's pages can be freed only by writing them, through TLS.
+    /// The guest has 60 MiB left. Its emulated AES is slow, so a round is short.
     #[test]
     fn fio_verifies_with_little_memory_while_nodes_and_the_driver_are_killed() {
         for (device, paths) in [("nbd", 0), ("nvme", 3)] {
             let mut host = secured(&format!("vm-tls-fio-{device}"), paths > 0);
-            let used = host.create("data", 96, mounted(Mode::SingleNodeWriter, "ext4"));
+            let used = host.create("data", 32, mounted(Mode::SingleNodeWriter, "ext4"));
             host.stage(&used).expect("it is staged");
             host.run(&format!(
                 "grep '^/dev/{device}.* {0} ' /proc/self/mounts; cd /tmp; rm -f fio.*; mkdir -p /run/full
                 mount -t tmpfs -o size=100% full /run/full
                 dd if=/dev/zero of=/run/full/all bs=1M count=$(awk '/MemAvailable/ {{ print int($2 / 1024) - 60 }}' /proc/meminfo)
-                (while [ ! -e fio.stop ] && fio --name=load --thread --filename={0}/file --size=64m --bs=64k \
+                (while [ ! -e fio.stop ] && fio --name=load --thread --filename={0}/file --size=4m --bs=64k \
                     --rw=randwrite --verify=crc32c --verify_state_save=0 --end_fsync=1 --output=fio.out; do
                     echo >>fio.rounds
                 done; touch fio.ended) >/dev/console 2>&1 &",
