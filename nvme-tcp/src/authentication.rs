@@ -29,7 +29,7 @@ pub(crate) mod message {
     pub const FAILURE_2: [u8; 2] = [0, 0xf0];
 }
 
-/// Bytes of every message but Negotiate, before its challenges and responses.
+/// Bytes of every message but Negotiate and Failure2, before its challenges and responses.
 const HEADER_BYTES: usize = 16;
 /// Bytes with which Negotiate describes one protocol.
 const DESCRIPTOR_BYTES: usize = 64;
@@ -179,6 +179,9 @@ impl Exchange {
     }
 
     fn receive(&mut self, next: Next, id: u16, data: &[u8]) -> Result<Taken, AuthenticationError> {
+        if matches!(next, Next::Success2) && data.starts_with(&message::FAILURE_2) {
+            return Err(AuthenticationError::Rejected);
+        }
         let done = Some(Answer::Done(0));
         let start: &[u8; HEADER_BYTES] = data.first_chunk().ok_or(AuthenticationError::Invalid)?;
         let is_same = u16_at(start, 4) == self.transaction;
@@ -194,7 +197,6 @@ impl Exchange {
                 Ok((None, Some(Progress::Claimed(Box::new(claim)))))
             }
             (Next::Success2, message::SUCCESS_2) if is_same => Ok((done, Some(Progress::Done))),
-            (Next::Success2, message::FAILURE_2) => Err(AuthenticationError::Rejected),
             _ => Err(AuthenticationError::Invalid),
         }
     }

@@ -137,6 +137,8 @@ fn a_host_proves_its_secret_and_a_wrong_one_disturbs_no_path() {
     guest.run("dmesg -c >/dev/null");
     let mut host = Host { guest, cluster, line, disk: String::new() };
     host.connect("");
+    // Holds the lead. A restarted node would get it back, and the open path would follow.
+    host.move_to(host.open_node());
     under_fio(&mut host, "strangers, and a restart", |host, open| {
         let words = || host.line.split([' ', '=']);
         let after = |flag| words().skip_while(|it| *it != flag).nth(1).unwrap();
@@ -160,6 +162,10 @@ fn a_host_proves_its_secret_and_a_wrong_one_disturbs_no_path() {
             (1..=3).all(|id| host.cluster.metric(id, "ballast_callers_refused_total") == 3)
         });
         assert_eq!(paths(), before);
+        let log = std::fs::read_to_string(host.cluster.scratch.path().join("node-1.log")).unwrap();
+        for why in ["is not that of this lease", "correct its --dhchap-ctrl", "has no secret"] {
+            assert!(log.contains(why), "{why}: {log}");
+        }
         host.cluster.kill(open);
         goes_on(host);
         host.cluster.restart(open);
