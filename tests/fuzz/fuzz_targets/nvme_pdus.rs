@@ -6,10 +6,10 @@
 mod target;
 
 use arbitrary::Arbitrary;
-use ballast_nvme_tcp::Connect;
 use ballast_nvme_tcp::authentication::Challenge;
 use ballast_nvme_tcp::host::{Habits, HostQueue, Request};
 use ballast_nvme_tcp::wire::Digests;
+use ballast_nvme_tcp::{Connect, SessionError};
 use libfuzzer_sys::fuzz_target;
 use target::{CONTROLLER, RESPONSE, Target};
 
@@ -117,8 +117,8 @@ fuzz_target!(|input: Input| {
                 host.input.extend_from_slice(&target.sent());
                 let outcome =
                     std::iter::from_fn(|| host.next_completion().transpose()).find(Result::is_err);
-                // A write before the authentication ends the connection.
-                let may_end = is_damaged || target.is_locked;
+                let early = Some(SessionError::Sequence("data before the authentication"));
+                let may_end = is_damaged || (target.is_locked && target.error == early);
                 assert!(may_end || (outcome.is_none() && target.error.is_none()), "{outcome:?}");
             }
             Step::Open => target.is_open = true,
