@@ -116,8 +116,22 @@ fn supersede(hosts: &Hosts, target: &Target, host: &str) {
     }
 }
 
-/// Makes the association of an admin queue, with the id that the host was `told`, if any.
-pub(super) fn associate(
+/// The association of a queue. `told` is the controller's id if Connect is answered already.
+pub(super) fn admit(
+    hosts: &Hosts,
+    subsystem: Subsystem,
+    connect: &Connect,
+    from: &str,
+    told: Option<u16>,
+) -> Result<Rc<Association>, ConnectError> {
+    match connect.controller {
+        None => associate(hosts, subsystem, connect, from, told),
+        Some(controller) => join(hosts, subsystem, &connect.host, controller),
+    }
+}
+
+/// Makes the association of an admin queue.
+fn associate(
     hosts: &Hosts,
     subsystem: Subsystem,
     connect: &Connect,
@@ -163,7 +177,7 @@ fn free_id(hosts: &Hosts, group_id: GroupId) -> Result<u16, ConnectError> {
 }
 
 /// Gives an association its I/O queue.
-pub(super) fn join(
+fn join(
     hosts: &Hosts,
     subsystem: Subsystem,
     host: &str,

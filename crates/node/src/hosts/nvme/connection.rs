@@ -19,6 +19,7 @@ use ballast_nvme_tcp::{Connect, ConnectError, Event, Session, SuspendedSession};
 use ballast_secure::{AUDIT, Secured};
 use ballast_session::Want;
 
+use super::association::Association;
 use super::{admin_queue, admission, authentication, discovery, io_queue};
 use crate::hosts::Hosts;
 use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close};
@@ -119,64 +120,77 @@ impl Connection {
         let Some(connect) = connect else { return drop(self.close().await) };
         let caller = Caller::of(&self.stream, &self.from);
         // Discovery has no lease, and so no secret.
-        let needs_secret =
-            connect.subsystem != DISCOVERY && hosts.config.security.takes_secret_of(&caller);
-        if !needs_secret {
-            if let Err(error) = self.check_caller(&caller, &connect) {
-                return self.refuse(&connect, error).await;
-            }
-            self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
+        if connect.subsystem != DISCOVERY && hosts.config.security.takes_secret_of(&caller) {
+            Box::pin(self.admit_by_secret(connect, was_handed_over)).await;
+        } else {
+            self.admit_as(caller, connect, was_handed_over).await;
         }
+    }
+
+    /// For a host that is known by its certificate, or need not be known.
+    async fn admit_as(mut self, caller: Caller, connect: Connect, was_handed_over: bool) {
+        let hosts = self.hosts.clone();
+        if let Err(error) = self.check_caller(&caller, &connect) {
+            return self.refuse(&connect, error).await;
+        }
+        self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
         if connect.subsystem == DISCOVERY && connect.controller.is_none() {
             hosts.env.spawn(discovery::serve(self, connect));
             return;
         }
+        let Some((mut this, subsystem)) = self.route(&connect, was_handed_over).await else {
+            return;
+        };
+        match admission::admit(&hosts, subsystem, &connect, &this.from, None) {
+            Ok(association) => {
+                this.session.connected(Ok(association.id));
+                this.start_queue(&connect, &caller, association);
+            }
+            Err(error) => this.refuse(&connect, error).await,
+        }
+    }
+
+    /// For a host that must prove its lease's secret. Its Connect is answered before that, so a
+    /// later refusal can only close the connection.
+    async fn admit_by_secret(self, connect: Connect, was_handed_over: bool) {
+        let hosts = self.hosts.clone();
+        let Some((mut this, subsystem)) = self.route(&connect, was_handed_over).await else {
+            return;
+        };
+        let (caller, told) = match authentication::prove(&mut this, subsystem, &connect).await {
+            Ok(Some(proven)) => proven,
+            Ok(None) => return drop(this.close().await),
+            Err(error) => return this.refuse(&connect, error).await,
+        };
+        this.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
+        match admission::admit(&hosts, subsystem, &connect, &this.from, Some(told)) {
+            Ok(association) => this.start_queue(&connect, &caller, association),
+            Err(error) => {
+                tracing::warn!(from = this.from, %error, "authenticated NVMe host refused");
+                this.close().await;
+            }
+        }
+    }
+
+    /// Returns the connection if this shard is to serve it. Otherwise refuses it or hands it over.
+    async fn route(self, connect: &Connect, was_handed_over: bool) -> Option<(Self, Subsystem)> {
+        let hosts = self.hosts.clone();
         let Some(subsystem) = Subsystem::parse(&connect.subsystem) else {
-            return self.refuse(&connect, ConnectError::NoSuchSubsystem).await;
+            self.refuse(connect, ConnectError::NoSuchSubsystem).await;
+            return None;
         };
         admission::hear_of(&hosts, subsystem).await;
         // Two shards may differ in their copies of the state, so it is handed over only once.
         let shard = hosts.cluster.state().volume(subsystem.volume).map(|it| hosts.better_shard(it));
         if let Some(shard) = shard.flatten().filter(|_| !was_handed_over) {
-            return self.hand_over(shard, connect);
+            self.hand_over(shard, connect.clone());
+            return None;
         }
-        if !needs_secret {
-            return self.admit(subsystem, connect, caller, None).await;
-        }
-        match Box::pin(authentication::prove(&mut self, subsystem, &connect)).await {
-            Ok(Some((caller, told))) => {
-                self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
-                self.admit(subsystem, connect, caller, Some(told)).await;
-            }
-            Ok(None) => drop(self.close().await),
-            Err(error) => self.refuse(&connect, error).await,
-        }
+        Some((self, subsystem))
     }
 
-    /// Gives the connection to its queue. `told` is the controller's id if Connect is answered.
-    async fn admit(
-        mut self,
-        subsystem: Subsystem,
-        connect: Connect,
-        caller: Caller,
-        told: Option<u16>,
-    ) {
+    fn start_queue(self, connect: &Connect, caller: &Caller, association: Rc<Association>) {
         let hosts = self.hosts.clone();
-        let admitted = match connect.controller {
-            None => admission::associate(&hosts, subsystem, &connect, &self.from, told),
-            Some(controller) => admission::join(&hosts, subsystem, &connect.host, controller),
-        };
-        let association = match admitted {
-            Ok(association) => association,
-            Err(error) if told.is_none() => return self.refuse(&connect, error).await,
-            Err(error) => {
-                tracing::warn!(from = self.from, %error, "authenticated NVMe host refused");
-                return drop(self.close().await);
-            }
-        };
-        if told.is_none() {
-            self.session.connected(Ok(association.id));
-        }
         if connect.controller.is_none() {
             let (from, volume, caller) =
                 (&self.from, &association.target.volume, caller.to_string());
