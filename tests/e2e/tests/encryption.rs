@@ -76,7 +76,8 @@ fn pools_hold_no_plain_text_and_a_missing_key_harms_nothing() {
     (1..=3).for_each(|node| plain.stop(node));
     let export = "ballast-inspect export pool-2 copy copy.raw";
     assert!(shell.run_failing(export).contains("give --keys"));
-    shell.run(&format!("{export} --keys safe"));
+    shell.run(&format!("umask 022; touch copy.raw.partial; {export} --keys safe"));
+    assert_eq!(shell.run("stat -c %a copy.raw").trim(), "600");
     let image = fs::read(plain.scratch.file("copy.raw")).unwrap();
     let is_written = |at: usize| (512..512 + (1 << 20)).contains(&at) || at >> 16 == 32;
     assert!(image.iter().enumerate().all(|(at, &byte)| byte == 0x5a * u8::from(is_written(at))));

@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Zeroes written at once where the output can't have holes, in bytes.
@@ -29,11 +29,17 @@ enum Out {
 }
 
 impl Image {
-    /// Begins an image of `size` bytes; `-` is standard output.
+    /// Begins an image of `size` bytes; `-` is standard output. A file gets `mode`, less the umask.
     ///
     /// # Errors
     /// A message for the user, for example if the file exists and `force` is not set.
-    pub fn create(path: &Path, size: u64, force: bool, pool: &Path) -> Result<Self, String> {
+    pub fn create(
+        path: &Path,
+        size: u64,
+        mode: u32,
+        force: bool,
+        pool: &Path,
+    ) -> Result<Self, String> {
         if path == Path::new("-") {
             let out = io::stdout();
             if out.is_terminal() {
@@ -60,7 +66,10 @@ impl Image {
             return Err(named("that would overwrite the pool; give another name"));
         }
         let failed = |error: io::Error| format!("{}: {error}", begun.display());
-        let file = File::create(&begun).map_err(failed)?;
+        // One that was left behind would keep its mode. If it stays, the next line says so.
+        let _ = fs::remove_file(&begun);
+        let file = File::options().write(true).create_new(true).mode(mode).open(&begun);
+        let file = file.map_err(failed)?;
         file.set_len(size).map_err(failed)?;
         Ok(Self { out: Out::Sparse { file, begun, path: path.to_owned() }, at: 0, size })
     }
@@ -119,7 +128,7 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("ballast-image-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let path = folder.join("volume.raw");
-        let mut image = Image::create(&path, 10_000, false, Path::new("pool")).unwrap();
+        let mut image = Image::create(&path, 10_000, 0o600, false, Path::new("pool")).unwrap();
         image.zeroes(4096).unwrap();
         image.data(&[7; 4096]).unwrap();
         assert!(!path.exists());
@@ -129,9 +138,9 @@ mod tests {
         assert_eq!(written.len(), 10_000);
         assert!(written[..4096].iter().all(|&byte| byte == 0));
         assert!(written[8192..].iter().all(|&byte| byte == 8));
-        assert!(Image::create(&path, 1, false, Path::new("pool")).is_err());
-        assert!(Image::create(&folder, 1, true, Path::new("pool")).is_err());
-        Image::create(&path, 0, true, Path::new("pool")).unwrap().finish().unwrap();
+        assert!(Image::create(&path, 1, 0o600, false, Path::new("pool")).is_err());
+        assert!(Image::create(&folder, 1, 0o600, true, Path::new("pool")).is_err());
+        Image::create(&path, 0, 0o600, true, Path::new("pool")).unwrap().finish().unwrap();
         assert!(fs::read(&path).unwrap().is_empty());
         fs::remove_dir_all(folder).unwrap();
     }
