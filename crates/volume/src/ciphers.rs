@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::BASES_MAX;
 use ballast_block::{KeyId, Payload, ReplicaId, Sequence, VolumeId};
@@ -120,7 +119,7 @@ impl Ciphers {
             if let (ReadContent::Data(data), Some(source)) = (&part.content, &part.source)
                 && let Some(plain) = self.decrypt(keys, start, data, source)?
             {
-                part.crcs = block_crcs(&plain).collect();
+                part.crcs.clear();
                 part.content = ReadContent::Data(plain);
             }
             start += u64::from(part.count);
@@ -175,14 +174,20 @@ impl Ciphers {
         if source.sequences().all(|it| keys.of(it) == Under::Nothing) {
             return Ok(None);
         }
-        // A copy, because the caches and the log share the stored bytes.
+        assert_eq!(
+            source.sequences().count() * BLOCK_SIZE,
+            data.len(),
+            "each block has its sequence"
+        );
+        // Not in place, because the caches and the log share the stored bytes.
         let mut plain = self.buffers.get(data.len());
-        plain.copy_from_slice(data);
-        let blocks = plain.chunks_exact_mut(BLOCK_SIZE).zip(start..);
-        for ((block, number), sequence) in blocks.zip(source.sequences()) {
+        let blocks = data.chunks_exact(BLOCK_SIZE).zip(plain.chunks_exact_mut(BLOCK_SIZE));
+        for ((number, (from, to)), sequence) in (start..).zip(blocks).zip(source.sequences()) {
             match keys.of(sequence) {
-                Under::Nothing => {}
-                Under::Key(key) => unwrapped.cipher(&self.ring, keys, key)?.decrypt(number, block),
+                Under::Nothing => to.copy_from_slice(from),
+                Under::Key(key) => {
+                    unwrapped.cipher(&self.ring, keys, key)?.decrypt(number, from, to);
+                }
                 Under::Dropped => return Err(Locked::Unknown),
             }
         }

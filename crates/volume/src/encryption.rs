@@ -38,16 +38,16 @@ impl VolumeGroup {
         drop(state);
         let cipher = cipher.map_err(|locked| self.locked(&locked))?;
         let mut buffer = self.inner.buffers.get(data.len());
-        buffer.copy_from_slice(&data);
+        cipher.encrypt(start, &data, &mut buffer);
         // The ciphertext gets new checksums, which would hide any memory corruption so far.
-        if !block_crcs(&buffer).eq(crcs.iter().copied()) {
+        if !block_crcs(&data).eq(crcs.iter().copied()) {
             return Err(IoError::Damaged.into());
         }
-        cipher.encrypt(start, &mut buffer);
         Ok(Command::write(origin, start, buffer.freeze()))
     }
 
-    /// Decrypts what was read from this member's replica, from block `start` on.
+    /// Decrypts what was read from this member's replica, from block `start` on. A decrypted part
+    /// has no checksums: only one that goes to a peer or into an entry needs new ones.
     ///
     /// # Errors
     /// [`Locked`].

@@ -298,11 +298,13 @@ pub(crate) fn end_block(range: ByteRange) -> Option<u64> {
     range.offset.checked_add(range.length).map(|end| end.div_ceil(BLOCK_SIZE_U64))
 }
 
-/// Cuts whole blocks down to the requested bytes. Returns the parts and their checksums.
+/// Cuts whole blocks down to the requested bytes. Returns the parts, and their checksums unless all
+/// were decrypted.
 fn cut(parts: Vec<StoredPart>, range: ByteRange, blocks: BlockRange) -> (Vec<ReadPart>, Vec<u32>) {
     let mut at = blocks.start * BLOCK_SIZE_U64;
     let mut out = Vec::with_capacity(parts.len());
     let mut crcs = Vec::new();
+    let has_crcs = parts.iter().any(|part| !part.crcs.is_empty());
     for part in parts {
         let end = at + u64::from(part.count) * BLOCK_SIZE_U64;
         let (from, to) = (at.max(range.offset), end.min(range.end()));
@@ -312,7 +314,8 @@ fn cut(parts: Vec<StoredPart>, range: ByteRange, blocks: BlockRange) -> (Vec<Rea
                 ReadContent::Data(bytes) => {
                     let index = |byte: u64| usize::try_from(byte - at).expect("in a transfer");
                     let data = bytes.slice(index(from)..index(to));
-                    match (from, to) == (at, end) {
+                    match (from, to) == (at, end) && !part.crcs.is_empty() {
+                        _ if !has_crcs => {}
                         true if crcs.is_empty() => crcs = part.crcs,
                         true => crcs.extend(part.crcs),
                         false => crcs.extend(crcs_at(from, &data)),
@@ -349,6 +352,9 @@ mod tests {
         let (parts, crcs) = cut(parts, range, BlockRange::new(1, 4));
         assert_eq!(lengths(parts), [(false, 1), (true, 4096), (false, 4097)]);
         assert_eq!(crcs, [5], "a whole block keeps the checksum that it is stored with");
+        let mixed = vec![stored.clone(), StoredPart { crcs: Vec::new(), ..stored.clone() }];
+        let (_, crcs) = cut(mixed, ByteRange::new(0, 8192), BlockRange::new(0, 2));
+        assert_eq!(crcs, [5, crc32(&[7; BLOCK_SIZE])], "also beside a decrypted one");
         let (parts, crcs) = cut(vec![stored], ByteRange::new(4100, 10), BlockRange::new(1, 1));
         assert_eq!((lengths(parts), crcs), (vec![(true, 10)], vec![crc32(&[7; 10])]));
     }

@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use ballast_block::checksum::crc32;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{BlockRange, IoError};
 use ballast_env::planted::PlantedBug;
@@ -308,7 +309,11 @@ impl<'a> Pass<'a> {
     async fn copy(&self, range: BlockRange) -> Result<bool, ExecuteError> {
         self.reserve(range).await?;
         let _permits = self.member.inner.intake.take(range.count).await;
-        let parts = self.member.read_stored(self.rewrite.target(), range, None).await?;
+        let mut parts = self.member.read_stored(self.rewrite.target(), range, None).await?;
+        // Before any wait, so that a block which is damaged in memory meanwhile is not stored.
+        for part in parts.iter_mut().filter(|part| part.crcs.is_empty()) {
+            part.crcs = blocks_of(std::slice::from_ref(part)).flatten().map(crc32).collect();
+        }
         let Some(origin) = self.origin(range).await? else { return Ok(false) };
         let is_hole = |part: &ReadPart| matches!(part.content, ReadContent::Hole);
         let mut start = range.start;

@@ -166,7 +166,7 @@ impl From<GateShut> for ExecuteError {
 #[derive(Clone, Debug)]
 pub enum OperationReply {
     /// The bytes read, in order, and for each block with data the checksum of the part that was
-    /// read (`crcs_at`).
+    /// read (`crcs_at`). There are no checksums if all blocks were decrypted.
     Data(Vec<ReadPart>, Vec<u32>),
     /// Written and durable on a majority.
     Done,

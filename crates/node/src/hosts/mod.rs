@@ -201,7 +201,7 @@ impl Hosts {
         };
         let now = self.env.now();
         self.pace.note_command(now, now.since(start), is_read);
-        Ok(operate::encode_reply(result))
+        Ok(operate::encode_reply(ask.start, result))
     }
 
     async fn execute_forwarded(

@@ -244,14 +244,17 @@ pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operati
     Ok((origin, operation))
 }
 
-/// A result as message and payload.
-pub fn encode_reply(result: Result<OperationReply, ExecuteError>) -> (OperateReplyV1, Vec<Bytes>) {
+/// The result of an operation at `start` as message and payload.
+pub fn encode_reply(
+    start: u64,
+    result: Result<OperationReply, ExecuteError>,
+) -> (OperateReplyV1, Vec<Bytes>) {
     let mut reply = OperateReplyV1::default();
     let mut payload = Vec::new();
     match result {
         Ok(OperationReply::Done) => {}
         Ok(OperationReply::Data(parts, crcs)) => {
-            reply.crcs = crcs;
+            reply.crcs = if crcs.is_empty() { crcs_of(start, &parts).collect() } else { crcs };
             for part in parts {
                 let data = matches!(part, ReadPart::Data(_));
                 reply.runs.push(RunV1 { length: part.len(), data });
@@ -409,8 +412,10 @@ mod tests {
 
         let read = Operation::Read(ByteRange::new(4095, 7));
         let parts = vec![ReadPart::Hole(4), ReadPart::Data(Bytes::from_static(b"abc"))];
-        let crcs = crcs_of(4095, &parts).collect();
-        let (mut reply, payload) = encode_reply(Ok(OperationReply::Data(parts, crcs)));
+        let stored = encode_reply(4095, Ok(OperationReply::Data(parts.clone(), vec![5]))).0;
+        assert_eq!(stored.crcs, [5], "a stored block keeps its checksum");
+        // As a decrypted block comes: without one.
+        let (mut reply, payload) = encode_reply(4095, Ok(OperationReply::Data(parts, Vec::new())));
         assert!(decode_reply(&read, reply.clone(), &payload).is_ok());
         assert_eq!(
             decode_reply(&read, reply.clone(), &damaged).unwrap_err(),
@@ -424,19 +429,19 @@ mod tests {
     fn operation_replies_round_trip() {
         let read = Operation::Read(ByteRange::new(0, 7));
         let parts = vec![ReadPart::Hole(4), ReadPart::Data(Bytes::from_static(b"xyz"))];
-        let (reply, payload) = encode_reply(Ok(OperationReply::Data(parts, Vec::new())));
+        let (reply, payload) = encode_reply(0, Ok(OperationReply::Data(parts, Vec::new())));
         match decode_reply(&read, reply.clone(), &payload) {
             Ok(OperationReply::Data(parts, _)) => assert_eq!(parts[1].len(), 3),
             other => panic!("{other:?}"),
         }
         assert!(decode_reply(&read, reply, &[]).is_err(), "payload is missing");
         for (_, error) in ERRORS {
-            let (reply, _) = encode_reply(Err(ExecuteError::Failed(error.clone())));
+            let (reply, _) = encode_reply(0, Err(ExecuteError::Failed(error.clone())));
             let back = decode_reply(&read, reply, &[]).unwrap_err();
             assert_eq!(back, ExecuteError::Failed(error));
         }
         let hint = ExecuteError::NotLeader { hint: decode_hint(0x2_0000_0003) };
-        let (reply, _) = encode_reply(Err(hint.clone()));
+        let (reply, _) = encode_reply(0, Err(hint.clone()));
         assert_eq!(decode_reply(&read, reply, &[]).unwrap_err(), hint);
     }
 }

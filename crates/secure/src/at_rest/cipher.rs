@@ -38,14 +38,14 @@ impl BlockCipher {
         Self { encryption: Context::new(key, true), decryption: Context::new(key, false) }
     }
 
-    /// Encrypts whole blocks in place. The first has the number `start`.
-    pub fn encrypt(&self, start: u64, blocks: &mut [u8]) {
-        self.encryption.run(start, blocks);
+    /// Encrypts whole blocks into `to`, which is as long. The first has the number `start`.
+    pub fn encrypt(&self, start: u64, from: &[u8], to: &mut [u8]) {
+        self.encryption.run(start, from, to);
     }
 
     /// The reverse of [`Self::encrypt`].
-    pub fn decrypt(&self, start: u64, blocks: &mut [u8]) {
-        self.decryption.run(start, blocks);
+    pub fn decrypt(&self, start: u64, from: &[u8], to: &mut [u8]) {
+        self.decryption.run(start, from, to);
     }
 }
 
@@ -69,19 +69,21 @@ impl Context {
         context
     }
 
-    fn run(&self, start: u64, blocks: &mut [u8]) {
-        let (blocks, rest) = blocks.as_chunks_mut::<BLOCK_SIZE>();
-        assert!(rest.is_empty(), "only whole blocks are encrypted");
-        for (number, block) in (start..).zip(blocks) {
+    fn run(&self, start: u64, from: &[u8], to: &mut [u8]) {
+        let is_whole = from.len() == to.len() && from.len().is_multiple_of(BLOCK_SIZE);
+        assert!(is_whole, "only whole blocks are encrypted");
+        let blocks =
+            from.as_chunks::<BLOCK_SIZE>().0.iter().zip(to.as_chunks_mut::<BLOCK_SIZE>().0);
+        for (number, (from, to)) in (start..).zip(blocks) {
             let (raw, tweak) = (self.0.as_ptr(), u128::from(number).to_le_bytes());
-            let (bytes, mut length) = (block.as_mut_ptr(), 0);
+            let (from, to, mut length) = (from.as_ptr(), to.as_mut_ptr(), 0);
             let (no_cipher, no_engine, no_key) = (ptr::null(), ptr::null_mut(), ptr::null());
             // SAFETY: the context is live and has its key, and a tweak is 16 bytes. XTS writes as
-            // many bytes as it reads, which `block` has, and may do so in place.
+            // many bytes as it reads, and both arrays have that many.
             let is_done = unsafe {
                 EVP_CipherInit_ex(raw, no_cipher, no_engine, no_key, tweak.as_ptr(), SAME_DIRECTION)
                     == 1
-                    && EVP_CipherUpdate(raw, bytes, &raw mut length, bytes, BLOCK_SIZE as i32) == 1
+                    && EVP_CipherUpdate(raw, to, &raw mut length, from, BLOCK_SIZE as i32) == 1
             };
             assert!(is_done && length == BLOCK_SIZE as i32, "AWS-LC has refused a whole block");
         }
@@ -114,11 +116,11 @@ mod tests {
             (0xffff_ffff, 0xbf53d2dade78e822a4d949a9bc6766b0),
             (0xff_ffff_ffff, 0x64497e5a831e4a932c09be3e5393376d),
         ] {
-            let mut blocks = plain.clone();
-            cipher.encrypt(number - 1, &mut blocks);
+            let [mut blocks, mut again] = [[0; 2 * BLOCK_SIZE]; 2];
+            cipher.encrypt(number - 1, &plain, &mut blocks);
             assert_eq!(blocks[BLOCK_SIZE..][..16], begins.to_be_bytes(), "block {number}");
-            cipher.decrypt(number - 1, &mut blocks);
-            assert_eq!(blocks, plain);
+            cipher.decrypt(number - 1, &blocks, &mut again);
+            assert_eq!(again[..], plain);
         }
     }
 }
