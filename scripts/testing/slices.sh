@@ -112,7 +112,8 @@ run_csi() { nextest csi "$of_csi" BALLAST_LONG=1; }
 run_guest() {
     guest guest BALLAST_LONG=1 vm::
     # Before Linux 6.10 the driver has to remove the paths of a lease that has ended.
-    guest old-kernel BALLAST_GUEST_KERNEL=6.1 vm::nvme vm::long::nvme_driver
+    # Debian builds 6.1 without CONFIG_NVME_AUTH, so no host can prove a secret there.
+    guest old-kernel BALLAST_GUEST_KERNEL=6.1 vm::nvme vm::long::nvme_driver --skip proves_its_secret
 }
 
 # on_kubernetes NAME PROGRAM [ARGUMENT...]
