@@ -92,6 +92,11 @@ impl Node {
         let processes = Processes { first, outer, kubelet: None, _containerd: containerd };
         *self.running() = Some(processes);
         until_true("containerd", 60, || self.output(&["ctr", "version"]).status.success());
+        // Its service for kubelets first recovers the old pods, and a kubelet ends if it is early.
+        until_true("containerd's CRI", 60, || {
+            let log = fs::read_to_string(&log).expect("it has a log");
+            log.rfind("Start streaming server") > log.rfind("starting containerd")
+        });
         self.import_images();
         self.start_kubelet();
     }
@@ -287,6 +292,7 @@ impl Node {
             // Both default to a minute, which would slow the expansion and statistics tests.
             "syncFrequency": "15s",
             "volumeStatsAggPeriod": "15s",
+            "featureGates": {"CSIVolumeHealth": true},
             "failSwapOn": false,
             "failCgroupV1": false,
             "makeIPTablesUtilChains": false,
