@@ -9,6 +9,7 @@ use ballast_attach::cluster::ClusterError;
 use ballast_attach::error::AttachError;
 use ballast_attach::host::HostError;
 use ballast_block::Feature;
+use ballast_block::attributes::AttributeError;
 use thiserror::Error;
 use tonic::{Code, Status};
 
@@ -31,11 +32,9 @@ pub enum Refusal {
         /// The maximum length.
         max: usize,
     },
-    /// A StorageClass parameter that this driver does not have.
-    #[error(
-        "parameter {0:?} is unknown: use replicas, placement, disks, encrypted, encryptionKey or fsType"
-    )]
-    ParameterUnknown(String),
+    /// The parameters of a class that this driver does not have, each with its remedy.
+    #[error("{}", .0.join("; "))]
+    ParametersUnknown(Vec<String>),
     /// A VolumeSnapshotClass parameter.
     #[error("parameter {0:?} is unknown: remove it, a snapshot has no parameters")]
     SnapshotParameterUnknown(String),
@@ -49,9 +48,9 @@ pub enum Refusal {
         /// What it may be.
         allowed: &'static str,
     },
-    /// VolumeAttributesClass is not supported.
-    #[error("parameter {0:?} can't be changed: this driver has no mutable parameters")]
-    ParameterMutable(String),
+    /// The same for a volume's attribute.
+    #[error("parameter {0}")]
+    Attribute(#[from] AttributeError),
     /// An unsupported volume capability.
     #[error("{0}")]
     CapabilityUnsupported(String),
@@ -235,7 +234,7 @@ pub enum Refusal {
     CallBroken(&'static str),
     /// The asked node runs a version without snapshots and clones.
     #[error(
-        "a storage node does not know snapshots and clones: update all nodes, then see \
+        "a storage node is too old to know this call: update all nodes, then see \
          `ballastctl cluster level`"
     )]
     NodesOld,
@@ -253,9 +252,6 @@ pub enum Refusal {
     /// Another call for the same snapshot runs.
     #[error("another call for snapshot {0:?} is running: try again when it has ended")]
     SnapshotCallRunning(String),
-    /// A call of the specification that is not served.
-    #[error("{0} is not supported yet: the driver does not advertise it")]
-    CallUnsupported(&'static str),
     /// A size that no volume can have.
     #[error("{0}")]
     CapacityInvalid(String),
@@ -319,9 +315,9 @@ impl Refusal {
         match self {
             Refusal::FieldMissing(_)
             | Refusal::FieldTooLong { .. }
-            | Refusal::ParameterUnknown(_)
+            | Refusal::ParametersUnknown(_)
             | Refusal::ParameterInvalid { .. }
-            | Refusal::ParameterMutable(_)
+            | Refusal::Attribute(_)
             | Refusal::CapabilityUnsupported(_)
             | Refusal::SnapshotParameterUnknown(_)
             | Refusal::ContextInvalid(_)
@@ -329,7 +325,6 @@ impl Refusal {
             | Refusal::PathInvalid { .. }
             | Refusal::FlagInvalid(_)
             | Refusal::CapacityInvalid(_) => Code::InvalidArgument,
-            Refusal::CallUnsupported(_) => Code::Unimplemented,
             Refusal::CapacityOutOfRange(_) => Code::OutOfRange,
             Refusal::VolumeDiffers { .. }
             | Refusal::StagedDiffers(_)

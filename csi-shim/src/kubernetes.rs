@@ -1,5 +1,5 @@
-//! Reads from Kubernetes' API what CSI does not carry: whether a class has `allowedTopologies`,
-//! which nodes those are, and a node's zone. Never writes there.
+//! Reads from Kubernetes' API what CSI does not carry: a claim's class, the nodes of its
+//! `allowedTopologies`, and a node's zone. Never writes there.
 //!
 //! `docs/decisions/0025-allowed-topologies.md` says why the driver asks.
 
@@ -19,19 +19,24 @@ pub(crate) async fn zone(api: &Kubernetes, node: &str) -> Result<Option<String>,
     Ok(zone.filter(|zone| !zone.is_empty()).map(str::to_owned))
 }
 
-/// The nodes that a claim's class allows today; `None` if it has no `allowedTopologies`.
-pub(crate) async fn allowed_nodes(
+/// The name of a claim's StorageClass, if it has one.
+pub(crate) async fn class_of(
     api: &Kubernetes,
     namespace: &str,
     claim: &str,
-) -> Result<Option<BTreeSet<String>>, KubernetesError> {
+) -> Result<Option<String>, KubernetesError> {
     let (namespace, claim) = (escaped(namespace), escaped(claim));
     let path = format!("api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}");
     let claim = api.get(&path).await?;
     let class = claim["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
-    let Some(class) = class.or(claim["spec"]["storageClassName"].as_str()) else {
-        return Ok(None);
-    };
+    Ok(class.or(claim["spec"]["storageClassName"].as_str()).map(str::to_owned))
+}
+
+/// The nodes that a class allows today; `None` if it has no `allowedTopologies`.
+pub(crate) async fn allowed_nodes(
+    api: &Kubernetes,
+    class: &str,
+) -> Result<Option<BTreeSet<String>>, KubernetesError> {
     let path = format!("apis/storage.k8s.io/v1/storageclasses/{}", escaped(class));
     let class = api.get(&path).await?;
     let mut allowed: Option<BTreeSet<String>> = None;

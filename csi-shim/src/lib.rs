@@ -12,6 +12,7 @@ pub mod cli;
 pub mod context;
 pub mod controller;
 pub mod error;
+mod health;
 pub mod identity;
 pub mod kubernetes;
 pub mod limits;

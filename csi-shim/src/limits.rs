@@ -87,3 +87,10 @@ pub const CAPACITY_BITS: u32 = 7;
 /// The longest time for which one answer about the pools serves further calls: what two requests
 /// take that each wait for a silent node.
 pub const CAPACITY_REUSE_TIME: Duration = Duration::from_secs(2);
+
+/// How many unknown parameters one refusal names. It travels in a header, which clients bound at
+/// 8 KiB or more.
+pub const UNKNOWN_PARAMETERS_MAX: usize = 24;
+
+/// How many characters of each name it shows, for the same reason.
+pub const UNKNOWN_NAME_CHARS_MAX: usize = 64;

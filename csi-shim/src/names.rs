@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::limits::{TOPOLOGY_PREFIX_BYTES_MAX, TOPOLOGY_VALUE_BYTES_MAX};
 
 /// The driver's name: volumes and nodes in Kubernetes carry it, so it never changes.
-pub const DRIVER_NAME: &str = "csi.ballast.storage";
+pub const DRIVER_NAME: &str = ballast_api::names::DRIVER;
 
 /// The topology key under which every node reports its host name.
 pub const NODE_TOPOLOGY_KEY: &str = "topology.csi.ballast.storage/node";

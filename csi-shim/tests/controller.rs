@@ -1,6 +1,7 @@
 //! The controller against a cluster in memory: codes, idempotence, and a call behind every
 //! capability.
 
+mod attributes;
 mod disks;
 mod encryption;
 mod fake;
@@ -567,15 +568,8 @@ async fn every_advertised_capability_has_a_working_call() {
                 let it = ControllerGetVolumeRequest { volume_id };
                 controller.controller_get_volume(request(it)).await.is_ok()
             }
-            other => snapshots::works(&controller, other, &volume).await,
+            other => attributes::works(&controller, other, &volume).await,
         };
         assert!(works, "{capability:?}");
     }
-}
-
-#[tokio::test]
-async fn unadvertised_calls_return_unimplemented() {
-    let (_fake, controller) = controller().await;
-    let answer = controller.controller_modify_volume(request(Default::default())).await;
-    assert_eq!(answer.expect_err("not supported").code(), Code::Unimplemented);
 }

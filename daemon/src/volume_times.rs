@@ -1,4 +1,4 @@
-//! The part of the metrics page that says how long each volume waits.
+//! The part of the metrics page that says how long each volume waits, and at which limits.
 //!
 //! Written out here, because the library's histograms cost a sample for each command, and its
 //! counters are whole numbers. So the series also end with their volume.
@@ -6,33 +6,49 @@
 use std::fmt::Write;
 
 use ballast_block::GroupId;
+use ballast_block::attributes::Limits;
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
+use ballast_node::cluster::health::handle;
 use ballast_node::node::Node;
 
 const COMMANDS: &str = "ballast_volume_command_seconds";
 const TURNS: &str = "ballast_volume_turn_wait_seconds_total";
+const LIMIT: &str = "ballast_volume_limit";
+const THROTTLED: &str = "ballast_volume_throttled_seconds_total";
 
 /// A volume's counters on one shard.
 pub struct Series {
     labels: String,
     load: VolumeLoadV1,
+    /// Only while it is attached through that shard.
+    limits: Option<Limits>,
 }
 
 /// The series of one shard.
 pub fn of(node: &Node) -> Vec<Series> {
     let (volumes, state) = (load::of_shard(node.admin()).volumes, node.admin().cluster_state());
     let series = |load: VolumeLoadV1| {
+        let volume = state.volume_of_group(GroupId(load.group_id))?;
         // A volume's name has nothing to escape.
-        let name = load::label(state.volume_of_group(GroupId(load.group_id))?);
-        Some(Series { labels: format!("volume=\"{name}\",shard=\"{}\"", load.shard), load })
+        let labels = format!("volume=\"{}\",shard=\"{}\"", handle(volume), load.shard);
+        Some(Series { labels, limits: volume.limits().filter(|_| load.reads.is_some()), load })
     };
     volumes.into_iter().filter_map(series).collect()
 }
 
 /// The text for the page.
 pub fn render(all: &[Series]) -> String {
-    let (mut commands, mut turns) = (String::new(), String::new());
-    for Series { labels, load } in all {
+    let [mut commands, mut turns, mut rates, mut throttled] = <[String; 4]>::default();
+    for Series { labels, load, limits } in all {
+        for (limit, rate, waited_us) in [
+            ("iops", limits.and_then(|it| it.iops), load.iops_wait_us),
+            ("throughput", limits.and_then(|it| it.throughput), load.throughput_wait_us),
+        ] {
+            let Some(rate) = rate else { continue };
+            let labels = format!("{labels},limit=\"{limit}\"");
+            let _ = writeln!(rates, "{LIMIT}{{{labels}}} {}", rate.per_second);
+            let _ = writeln!(throttled, "{THROTTLED}{{{labels}}} {}", seconds(waited_us));
+        }
         for (operation, counts) in [("read", &load.reads), ("write", &load.writes)] {
             let labels = format!("{labels},operation=\"{operation}\"");
             commands.extend(counts.iter().map(|counts| histogram(&labels, counts)));
@@ -44,6 +60,8 @@ pub fn render(all: &[Series]) -> String {
     let families = [
         (COMMANDS, "histogram", "From a host's command to its answer, by volume.", commands),
         (TURNS, "counter", "Waits of this replica's requests for their turn on the pool.", turns),
+        (LIMIT, "gauge", "Commands or bytes a second that each host may have.", rates),
+        (THROTTLED, "counter", "How long that limit has held back the volume's hosts.", throttled),
     ];
     let family = |(name, kind, help, lines): (&str, &str, &str, String)| {
         (!lines.is_empty())

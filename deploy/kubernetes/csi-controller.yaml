@@ -105,8 +105,8 @@ spec:
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: csi-resizer
           image: registry.k8s.io/sig-storage/csi-resizer:v2.3.0
-          # Volumes grow while they are used, so it need not watch pods; the driver modifies nothing
-          # else.
+          # Volumes grow while they are used, so it need not watch pods. It also applies a claim's
+          # VolumeAttributesClass.
           args:
             - --csi-address=/csi/csi.sock
             - --leader-election

@@ -350,3 +350,35 @@ tests:
               summary: "One write in a hundred through n1 takes longer than 100 ms"
               description: "ballast_stage_seconds on the leaders shows which stage is slow."
               runbook: "docs/guide/trouble.md#ballastwritesslow"
+  - name: a volume lacks a replica, in one cluster because of maintenance
+    interval: 1m
+    input_series:
+      - {series: 'ballast_volume_replicas_not_in_sync{job="a", instance="n1", shard="0", volume="db"}', values: '1x70'}
+      - {series: 'ballast_volume_replicas_not_in_sync{job="a", instance="n1", shard="0", volume="logs"}', values: '0x70'}
+      - {series: 'ballast_volume_replicas_not_in_sync{job="b", instance="n1", shard="0", volume="db"}', values: '1x70'}
+      - {series: 'ballast_peer_maintenance{job="b", instance="n1", shard="0", peer="n2"}', values: '1x70'}
+    alert_rule_test:
+      - {eval_time: 59m, alertname: BallastVolumesDegraded}
+      - eval_time: 65m
+        alertname: BallastVolumesDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "Volumes have lacked a replica for an hour: 1 now"
+              description: "`ballastctl status` names them, and `ballastctl plan` says what their repair waits for."
+              runbook: "docs/guide/trouble.md#volume-degraded-ballastvolumesdegraded"
+  - name: one volume is at its limit, and another only now and then
+    interval: 1m
+    input_series:
+      - {series: 'ballast_volume_throttled_seconds_total{job="a", instance="n1", shard="0", volume="db", limit="iops"}', values: '0+55x40'}
+      - {series: 'ballast_volume_throttled_seconds_total{job="a", instance="n1", shard="0", volume="logs", limit="iops"}', values: '0+10x40'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: BallastVolumeThrottled}
+      - eval_time: 38m
+        alertname: BallastVolumeThrottled
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, volume: db, limit: iops}
+            exp_annotations:
+              summary: "Volume db waits for its iops limit most of the time"
+              description: "If it needs more, give its claim another VolumeAttributesClass, or use `ballastctl volume set`."
+              runbook: "docs/guide/trouble.md#ballastvolumethrottled"

@@ -87,9 +87,6 @@ impl IoQueue {
         mut share: Option<&mut Share>,
         is_open: bool,
     ) -> Result<Option<Event>, SessionError> {
-        if let Some(share) = &mut share {
-            share.settle(self.in_flight.held(&replier.out));
-        }
         loop {
             let stepped = match std::mem::replace(&mut self.receiving, Receiving::Over) {
                 Receiving::Header => self.header(input, replier, is_open)?,
@@ -117,6 +114,11 @@ impl IoQueue {
                 return Ok(event);
             }
         }
+    }
+
+    /// The bytes that its commands and their replies hold.
+    pub(crate) fn held(&self, replier: &Replier) -> usize {
+        self.in_flight.held(&replier.out)
     }
 
     /// Whether another PDU may be read. Refusals hold no slot, so their number is bounded here.

@@ -135,6 +135,14 @@ impl Session {
         Self { input, replier, phase: Phase::Connecting(connect), share: None }
     }
 
+    /// Gives back the memory of what has been answered. [`Session::next_event`] does that too, so
+    /// this is for a caller that takes no events for a while.
+    pub fn free_memory(&mut self) {
+        if let (Phase::Io(queue), Some(share)) = (&self.phase, &mut self.share) {
+            share.settle(queue.held(&self.replier));
+        }
+    }
+
     /// Returns the next event, or `None` when the caller must first act on [`Session::want`].
     /// Unless the path `is_open`, I/O commands are refused without an event.
     ///
@@ -142,6 +150,7 @@ impl Session {
     /// [`SessionError`]. The session has ended then, and its replies end with the termination
     /// request. Commands in flight may still be completed.
     pub fn next_event(&mut self, is_open: bool) -> Result<Option<Event>, SessionError> {
+        self.free_memory();
         let event = self.advance(is_open);
         if let Err(error) = &event {
             if let Some(fatal) = error.fatal_status() {

@@ -145,7 +145,7 @@ run_kubernetes_faults() { on_kubernetes kubernetes-faults kubernetes "${kubernet
 
 run_conformance() { on_kubernetes conformance conformance topology growth sources mounts serial capacity; }
 
-run_conformance_multi() { on_kubernetes conformance-multi conformance several; }
+run_conformance_multi() { on_kubernetes conformance-multi conformance attributes several; }
 
 run_fuzz() {
     local target targets cores fuzz=(env RUSTC_BOOTSTRAP=1 cargo fuzz) # The sanitizer's flags are unstable.

@@ -182,13 +182,15 @@ impl Client {
     /// One with a key goes out as `CreateEncryptedVolume`, so that no node makes a plain one.
     ///
     /// # Errors
-    /// As the other calls; FAILED_PRECONDITION also if a node has ignored the class of disks.
+    /// As the other calls; FAILED_PRECONDITION also if a node has ignored a part of the request.
     pub async fn create_volume(
         &self,
         request: v1::CreateVolumeRequest,
     ) -> Result<v1::CreateVolumeResponse, Status> {
         let (is_clone, disks) = (request.source.is_some(), request.disks.clone());
         let is_encrypted = !request.encryption_key.is_empty();
+        let asked = ballast_block::attributes::parse_all(&request.attributes);
+        let has_attributes = asked.is_ok_and(|all| all.values().any(Option::is_some));
         let method = move |mut admin: AdminClient<Channel>, request| async move {
             if is_encrypted {
                 admin.create_encrypted_volume(request).await
@@ -199,13 +201,18 @@ impl Client {
             }
         };
         let answer: v1::CreateVolumeResponse = self.call(request, method).await?;
-        match answer.volume.as_ref().filter(|it| !disks.is_empty() && it.disks.is_empty()) {
-            Some(v1::Volume { name, .. }) => Err(Status::failed_precondition(format!(
-                "volume {name:?} was made on any disks, because the node is too old to know their \
-                 classes: delete the volume, and update the nodes"
-            ))),
-            None => Ok(answer),
-        }
+        let (name, how) = match &answer.volume {
+            Some(it) if !disks.is_empty() && it.disks.is_empty() => {
+                (&it.name, "on any disks, because the node is too old to know their classes")
+            }
+            Some(it) if has_attributes && it.attributes.is_empty() => {
+                (&it.name, "without attributes, because the node is too old to know them")
+            }
+            _ => return Ok(answer),
+        };
+        Err(Status::failed_precondition(format!(
+            "volume {name:?} was made {how}: delete the volume, and update the nodes"
+        )))
     }
 
     /// Makes a new cluster of the first endpoint's node. No other is tried: a request whose answer
@@ -318,6 +325,16 @@ calls! {
     list_volumes(ListVolumesRequest) -> ListVolumesResponse;
     /// Deletes a volume. After a retry, `deleted` may be false although the first try did it.
     delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse;
+    /// Changes a volume's attributes, its number of replicas and its class of disks.
+    modify_volume(ModifyVolumeRequest) -> ModifyVolumeResponse;
+    /// One page of the trash.
+    list_trash(ListVolumesRequest) -> ListTrashResponse;
+    /// Brings a volume back from the trash.
+    restore_volume(RestoreVolumeRequest) -> RestoreVolumeResponse;
+    /// Deletes a volume in the trash for good.
+    purge_volume(DeleteVolumeRequest) -> DeleteVolumeResponse;
+    /// Sets the least time for which the trash keeps a volume.
+    set_keep_deleted(SetKeepDeletedRequest) -> SetKeepDeletedResponse;
     /// Grows a volume.
     resize_volume(ResizeVolumeRequest) -> ResizeVolumeResponse;
     /// Begins to roll a volume back to one of its snapshots.

@@ -2,6 +2,9 @@
 
 use ballast_block::limits::NAME_BYTES_MAX;
 
+/// The CSI driver's name, which every PersistentVolume carries.
+pub const DRIVER: &str = "csi.ballast.storage";
+
 /// Separates the readable prefix from the hash.
 const MARK: &str = "-x";
 /// Hexadecimal digits of 128 bits.
@@ -32,6 +35,12 @@ pub fn is_mapped(name: &str) -> bool {
 /// is the only volume that a host's certificate may make.
 pub fn replay_copy(volume_id: &str, host: &str) -> String {
     mapped(&format!("replay {volume_id} {host}"))
+}
+
+/// Whether a clone of that volume has the name of a [`replay_copy`], of any host.
+pub fn is_replay_copy(name: &str, volume_id: &str) -> bool {
+    let any = replay_copy(volume_id, "");
+    is_mapped(name) && name.starts_with(&any[..any.len() - HASH_DIGITS])
 }
 
 /// 128-bit FNV-1a, enough against accidental collisions. Names come from the orchestrator's

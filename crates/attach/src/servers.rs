@@ -51,7 +51,7 @@ pub fn lacks_nvme(node: &api::Node) -> bool {
 /// addresses by node id that replace those which the nodes report.
 pub fn nvme_addresses(
     host: &str,
-    leader: u32,
+    first: u32,
     replicas: &[api::Replica],
     nodes: &[api::Node],
     instead: &BTreeMap<u32, Address>,
@@ -61,18 +61,18 @@ pub fn nvme_addresses(
         let reported = reached_at(node, node.nvme_address.parse().ok()?);
         instead.get(&node.id).cloned().or(reported)
     };
-    ranked(host, leader, replicas, nodes, address)
+    ranked(host, first, replicas, nodes, address)
 }
 
 /// The addresses for a new device. `None` unless all nodes that answer serve NVMe: a leader of an
 /// older version would let paths fence each other.
 pub fn nvme_paths(
     host: &str,
-    leader: u32,
+    first: u32,
     replicas: &[api::Replica],
     nodes: &[api::Node],
 ) -> Option<Vec<Address>> {
-    let paths = nvme_addresses(host, leader, replicas, nodes, &BTreeMap::new());
+    let paths = nvme_addresses(host, first, replicas, nodes, &BTreeMap::new());
     (!nodes.iter().any(lacks_nvme) && !paths.is_empty()).then_some(paths)
 }
 
@@ -81,11 +81,21 @@ fn listener(node: &api::Node) -> Option<SocketAddr> {
     all.min_by_key(|it| it.ip().is_loopback())
 }
 
-/// Where a volume is served, the best first: on the host itself, by its leader, by its other
+/// The node that is to answer under the lease of that epoch: the leader, or for one of many readers
+/// each replica in turn.
+pub fn answering_node(volume: &api::Volume, epoch: u64, replicas: &[api::Replica]) -> u32 {
+    let is_reader =
+        volume.leases.iter().any(|it| it.epoch == epoch && it.mode() == api::LeaseMode::Readers);
+    let rank = volume.leases.iter().filter(|it| it.epoch < epoch).count();
+    let ready = replicas.iter().filter(|it| is_reader && it.state() == api::ReplicaState::Ready);
+    ready.cycle().nth(rank).map_or(volume.leader_node, |it| it.node)
+}
+
+/// Where a volume is served, the best first: on the host itself, by the node `first`, by its other
 /// replicas, by the rest.
 pub fn ranked(
     host: &str,
-    leader: u32,
+    first: u32,
     replicas: &[api::Replica],
     nodes: &[api::Node],
     address: impl Fn(&api::Node) -> Option<Address>,
@@ -93,7 +103,7 @@ pub fn ranked(
     let mut nodes: Vec<&api::Node> = nodes.iter().collect();
     nodes.sort_by_key(|node| {
         let has_replica = replicas.iter().any(|replica| replica.node == node.id);
-        (node.name != host, node.id != leader, !has_replica, node.id)
+        (node.name != host, node.id != first, !has_replica, node.id)
     });
     nodes.into_iter().filter_map(address).collect()
 }

@@ -58,6 +58,10 @@ pub enum Feature {
     Security,
     /// Encrypted volumes, and their keys.
     Encryption,
+    /// A volume's attributes, its claim and its goal, and the trash.
+    Attributes,
+    /// Reads by followers under a lease for readers, and more such leases.
+    ManyReaders,
 }
 
 impl Feature {
@@ -83,7 +87,9 @@ impl Feature {
             | Feature::StateInParts
             | Feature::JoinedWrites
             | Feature::Security
-            | Feature::Encryption => Level(6),
+            | Feature::Encryption
+            | Feature::Attributes
+            | Feature::ManyReaders => Level(6),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Owns no state but the names that nodes are shown by, does no I/O, knows no other Ballast crate.
 //! Every other crate may use it.
 
+pub mod attributes;
 pub mod buffer;
 pub mod checksum;
 pub mod class;

@@ -7,6 +7,7 @@ use ballast_block::ShardId;
 
 use crate::changes::ChangeRefusal;
 use crate::error::Refusal;
+use crate::health::handle;
 use crate::records::{Node, Pool, PoolState, ReplicaState, VolumePhase};
 use crate::snapshots::SnapshotRefusal;
 use crate::state::ClusterState;
@@ -32,9 +33,9 @@ impl ClusterState {
             let left = replicas().filter(|it| it.pool != pool.id && keeps(it.state)).count();
             let replicas = volume.replicas.len();
             if left * 2 <= replicas {
-                let name = volume.name.clone();
+                let name = handle(volume);
                 if volume.headless {
-                    let (pool, volume) = (pool.id, name);
+                    let (pool, volume) = (pool.id, volume.name.clone());
                     return Err(SnapshotRefusal::PoolHoldsSnapshots { pool, volume }.into());
                 }
                 return Err(Refusal::PoolHoldsMajority { pool: pool.id, name, left, replicas });

@@ -11,6 +11,8 @@ use ballast_block::{
 use prost::Message;
 use thiserror::Error;
 
+use crate::attributes::Goal;
+use crate::attributes::wire::ProfileRecord;
 use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
 use crate::disks::wire::{DiskRecord, class, class_number};
@@ -150,6 +152,7 @@ impl ClusterState {
             weakened_at: self.weakened_at,
             notices: NoticesRecord::of(&self.notices),
             is_planner_paused: self.is_planner_paused,
+            keep_deleted_seconds: self.keep_deleted_seconds,
             security: RulesRecord::of(&self.security),
             keys: self.keys.values().map(KeyRecord::from).collect(),
         }
@@ -188,6 +191,7 @@ impl ClusterState {
         state.weakened_at = record.weakened_at;
         *state.notices = record.notices.unwrap_or_default().try_into()?;
         state.is_planner_paused = record.is_planner_paused;
+        state.keep_deleted_seconds = record.keep_deleted_seconds;
         *state.security = record.security.unwrap_or_default().try_into()?;
         *state.keys = record.keys.into_iter().map(KeyRecord::by_name).collect();
         for node in record.nodes {
@@ -417,6 +421,11 @@ impl From<&Volume> for VolumeRecord {
             chosen_nodes: volume.chosen_nodes.iter().map(|node| node.0).collect(),
             disks: volume.disks.map(class_number),
             encryption: volume.encryption.clone().map(|it| Box::new((*it).into())),
+            profile: ProfileRecord::of(&volume.profile),
+            goal_replicas: volume.goal.replicas,
+            moves_to_class: volume.goal.moves_to_class,
+            modified_at: volume.modified_at,
+            trashed: volume.trashed,
         };
         record.set_phase(volume.phase.into());
         record
@@ -457,6 +466,10 @@ impl TryFrom<VolumeRecord> for Volume {
             chosen_nodes: record.chosen_nodes.into_iter().map(NodeId).collect(),
             disks: record.disks.map(class).transpose()?,
             encryption: record.encryption.map(|it| Box::new((*it).into())),
+            profile: record.profile.try_into()?,
+            goal: Goal { replicas: record.goal_replicas, moves_to_class: record.moves_to_class },
+            modified_at: record.modified_at,
+            trashed: record.trashed,
         })
     }
 }

@@ -9,6 +9,7 @@ use ballast_block::{
 use prost::Message;
 use thiserror::Error;
 
+use crate::attributes::{ModifyVolume, Profile};
 use crate::changes::ChangeReplicas;
 use crate::disks::DiskChange;
 use crate::keys::KeyCommand;
@@ -20,6 +21,7 @@ use crate::snapshots::{
     CloneVolume, CreateSnapshot, FlattenVolume, RollbackVolume, SnapshotsApplied,
 };
 use crate::stops::StopCommand;
+use crate::trash::TrashCommand;
 use crate::wire::{CommandKind, CommandRecord};
 
 /// The highest reader version of commands and states that this build understands.
@@ -80,8 +82,8 @@ pub enum Command {
         /// Its new size in bytes.
         size_bytes: u64,
     },
-    /// Delete a volume that has no leases. One with snapshots becomes headless. A no-op if it is
-    /// gone already.
+    /// Delete a volume that has no leases. It goes to the trash if it is to be kept; otherwise one
+    /// with snapshots becomes headless. A no-op if it is deleted already.
     DeleteVolume {
         /// The volume.
         volume: VolumeId,
@@ -197,6 +199,10 @@ pub enum Command {
     Security(RuleChange),
     /// Takes a wrapping key into use, or asks volumes to change their keys.
     Key(KeyCommand),
+    /// Changes a volume's attributes and its goal, all or nothing. Returns the volume.
+    ModifyVolume(ModifyVolume),
+    /// Restores or purges volumes in the trash, or sets their time.
+    Trash(TrashCommand),
 }
 
 /// See [`Command::RegisterNode`].
@@ -282,6 +288,8 @@ pub struct CreateVolume {
     pub disks: Option<DiskClass>,
     /// The name of its wrapping key; `None` = it is plain.
     pub key: Option<String>,
+    /// Its attributes and its claim.
+    pub profile: Profile,
 }
 
 /// See [`Command::AcquireLease`].
@@ -367,6 +375,8 @@ impl Command {
             Command::Disk(..) => "change-disk",
             Command::Security(_) => "change-security",
             Command::Key(_) => "change-keys",
+            Command::ModifyVolume(_) => "modify-volume",
+            Command::Trash(_) => "change-trash",
         }
     }
 
@@ -391,6 +401,15 @@ impl Command {
             | Command::CreateVolume(CreateVolume { key: Some(_), .. })
             | Command::CloneVolume(CloneVolume { key: Some(_), .. }) => {
                 Feature::Encryption.since().reader_version()
+            }
+            Command::ModifyVolume(_) | Command::Trash(_) => {
+                Feature::Attributes.since().reader_version()
+            }
+            Command::CreateVolume(CreateVolume { profile, .. })
+            | Command::CloneVolume(CloneVolume { profile, .. })
+                if *profile != Profile::default() =>
+            {
+                Feature::Attributes.since().reader_version()
             }
             Command::Disk(..)
             | Command::CreateVolume(CreateVolume { disks: Some(_), .. })

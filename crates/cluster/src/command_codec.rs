@@ -6,6 +6,7 @@ use ballast_block::{
     Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
 };
 
+use crate::attributes::wire::ProfileRecord;
 use crate::codec::StateProblem;
 use crate::command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, RegisterNode,
@@ -81,6 +82,8 @@ impl From<&Command> for CommandKind {
             Command::Notice(it) => CommandKind::Notice(it.into()),
             Command::Security(it) => CommandKind::Security(it.into()),
             Command::Key(it) => CommandKind::Key(it.into()),
+            Command::ModifyVolume(it) => CommandKind::ModifyVolume(it.into()),
+            Command::Trash(it) => CommandKind::Trash(it.into()),
             Command::Disk(pool, change) => CommandKind::Disk(DiskCommand::of(pool, change)),
         }
     }
@@ -191,6 +194,8 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::Notice(it) => Command::Notice(it.try_into()?),
             CommandKind::Security(it) => Command::Security(it.try_into()?),
             CommandKind::Key(it) => Command::Key(it.try_into()?),
+            CommandKind::ModifyVolume(it) => Command::ModifyVolume(it.try_into()?),
+            CommandKind::Trash(it) => Command::Trash(it.try_into()?),
             CommandKind::Disk(it) => it.parts().map(|(pool, it)| Command::Disk(pool, it))?,
         })
     }
@@ -304,6 +309,7 @@ impl From<CreateVolume> for wire::CreateVolume {
             preferred: it.preferred.into_iter().map(|node| node.0).collect(),
             absent: it.absent.into_iter().map(|node| node.0).collect(),
             disks: it.disks.map(class_number),
+            profile: ProfileRecord::of(&it.profile),
             key: it.key,
         }
     }
@@ -322,6 +328,7 @@ impl TryFrom<wire::CreateVolume> for CreateVolume {
             preferred: it.preferred.into_iter().map(NodeId).collect(),
             absent: it.absent.into_iter().map(NodeId).collect(),
             disks: it.disks.map(class).transpose()?,
+            profile: it.profile.try_into()?,
             key: it.key,
         })
     }

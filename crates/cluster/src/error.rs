@@ -11,17 +11,18 @@ use ballast_block::show::UNITS;
 use ballast_block::{BLOCK_SIZE, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 use thiserror::Error;
 
+use crate::attributes::AttributeRefusal;
 use crate::changes::ChangeRefusal;
 use crate::disks::DiskRefusal;
 use crate::keys::KeyRefusal;
 use crate::limits::{
-    LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, NODE_LABELS_MAX,
-    NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
+    LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, NODE_LABELS_MAX, NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
 };
 use crate::records::LeaseMode;
 use crate::roster::RosterRefusal;
 use crate::security::SecurityRefusal;
 use crate::snapshots::SnapshotRefusal;
+use crate::trash::TrashRefusal;
 
 /// The kind of a refusal; each is the gRPC status code of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -254,10 +255,8 @@ pub enum Refusal {
     )]
     LeaseDiffers { name: String, host: String, mode: LeaseMode, read_only: bool },
     /// See the message.
-    #[error(
-        "volume {name:?} has {LEASES_PER_VOLUME_MAX} leases, which is the limit: release one first"
-    )]
-    TooManyLeases { name: String },
+    #[error("volume {name:?} has {limit} leases, which is the limit: release one first")]
+    TooManyLeases { name: String, limit: usize },
     /// See the message.
     #[error(
         "leases of volume {name:?} have changed since the caller read them (revision {now}, not {seen}): \
@@ -299,6 +298,12 @@ pub enum Refusal {
     /// See [`KeyRefusal`].
     #[error(transparent)]
     Key(#[from] KeyRefusal),
+    /// See [`AttributeRefusal`].
+    #[error(transparent)]
+    Attribute(#[from] AttributeRefusal),
+    /// See [`TrashRefusal`].
+    #[error(transparent)]
+    Trash(#[from] TrashRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -362,6 +367,8 @@ impl Refusal {
             Refusal::Disk(refusal) => refusal.code(),
             Refusal::Security(refusal) => refusal.code(),
             Refusal::Key(refusal) => refusal.code(),
+            Refusal::Attribute(refusal) => refusal.code(),
+            Refusal::Trash(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

@@ -8,7 +8,8 @@ use ballast_block::{Epoch, VolumeId};
 
 use crate::command::AcquireLease;
 use crate::error::{Leased, Refusal};
-use crate::limits::{LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX};
+use crate::limits::{LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, READERS_MAX};
+use crate::readers;
 use crate::records::{Lease, LeaseMode, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 
@@ -43,7 +44,12 @@ impl ClusterState {
         let revision = self.revision + 1;
         let read_only = command.read_only || mode == LeaseMode::Readers;
         check_host(&host)?;
-        let volume = self.volumes.get_mut(&id).filter(|volume| !volume.headless);
+        let limit = if mode == LeaseMode::Readers {
+            readers::leases_max(self)
+        } else {
+            LEASES_PER_VOLUME_MAX
+        };
+        let volume = self.volumes.get_mut(&id).filter(|volume| !volume.is_deleted());
         let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
         let name = || volume.name.clone();
         if force {
@@ -69,8 +75,8 @@ impl ClusterState {
             let (host, mode, asked) = (other.host.clone(), other.mode, Leased::Acquire);
             return Err(Refusal::VolumeLeased { name: name(), host, mode, asked });
         }
-        if in_the_way.is_none() && volume.leases.len() >= LEASES_PER_VOLUME_MAX {
-            return Err(Refusal::TooManyLeases { name: name() });
+        if in_the_way.is_none() && volume.leases.len() >= limit {
+            return Err(Refusal::TooManyLeases { name: name(), limit });
         }
         check_seen(volume, command.seen_revision)?;
         volume.leases.retain(|lease| lease.mode.goes_with(mode));
@@ -144,8 +150,8 @@ pub(crate) fn are_sound(volume: &Volume) -> bool {
         && beside
         && each
         && epochs.len() == leases.len()
-        && leases.len() <= LEASES_PER_VOLUME_MAX
-        && (leases.is_empty() || volume.phase == VolumePhase::Ready)
+        && leases.len() <= READERS_MAX
+        && (leases.is_empty() || volume.phase == VolumePhase::Ready && volume.trashed.is_none())
 }
 
 #[cfg(test)]

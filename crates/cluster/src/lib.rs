@@ -11,6 +11,7 @@
 //! Raft group. Nothing here is deleted before every pool concerned has confirmed it.
 
 mod abandon;
+pub mod attributes;
 mod boots;
 pub mod changes;
 mod codec;
@@ -29,6 +30,7 @@ mod nodes;
 pub mod notices;
 mod placement;
 pub mod planner;
+pub mod readers;
 mod records;
 mod recovery;
 mod replica_table;
@@ -41,6 +43,7 @@ mod size;
 mod snapshots;
 mod state;
 pub mod stops;
+pub mod trash;
 mod validate;
 mod volumes;
 mod wire;

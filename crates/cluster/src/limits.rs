@@ -44,9 +44,17 @@ pub const VOTING_NODES_MAX: usize = 5;
 /// Nodes whose ids differ by a multiple of this would give out the same NVMe controller ids.
 pub const NODE_ID_PERIOD: u32 = 1000;
 
-/// Concurrent leases of one volume: hosts that read it, or that write a shared raw block volume.
+/// Concurrent leases of one volume, for hosts that write a shared raw block volume.
 /// More than any shared-disk file system supports; each is fenced by an entry in the volume's log.
 pub const LEASES_PER_VOLUME_MAX: usize = 64;
+
+/// Concurrent leases for readers of a volume or snapshot, from feature level 6 on. Each change of
+/// one logs all of them, in about a block.
+pub const READERS_MAX: usize = 256;
+
+/// Length of what is kept of a volume's claim, in bytes: three names at their longest, and mount
+/// options.
+pub const CLAIM_BYTES_MAX: usize = 1024;
 
 /// Length of the reason of a forced lease, in bytes: a sentence or two.
 pub const LEASE_REASON_BYTES_MAX: usize = 256;

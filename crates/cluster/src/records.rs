@@ -8,12 +8,14 @@ use ballast_block::{
     VolumeId,
 };
 
+use crate::attributes::{Goal, Profile};
 use crate::changes::Changes;
 use crate::disks::Disk;
 use crate::keys::Encryption;
 use crate::roster::Duty;
 use crate::snapshots::{Ancestry, Base, Rewrites, Snapshot, SnapshotPhase, Snapshots, Start};
 use crate::stops::Maintenance;
+use crate::trash::Trashed;
 
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +141,7 @@ pub enum PoolState {
 pub struct Volume {
     /// Its id; NVMe NQN and NGUID derive from it.
     pub id: VolumeId,
-    /// Its name: unique among the volumes that are neither headless nor being deleted.
+    /// Its name: unique among the volumes that are [live](Self::is_live).
     pub name: String,
     /// Its size in bytes: whole blocks.
     pub size_bytes: u64,
@@ -190,12 +192,25 @@ pub struct Volume {
     pub disks: Option<DiskClass>,
     /// Present if it is to be encrypted.
     pub encryption: Option<Box<Encryption>>,
+    /// Its attributes and its claim.
+    pub profile: Profile,
+    /// What the planner has yet to bring about.
+    pub goal: Goal,
+    /// The state's revision that last modified its attributes or its goal.
+    pub modified_at: u64,
+    /// Present while it is in the trash. It is then in phase `Ready`, and not headless.
+    pub trashed: Option<Trashed>,
 }
 
 impl Volume {
-    /// Whether it exists for its users: it is neither headless nor being deleted.
+    /// Whether it exists for its users: it is neither deleted nor being deleted.
     pub fn is_live(&self) -> bool {
-        !self.headless && self.phase != VolumePhase::Deleting
+        !self.is_deleted() && self.phase != VolumePhase::Deleting
+    }
+
+    /// Whether its user has deleted it, and it stays in the trash or for its snapshots.
+    pub fn is_deleted(&self) -> bool {
+        self.headless || self.trashed.is_some()
     }
 
     /// Its phase as users see it: a clone is not ready before it has all the replicas that were

@@ -2,6 +2,7 @@
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{Feature, ShardId};
+use prost::Message;
 
 use crate::changes::Changes;
 use crate::limits::{LARGE_STATE_BYTES_MAX, STATE_OF_POOL_ONE_IN};
@@ -11,7 +12,7 @@ use crate::state::ClusterState;
 
 /// Upper bounds of the encoded length of each kind of record, in bytes, without its strings and
 /// lists: every number at its longest, with tags and lengths.
-const STATE_BYTES: usize = 160;
+const STATE_BYTES: usize = 176;
 const NODE_BYTES: usize = 336;
 const NODE_ID_BYTES: usize = 8;
 const LABEL_BYTES: usize = 16;
@@ -21,6 +22,10 @@ const LEASE_BYTES: usize = 48;
 const ANCESTRY_BYTES: usize = 256;
 const REWRITES_BYTES: usize = 256;
 const CHANGES_BYTES: usize = 128;
+/// With the goal.
+const ATTRIBUTES_BYTES: usize = 144;
+const CLAIM_BYTES: usize = 8;
+const TRASHED_BYTES: usize = 40;
 /// With its name, and so is the next.
 const KEY_BYTES: usize = 96;
 const ENCRYPTION_BYTES: usize = 96;
@@ -78,5 +83,16 @@ fn volume_bytes(volume: &Volume) -> usize {
     let parts =
         ancestry + snapshots + rewrites + changes + volume.chosen_nodes.len() * NODE_ID_BYTES;
     let encryption = volume.encryption.as_ref().map_or(0, |_| ENCRYPTION_BYTES);
-    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + parts + encryption
+    VOLUME_BYTES
+        + volume.name.len()
+        + leases.sum::<usize>()
+        + parts
+        + encryption
+        + profile_bytes(volume)
+}
+
+fn profile_bytes(volume: &Volume) -> usize {
+    let is_set = volume.modified_at > 0 || !volume.profile.attributes.is_empty();
+    let claim = volume.profile.claim.as_ref().map_or(0, |it| CLAIM_BYTES + it.encoded_len());
+    usize::from(is_set) * ATTRIBUTES_BYTES + claim + volume.trashed.map_or(0, |_| TRASHED_BYTES)
 }

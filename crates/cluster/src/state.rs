@@ -18,7 +18,7 @@ use crate::security::Rules;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Snapshot, rewrites};
-use crate::{changes, disks, keys, roster, security, stops};
+use crate::{attributes, changes, disks, keys, roster, security, stops, trash};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -43,6 +43,7 @@ pub struct ClusterState {
     pub(crate) weakened_at: u64,
     pub(crate) notices: Shared<Notices>,
     pub(crate) is_planner_paused: bool,
+    pub(crate) keep_deleted_seconds: u64,
     pub(crate) security: Shared<Rules>,
     pub(crate) keys: Shared<Keys>,
     pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
@@ -133,6 +134,7 @@ impl ClusterState {
             weakened_at: 0,
             notices: Shared::default(),
             is_planner_paused: false,
+            keep_deleted_seconds: 0,
             security: Shared::default(),
             keys: Shared::default(),
             pools: Shared::default(),
@@ -191,6 +193,8 @@ impl ClusterState {
             Command::Disk(pool, change) => disks::apply(self, pool, change),
             Command::Security(it) => security::apply(self, it),
             Command::Key(it) => keys::apply(self, it),
+            Command::ModifyVolume(it) => attributes::modify(self, it),
+            Command::Trash(it) => trash::apply(self, it),
             Command::Notice(it) => Ok(Outcome::done(self.notices.apply(it))),
         };
         match outcome {
@@ -271,6 +275,11 @@ impl ClusterState {
         self.is_planner_paused
     }
 
+    /// For how many seconds the trash keeps every volume at least.
+    pub fn keep_deleted_seconds(&self) -> u64 {
+        self.keep_deleted_seconds
+    }
+
     /// All nodes, by id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values()
@@ -300,28 +309,28 @@ impl ClusterState {
         self.pools.get(&pool)
     }
 
-    /// All volumes, also headless ones and those being deleted, by id.
+    /// All volumes, also deleted ones and those being deleted, by id.
     pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.values()
     }
 
-    /// One volume, also a headless one or one being deleted.
+    /// One volume, also a deleted one or one being deleted.
     pub fn volume(&self, volume: VolumeId) -> Option<&Volume> {
         self.volumes.get(&volume)
     }
 
-    /// The volume of that name, not one that is headless or being deleted.
+    /// The volume of that name, not one that is deleted or being deleted.
     pub fn volume_by_name(&self, name: &str) -> Option<&Volume> {
         self.volume(*self.names.get(name)?)
     }
 
-    /// The volume of that name, or of that id (a UUID; also one being deleted). Never a headless
+    /// The volume of that name, or of that id (a UUID; also one being deleted). Never a deleted
     /// one.
     pub fn find_volume(&self, name_or_id: &str) -> Option<&Volume> {
-        self.find_any_volume(name_or_id).filter(|volume| !volume.headless)
+        self.find_any_volume(name_or_id).filter(|volume| !volume.is_deleted())
     }
 
-    /// Like [`Self::find_volume`]; by its id, also a deleted volume that stays for its snapshots.
+    /// Like [`Self::find_volume`]; by its id, also a [deleted](Volume::is_deleted) one.
     pub fn find_any_volume(&self, name_or_id: &str) -> Option<&Volume> {
         let by_id = || self.volume(VolumeId(uuid::Uuid::try_parse(name_or_id).ok()?));
         self.volume_by_name(name_or_id).or_else(by_id)

@@ -4,16 +4,17 @@ use ballast_block::{
     DiskClass, Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
 };
 
+use crate::attributes::{self, Goal};
 use crate::changes::{self, Changes};
 use crate::command::CreateVolume;
 use crate::disks::DiskRefusal;
 use crate::error::{Leased, Refusal};
 use crate::keys::{self, Encryption};
-use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::{Ancestry, Rewrites, SnapshotRefusal, Snapshots, Start, check_source};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_size};
+use crate::{placement, trash};
 
 impl ClusterState {
     pub(crate) fn create_volume(&mut self, command: CreateVolume) -> Result<Outcome, Refusal> {
@@ -21,6 +22,7 @@ impl ClusterState {
         if let Some(volume) = self.volume_by_name(&command.name) {
             check_source(volume, None)?;
             keys::check_same(volume, command.key.as_deref())?;
+            attributes::check_same(volume, &command.profile)?;
             return existing_volume(volume, command.size_bytes, command.replicas, command.disks);
         }
         keys::check_known(self, command.key.as_deref())?;
@@ -78,6 +80,10 @@ impl ClusterState {
             encryption: command
                 .key
                 .map(|key| Box::new(Encryption { key, asked, from_birth: true })),
+            profile: command.profile,
+            goal: Goal::default(),
+            modified_at: 0,
+            trashed: None,
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);
@@ -129,7 +135,7 @@ impl ClusterState {
     }
 
     pub(crate) fn resize_volume(&mut self, id: VolumeId, size: u64) -> Result<Outcome, Refusal> {
-        let volume = self.volumes.get_mut(&id).filter(|volume| !volume.headless);
+        let volume = self.volumes.get_mut(&id).filter(|volume| !volume.is_deleted());
         let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
         let name = || volume.name.clone();
         match volume.phase {
@@ -156,20 +162,33 @@ impl ClusterState {
             let asked = Leased::Delete;
             return Err(Refusal::VolumeLeased { name, host, mode: lease.mode, asked });
         }
-        if !volume.is_needed() {
-            self.begin_removal(id);
-        } else if self.level.has(Feature::Clones) {
-            self.behead(id);
-        } else {
+        if volume.is_needed() && !self.level.has(Feature::Clones) {
             return Err(SnapshotRefusal::VolumeHasSnapshots { volume: volume.name.clone() }.into());
+        }
+        if !trash::take(self, id) {
+            self.destroy(id);
         }
         Ok(Outcome::done(true))
     }
 
-    /// Takes a live volume from its users. Its group stays for the snapshots, and frees the rest.
-    pub(crate) fn behead(&mut self, id: VolumeId) {
+    /// Deletes a volume for good, except for what its snapshots need.
+    pub(crate) fn destroy(&mut self, id: VolumeId) {
+        if self.volumes[&id].is_needed() { self.behead(id) } else { self.begin_removal(id) }
+    }
+
+    /// Frees the name of a volume that ends, unless it has lost it before: it may be another's.
+    fn forget(&mut self, id: VolumeId) {
         let volume = self.volumes.get_mut(&id).expect("the caller found it");
-        self.names.remove(&volume.name);
+        if volume.is_live() {
+            self.names.remove(&volume.name);
+        }
+        volume.trashed = None;
+    }
+
+    /// Takes a volume from its users. Its group stays for the snapshots, and frees the rest.
+    pub(crate) fn behead(&mut self, id: VolumeId) {
+        self.forget(id);
+        let volume = self.volumes.get_mut(&id).expect("the caller found it");
         volume.headless = true;
         volume.rewrites.abandon();
         volume.snapshot_revision += 1;
@@ -195,11 +214,9 @@ impl ClusterState {
         for snapshot in snapshots {
             self.drop_snapshot(snapshot);
         }
+        self.forget(id);
         let volume = self.volumes.get_mut(&id).expect("the caller found it");
-        // The name of a headless volume may belong to another one by now.
-        if volume.is_live() {
-            self.names.remove(&volume.name);
-        }
+        volume.goal = Goal::default();
         volume.phase = VolumePhase::Deleting;
         volume.rewrites.abandon();
         changes::apply::note_deleted(volume);

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use prost::{Message, Oneof};
 
 pub use self::numbers::*;
+use crate::attributes::wire::{ModifyRecord, ProfileRecord};
 use crate::changes::wire::{ChangeCommand, ChangesRecord};
 use crate::disks::wire::{DiskCommand, DiskRecord};
 use crate::keys::wire::{EncryptionRecord, KeyCommandRecord, KeyRecord};
@@ -18,6 +19,7 @@ use crate::roster::wire::{JoinedReply, RosterRecord};
 use crate::security::wire::{RuleCommand, RulesRecord};
 use crate::snapshots::wire as snapshots;
 use crate::stops::wire::{MaintenanceRecord, StopRecord};
+use crate::trash::wire::{TrashRecord, Trashed};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct CommandRecord {
@@ -25,7 +27,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -96,6 +98,10 @@ pub enum CommandKind {
     Security(RuleCommand),
     #[prost(message, tag = "47")]
     Key(KeyCommandRecord),
+    #[prost(message, tag = "48")]
+    ModifyVolume(ModifyRecord),
+    #[prost(message, tag = "49")]
+    Trash(TrashRecord),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -202,6 +208,8 @@ pub struct CreateVolume {
     pub disks: Option<i32>,
     #[prost(string, optional, tag = "9")]
     pub key: Option<String>,
+    #[prost(message, optional, tag = "10")]
+    pub profile: Option<ProfileRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -325,6 +333,8 @@ pub struct StateRecord {
     pub security: Option<RulesRecord>,
     #[prost(message, repeated, tag = "17")]
     pub keys: Vec<KeyRecord>,
+    #[prost(uint64, tag = "18")]
+    pub keep_deleted_seconds: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -438,6 +448,16 @@ pub struct VolumeRecord {
     pub disks: Option<i32>,
     #[prost(message, optional, boxed, tag = "24")]
     pub encryption: Option<Box<EncryptionRecord>>,
+    #[prost(message, optional, tag = "25")]
+    pub profile: Option<ProfileRecord>,
+    #[prost(uint32, optional, tag = "26")]
+    pub goal_replicas: Option<u32>,
+    #[prost(bool, tag = "27")]
+    pub moves_to_class: bool,
+    #[prost(uint64, tag = "28")]
+    pub modified_at: u64,
+    #[prost(message, optional, tag = "29")]
+    pub trashed: Option<Trashed>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -3,6 +3,7 @@
 //! They form one binary, because each further one would build and link the tested code again.
 
 mod any_pool;
+mod attributes;
 mod changes;
 mod clones;
 mod common;
@@ -26,4 +27,5 @@ mod shards;
 mod snapshot_properties;
 mod snapshots;
 mod stops;
+mod trash;
 mod volumes;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ballast_block::DiskClass::{Hdd, Ssd};
 use ballast_block::{Level, NodeId, NodeShard, ShardId};
+use ballast_cluster::attributes::Modification;
 use ballast_cluster::changes::{Cause, Motive, Step};
 use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
@@ -14,6 +15,7 @@ use ballast_cluster::{ClusterState, Command, NodeBooted, PoolState, Replica, Rep
 use proptest::prelude::*;
 
 use crate::any_pool::{id_of, start};
+use crate::attributes::modify;
 use crate::changes::{begin, nodes, open, switch, to};
 use crate::common::snapshots::{form, rise, volume};
 use crate::common::{MIB, booted, cluster_of, create, ready_volume, report};
@@ -363,4 +365,17 @@ proptest! {
             prop_assert_eq!(&BTreeSet::from_iter(used.iter().map(|node| zones[node])), &open);
         }
     }
+}
+
+#[test]
+fn a_goal_moves_replicas_to_its_class_and_drops_none_while_one_is_away() {
+    let mut model = Model::new("a a a a a", &[1]);
+    (3..=5).for_each(|pool| change(&mut model.state, pool, DiskChange::Class(Hdd)));
+    modify(&mut model.state, 1, Modification { disks: Some(Some(Hdd)), ..Default::default() });
+    assert_eq!(model.settle().len(), 2);
+    assert!(nodes(&model.state, 1) == [3, 4, 5].into() && !volume(&model.state, 1).has_goal());
+    modify(&mut model.state, 1, Modification { replicas: Some(1), ..Default::default() });
+    assert_eq!(model.turn(), Turn::AfterVerifying);
+    model.watch.silent_seconds.insert(5, 1);
+    assert!(model.plan().iter().all(|it| matches!(it.turn, Turn::Held(_))));
 }

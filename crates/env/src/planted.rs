@@ -132,6 +132,20 @@ pub enum PlantedBug {
     WrittenPlain,
     /// Apply takes a write under a data key that is no longer the newest.
     StaleKeyTaken,
+    /// Each connection of a lease has the whole limit.
+    LimitPerConnection,
+    /// A connection that waits for its limit keeps the memory of commands that are answered.
+    ThrottledHoldsMemory,
+    /// The time in the trash is measured by the wall clock.
+    TrashExpiresByDate,
+    /// Replicas are dropped for a goal without verifying the volume.
+    ReducedUnverified,
+    /// A replica answers a reader without the leader's word that the lease is in force.
+    LeaderNotAsked,
+    /// A read counts on a question to the leader that was sent before the read arrived.
+    ReadJoinsEarlierCall,
+    /// A replica answers a reader although it has not applied the lease, or is being resynced.
+    AnyReplicaAnswers,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

@@ -160,12 +160,21 @@ impl Session {
         Self { input, replies, phase, shutting_down, share: None }
     }
 
+    /// Gives back the memory of what has been answered. [`Session::next_event`] does that too, so
+    /// this is for a caller that takes no events for a while.
+    pub fn free_memory(&mut self) {
+        if let (Phase::Transmission(transmission), Some(share)) = (&self.phase, &mut self.share) {
+            share.settle(transmission.in_flight.held(&self.replies));
+        }
+    }
+
     /// Returns the next event, or `None` when the caller must first act on [`Session::want`].
     ///
     /// # Errors
     /// [`SessionError`] when the connection must be closed; every later call returns it too.
     /// Commands in flight may still be completed.
     pub fn next_event(&mut self) -> Result<Option<Event>, SessionError> {
+        self.free_memory();
         let event = self.advance();
         if let Err(error) = &event {
             self.phase = Phase::Failed(error.clone());
@@ -198,9 +207,6 @@ impl Session {
                 Ok(None)
             }
             Phase::Transmission(transmission) => {
-                if let Some(share) = &mut self.share {
-                    share.settle(transmission.in_flight.held(&self.replies));
-                }
                 let (input, out, share) = (&mut self.input, &mut self.replies, &mut self.share);
                 transmission.advance(input, out, share)
             }

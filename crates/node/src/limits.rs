@@ -210,3 +210,6 @@ pub const RESYNC_PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes that a host's connection moves before other tasks of its shard run: 100 to 300 us of CPU.
 pub const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;
+
+/// Volumes in the trash whose time one cluster command counts: about 32 KiB.
+pub const TRASH_COUNTS_MAX: usize = 1000;

@@ -58,6 +58,11 @@ impl LeaseTable {
         epoch.is_some_and(|epoch| self.grant(epoch).is_none())
     }
 
+    /// Whether that lease is in force, and none that may write.
+    pub(crate) fn is_among_readers(&self, epoch: Epoch) -> bool {
+        self.grant(epoch).is_some() && self.grants.iter().all(|grant| !grant.writes)
+    }
+
     /// Whether `epoch` names a lease that lets other holders write at the same time.
     pub(crate) fn is_shared(&self, epoch: Option<Epoch>) -> bool {
         epoch.and_then(|epoch| self.grant(epoch)).is_some_and(|grant| grant.shared)

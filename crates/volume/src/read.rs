@@ -1,7 +1,8 @@
 //! A read on the leader: gate, map, disk, checksum, decryption; repair from a peer where a checksum
 //! fails.
 //!
-//! A snapshot never changes, so any replica reads it, without the gate.
+//! A snapshot never changes, so any replica reads it, without the gate. Nor does a volume while it
+//! is leased to readers.
 //!
 //! Before: `crates/volume/src/volume_group.rs`. After: `crates/volume/src/read_gate.rs`, then
 //! `raft-store/src/replica/read.rs`.
@@ -10,14 +11,16 @@ use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::{BASES_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
-use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
+use ballast_block::{BlockRange, ByteRange, Epoch, IoError, ReplicaId, SnapshotId};
+use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::Origin;
 use ballast_raft_store::pool::turns::{Turn, Work};
 use ballast_raft_store::replica::{
-    DamagedBlock, LostBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
+    Condition, DamagedBlock, LostBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
 };
 use futures_util::future::LocalBoxFuture;
 
+use crate::machine::Machine;
 use crate::read_gate::Reads;
 use crate::stages;
 use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
@@ -49,10 +52,57 @@ impl VolumeGroup {
         let parts = self.read_stored(None, blocks, Some(turn)).await?;
         self.check_same_head(before)?;
         stages::note(&self.inner.stages.read, start, group.env().now());
-        let (parts, crcs) = cut(parts, range, blocks);
-        Ok(OperationReply::Data(parts, crcs))
+        Ok(self.answer(parts, range, blocks))
     }
 
+    /// Reads what the volume holds for as long as the readers' lease `epoch` is in force, whether
+    /// this replica leads or not. Only the leader knows if it still is (hazard **stale-reader**).
+    ///
+    /// # Errors
+    /// Any error means only that the leader should be asked.
+    pub async fn read_for_reader(
+        &self,
+        epoch: Epoch,
+        range: ByteRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.check_serves_reader(epoch, range)?;
+        let blocks = blocks_of(range)?;
+        let turn = self.turn_to_read(blocks).await;
+        self.check_serves_reader(epoch, range)?;
+        let parts = self.read_stored(None, blocks, Some(turn)).await?;
+        self.check_serves_reader(epoch, range)?;
+        Ok(self.answer(parts, range, blocks))
+    }
+
+    /// Checks that the applied state has the lease, and that the map shows that state. A resync
+    /// changes the map first.
+    fn check_serves_reader(&self, epoch: Epoch, range: ByteRange) -> Result<(), ExecuteError> {
+        let (state, replica) = (self.state(), self.inner.group.replica());
+        if range.offset.checked_add(range.length).is_none_or(|end| end > state.size()) {
+            return Err(IoError::RangeOutside.into());
+        }
+        let is_current = state.leases().is_among_readers(epoch)
+            && replica.condition() == Condition::Whole
+            && !replica.is_draining()
+            && replica.applied_sequence() == state.sequence();
+        if !is_current && !self.inner.group.env().is_planted(PlantedBug::AnyReplicaAnswers) {
+            return Err(ExecuteError::NotLeader { hint: None });
+        }
+        self.check_head().map(drop)
+    }
+
+    fn answer(
+        &self,
+        parts: Vec<StoredPart>,
+        range: ByteRange,
+        blocks: BlockRange,
+    ) -> OperationReply {
+        self.inner.reads.set(self.inner.reads.get() + 1);
+        let (parts, crcs) = cut(parts, range, blocks);
+        OperationReply::Data(parts, crcs)
+    }
+
+    /// The status of no blocks only tells that the lease of `origin` is in force.
     pub(crate) async fn status(
         &self,
         origin: &Origin,
@@ -61,6 +111,9 @@ impl VolumeGroup {
         self.check_end(Some(range.end())).await?;
         self.read_barrier(origin).await?;
         let before = self.check_head()?;
+        if range.count == 0 {
+            return Ok(OperationReply::Status(Vec::new()));
+        }
         let runs = self.inner.group.replica().allocation(range).await;
         self.check_same_head(before)?;
         match runs {
@@ -82,8 +135,7 @@ impl VolumeGroup {
         let blocks = blocks_of(range)?;
         let turn = self.turn_to_read(blocks).await;
         let parts = self.read_stored(Some(id), blocks, Some(turn)).await?;
-        let (parts, crcs) = cut(parts, range, blocks);
-        Ok(OperationReply::Data(parts, crcs))
+        Ok(self.answer(parts, range, blocks))
     }
 
     /// Which blocks of a snapshot are allocated.

@@ -193,6 +193,8 @@ pub(crate) struct Inner {
     pub(crate) missed_key: Cell<Option<KeyId>>,
     /// Set while this member runs a rewrite.
     pub(crate) progress: Cell<Option<Progress>>,
+    /// See [`VolumeGroup::reads_answered`].
+    pub(crate) reads: Cell<u64>,
 }
 
 /// This node's member of a volume's group. Clones share it.
@@ -248,6 +250,7 @@ impl VolumeGroup {
             ciphers,
             missed_key: Cell::new(None),
             progress: Cell::new(None),
+            reads: Cell::new(0),
         };
         let inner = Rc::new(inner);
         let batches = batching::run_timer(Rc::downgrade(&inner), inner.batcher.clone());
@@ -264,6 +267,11 @@ impl VolumeGroup {
     /// The replicated state as it is applied here.
     pub fn state(&self) -> Ref<'_, VolumeState> {
         self.inner.state.borrow()
+    }
+
+    /// How many reads of hosts this member has answered since its start, also of snapshots.
+    pub fn reads_answered(&self) -> u64 {
+        self.inner.reads.get()
     }
 
     /// The name and size that the volume was created with.

@@ -3,13 +3,14 @@
 use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::steps::{self, Step};
+use ballast_block::attributes::{self, AttributeChanges};
 
 use super::ControllerService;
 use super::source::Source;
 use crate::error::{Refusal, required};
-use crate::modes;
+use crate::modes::{self, Access, Use};
 use crate::names;
-use crate::parameters::{self, Parameters};
+use crate::parameters::{CLAIM_NAME, CLAIM_NAMESPACE, Mutable, Parameters};
 use crate::size::{Wanted, to_wire};
 use crate::v1::{CreateVolumeRequest, CreateVolumeResponse, Volume};
 
@@ -23,7 +24,7 @@ impl ControllerService {
         let name = names::volume_name(required("name", &request.name)?);
         let uses = modes::parse_all(&request.volume_capabilities)?;
         let parameters = Parameters::parse(&request.parameters)?;
-        parameters::refuse_mutable(&request.mutable_parameters)?;
+        let parameters = parameters.with(Mutable::parse(&request.mutable_parameters)?);
         let source = request.volume_content_source.as_ref().map(Source::parse).transpose()?;
         let wanted = Wanted::parse(request.capacity_range.as_ref())?;
         let _held = self.locks.hold(&name)?;
@@ -46,6 +47,8 @@ impl ControllerService {
                     disks: parameters.disks.map(|it| it.to_string()).unwrap_or_default(),
                     encryption_key: parameters.key.clone().unwrap_or_default(),
                     source: source.map(Source::into_api),
+                    attributes: attributes::to_text(&parameters.attributes),
+                    claim: claim(request, &restriction.class, &parameters, &uses),
                 };
                 let create = |client: Client| {
                     let request = request.clone();
@@ -90,6 +93,46 @@ impl ControllerService {
     }
 }
 
+/// What `ballastctl volume manifest` needs, if the provisioner names the claim.
+fn claim(
+    request: &CreateVolumeRequest,
+    class: &str,
+    parameters: &Parameters,
+    uses: &[Use],
+) -> Option<api::Claim> {
+    let mode = |it: &Use| match it.lease {
+        api::LeaseMode::Readers => "ReadOnlyMany",
+        api::LeaseMode::Writers => "ReadWriteMany",
+        api::LeaseMode::SingleNodePublisher => "ReadWriteOncePod",
+        _ => "ReadWriteOnce",
+    };
+    let access = &uses.first()?.access;
+    let (fs_type, mount_options) = match access.clone() {
+        Access::Block => Default::default(),
+        Access::Mount { fs_type, flags } if fs_type.is_empty() => {
+            (parameters.fs_type.clone(), flags)
+        }
+        Access::Mount { fs_type, flags } => (fs_type, flags),
+    };
+    Some(api::Claim {
+        namespace: request.parameters.get(CLAIM_NAMESPACE)?.clone(),
+        name: request.parameters.get(CLAIM_NAME)?.clone(),
+        storage_class: class.to_owned(),
+        access_modes: uses.iter().map(mode).map(str::to_owned).collect(),
+        block: access.is_block(),
+        fs_type,
+        mount_options,
+    })
+}
+
+/// The first attribute of a volume that is not as `asked`, in words.
+pub(super) fn attribute_differs(volume: &api::Volume, asked: &AttributeChanges) -> Option<String> {
+    // One that only a later release knows was not asked for.
+    let mut has = volume.attributes.clone();
+    has.retain(|name, _| attributes::Attribute::named(name).is_some());
+    attributes::Attributes::from(&attributes::parse_all(&has).unwrap_or_default()).difference(asked)
+}
+
 /// Whether a volume lost a replica's disk before it became ready. Such a volume was never used, and
 /// usually would never become ready. A clone never counts: it needs only a majority, and may be all
 /// that is left of its source.
@@ -128,7 +171,11 @@ fn same(
     let has = volume.encryption.as_ref().map(|it| &it.key);
     let key = parameters.key.as_ref().filter(|&key| Some(key) != has);
     let key = key.map(|key| format!("it is not encrypted with the key {key}, which is wanted"));
-    match source.or(wanted.problem_with(volume.size_bytes)).or(replicas).or(disks).or(key) {
+    let (size, attribute) = (
+        wanted.problem_with(volume.size_bytes),
+        attribute_differs(&volume, &parameters.attributes),
+    );
+    match source.or(size).or(replicas).or(disks).or(key).or(attribute) {
         None => Ok(volume),
         Some(difference) => Err(Refusal::VolumeDiffers { name: volume.name, difference }),
     }

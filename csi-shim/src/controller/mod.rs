@@ -7,6 +7,7 @@ mod capacity;
 mod create;
 mod expand;
 mod list;
+mod modify;
 mod publish;
 mod snapshots;
 mod source;
@@ -22,13 +23,14 @@ use crate::answer::answer;
 use crate::error::{Refusal, required};
 use crate::kubernetes::Kubernetes;
 use crate::locks::Locks;
+use crate::modes;
+use crate::parameters::{Mutable, Parameters};
 use crate::v1::controller_server::Controller;
 use crate::v1::controller_service_capability::{Rpc, Type, rpc};
 use crate::v1::*;
-use crate::{modes, parameters};
 
 /// The advertised capabilities. Each has a working call and a test for it.
-pub const CAPABILITIES: [rpc::Type; 13] = [
+pub const CAPABILITIES: [rpc::Type; 17] = [
     rpc::Type::CreateDeleteVolume,
     rpc::Type::PublishUnpublishVolume,
     rpc::Type::ListVolumes,
@@ -42,6 +44,10 @@ pub const CAPABILITIES: [rpc::Type; 13] = [
     rpc::Type::ListSnapshots,
     rpc::Type::GetSnapshot,
     rpc::Type::CloneVolume,
+    rpc::Type::ModifyVolume,
+    rpc::Type::VolumeCondition,
+    rpc::Type::GetVolumeHealth,
+    rpc::Type::ListVolumeHealth,
 ];
 
 /// Which hosts volumes may be published to.
@@ -125,12 +131,15 @@ impl ControllerService {
         }
         let (volume, _) = asking.volume(id).await?;
         let problem = modes::parse_all(&request.volume_capabilities)
-            .and_then(|_| parameters::refuse_mutable(&request.mutable_parameters))
-            .and_then(|()| parameters::Parameters::parse(&request.parameters))
+            .and_then(|_| Parameters::parse(&request.parameters))
+            .and_then(|it| Ok(it.with(Mutable::parse(&request.mutable_parameters)?)))
             .map(|parameters| {
-                let asked = request.parameters.contains_key("replicas");
+                let asked = [&request.parameters, &request.mutable_parameters]
+                    .iter()
+                    .any(|it| it.contains_key("replicas"));
                 (asked && parameters.replicas != volume.replicas)
                     .then(|| format!("the volume has {} replicas", volume.replicas))
+                    .or(create::attribute_differs(&volume, &parameters.attributes))
             });
         let message = match problem {
             Ok(None) => {
@@ -213,7 +222,7 @@ impl Controller for ControllerService {
         request: Request<ListVolumesRequest>,
     ) -> Result<Response<ListVolumesResponse>, Status> {
         let asking = self.cluster.asked_by(&request);
-        answer("ListVolumes", "", self.list(&asking, &request.into_inner()).await)
+        answer("ListVolumes", "", list::volumes(&asking, &request.into_inner()).await)
     }
 
     async fn get_capacity(
@@ -252,7 +261,7 @@ impl Controller for ControllerService {
     ) -> Result<Response<ControllerGetVolumeResponse>, Status> {
         let asking = self.cluster.asked_by(&request);
         let id = request.into_inner().volume_id;
-        answer("ControllerGetVolume", &id, self.get(&asking, &id).await)
+        answer("ControllerGetVolume", &id, list::volume(&asking, &id).await)
     }
 
     async fn create_snapshot(
@@ -297,8 +306,29 @@ impl Controller for ControllerService {
 
     async fn controller_modify_volume(
         &self,
-        _: Request<ControllerModifyVolumeRequest>,
+        request: Request<ControllerModifyVolumeRequest>,
     ) -> Result<Response<ControllerModifyVolumeResponse>, Status> {
-        Err(Refusal::CallUnsupported("ControllerModifyVolume").into())
+        let about = request.get_ref().volume_id.clone();
+        self.work("ControllerModifyVolume", request, about, |it, asking, request| async move {
+            modify::modify(&it, &asking, &request).await
+        })
+        .await
+    }
+
+    async fn controller_get_volume_health(
+        &self,
+        request: Request<ControllerGetVolumeHealthRequest>,
+    ) -> Result<Response<ControllerGetVolumeHealthResponse>, Status> {
+        let asking = self.cluster.asked_by(&request);
+        let id = request.into_inner().volume_id;
+        answer("ControllerGetVolumeHealth", &id, list::health(&asking, &id).await)
+    }
+
+    async fn controller_list_volume_health(
+        &self,
+        request: Request<ControllerListVolumeHealthRequest>,
+    ) -> Result<Response<ControllerListVolumeHealthResponse>, Status> {
+        let asking = self.cluster.asked_by(&request);
+        answer("ControllerListVolumeHealth", "", list::unhealthy(&asking, request.get_ref()).await)
     }
 }

@@ -46,12 +46,13 @@ impl ControllerService {
         let lease = answer.lease.ok_or(ClusterError::AnswerIncomplete("lease"))?;
         let volume = answer.volume.ok_or(ClusterError::AnswerIncomplete("volume"))?;
         let address = |node: &api::Node| servers::beside_peers(node, self.nbd_port);
+        let first = servers::answering_node(&volume, lease.epoch, &replicas);
         let context = PublishContext {
             volume: volume.name.clone(),
             epoch: lease.epoch,
             mode: lease.mode(),
             read_only: lease.read_only,
-            addresses: servers::ranked(host, volume.leader_node, &replicas, &nodes, address),
+            addresses: servers::ranked(host, first, &replicas, &nodes, address),
         };
         Ok(ControllerPublishVolumeResponse { publish_context: context.to_map() })
     }

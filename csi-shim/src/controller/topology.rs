@@ -9,7 +9,7 @@ use ballast_attach::cluster::Asking;
 
 use super::ControllerService;
 use crate::error::Refusal;
-use crate::kubernetes::{KubernetesError, allowed_nodes};
+use crate::kubernetes::{KubernetesError, allowed_nodes, class_of};
 use crate::limits::KUBERNETES_CALLS_MAX;
 use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::parameters::{CLAIM_NAME, CLAIM_NAMESPACE, Placement};
@@ -17,9 +17,11 @@ use crate::v1::{CreateVolumeRequest, Topology};
 
 static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(KUBERNETES_CALLS_MAX);
 
-/// A class's `allowedTopologies`. Both parts are empty if it has none, or if that is unknown.
+/// A class's `allowedTopologies`. It is empty if the class has none, or if that is unknown.
 #[derive(Default)]
 pub(super) struct Restriction {
+    /// The class's name, if it is known.
+    pub class: String,
     /// What becomes the PersistentVolume's node affinity.
     pub terms: Vec<Topology>,
     /// The hosts that match today.
@@ -39,9 +41,17 @@ impl ControllerService {
             return Ok(Restriction::default());
         };
         let _turn = TURNS.acquire().await.expect("nobody closes it");
-        match allowed_nodes(kubernetes, namespace, claim).await {
-            Ok(Some(hosts)) => Ok(Restriction { terms: requirement.requisite.clone(), hosts }),
-            Ok(None) => Ok(Restriction::default()),
+        let read = async {
+            let Some(class) = class_of(kubernetes, namespace, claim).await? else {
+                return Ok(Restriction::default());
+            };
+            Ok(match allowed_nodes(kubernetes, &class).await? {
+                Some(hosts) => Restriction { class, terms: requirement.requisite.clone(), hosts },
+                None => Restriction { class, ..Restriction::default() },
+            })
+        };
+        match read.await {
+            Ok(restriction) => Ok(restriction),
             // The provisioner calls again, and needs that API for the PersistentVolume anyway.
             Err(error @ KubernetesError::Silent(_)) => Err(Refusal::ClassUnread(error)),
             Err(error) => {

@@ -74,10 +74,24 @@ impl Worker {
     }
 }
 
-fn is_dead(record: &Record, mounted: &Mount) -> bool {
+/// Whether the staged file system is known to have shut down. Reads nothing from its device.
+pub(super) fn has_shut_down(record: &Record) -> Result<bool, HostError> {
+    let Some(mounted) = mounts::at(&record.staging)?.filter(|_| !record.block) else {
+        return Ok(false);
+    };
+    // The root's inode is in memory. XFS refuses to show it, whereas ext4 changes its options.
+    let failed = std::fs::metadata(&record.staging).err().and_then(|it| it.raw_os_error());
+    Ok(says_so(record, &mounted) || failed == Some(Errno::EIO as i32))
+}
+
+fn says_so(record: &Record, mounted: &Mount) -> bool {
     let wanted = |option: &str| record.flags.iter().any(|flag| flag == option);
     let is_shut = |option: &str| SHUT.contains(&option) && !wanted(option);
-    if !record.read_only && mounted.super_options.split(',').any(is_shut) {
+    !record.read_only && mounted.super_options.split(',').any(is_shut)
+}
+
+fn is_dead(record: &Record, mounted: &Mount) -> bool {
+    if says_so(record, mounted) {
         return true;
     }
     let root: PathBuf = record.staging.clone();

@@ -9,6 +9,7 @@ mod copies;
 mod dead;
 mod expand;
 mod fill;
+mod health;
 mod journal;
 pub(crate) mod no_nbd;
 mod options;
@@ -43,11 +44,14 @@ use crate::v1::*;
 use record::{Record, Records};
 
 /// The advertised capabilities. Each has a working call and a test for it.
-pub const CAPABILITIES: [rpc::Type; 4] = [
+pub const CAPABILITIES: [rpc::Type; 7] = [
     rpc::Type::StageUnstageVolume,
     rpc::Type::GetVolumeStats,
     rpc::Type::ExpandVolume,
     rpc::Type::SingleNodeMultiWriter,
+    rpc::Type::VolumeCondition,
+    rpc::Type::GetVolumeHealth,
+    rpc::Type::GetStorageHealth,
 ];
 
 /// What the command line says about this host.
@@ -231,6 +235,27 @@ impl Node for NodeService {
         let about = request.get_ref().volume_id.clone();
         self.work("NodeGetVolumeStats", request, about, |worker, _, request| worker.stats(&request))
             .await
+    }
+
+    async fn node_get_volume_health(
+        &self,
+        request: Request<NodeGetVolumeHealthRequest>,
+    ) -> Result<Response<NodeGetVolumeHealthResponse>, Status> {
+        let about = request.get_ref().volume_id.clone();
+        self.work("NodeGetVolumeHealth", request, about, |worker, _, request| {
+            health::of_volume(worker, &request.volume_id)
+        })
+        .await
+    }
+
+    async fn node_get_storage_health(
+        &self,
+        request: Request<NodeGetStorageHealthRequest>,
+    ) -> Result<Response<NodeGetStorageHealthResponse>, Status> {
+        self.work("NodeGetStorageHealth", request, String::new(), |worker, _, _| {
+            health::of_storage(worker)
+        })
+        .await
     }
 
     async fn node_expand_volume(

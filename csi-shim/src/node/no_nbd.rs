@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ballast_attach::attacher::{Attacher, Attachment, State};
+use ballast_attach::attacher::{Attacher, Attachment, Condition, State};
 use ballast_attach::host::HostError;
 
 /// The attacher that refuses every volume.
@@ -31,6 +31,10 @@ impl Attacher for NoNbd {
 
     fn state(&self, _: &Attachment) -> Result<State, HostError> {
         Ok(State::None)
+    }
+
+    fn condition(&self, _: &Attachment) -> Result<Condition, HostError> {
+        Ok(Condition::Ended)
     }
 
     fn devices(&self, _: &Attachment) -> Result<Vec<PathBuf>, HostError> {

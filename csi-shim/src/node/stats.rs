@@ -1,21 +1,22 @@
 //! NodeGetVolumeStats.
 
 use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ballast_attach::host::{HostError, disks, mounts, read_only, within};
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::record::Record;
-use super::{Worker, known_id, place};
+use super::{Worker, health, known_id, place};
 use crate::error::{Refusal, required};
+use crate::health::condition;
 use crate::limits::STATS_TIME;
 use crate::size::to_wire;
 use crate::v1::volume_usage::Unit;
 use crate::v1::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, VolumeUsage};
 
 impl Worker {
-    /// Bytes and inodes of a file system, or the size of a device.
+    /// Bytes and inodes of a file system, or the size of a device; and its condition.
     pub(super) fn stats(
         &self,
         request: &NodeGetVolumeStatsRequest,
@@ -24,29 +25,37 @@ impl Worker {
         let path = place("volume_path", &request.volume_path)?;
         let missing = || Refusal::NotAt { volume: id.to_owned(), path: path.clone() };
         let record = self.records.read(known_id(id)?)?.ok_or_else(missing)?;
+        let condition = condition(&health::of(self, &record)?);
         let is_there = match record.block {
-            true => holds(&record, &path) || self.is_device_of(&record, &path),
+            // A device that is gone can't be compared with the kubelet's.
+            true => {
+                condition.abnormal || holds(&record, &path) || self.is_device_of(&record, &path)
+            }
             false => holds(&record, &path) && mounts::at(&path)?.is_some(),
         };
         if !is_there {
             return Err(missing());
         }
+        let usage = match self.usage_at(&record, path) {
+            // The kubelet drops an answer without any usage, and its condition with it.
+            Err(_) if condition.abnormal => vec![bytes_only(0)],
+            usage => usage?,
+        };
+        Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
+    }
+
+    fn usage_at(&self, record: &Record, path: PathBuf) -> Result<Vec<VolumeUsage>, Refusal> {
         if record.block {
             let is_device =
                 std::fs::metadata(&path).is_ok_and(|it| it.file_type().is_block_device());
-            let device = if is_device { path } else { self.device(&record)? };
-            let total = to_wire(disks::size(&device)?);
-            let usage = VolumeUsage { total, unit: Unit::Bytes as i32, ..Default::default() };
-            return Ok(NodeGetVolumeStatsResponse { usage: vec![usage], volume_condition: None });
+            let device = if is_device { path } else { self.device(record)? };
+            return Ok(vec![bytes_only(disks::size(&device)?)]);
         }
         let owned = path.clone();
         let stats = within("statvfs", STATS_TIME, move || statvfs(&owned))?;
-        let stats = stats.map_err(HostError::mount(&path, "looked at"))?;
-        Ok(NodeGetVolumeStatsResponse { usage: usage(&stats), volume_condition: None })
+        Ok(usage(&stats.map_err(HostError::mount(&path, "looked at"))?))
     }
-}
 
-impl Worker {
     /// Whether a path is one of the volume's devices. The kubelet passes one that it made itself.
     fn is_device_of(&self, record: &Record, path: &Path) -> bool {
         let numbers = |path: &Path| mounts::device_numbers(path).ok().filter(|it| *it != (0, 0));
@@ -58,6 +67,10 @@ impl Worker {
 
 fn holds(record: &Record, path: &Path) -> bool {
     record.staging == path || record.published.iter().any(|it| it.target == path)
+}
+
+fn bytes_only(total: u64) -> VolumeUsage {
+    VolumeUsage { total: to_wire(total), unit: Unit::Bytes as i32, ..Default::default() }
 }
 
 fn usage(stats: &Statvfs) -> Vec<VolumeUsage> {

@@ -113,6 +113,13 @@ impl Fake {
         self.state().find(volume).expect("it is there").leases.clone()
     }
 
+    /// Sets what the cluster says of all volumes.
+    pub fn report(&self, health: api::VolumeHealth, conditions: &[api::VolumeCondition]) {
+        for volume in self.state().volumes.values_mut() {
+            (volume.health, volume.conditions) = (health.into(), conditions.into());
+        }
+    }
+
     /// Names of all volumes.
     pub fn names(&self) -> Vec<String> {
         self.state().volumes.values().map(|volume| volume.name.clone()).collect()
@@ -313,6 +320,20 @@ impl Admin for Fake {
         let name = volume.name.clone();
         let deleted = state.volumes.remove(&name).is_some();
         Ok(Response::new(api::DeleteVolumeResponse { deleted, ..Default::default() }))
+    }
+
+    async fn modify_volume(
+        &self,
+        request: Request<api::ModifyVolumeRequest>,
+    ) -> Result<Response<api::ModifyVolumeResponse>, Status> {
+        let api::ModifyVolumeRequest { volume, attributes, .. } = request.into_inner();
+        self.ask()?
+            .volumes
+            .get_mut(&volume)
+            .expect("it was looked up")
+            .attributes
+            .extend(attributes);
+        Ok(Response::new(Default::default()))
     }
 
     async fn resize_volume(

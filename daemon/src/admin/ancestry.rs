@@ -71,7 +71,7 @@ impl Clones {
 
 /// A volume's name in a message. A deleted one's may be another's by now.
 pub fn label(volume: &Volume) -> String {
-    match volume.headless {
+    match volume.is_deleted() {
         true => format!("{} (deleted, {})", volume.name, volume.id),
         false => volume.name.clone(),
     }

@@ -4,6 +4,7 @@ use ballast_api::v1 as api;
 use ballast_block::GroupId;
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
 use ballast_node::cluster::ClusterState;
+use ballast_node::cluster::health::handle;
 use ballast_node::node::Node;
 
 pub async fn get(node: Node) -> api::GetLoadResponse {
@@ -29,11 +30,13 @@ fn volume(state: &ClusterState, load: VolumeLoadV1) -> Option<api::VolumeLoad> {
     let volume = state.volume_of_group(GroupId(load.group_id))?;
     let commands = |CommandsV1 { bytes, buckets, .. }| api::CommandCounts { bytes, buckets };
     Some(api::VolumeLoad {
-        volume: load::label(volume),
+        volume: handle(volume),
         volume_id: volume.id.to_string(),
         shard: load.shard,
         reads: load.reads.map(commands),
         writes: load.writes.map(commands),
         turn_wait_us: load.turn_wait_us,
+        iops_wait_us: load.iops_wait_us,
+        throughput_wait_us: load.throughput_wait_us,
     })
 }

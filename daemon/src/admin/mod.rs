@@ -14,6 +14,7 @@ mod leases;
 mod load;
 mod nodes;
 mod pools;
+mod profile;
 mod replicas;
 mod roles;
 mod service;

@@ -1,7 +1,7 @@
 //! Who may call what. A call without a row is refused.
 //!
-//! What depends on a request's fields is checked where that is served: `force` and `raise` by
-//! [`Visitor::check_is_admin_if`], and a host's leases in `service/hosts.rs`.
+//! What depends on a request's fields is checked where that is served: `force`, `raise` and
+//! `keepDeleted` by [`Visitor::check_is_admin_if`], and a host's leases in `service/hosts.rs`.
 
 use std::task::{Context, Poll};
 
@@ -42,6 +42,7 @@ const TABLE: [(&[Role], &[&str]); 6] = [
             "ListPools",
             "ListReplicas",
             "ListSnapshots",
+            "ListTrash",
             "ListVolumes",
         ],
     ),
@@ -57,6 +58,7 @@ const TABLE: [(&[Role], &[&str]); 6] = [
             "CreateVolume",
             "DeleteSnapshot",
             "FlattenVolume",
+            "ModifyVolume",
             "ReleaseSnapshotLease",
             "ResizeVolume",
             "RollbackVolume",
@@ -72,14 +74,17 @@ const TABLE: [(&[Role], &[&str]); 6] = [
             "MoveLeader",
             "MuteStatus",
             "PausePlanner",
+            "PurgeVolume",
             "Readmit",
             "RekeyVolume",
             "RemoveNode",
             "ReplacePool",
             "RequireTls",
+            "RestoreVolume",
             "RetirePool",
             "Revoke",
             "RewrapKey",
+            "SetKeepDeleted",
             "SetMaintenance",
             "VerifySnapshot",
             "VerifyVolume",

@@ -7,31 +7,23 @@ mod lasting;
 mod leasing;
 mod moves;
 mod notices;
+mod one_volume;
 mod security;
 mod stops;
+mod trash;
 
 use ballast_api::v1::admin_server::Admin;
-use ballast_api::v1::volume_source::Source;
 use ballast_api::{timeout_of, v1 as api};
 use ballast_block::show::show_size;
-use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
-use ballast_node::node::Node;
 use tonic::{Request, Response, Status};
 
 pub use self::asking::Service;
 use self::asking::unavailable;
 use super::change::Change;
-use super::errors::{self, node_unknown, volume_unknown};
+use super::errors::{self, node_unknown};
 use super::visitor::Visitor;
 use super::{leases, load, nodes, pools, replicas, snapshots, verify, volumes};
-
-fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Volume> {
-    match source {
-        Source::Snapshot(name) => state.find_snapshot(name).map(|(volume, _)| volume),
-        Source::Volume(name) => state.find_volume(name),
-    }
-}
 
 #[tonic::async_trait]
 impl Admin for Service {
@@ -39,29 +31,7 @@ impl Admin for Service {
         &self,
         request: Request<api::CreateVolumeRequest>,
     ) -> Result<Response<api::CreateVolumeResponse>, Status> {
-        let timeout = timeout_of(&request);
-        let api::CreateVolumeRequest { name, source, .. } = request.get_ref();
-        let source = source.clone().and_then(|source| source.source);
-        let change = match &source {
-            None => Change::asked(&request, "create volume", name),
-            Some(Source::Snapshot(it) | Source::Volume(it)) => {
-                Change::asked(&request, "create clone", &format!("{name} of {it}"))
-            }
-        };
-        let request = request.into_inner();
-        if let Err(refusal) = keys::before_creation(self, &request).await {
-            return change.came_to(Err(refusal));
-        }
-        let limits = (timeout, self.access.overcommit_percent);
-        let create = async move |node: Node| {
-            let before = node.admin().find_volume(&request.name).map(|volume| volume.id);
-            let volume = volumes::create(node, request, limits).await?;
-            Ok((before == Ok(volume.id), volume))
-        };
-        let created = self.ask_near(move |state| source_volume(state, &source?), create).await;
-        let (existed, volume) = change.came_to_if(created, |(existed, _)| !existed)?;
-        let volume = Some(self.shown(&volume).await?);
-        Ok(Response::new(api::CreateVolumeResponse { volume, existed }))
+        one_volume::create(self, request).await
     }
 
     async fn clone_volume(
@@ -88,28 +58,7 @@ impl Admin for Service {
         &self,
         request: Request<api::GetVolumeRequest>,
     ) -> Result<Response<api::GetVolumeResponse>, Status> {
-        self.check_is_not_refused().await?;
-        let api::GetVolumeRequest { volume: name, fresh } = request.get_ref().clone();
-        let asked = name.clone();
-        let find = async move |node: Node| {
-            if fresh {
-                node.admin().hear_all().await?;
-            }
-            node.admin().find_any_volume(&asked).await
-        };
-        let found = self.ask(find).await?;
-        let found = found.map_err(errors::status)?;
-        if !hosts::sees(self, &request, &found).await? {
-            return hosts::existence(&found, &name).map(Response::new);
-        }
-        let status_report = self.status_report_of(replicas::cover_of(&found)).await?;
-        let volume = status_report.state.find_any_volume(&name).filter(|it| it.id == found.id);
-        let volume = volume.ok_or_else(|| volume_unknown(&name))?;
-        Ok(Response::new(api::GetVolumeResponse {
-            volume: Some(status_report.volume(volume)),
-            replicas: status_report.replicas_of(volume),
-            writers: status_report.writers_of(volume),
-        }))
+        one_volume::get(self, request).await
     }
 
     async fn list_volumes(
@@ -130,6 +79,41 @@ impl Admin for Service {
         let request = request.into_inner();
         let deleted = self.ask(|node| volumes::delete(node, request)).await;
         change.came_to_if(deleted.flatten(), |it| it.deleted).map(Response::new)
+    }
+
+    async fn modify_volume(
+        &self,
+        request: Request<api::ModifyVolumeRequest>,
+    ) -> Result<Response<api::ModifyVolumeResponse>, Status> {
+        one_volume::modify(self, request).await.map(Response::new)
+    }
+
+    async fn list_trash(
+        &self,
+        request: Request<api::ListVolumesRequest>,
+    ) -> Result<Response<api::ListTrashResponse>, Status> {
+        trash::list(self, request).await.map(Response::new)
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<api::RestoreVolumeRequest>,
+    ) -> Result<Response<api::RestoreVolumeResponse>, Status> {
+        trash::restore(self, request).await.map(Response::new)
+    }
+
+    async fn purge_volume(
+        &self,
+        request: Request<api::DeleteVolumeRequest>,
+    ) -> Result<Response<api::DeleteVolumeResponse>, Status> {
+        trash::purge(self, request).await.map(Response::new)
+    }
+
+    async fn set_keep_deleted(
+        &self,
+        request: Request<api::SetKeepDeletedRequest>,
+    ) -> Result<Response<api::SetKeepDeletedResponse>, Status> {
+        trash::keep_all(self, request).await.map(Response::new)
     }
 
     async fn resize_volume(

@@ -119,7 +119,7 @@ fn parse_token(token: &str) -> Option<Place<'_>> {
 
 /// The volume of that name or id, and the deleted ones that had that name.
 fn volumes_called<'a>(state: &'a ClusterState, name: &str) -> Result<Vec<&'a Volume>, Status> {
-    let deleted = state.volumes().filter(|volume| volume.headless && volume.name == name);
+    let deleted = state.volumes().filter(|volume| volume.is_deleted() && volume.name == name);
     let all: Vec<&Volume> = deleted.chain(state.find_any_volume(name)).collect();
     if all.is_empty() { Err(volume_unknown(name)) } else { Ok(all) }
 }

@@ -26,6 +26,7 @@ use tonic::Status;
 use super::access::Access;
 use super::ancestry::{api_origin, api_progress, api_rollback, listed, shared_bytes};
 use super::errors::node_unknown;
+use super::profile;
 use crate::shard::{Condition, ShardEnded};
 
 /// Timeout for the reports of each shard other than 0, so that a hung shard can't hide the rest.
@@ -147,7 +148,7 @@ impl StatusReport {
     pub fn volume(&self, volume: &Volume) -> api::Volume {
         let phase = match volume.phase_for_users() {
             VolumePhase::Creating => api::VolumePhase::Creating,
-            VolumePhase::Ready if volume.headless => api::VolumePhase::Deleting,
+            VolumePhase::Ready if volume.is_deleted() => api::VolumePhase::Deleting,
             VolumePhase::Ready => api::VolumePhase::Ready,
             VolumePhase::Deleting => api::VolumePhase::Deleting,
         };
@@ -183,6 +184,7 @@ impl StatusReport {
             change_cancelled: volume.changes.cancelled.map(|it| it.to_string()).unwrap_or_default(),
             disks: volume.disks.map(|it| it.to_string()).unwrap_or_default(),
             encryption: self.encryption(volume),
+            ..profile::shown(volume)
         }
     }
 

@@ -2,17 +2,23 @@
 
 use std::time::Duration;
 
+use ballast_api::names::is_replay_copy;
 use ballast_api::v1 as api;
 use ballast_api::v1::volume_source::Source;
+use ballast_block::attributes::{Attribute, Attributes};
 use ballast_block::{DiskClass, NodeId, VolumeId};
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, READY_MAX, RollbackAsk};
+use ballast_node::admin::{
+    AdminError, CloneAsk, CloneSource, Placing, READY_MAX, RollbackAsk, trash,
+};
 use ballast_node::cluster::health::{check_growth, check_new};
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
 use tonic::Status;
 
-use super::ancestry::{Clones, api_rollback, listed};
+use super::ancestry::{Clones, api_origin, api_rollback, listed};
 use super::errors::{node_unknown, overcommitted, snapshot_unknown, status, volume_unknown};
+use super::profile;
+use super::status::with_conditions;
 use super::status_report::{StatusReport, count};
 
 /// Replicas of a volume when the request names no number.
@@ -46,7 +52,11 @@ pub async fn create(
     let disks = disks.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let preferred = surely(&node, |state| preferred(state, &request.preferred_nodes)).await?;
     let key = Some(request.encryption_key.clone()).filter(|it| !it.is_empty());
-    let placing = Placing { preferred, disks, key };
+    let mut profile = profile::asked(&request)?;
+    if let Some(limits) = limits_of_copy(&admin.cluster_state(), name, source.as_ref()) {
+        profile.attributes = limits;
+    }
+    let placing = Placing { preferred, disks, key, profile };
     let may = |state: &ClusterState| {
         let default = match &source {
             None => (0, REPLICAS_DEFAULT),
@@ -74,6 +84,18 @@ pub async fn create(
         Err(AdminError::NotReady(name)) => admin.find_volume(&name).map_err(status),
         Err(error) => Err(status(error)),
     }
+}
+
+/// A new replay copy is read in its source's place, so it gets that one's limits.
+fn limits_of_copy(
+    state: &ClusterState,
+    name: &str,
+    source: Option<&CloneSource>,
+) -> Option<Attributes> {
+    let CloneSource::Volume(id) = source? else { return None };
+    let is_new_copy = is_replay_copy(name, id) && state.volume_by_name(name).is_none();
+    let attributes = state.find_volume(id).filter(|_| is_new_copy)?.profile.attributes.clone();
+    Some(attributes.with(&[(Attribute::KeepDeleted, None)].into()))
 }
 
 /// The source that a request names. One of an unknown kind must not give an empty volume.
@@ -147,17 +169,30 @@ pub async fn delete(
     request: api::DeleteVolumeRequest,
 ) -> Result<api::DeleteVolumeResponse, Status> {
     let admin = node.admin();
-    let id = match admin.find_volume_surely(&request.volume).await {
-        Ok(volume) => volume.id,
+    let volume = match admin.find_volume_surely(&request.volume).await {
+        Ok(volume) => volume,
         Err(AdminError::VolumeUnknown(_)) => return Ok(Default::default()),
         Err(error) => return Err(status(error)),
     };
-    let deleted = admin.delete_volume(&id.to_string()).await.map_err(status)?;
-    let state = admin.cluster_state();
+    let (id, origin) = (volume.id.to_string(), api_origin(&admin.cluster_state(), &volume));
+    let deleted = admin.delete_volume(&id).await.map_err(status)?;
+    let is_kept = admin.cluster_state().volume(volume.id).is_some_and(|it| it.trashed.is_some());
+    // Nobody misses a replay copy, and it would hold its source's old blocks.
+    if is_kept && origin.is_some_and(|it| is_replay_copy(&volume.name, &it.volume_id)) {
+        trash::purge(admin, &id).await.map_err(status)?;
+    }
+    Ok(api::DeleteVolumeResponse { deleted, ..remains(&admin.cluster_state(), volume.id) })
+}
+
+/// What stays of a volume that was just deleted.
+pub fn remains(state: &ClusterState, id: VolumeId) -> api::DeleteVolumeResponse {
     let stays = state.volume(id);
-    let snapshots = count(stays.map_or(0, listed));
-    let clones = Clones::of(&state, stays.iter().flat_map(|it| it.snapshots.iter())).all();
-    Ok(api::DeleteVolumeResponse { deleted, snapshots, clones })
+    api::DeleteVolumeResponse {
+        deleted: true,
+        snapshots: count(stays.map_or(0, listed)),
+        clones: Clones::of(state, stays.iter().flat_map(|it| it.snapshots.iter())).all(),
+        kept_seconds: stays.and_then(|it| it.trashed).map_or(0, |it| it.left_seconds),
+    }
 }
 
 /// Grows a volume, on the volume's shard.
@@ -241,9 +276,20 @@ pub fn list(
     status_report: &StatusReport,
     request: &api::ListVolumesRequest,
 ) -> Result<api::ListVolumesResponse, Status> {
+    page(status_report, request, |it| !it.is_deleted())
+}
+
+/// The same for the volumes that `is_listed` chooses.
+///
+/// # Errors
+/// As [`list`].
+pub fn page(
+    status_report: &StatusReport,
+    request: &api::ListVolumesRequest,
+    is_listed: fn(&&Volume) -> bool,
+) -> Result<api::ListVolumesResponse, Status> {
     let key = |volume: &Volume| (volume.name.clone(), volume.id.to_string());
-    let mut volumes: Vec<&Volume> =
-        status_report.state.volumes().filter(|it| !it.headless).collect();
+    let mut volumes: Vec<&Volume> = status_report.state.volumes().filter(is_listed).collect();
     volumes.sort_by_cached_key(|volume| key(volume));
     if !request.page_token.is_empty() {
         let (name, id) = request.page_token.split_once('/').ok_or_else(|| {
@@ -267,7 +313,7 @@ pub fn list(
     volumes.truncate(wanted);
     let last = volumes.last().filter(|_| more).map(|volume| key(volume));
     Ok(api::ListVolumesResponse {
-        volumes: volumes.into_iter().map(|volume| status_report.volume(volume)).collect(),
+        volumes: volumes.into_iter().map(|volume| with_conditions(status_report, volume)).collect(),
         next_page_token: last.map(|(name, id)| format!("{name}/{id}")).unwrap_or_default(),
     })
 }
@@ -322,6 +368,7 @@ pub(super) mod tests {
                 absent: Vec::new(),
                 disks: None,
                 key: None,
+                profile: Default::default(),
             })) else {
                 panic!("not a volume")
             };

@@ -12,12 +12,8 @@ use tonic::{Code, Status};
 
 /// Name fragments of the tests that csi-sanity may skip: exactly the features that the driver does
 /// not advertise, and two tests that need information a driver does not report.
-const NOT_ADVERTISED: [&str; 8] = [
+const NOT_ADVERTISED: [&str; 4] = [
     "snapshot with accessibility requirements",
-    "VolumeHealth",
-    "StorageHealth",
-    "volume attribute class",
-    "ModifyVolume",
     "GroupController",
     "VolumeGroupSnapshot",
     "node max attach limit",
@@ -28,6 +24,8 @@ fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
     let csi = Csi::with_snapshots("csi-sanity");
     let report = csi.file("sanity.xml");
     let (endpoint, staging, target) = (csi.endpoint(), csi.file("staging"), csi.file("target"));
+    let class = csi.file("class.yaml");
+    fs::write(&class, "iops: '5000'\nreplicas: '3'\n").unwrap();
     let arguments = [
         "--csi.endpoint",
         &endpoint,
@@ -39,6 +37,8 @@ fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
         "67108864",
         "--csi.testvolumeexpandsize",
         "100663296",
+        "--csi.testvolumemutableparameters",
+        &class,
         "--csi.junitfile",
         &report,
         "--ginkgo.v",

@@ -162,7 +162,8 @@ fn every_method_is_tried_with_every_role_and_without_a_certificate() {
     for method in proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next()) {
         let begins = |words: &str| words.split(' ').any(|word| method.starts_with(word));
         let reads = begins("Get List CheckStop ClusterLevel Health");
-        let controls = begins("Create Clone Delete Resize Rollback Flatten Change Acquire Release");
+        let controls =
+            begins("Create Clone Delete Resize Rollback Flatten Change Modify Acquire Release");
         let hosts = "GetStatus GetVolume ListNodes ClusterLevel Health SetVolumeContent Reveal \
             CloneVolume DeleteVolume AcquireLease ReleaseLease";
         for (folder, may) in [
@@ -191,6 +192,7 @@ fn every_method_is_tried_with_every_role_and_without_a_certificate() {
         "volume rollback db --to s --force --yes",
         "snapshot delete s --force --yes",
         "cluster level --raise",
+        "volume set db --keep-deleted 0",
     ] {
         let said = shell.run_failing(&format!("ballastctl --tls-dir controller {forced}"));
         assert!(said.contains("needs the role admin"), "{forced}: {said}");

@@ -83,7 +83,7 @@ async fn far_behind(scene: &Scene) -> (ScriptHost, Rc<Taken>) {
 }
 
 /// Starts node 3 behind slow links, and waits for the first page of its resync.
-async fn begins_to_pull(scene: &Scene) {
+pub async fn begins_to_pull(scene: &Scene) {
     scene.world.set_knobs([(Knob::ResyncPageBytes, 64 << 10)].into());
     slow_down(scene, N3, 1_000);
     scene.start_node(N3);

@@ -47,7 +47,7 @@ const ADMIN: Floors = &[
     &["leases", "replicas", "verify", "volumes"],
     &["status"],
     &["status_report"],
-    &["access", "ancestry", "change", "errors"],
+    &["access", "ancestry", "change", "errors", "profile"],
     &["visitor"],
 ];
 
@@ -72,7 +72,7 @@ const DRIVER: Floors = &[
     &["serve"],
     &["cli", "controller", "identity", "node"],
     &["parameters", "replay"],
-    &["answer", "context", "locks", "modes", "size"],
+    &["answer", "context", "health", "locks", "modes", "size"],
     &["error", "names"],
     &["kubernetes"],
     &["limits", "v1"],

@@ -361,6 +361,7 @@ impl Admin for Fixture {
             absent: Vec::new(),
             disks: None,
             key: None,
+            profile: Default::default(),
         }))?;
         let Reply::Volume(volume) = reply else { panic!("not a volume") };
         let volume = Some(world.volume(&volume));

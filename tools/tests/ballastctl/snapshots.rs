@@ -132,7 +132,12 @@ impl Admin for Fixed {
         _: Request<v1::DeleteVolumeRequest>,
     ) -> Answer<v1::DeleteVolumeResponse> {
         let clones = vec!["copy".to_owned()];
-        Ok(Response::new(v1::DeleteVolumeResponse { deleted: true, snapshots: 2, clones }))
+        Ok(Response::new(v1::DeleteVolumeResponse {
+            kept_seconds: 0,
+            deleted: true,
+            snapshots: 2,
+            clones,
+        }))
     }
 
     async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {

@@ -14,7 +14,7 @@ use ballast_secure::Certificates;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Attacher, Attachment, Reach, State};
+use super::{Attacher, Attachment, Condition, Reach, State};
 use crate::address::Address;
 use crate::host::{HostError, disks, files, mounts, poll, processes, within};
 use crate::limits::{LINK_SIGNAL_TIME, LINK_START_TIME, LINK_TIME};
@@ -64,6 +64,7 @@ impl FuseAttacher {
         let (folder, file) = (self.folder_of(attachment), self.file_of(attachment));
         files::make_folder(&folder)?;
         files::make_file(&file)?;
+        remove_marks(&file)?;
         let log_path = folder.join("link.log");
         let log = File::create(&log_path).map_err(HostError::file(&log_path, "made"))?;
         let mut command = Command::new(&self.program);
@@ -130,6 +131,11 @@ impl FuseAttacher {
     }
 }
 
+fn remove_marks(file: &Path) -> Result<(), HostError> {
+    let marks = [link::LOST_MARK, link::REFUSED_MARK].map(|mark| file.with_extension(mark));
+    marks.iter().try_for_each(|mark| files::remove_target(mark))
+}
+
 fn is_mounted(file: &Path) -> Result<bool, HostError> {
     Ok(mounts::at(file)?.is_some_and(|mount| mount.fs_type == fuse::FS_TYPE))
 }
@@ -157,6 +163,16 @@ impl Attacher for FuseAttacher {
         Ok(match loops.into_iter().next() {
             Some(device) if mounted && of_this_lease => State::Attached(device),
             _ => State::Broken,
+        })
+    }
+
+    fn condition(&self, attachment: &Attachment) -> Result<Condition, HostError> {
+        let has = |mark| self.file_of(attachment).with_extension(mark).exists();
+        Ok(match self.state(attachment)? {
+            State::Attached(_) if has(link::REFUSED_MARK) => Condition::Ended,
+            State::Attached(_) if has(link::LOST_MARK) => Condition::NoServer,
+            State::Attached(_) => Condition::Sound,
+            State::None | State::Broken => Condition::Ended,
         })
     }
 
@@ -261,6 +277,7 @@ impl Attacher for FuseAttacher {
             self.abort(attachment)?;
         }
         steps::reached(Step::LinkEnded);
+        remove_marks(&file)?;
         for path in [file, folder.join("link.log")] {
             files::remove_target(&path)?;
         }

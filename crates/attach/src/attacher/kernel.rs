@@ -16,7 +16,7 @@ mod sockets;
 mod sysfs;
 mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,7 +25,7 @@ use std::time::Duration;
 use ballast_secure::Certificates;
 use nix::errno::Errno;
 
-use super::{Attacher, Attachment, Reach, State};
+use super::{Attacher, Attachment, Condition, Reach, State};
 use crate::address::Address;
 use crate::cluster::IsDeleted;
 use crate::host::netlink::{self, Family, attribute};
@@ -75,6 +75,8 @@ struct Shared {
     /// The devices that this process has touched since it started.
     held: Mutex<BTreeMap<u32, Arc<Mutex<Streams>>>>,
     abandoned: Abandoned,
+    /// The volumes whose devices the watcher has found no server for yet.
+    lost: Mutex<BTreeSet<String>>,
     /// How many connections each device should have.
     connections: u16,
     /// The Unix socket of this host's storage node.
@@ -127,6 +129,7 @@ impl KernelAttacher {
             records,
             held,
             abandoned,
+            lost: Mutex::default(),
             connections,
             socket,
             own,
@@ -146,6 +149,7 @@ impl KernelAttacher {
             records: Records::new(folder.join("attach")),
             held: Mutex::default(),
             abandoned: Abandoned::default(),
+            lost: Mutex::default(),
             connections: 1,
             socket: None,
             own: None,
@@ -462,6 +466,16 @@ impl Attacher for KernelAttacher {
         })
     }
 
+    fn condition(&self, attachment: &Attachment) -> Result<Condition, HostError> {
+        let id = &attachment.volume_id;
+        Ok(match self.state(attachment)? {
+            State::Attached(_) if self.shared.abandoned.has(id) => Condition::Ended,
+            State::Attached(_) if locked(&self.shared.lost).contains(id) => Condition::NoServer,
+            State::Attached(_) => Condition::Sound,
+            State::None | State::Broken => Condition::Ended,
+        })
+    }
+
     fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError> {
         let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
         let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
@@ -539,6 +553,7 @@ impl Attacher for KernelAttacher {
     fn detach(&self, attachment: &Attachment) -> Result<(), HostError> {
         self.abort(attachment)?;
         self.shared.abandoned.unpin(&attachment.volume_id);
+        locked(&self.shared.lost).remove(&attachment.volume_id);
         steps::reached(Step::KernelDisconnected);
         let gone = || matches!(self.state(attachment), Ok(State::None)).then_some(());
         poll(DEVICE_TIME, gone).ok_or_else(|| HostError::Slow {

@@ -80,6 +80,19 @@ pub enum State {
     Attached(PathBuf),
 }
 
+/// How a device reaches its servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// By all its paths.
+    Sound,
+    /// By only some.
+    PathMissing,
+    /// Not now: its requests wait.
+    NoServer,
+    /// Never again, as a rule because its lease has ended: its requests fail.
+    Ended,
+}
+
 /// A way to attach.
 ///
 /// The provided methods suit a device that keeps its name until it is detached, and that looks for
@@ -93,6 +106,12 @@ pub trait Attacher: Send + Sync {
     /// # Errors
     /// When the host can't be queried.
     fn state(&self, attachment: &Attachment) -> Result<State, HostError>;
+
+    /// The condition of a device that was attached. Asks no server, and does not touch the device.
+    ///
+    /// # Errors
+    /// When the host can't be queried.
+    fn condition(&self, attachment: &Attachment) -> Result<Condition, HostError>;
 
     /// All of the volume's devices, under any lease, working or broken.
     ///

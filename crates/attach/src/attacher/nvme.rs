@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use self::agent::Agent;
 use self::sysfs::Controller;
 use self::upkeep::Upkeep;
-use super::{Attacher, Attachment, Plan, Protocol, State};
+use super::{Attacher, Attachment, Condition, Plan, Protocol, State};
 use crate::address::Address;
 use crate::cluster::{Asking, Cluster};
 use crate::error::AttachError;
@@ -39,6 +39,8 @@ pub struct NvmeAttacher {
     /// was detached would reconnect for ever, and hide the disk of the next lease.
     changing: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     upkeep: Mutex<Upkeep>,
+    /// Apart from `upkeep`, which is locked while the cluster is asked.
+    wanted: Mutex<BTreeMap<String, usize>>,
     /// If this host has a certificate.
     agent: Option<Agent>,
 }
@@ -128,6 +130,7 @@ impl NvmeAttacher {
             instead,
             changing: Mutex::default(),
             upkeep: Mutex::default(),
+            wanted: Mutex::default(),
             agent: own.map(Agent::new),
         }
     }
@@ -296,6 +299,17 @@ impl Attacher for NvmeAttacher {
         }
         let disk = self.of_lease(attachment).first().and_then(|it| sysfs::disk(it.subsystem));
         Ok(disk.map_or(State::Broken, State::Attached))
+    }
+
+    fn condition(&self, attachment: &Attachment) -> Result<Condition, HostError> {
+        let paths = self.of_lease(attachment);
+        let wanted = self.wanted().get(&attachment.export).copied().unwrap_or(paths.len());
+        Ok(match paths.iter().filter(|it| it.is_live()).count() {
+            _ if self.has_vanished(attachment)? => Condition::Ended,
+            _ if !paths.iter().any(Controller::is_open) => Condition::NoServer,
+            live if live < wanted => Condition::PathMissing,
+            _ => Condition::Sound,
+        })
     }
 
     fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError> {

@@ -43,6 +43,11 @@ pub const SUBCOMMAND: &str = "fuse-link";
 /// The exit code of a link that a server refused because its lease has ended.
 pub const LEASE_OVER_EXIT: u8 = 3;
 
+/// The extension of an empty file beside the served one, while the link has no server.
+pub const LOST_MARK: &str = "lost";
+/// The same, once its lease has ended.
+pub const REFUSED_MARK: &str = "refused";
+
 /// The link's command line.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "ballast-csi fuse-link", about = "Serves a volume as a file (internal)")]
@@ -115,6 +120,7 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
         let read_only = cli.read_only;
         let waiting = BTreeMap::new();
         let mut link = Link {
+            file: cli.file.clone(),
             device,
             upstream,
             waiting,
@@ -164,6 +170,7 @@ struct Waiting {
 }
 
 struct Link {
+    file: PathBuf,
     device: AsyncFd<File>,
     upstream: Upstream,
     /// By cookie. The lower half of a cookie is the length of the data that the reply brings.
@@ -278,6 +285,7 @@ impl Link {
         match event {
             Event::Opened { size } => {
                 self.size = size;
+                self.mark(LOST_MARK, false);
                 for waiting in self.waiting.values() {
                     self.upstream.send(waiting.bytes.clone());
                 }
@@ -291,8 +299,18 @@ impl Link {
                 let answer = if error == 0 { Ok(body) } else { Err(local_error(error)) };
                 self.reply(waiting.unique, answer);
             }
-            Event::Refused => self.fail_all(),
+            Event::Lost => self.mark(LOST_MARK, true),
+            Event::Refused => {
+                self.mark(REFUSED_MARK, true);
+                self.fail_all();
+            }
         }
+    }
+
+    fn mark(&self, mark: &str, is_set: bool) {
+        let path = self.file.with_extension(mark);
+        // Only the report of the volume's health depends on it.
+        let _ = if is_set { std::fs::write(path, "") } else { std::fs::remove_file(path) };
     }
 
     fn fail_all(&mut self) {

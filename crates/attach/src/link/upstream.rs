@@ -32,6 +32,8 @@ pub enum Event {
         /// What was read.
         data: Vec<u8>,
     },
+    /// The server is gone, and another is looked for.
+    Lost,
     /// No server will ever open the export again: its lease is over.
     Refused,
 }
@@ -149,36 +151,34 @@ impl Upstream {
 
     /// Waits for the next event. Cancel-safe.
     pub async fn next(&mut self) -> Event {
-        loop {
-            let Some(event) = self.events.recv().await else {
-                return std::future::pending().await;
-            };
-            match event {
-                FromTask::Reply { cookie, error, data } => {
-                    return Event::Reply { cookie, error, data };
-                }
-                // A server also closes the connection when it stops, or when its attachment is
-                // replaced or loses its lease. The next handshake shows which.
-                FromTask::Lost(reason) => {
-                    tracing::warn!(reason, "connection lost: looking for a server");
-                    self.search();
-                }
-                FromTask::Silent(server) => {
-                    tracing::warn!("the server sends no greeting: looking for another");
-                    self.route.put_last(&server);
-                    self.search();
-                }
-                FromTask::Opened(export) => {
-                    let size = export.size;
-                    tracing::info!(server = %export.address, size, "connected");
-                    self.open(export);
-                    return Event::Opened { size };
-                }
-                FromTask::Refused(reason) => {
-                    tracing::error!(reason, "the lease is over: every request fails from now on");
-                    self.refused = true;
-                    return Event::Refused;
-                }
+        let Some(event) = self.events.recv().await else {
+            return std::future::pending().await;
+        };
+        match event {
+            FromTask::Reply { cookie, error, data } => Event::Reply { cookie, error, data },
+            // A server also closes the connection when it stops, or when its attachment is
+            // replaced or loses its lease. The next handshake shows which.
+            FromTask::Lost(reason) => {
+                tracing::warn!(reason, "connection lost: looking for a server");
+                self.search();
+                Event::Lost
+            }
+            FromTask::Silent(server) => {
+                tracing::warn!("the server sends no greeting: looking for another");
+                self.route.put_last(&server);
+                self.search();
+                Event::Lost
+            }
+            FromTask::Opened(export) => {
+                let size = export.size;
+                tracing::info!(server = %export.address, size, "connected");
+                self.open(export);
+                Event::Opened { size }
+            }
+            FromTask::Refused(reason) => {
+                tracing::error!(reason, "the lease is over: every request fails from now on");
+                self.refused = true;
+                Event::Refused
             }
         }
     }

@@ -151,11 +151,13 @@ pub(super) async fn give_back(
 pub(super) async fn addresses(
     asking: &Asking,
     volume: &api::Volume,
+    epoch: u64,
     replicas: &[api::Replica],
 ) -> Result<Vec<Address>, MapError> {
     let nodes = asking.nodes().await?;
     let address = |node: &api::Node| servers::of_node(node, &nodes);
-    let mut ranked = servers::ranked(&host_name(), volume.leader_node, replicas, &nodes, address);
+    let first = servers::answering_node(volume, epoch, replicas);
+    let mut ranked = servers::ranked(&host_name(), first, replicas, &nodes, address);
     let mut seen = BTreeSet::new();
     ranked.retain(|address| seen.insert(address.clone()));
     Ok(ranked)

@@ -245,7 +245,7 @@ impl Mappings {
             None => lease::refuse_leased(&volume, wanted.read_only).map(|()| 0)?,
         };
         let addresses = match wanted.addresses {
-            [] => lease::addresses(asking, &volume, &replicas).await?,
+            [] => lease::addresses(asking, &volume, epoch, &replicas).await?,
             given => given.to_vec(),
         };
         let mut record = Record {

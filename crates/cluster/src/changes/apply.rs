@@ -16,6 +16,7 @@ use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 use super::clones::{carries_clones, clones_in_the_way, source_of};
 use super::plan::check_begin;
 use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Motive, Stage, Step};
+use crate::attributes::{Goal, goal_left};
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume};
 use crate::state::{ClusterState, Outcome, Reply};
@@ -36,6 +37,11 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
             if cause == Cause::Asked && before.changes.widening && before.leaving().is_empty() {
                 return Err(ChangeRefusal::Widening { volume: before.name }.into());
             }
+            // Or the planner would begin again.
+            if cause == Cause::Asked && before.change().is_some_and(|it| it.motive == Motive::Goal)
+            {
+                volume_mut(state, id).goal = Goal::default();
+            }
             cancel(volume_mut(state, id), cause);
         }
         Step::Approve { term, voters } => approve(state, &before, term, &voters)?,
@@ -43,7 +49,9 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
             report(state, &before, (term, index), &voters, &learners)?;
         }
     }
+    let goal = goal_left(state, &state.volumes[&id]);
     let volume = volume_mut(state, id);
+    volume.goal = goal;
     let changed = *volume != before;
     volume.changes.revision += u64::from(changed);
     Ok(Outcome { reply: Reply::Volume(volume.clone()), changed })
@@ -66,6 +74,13 @@ fn begin(
     motive: Motive,
 ) -> Result<(), Refusal> {
     let replica_count = check_begin(state, volume, add, &drop)?;
+    if replica_count != volume.replica_count && Some(replica_count) != volume.goal.replicas {
+        // The goal has changed since the planner saw it, or an administrator overrules it.
+        if motive == Motive::Goal {
+            return Err(moved_on(volume));
+        }
+        volume_mut(state, volume.id).goal.replicas = None;
+    }
     let add: Vec<_> = add.iter().map(|&pool| state.add_replica(volume.group_id, pool)).collect();
     let volume = volume_mut(state, volume.id);
     volume.changes.cancelled = None;

@@ -17,9 +17,9 @@ use ballast_block::{PoolId, ReplicaId, VolumeId};
 
 pub use self::apply::check_cancel;
 pub use self::clones::{clones_in_the_way, has_majority, moving_with, source_of};
-pub(crate) use self::clones::{offered, offers_base, width};
-pub(crate) use self::plan::check_places;
+pub(crate) use self::clones::{clones_of, offered, offers_base, width};
 pub use self::plan::{Observed, Wish, plan, plan_for_clone};
+pub(crate) use self::plan::{check_count, check_places};
 pub use self::refusal::{ChangeRefusal, Obstacle};
 use crate::command::Command;
 use crate::records::Volume;
@@ -72,6 +72,8 @@ pub enum Motive {
     Repair,
     /// Its node is to be emptied.
     Drain,
+    /// Its user wants another number of them, or another class of disks.
+    Goal,
     /// It shares a zone or a rack with another one.
     Spread,
     /// Its pool is fuller than others.
@@ -85,6 +87,7 @@ impl Motive {
             Self::Asked => "request",
             Self::Repair => "repair",
             Self::Drain => "drain",
+            Self::Goal => "goal",
             Self::Spread => "spread",
             Self::Balance => "balance",
         }

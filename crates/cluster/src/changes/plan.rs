@@ -11,6 +11,7 @@ use super::clones::{
 use super::{ChangeRefusal, Motive, Obstacle, Stage, Step};
 use crate::command::{Command, CreateVolume};
 use crate::error::Refusal;
+use crate::health::Observation;
 use crate::limits::{CLONES_MOVING_MAX, MOVE_POOL_PERCENT_MAX};
 use crate::placement;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
@@ -55,6 +56,24 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// What the reports say of a volume and its clones.
+    pub fn of(seen: &Observation, volume: &Volume, motive: Motive) -> Self {
+        // Keeping the writer's replica saves its host a hop, and the leader's a change of leader.
+        let leader = seen.leader(volume.group_id);
+        let rank = |node: &NodeId| leader.map(|(at, it)| (node.0 != it.writer_node, *node != at));
+        let good = seen.counted(volume).filter(|replica| seen.is_good(replica));
+        let mut in_sync: Vec<NodeId> = good.map(|replica| replica.node).collect();
+        in_sync.sort_by_key(rank);
+        let held = |it: &Volume| {
+            let report = seen.measured_by(it)?;
+            Some((it.group_id, report.used_bytes? + report.history_bytes))
+        };
+        let has_clones = volume.snapshots.iter().any(|it| it.clones > 0);
+        let others = seen.state.volumes().take_while(|_| has_clones);
+        let bytes = others.chain([volume]).filter_map(held).collect();
+        Self { in_sync, bytes, motive, ..seen.absences() }
+    }
+
     fn answers(&self, pool: &Pool) -> bool {
         !self.absent.contains(&pool.node) && !self.silent.contains(&pool.id)
     }
@@ -212,7 +231,7 @@ fn surplus(
     all.sort_by_key(|it| {
         let disk = state.pools[&it.pool].disk;
         let place = placement::place_among(&fit, it.node);
-        (place == fit.len(), disk.is_leaving(), disk.condition, place)
+        (place == fit.len(), disk.is_leaving(), disk.condition, !disk.is_of(volume.disks), place)
     });
     Ok(all[count as usize..].iter().map(|replica| replica.id).collect())
 }
@@ -373,7 +392,7 @@ fn check_pool(
     }
 }
 
-fn check_count(volume: &Volume, replicas: u32) -> Result<(), Refusal> {
+pub(crate) fn check_count(volume: &Volume, replicas: u32) -> Result<(), Refusal> {
     match replicas {
         1 | 3 | 5 => Ok(()),
         _ => Err(Refusal::ReplicaCountInvalid { name: volume.name.clone(), replicas }),

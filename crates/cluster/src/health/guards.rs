@@ -111,7 +111,7 @@ pub enum Objection {
 
 /// What users call a volume: its name, or its id once it is deleted and the name is free.
 pub fn handle(volume: &Volume) -> String {
-    if volume.headless { volume.id.to_string() } else { volume.name.clone() }
+    if volume.is_deleted() { volume.id.to_string() } else { volume.name.clone() }
 }
 
 impl Observation {

@@ -32,7 +32,7 @@ impl Provisioning {
     /// The totals for this cluster state.
     pub fn of(state: &ClusterState) -> Self {
         let volumes = state.volumes().filter(|volume| volume.is_live());
-        let provisioned = volumes.map(|it| times(it.size_bytes, it.replica_count_max()));
+        let provisioned = volumes.map(|it| times(it.size_bytes, provisioned_replicas(it)));
         let pools = state.pools().filter(|it| it.state != PoolState::Lost && !state.is_emptied(it));
         Self {
             provisioned: provisioned.fold(0, u64::saturating_add),
@@ -44,6 +44,10 @@ impl Provisioning {
     pub fn is_beyond(self, percent: u64) -> bool {
         u128::from(self.provisioned) * 100 > u128::from(self.capacity) * u128::from(percent)
     }
+}
+
+fn provisioned_replicas(volume: &Volume) -> u32 {
+    volume.replica_count_max().max(volume.replicas_wanted())
 }
 
 fn times(bytes: u64, replicas: u32) -> u64 {
@@ -79,7 +83,7 @@ pub fn check_growth(
     let Some(volume) = state.find_volume(volume) else { return Ok(()) };
     match bytes.saturating_sub(volume.size_bytes) {
         0 => Ok(()),
-        more => check(state, percent, times(more, volume.replica_count_max())),
+        more => check(state, percent, times(more, provisioned_replicas(volume))),
     }
 }
 
@@ -94,7 +98,7 @@ pub fn check_replicas(
     count: u32,
 ) -> Result<(), Overcommitted> {
     let chain = std::iter::successors(Some(volume), |it| source_of(state, it));
-    let more = |it: &Volume| times(it.size_bytes, count.saturating_sub(it.replica_count_max()));
+    let more = |it: &Volume| times(it.size_bytes, count.saturating_sub(provisioned_replicas(it)));
     match chain.filter(|it| it.is_live()).map(more).fold(0, u64::saturating_add) {
         0 => Ok(()),
         more => check(state, percent, more),

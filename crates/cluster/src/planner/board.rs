@@ -7,11 +7,11 @@ use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{GroupId, NodeId, NodeShard};
 
 use super::{Hold, Move, Patience, Turn};
-use crate::changes::{self, Motive, Observed, Wish, offers_base, source_of};
+use crate::changes::{self, ChangeReplicas, Motive, Observed, Step, Wish, offers_base, source_of};
 use crate::health::Observation;
 use crate::limits::{MOVE_POOL_PERCENT_MAX, POOL_MOVES_MAX, SMALL_MOVE_BYTES};
 use crate::roster::Duty;
-use crate::{Pool, PoolState, Replica, Volume, VolumePhase, domains, placement, stops};
+use crate::{Command, Pool, PoolState, Replica, Volume, VolumePhase, domains, placement, stops};
 
 /// A full pool, in the unit of [`Board::fill`].
 pub(super) const FULL: u128 = 1 << 40;
@@ -203,7 +203,7 @@ impl<'a> Board<'a> {
                 && load.replicas + tree.replicas <= POOL_REPLICAS_MAX
                 && offers_base(state, tree.volume, pool.id)
                 && pool.disk.is_of(tree.volume.disks)
-                && (motive <= Motive::Drain || is_as_good(pool))
+                && (motive <= Motive::Goal || is_as_good(pool))
         };
         self.open.values().filter(fits).map(|&(pool, _)| pool).min_by_key(|pool| {
             // A new pool is nobody's partner yet, and balancing is there to fill it.
@@ -263,7 +263,7 @@ impl<'a> Board<'a> {
         };
         // What may never move reserves no place that another move could use.
         let is_sure = !matches!(&turn, Turn::Held(hold) if *hold != Hold::Paused);
-        if let Some(to) = to.filter(|_| is_sure || motive > Motive::Drain) {
+        if let Some(to) = to.filter(|_| is_sure || motive > Motive::Goal) {
             self.moved.insert(volume.group_id, [self.other_pools(tree), vec![to]].concat());
             self.take_off(volume, from);
             self.put_on(to.place(), bytes, tree.replicas);
@@ -274,8 +274,7 @@ impl<'a> Board<'a> {
     }
 
     fn begin(&mut self, tree: &Tree<'_>, (leader, to): (NodeShard, &Pool), motive: Motive) -> Turn {
-        let ends = [self.load(leader).sending, self.load(to.place()).receiving];
-        if self.has_move(tree.volume) || !ends.iter().all(|it| it.allows(motive, tree.bytes)) {
+        if self.has_move(tree.volume) || !self.allows((leader, to.place()), motive, tree.bytes) {
             return Turn::Queued;
         }
         let bytes = [(tree.volume.group_id, tree.bytes)].into();
@@ -288,6 +287,49 @@ impl<'a> Board<'a> {
             }
             Err(refusal) => Turn::Held(Hold::Refused(refusal)),
         }
+    }
+
+    /// Plans to give a volume that many replicas, and begins that unless something holds it.
+    pub(super) fn add_count(&mut self, volume: &Volume, count: u32) {
+        let (seen, motive) = (self.seen, Motive::Goal);
+        let observed = Observed::of(seen, volume, motive);
+        let planned = changes::plan(&seen.state, volume, Wish::Count(count), &observed);
+        let (to, bytes) = match &planned {
+            Ok(Some(Command::ChangeReplicas(ChangeReplicas {
+                step: Step::Begin { add, bytes, .. },
+                ..
+            }))) if !add.is_empty() => {
+                (Vec::from_iter(add.iter().map(|id| seen.state.pools[id].place())), *bytes)
+            }
+            _ => (Vec::new(), 0),
+        };
+        let turn = match (seen.leader_place(volume.group_id), planned) {
+            (None, _) => Turn::Held(Hold::NoLeader),
+            (_, Err(refusal)) => Turn::Held(Hold::Refused(refusal)),
+            _ if seen.state.is_planner_paused => Turn::Held(Hold::Paused),
+            _ if self.has_move(volume) => Turn::Queued,
+            _ if to.is_empty() && !seen.counted(volume).all(|it| seen.is_good(it)) => {
+                Turn::Held(Hold::NotInSync)
+            }
+            _ if to.is_empty() => Turn::AfterVerifying,
+            (Some(leader), Ok(Some(command)))
+                if to.iter().all(|&to| self.allows((leader, to), motive, bytes)) =>
+            {
+                to.iter().for_each(|&to| self.occupy((leader, to), motive, bytes));
+                to.iter().for_each(|&to| self.put_on(to, bytes, 1));
+                Turn::Due(command)
+            }
+            _ => Turn::Queued,
+        };
+        let to = to.first().copied();
+        self.moves.push(Move { volume: volume.id, from: None, to, motive, bytes, turn });
+    }
+
+    /// Whether both ends of a copy have room for one more.
+    fn allows(&mut self, (leader, to): (NodeShard, NodeShard), motive: Motive, bytes: u64) -> bool {
+        [self.load(leader).sending, self.load(to).receiving]
+            .iter()
+            .all(|it| it.allows(motive, bytes))
     }
 
     fn take_off(&mut self, volume: &Volume, place: NodeShard) {

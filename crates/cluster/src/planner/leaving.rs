@@ -7,8 +7,8 @@ use std::time::Duration;
 use ballast_block::NodeId;
 
 use super::board::{Board, Tree};
-use super::{Hold, Turn};
-use crate::changes::{Cause, Motive, Step, check_cancel};
+use super::{Hold, Turn, goals};
+use crate::changes::{Cause, Motive, Stage, Step, check_cancel};
 use crate::disks::Condition;
 use crate::roster::Duty;
 use crate::stops::in_maintenance;
@@ -36,24 +36,34 @@ fn duty(state: &ClusterState, replica: &Replica) -> Duty {
 
 fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     let state = &board.seen.state;
+    let is_silent = |it: &Replica| silence(board, volume, it) >= Some(board.patience.brief());
+    let change = volume.change().filter(|it| it.stage != Stage::Cancelled)?;
+    if change.motive == Motive::Goal && change.replica_count != volume.replica_count {
+        if volume.goal.replicas != Some(change.replica_count) {
+            return Some(Cause::NotNeeded);
+        }
+        board.seen.leader(volume.group_id)?;
+        return change.add.iter().any(|id| is_silent(&state.replicas[id])).then_some(Cause::Silent);
+    }
     let old = state.replica(*volume.leaving().first()?)?;
     let new = state.replica(*volume.joining().first()?)?;
     let stays = |it: &Replica| matches!(duty(state, it), Duty::Serving | Duty::Cordoned);
     // Without the leader's word, the fault may be the planner's own.
     board.seen.leader(volume.group_id)?;
-    let is_silent = |it: &Replica| silence(board, volume, it) >= Some(board.patience.brief());
     let is_gone =
         |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it));
     let is_sound = |it| board.seen.is_good(it) && !is_second_on_node(board, volume, it);
-    match volume.change()?.motive {
+    match change.motive {
         Motive::Asked => None,
         Motive::Repair if stays(old) && is_sound(old) => Some(Cause::NotNeeded),
         Motive::Drain if stays(old) => Some(Cause::NotNeeded),
         // A volume has one change at a time, and its repair comes first.
-        Motive::Spread | Motive::Balance if board.seen.counted(volume).any(is_gone) => {
+        Motive::Goal | Motive::Spread | Motive::Balance
+            if board.seen.counted(volume).any(is_gone) =>
+        {
             Some(Cause::NotNeeded)
         }
-        _ if !stays(new) => Some(Cause::NotNeeded),
+        _ if !stays(new) || goals::must_move(state, volume, new) => Some(Cause::NotNeeded),
         _ => is_silent(new).then_some(Cause::Silent),
     }
 }

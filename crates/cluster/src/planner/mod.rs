@@ -6,6 +6,7 @@
 
 mod balancing;
 mod board;
+mod goals;
 mod leaving;
 
 use std::time::Duration;
@@ -92,6 +93,9 @@ pub enum Turn {
     Due(Command),
     /// Other moves come first.
     Queued,
+    /// It drops replicas, so the volume is verified first: one that leaves may have the only good
+    /// copy of a block. `crates/node/src/upkeep/reductions.rs` does both.
+    AfterVerifying,
     /// It does not begin yet.
     Held(Hold),
 }
@@ -124,6 +128,10 @@ pub enum Hold {
          free space"
     )]
     NoPlace,
+    #[error(
+        "no replica is dropped until all are in sync and can be compared: see `ballastctl status`"
+    )]
+    NotInSync,
     #[error(transparent)]
     Refused(Refusal),
 }
@@ -143,6 +151,7 @@ pub fn plan_planted(seen: &Observation, patience: Patience, overshoots: bool) ->
     leaving::open_changes(&mut board);
     leaving::repairs(&mut board);
     leaving::drains(&mut board);
+    goals::all(&mut board);
     balancing::spread(&mut board);
     balancing::balance(&mut board, overshoots);
     board.into_moves()

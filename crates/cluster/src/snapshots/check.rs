@@ -7,7 +7,7 @@ use ballast_block::SnapshotId;
 use super::{Snapshot, SnapshotPhase};
 use crate::codec::StateProblem;
 use crate::leases::check_host;
-use crate::limits::LEASES_PER_VOLUME_MAX;
+use crate::limits::READERS_MAX;
 use crate::records::{Volume, VolumePhase};
 use crate::state::ClusterState;
 
@@ -73,7 +73,7 @@ impl ClusterState {
             && leases
                 .iter()
                 .all(|it| it.epoch.get() <= self.revision && check_host(&it.host).is_ok())
-            && leases.len() <= LEASES_PER_VOLUME_MAX
+            && leases.len() <= READERS_MAX
             && (leases.is_empty() || snapshot.is_readable())
     }
 
@@ -114,7 +114,7 @@ fn has_sound_snapshots(volume: &Volume) -> bool {
     };
     let fits_rollback = volume.rewrites.rolling_back().is_none_or(|rollback| {
         let has_target = volume.snapshots.get(rollback.to).is_some_and(Snapshot::is_listed);
-        has_target && volume.is_live() && volume.leases.is_empty()
+        has_target && !volume.headless && volume.leases.is_empty()
     });
     fits_phase && fits_rollback && volume.snapshots_reported <= volume.snapshot_revision
 }

@@ -22,7 +22,7 @@ use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_name};
 use crate::volumes::existing_volume;
-use crate::{keys, placement};
+use crate::{attributes, keys, placement};
 
 /// The sequence of a volume with a base until its first write or trim.
 const AS_BORN: Sequence = Sequence(1);
@@ -249,6 +249,7 @@ fn as_creation(
         absent,
         disks,
         key,
+        profile: command.profile,
     };
     check_create_volume(&create)?;
     Ok(create)
@@ -257,6 +258,7 @@ fn as_creation(
 fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Outcome, Refusal> {
     check_source(volume, Some(command.source))?;
     keys::check_same(volume, command.key.as_deref())?;
+    attributes::check_same(volume, &command.profile)?;
     let first = volume.ancestry.as_ref().map(|ancestry| ancestry.asked_bytes);
     let size_bytes = command.size_bytes.filter(|&asked| Some(asked) != first);
     let replicas = command.replicas.unwrap_or(volume.replica_count);

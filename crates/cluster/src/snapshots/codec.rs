@@ -8,6 +8,7 @@ use super::{
     RewritesApplied, Rollback, RollbackVolume, Snapshot, SnapshotContent, SnapshotLease, Snapshots,
     SnapshotsApplied, Source, Start, wire,
 };
+use crate::attributes::wire::ProfileRecord;
 use crate::codec::{StateProblem, id_bytes};
 use crate::disks::wire::{class, class_number};
 use crate::wire::{ListingNumber, RollbackPhaseNumber, SnapshotPhaseNumber};
@@ -210,6 +211,7 @@ impl From<CloneVolume> for wire::CloneVolume {
             preferred: it.preferred.into_iter().map(|node| node.0).collect(),
             absent: it.absent.into_iter().map(|node| node.0).collect(),
             disks: it.disks.map(class_number),
+            profile: ProfileRecord::of(&it.profile),
             key: it.key,
         }
     }
@@ -230,6 +232,7 @@ impl TryFrom<wire::CloneVolume> for CloneVolume {
             preferred: it.preferred.into_iter().map(NodeId).collect(),
             absent: it.absent.into_iter().map(NodeId).collect(),
             disks: it.disks.map(class).transpose()?,
+            profile: it.profile.try_into()?,
             key: it.key,
         })
     }

@@ -3,6 +3,7 @@
 use ballast_block::{DiskClass, NodeId, Sequence, SnapshotId, VolumeId};
 
 use super::records::{SnapshotContent, Source};
+use crate::attributes::Profile;
 
 /// See [`crate::Command::CreateSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +47,8 @@ pub struct CloneVolume {
     pub disks: Option<DiskClass>,
     /// The name of its wrapping key; `None` = the source's, if that has one.
     pub key: Option<String>,
+    /// Its attributes and its claim. It inherits neither.
+    pub profile: Profile,
 }
 
 /// See [`crate::Command::RollbackVolume`].

@@ -30,9 +30,8 @@ pub use self::refusal::SnapshotRefusal;
 pub use self::rewrites::{Flatten, Rewrites, Rollback, RollbackPhase};
 use crate::error::Refusal;
 use crate::leases::check_host;
-use crate::limits::{
-    BASES_MAX, LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
-};
+use crate::limits::{BASES_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
+use crate::readers;
 use crate::records::{Pool, PoolState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_snapshot_name;
@@ -70,7 +69,7 @@ impl ClusterState {
         check_snapshot_name(&name)?;
         if let Some((owner, snapshot)) = self.snapshot_by_name(&name) {
             if owner.id != volume {
-                let (volume, is_deleted) = (owner.name.clone(), owner.headless);
+                let (volume, is_deleted) = (owner.name.clone(), owner.is_deleted());
                 return Err(SnapshotRefusal::NameTaken { name, volume, is_deleted }.into());
             }
             return Ok(Outcome { reply: Reply::Snapshot(snapshot.clone()), changed: false });
@@ -84,7 +83,7 @@ impl ClusterState {
 
     /// A volume that users may change.
     pub(crate) fn usable(&self, id: VolumeId) -> Result<&Volume, Refusal> {
-        let volume = self.volume(id).filter(|volume| !volume.headless);
+        let volume = self.volume(id).filter(|volume| !volume.is_deleted());
         let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
         let name = || volume.name.clone();
         match volume.phase {
@@ -209,8 +208,9 @@ impl ClusterState {
         let Err(place) = snapshot.leases.binary_search_by(|lease| lease.host.cmp(&host)) else {
             return Ok(Outcome { reply: Reply::Snapshot(snapshot), changed: false });
         };
-        if snapshot.leases.len() >= LEASES_PER_VOLUME_MAX {
-            return Err(SnapshotRefusal::TooManyLeases { name }.into());
+        let limit = readers::leases_max(self);
+        if snapshot.leases.len() >= limit {
+            return Err(SnapshotRefusal::TooManyLeases { name, limit }.into());
         }
         if seen_revision.is_some_and(|seen| seen < snapshot.released_at) {
             return Err(SnapshotRefusal::ReadersMovedOn { name }.into());

@@ -6,9 +6,7 @@ use ballast_block::{Feature, NodeId, PoolId, SnapshotId};
 use thiserror::Error;
 
 use crate::error::{RefusalCode, exact};
-use crate::limits::{
-    BASES_MAX, LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
-};
+use crate::limits::{BASES_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 
 /// Why a command about a snapshot or a clone was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -59,10 +57,10 @@ pub enum SnapshotRefusal {
     Leased { name: String, host: String },
     /// See the message.
     #[error(
-        "snapshot {name:?} has {LEASES_PER_VOLUME_MAX} leases, which is the limit: release one \
+        "snapshot {name:?} has {limit} leases, which is the limit: release one \
          first"
     )]
-    TooManyLeases { name: String },
+    TooManyLeases { name: String, limit: usize },
     /// See the message.
     #[error(
         "volume {volume:?} has snapshots, which can outlive it only from feature {} on: delete them \

@@ -37,7 +37,7 @@ impl ClusterState {
             changed |= rewrites::note_ended(self, id, applied.ended);
             changed |= rewrites::release_unread_base(self, id);
         }
-        if ended && self.ready(id).is_some_and(Volume::is_live) {
+        if ended && self.ready(id).is_some_and(|it| !it.headless) {
             // A recovery has brought back a volume that was deleted.
             self.behead(id);
             changed = true;

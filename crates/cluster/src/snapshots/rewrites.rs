@@ -199,7 +199,7 @@ fn target<'a>(
     let (owner, snapshot) = state.listed(to)?;
     let name = snapshot.name.clone();
     if owner.id != volume.id {
-        let (volume, is_deleted) = (volume.name.clone(), owner.headless);
+        let (volume, is_deleted) = (volume.name.clone(), owner.is_deleted());
         let owner = owner.name.clone();
         return Err(SnapshotRefusal::OfOtherVolume { name, volume, owner, is_deleted });
     }

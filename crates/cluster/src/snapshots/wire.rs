@@ -196,6 +196,8 @@ pub struct CloneVolume {
     pub disks: Option<i32>,
     #[prost(string, optional, tag = "11")]
     pub key: Option<String>,
+    #[prost(message, optional, tag = "12")]
+    pub profile: Option<crate::attributes::wire::ProfileRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]

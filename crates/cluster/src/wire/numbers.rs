@@ -68,8 +68,12 @@ numbers!(CauseNumber for crate::changes::Cause {
     Asked = 1, PoolLost = 2, NoSpace = 3, NotNeeded = 4, Silent = 5,
 });
 numbers!(MotiveNumber for crate::changes::Motive {
-    Asked = 1, Repair = 2, Drain = 3, Spread = 4, Balance = 5,
+    Asked = 1, Repair = 2, Drain = 3, Spread = 4, Balance = 5, Goal = 6,
 });
 numbers!(ListingNumber for crate::snapshots::Listing { Listed = 1, Hidden = 2, Deleted = 3 });
 numbers!(ClassNumber for ballast_block::DiskClass { Nvme = 1, Ssd = 2, Hdd = 3 });
 numbers!(ConditionNumber for crate::disks::Condition { Sound = 1, Slow = 2, Failing = 3 });
+numbers!(AttributeNumber for ballast_block::attributes::Attribute {
+    Iops = 1, IopsPerGib = 2, Throughput = 3, ThroughputPerTib = 4, Burst = 5, BurstSeconds = 6,
+    KeepDeleted = 7,
+});

@@ -96,6 +96,7 @@ pub fn create_sized(name: &str, id: u8, replicas: u32, size_bytes: u64) -> Comma
         absent: Vec::new(),
         disks: None,
         key: None,
+        profile: Default::default(),
     })
 }
 

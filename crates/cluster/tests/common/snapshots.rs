@@ -137,6 +137,7 @@ pub fn clone_of(source: Source, id: u8) -> CloneVolume {
         absent: Vec::new(),
         disks: None,
         key: None,
+        profile: Default::default(),
     }
 }
 

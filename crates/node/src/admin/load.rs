@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId};
-use ballast_cluster::Volume;
 use futures_util::future::join_all;
 use prost::Message;
 
@@ -62,6 +61,12 @@ pub struct VolumeLoadV1 {
     /// How long its requests have waited for their turn on this shard's pool, all added up.
     #[prost(uint64, tag = "5")]
     pub turn_wait_us: u64,
+    /// How long its limit of commands has held back its hosts on this shard, all added up.
+    #[prost(uint64, tag = "6")]
+    pub iops_wait_us: u64,
+    /// The same for its limit of bytes.
+    #[prost(uint64, tag = "7")]
+    pub throughput_wait_us: u64,
 }
 
 /// Answered commands of one kind.
@@ -76,11 +81,6 @@ pub struct CommandsV1 {
     /// Their times, added up.
     #[prost(uint64, tag = "3")]
     pub total_us: u64,
-}
-
-/// What figures call a volume. The name of a deleted one may be another volume's by now.
-pub fn label(volume: &Volume) -> String {
-    if volume.headless { volume.id.to_string() } else { volume.name.clone() }
 }
 
 fn commands(times: &Times) -> CommandsV1 {
@@ -102,7 +102,12 @@ pub fn of_shard(admin: &Admin) -> LoadV1 {
     let mut volumes = BTreeMap::new();
     for (id, meter) in admin.hosts.meters().attached() {
         let [reads, writes] = meter.times.each_ref().map(|times| Some(commands(times)));
-        volumes.insert(id, VolumeLoadV1 { reads, writes, ..blank(id) });
+        let [iops_wait_us, throughput_wait_us] =
+            meter.throttled.each_ref().map(|it| micros(it.get()));
+        volumes.insert(
+            id,
+            VolumeLoadV1 { reads, writes, iops_wait_us, throughput_wait_us, ..blank(id) },
+        );
     }
     for replica in admin.pool.replicas() {
         if let waited @ 1.. = micros(replica.turns().waited()) {

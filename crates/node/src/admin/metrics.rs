@@ -7,13 +7,14 @@ use std::cmp::Reverse;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::disks::Condition;
+use ballast_cluster::health::handle;
 use ballast_raft_store::replica::Health;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
 use openraft::async_runtime::WatchReceiver;
 
-use super::{Admin, load};
+use super::Admin;
 use crate::hosts::KINDS;
 use crate::peers::links::Lane;
 
@@ -28,10 +29,11 @@ const HISTOGRAMS: [(&str, &str); 2] = [
     ("ballast_stage_seconds", "Stages of writes and reads, most on the leading node."),
 ];
 
-const COUNTERS: [(&str, &str); 29] = [
+const COUNTERS: [(&str, &str); 30] = [
     ("ballast_volume_commands_total", "Commands of hosts that this node answered."),
     ("ballast_volume_bytes_total", "Bytes that they were about, errors not counted."),
     ("ballast_volume_errors_total", "Commands that were answered with an error."),
+    ("ballast_replica_reads_total", "Reads that this node's replica has answered, for any node."),
     ("ballast_resync_received_bytes_total", "Pulled by replicas here that were far behind."),
     ("ballast_resync_sent_bytes_total", "Pulled from here by peers that were far behind."),
     ("ballast_resyncs_total", "Resyncs that were installed here."),
@@ -63,9 +65,11 @@ const COUNTERS: [(&str, &str); 29] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 67] = [
+const GAUGES: [(&str, &str); 69] = [
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
+    ("ballast_volume_replicas_not_in_sync", "On the leader: how many replicas the volume lacks."),
+    ("ballast_pool_trash_bytes", "Written and not trimmed, in the replicas of the trash."),
     ("ballast_volume_snapshots", "The volume's snapshots, without deleted ones."),
     ("ballast_volume_snapshot_bytes", "What only snapshots need, in this node's replica."),
     ("ballast_volume_shared_bytes", "What a clone's source had written when it was cloned."),
@@ -183,18 +187,20 @@ impl Admin {
         let volume_groups = self.groups.volume_groups();
         gauge!("ballast_replicas").set(volume_groups.len() as f64);
         snapshots(self, &volume_groups);
+        trash(self, &volume_groups);
         for member in volume_groups {
             let id = member.group().replica().group_id();
             let volume = volume_name(self, id);
             group(self, &volume, member.group());
             space(self, &volume, &member);
+            service(self, &volume, &member);
         }
     }
 }
 
 fn volume_name(admin: &Admin, group_id: GroupId) -> String {
     let state = admin.cluster.state();
-    state.volume_of_group(group_id).map_or_else(|| group_id.to_string(), load::label)
+    state.volume_of_group(group_id).map_or_else(|| group_id.to_string(), handle)
 }
 
 /// Sets what snapshots hold and clones share. Volumes that have neither get no series.
@@ -225,6 +231,30 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
         let labels = [("volume", volume_name(admin, volume.group_id)), ("snapshot", name)];
         gauge!("ballast_snapshot_held_bytes", &labels).set(bytes as f64);
     }
+}
+
+fn trash(admin: &Admin, members: &[VolumeGroup]) {
+    let state = admin.cluster.state();
+    let replicas = members.iter().map(|member| member.group().replica());
+    let kept = replicas
+        .filter(|it| state.volume_of_group(it.group_id()).is_some_and(|it| it.trashed.is_some()));
+    gauge!("ballast_pool_trash_bytes").set(kept.map(|it| it.used_bytes()).sum::<u64>() as f64);
+}
+
+/// Sets a replica's share of the reads, and on the leader how many replicas are lacking.
+fn service(admin: &Admin, volume: &str, member: &VolumeGroup) {
+    let (state, group) = (admin.cluster.state(), member.group());
+    let labels = [("volume", volume.to_owned())];
+    if let reads @ 1.. = member.reads_answered() {
+        counter!("ballast_replica_reads_total", &labels).absolute(reads);
+    }
+    let led = state.volume_of_group(group.replica().group_id());
+    let Some(led) = led.filter(|_| admin.groups.is_followed(group)) else { return };
+    // A group that sleeps does not notice that a node has gone.
+    let there = group.caught_up().into_iter().filter_map(|id| state.replica(id));
+    let in_sync = there.filter(|it| admin.is_linked(it.node)).count() as u32;
+    gauge!("ballast_volume_replicas_not_in_sync", &labels)
+        .set(led.replica_count.saturating_sub(in_sync));
 }
 
 fn peer_name(admin: &Admin, node: NodeId) -> String {

@@ -1,6 +1,7 @@
 //! A node's administrative operations, independent of any protocol. The daemon serves them over
 //! gRPC.
 
+pub mod attributes;
 mod error;
 pub mod keys;
 mod leasing;
@@ -14,6 +15,7 @@ mod rewrites;
 pub mod security;
 mod snapshots;
 mod state_room;
+pub mod trash;
 mod verify;
 mod volumes;
 
@@ -161,6 +163,11 @@ impl Admin {
     /// Whether that is this node, or one that it has a link to.
     pub fn is_linked(&self, node: NodeId) -> bool {
         self.links.reaches(node)
+    }
+
+    /// Bytes that hosts' requests hold of the memory that they share.
+    pub fn request_memory_used(&self) -> usize {
+        self.hosts.request_memory().used()
     }
 
     /// Why the cluster has permanently refused this node's pool, if it has.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, VolumeId};
+use ballast_block::{Feature, VolumeId};
+use ballast_cluster::attributes::{Modification, ModifyVolume};
 use ballast_cluster::changes::{self, Cause, Motive, Observed, Step, Wish};
 use ballast_cluster::health::Observation;
 use ballast_cluster::{ClusterState, Command, Refusal, RefusalCode, Volume};
@@ -39,11 +40,15 @@ impl Admin {
                 !all.filter_map(|&id| state.replica(id)).any(|it| self.is_linked(it.node))
             };
             self.cluster.until(&self.env, DELETION_MAX, is_deleted).await;
-            let is_alone = volume.held().is_none() && volume.snapshots.is_empty();
-            let cover = if is_alone { Cover::Group(volume.group_id) } else { Cover::All };
-            plan_up(&self.observe(cover).await, volume.id, wish, with_source)
+            plan_up(&self.observe_for_change(&volume).await, volume.id, wish, with_source)
         };
         self.take_step(volume, plan).await
+    }
+
+    /// The reports that the plan of a volume's change needs.
+    pub(crate) async fn observe_for_change(&self, volume: &Volume) -> Observation {
+        let is_alone = volume.held().is_none() && volume.snapshots.is_empty();
+        self.observe(if is_alone { Cover::Group(volume.group_id) } else { Cover::All }).await
     }
 
     /// Cancels the change of a volume's replicas, if it has one, and returns the volume.
@@ -91,7 +96,8 @@ fn plan_up(
     with_source: bool,
 ) -> Result<(Volume, Option<Command>), Refusal> {
     let volume = seen.state.volume(id).ok_or(Refusal::UnknownVolume { volume: id })?;
-    let planned = changes::plan(&seen.state, volume, wish, &observed(seen, volume));
+    let planned =
+        changes::plan(&seen.state, volume, wish, &Observed::of(seen, volume, Motive::Asked));
     // A source that has enough replicas is not what is missing, and must not lose any.
     let would_help = |source: &&Volume| match wish {
         Wish::Count(count) => source.replica_count < count,
@@ -102,21 +108,15 @@ fn plan_up(
         (Err(Refusal::Change(it)), Some(source)) if with_source && it.needs_source() => {
             plan_up(seen, source.id, wish, with_source)
         }
+        // It has that many, and the planner would change that.
+        (Ok(None), _)
+            if wish == Wish::Count(volume.replica_count) && volume.goal.replicas.is_some() =>
+        {
+            let to =
+                Modification { replicas: Some(volume.replica_count), ..Modification::default() };
+            let modify = ModifyVolume { volume: id, seen_revision: seen.state.revision(), to };
+            Ok((volume.clone(), Some(Command::ModifyVolume(modify))))
+        }
         (planned, _) => Ok((volume.clone(), planned?)),
     }
-}
-
-fn observed(seen: &Observation, volume: &Volume) -> Observed {
-    // Keeping the writer's replica saves its host a hop, and the leader's a change of leader.
-    let leader = seen.leader(volume.group_id);
-    let rank = |node: &NodeId| leader.map(|(at, it)| (node.0 != it.writer_node, *node != at));
-    let good = seen.counted(volume).filter(|replica| seen.is_good(replica));
-    let mut in_sync: Vec<NodeId> = good.map(|replica| replica.node).collect();
-    in_sync.sort_by_key(rank);
-    let held = |it: &Volume| {
-        let report = seen.measured_by(it)?;
-        Some((it.group_id, report.used_bytes? + report.history_bytes))
-    };
-    let bytes = seen.state.volumes().filter_map(held).collect();
-    Observed { in_sync, bytes, motive: Motive::Asked, ..seen.absences() }
 }

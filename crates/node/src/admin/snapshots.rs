@@ -208,8 +208,9 @@ impl Admin {
         let end = self.env.now().after(ready_max);
         self.need(Feature::Clones, "clones").await?;
         let CloneAsk { name, source, size_bytes, replicas, placing } = ask;
-        let Placing { preferred, disks, key } = placing;
+        let Placing { preferred, disks, key, profile } = placing;
         self.need_classes(disks).await?;
+        let profile = super::attributes::storable(self, profile).await?;
         let source = self.surely(|state| source_to_clone(state, &source, &name)).await?;
         let mut absent = self.absent();
         if self.cluster_state().volume_by_name(&name).is_none() {
@@ -230,6 +231,7 @@ impl Admin {
             absent,
             disks,
             key,
+            profile,
         });
         let clone = self.propose_about_volume(&command).await?;
         let awaited = clone.held().filter(|_| clone.awaits_cut());

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{DiskClass, Feature, NodeId, NodeShard, VolumeId};
+use ballast_cluster::attributes::Profile;
 use ballast_cluster::disks;
 use ballast_cluster::health::Role;
 use ballast_cluster::stops::{self, StopCommand};
@@ -35,6 +36,8 @@ pub struct Placing {
     /// The wrapping key, which [`super::keys::adopt`] has taken into use; `None` = plain, or for a
     /// clone its source's.
     pub key: Option<String>,
+    /// The volume's attributes and its claim.
+    pub profile: Profile,
 }
 
 impl Admin {
@@ -61,10 +64,11 @@ impl Admin {
         name: &str,
         size_bytes: u64,
         replicas: u32,
-        Placing { preferred, disks, key }: Placing,
+        Placing { preferred, disks, key, profile }: Placing,
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
         self.need_classes(disks).await?;
+        let profile = super::attributes::storable(self, profile).await?;
         if self.cluster_state().volume_by_name(name).is_none() {
             self.state_room.check(&self.cluster_state())?;
         }
@@ -80,6 +84,7 @@ impl Admin {
             absent: self.absent(),
             disks,
             key,
+            profile,
         });
         let volume = self.propose_about_volume(&command).await?;
         self.until_ready(&volume, end).await
@@ -102,7 +107,7 @@ impl Admin {
             state.volume(new.id).is_none_or(|it| it.phase_for_users() == VolumePhase::Ready)
         };
         self.cluster.until(&self.env, end.since(self.env.now()), is_over).await;
-        match self.cluster_state().volume(new.id).filter(|volume| !volume.headless) {
+        match self.cluster_state().volume(new.id).filter(|volume| !volume.is_deleted()) {
             Some(volume) if volume.phase_for_users() == VolumePhase::Ready => Ok(volume.clone()),
             Some(_) => Err(AdminError::NotReady(new.name.clone())),
             None => Err(AdminError::VolumeUnknown(new.name.clone())),

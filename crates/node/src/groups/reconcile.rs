@@ -442,6 +442,7 @@ mod tests {
             absent: Vec::new(),
             disks: None,
             key: None,
+            profile: Default::default(),
         };
         state.apply(Command::CreateVolume(create));
         let wanted = on_pool(&state, 1);

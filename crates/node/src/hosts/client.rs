@@ -7,6 +7,7 @@
 //! (guarantee **linearizable**). This is step 2 of a write.
 
 mod commands;
+mod reader;
 mod snapshot;
 mod standby;
 
@@ -25,10 +26,12 @@ use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use bytes::Bytes;
 use thiserror::Error;
 
+use self::reader::Reader;
 use self::snapshot::OpenSnapshot;
 use super::Hosts;
 use super::meters::VolumeMeter;
 use super::operate::{self, OperateV1};
+use super::throttle::Throttle;
 use crate::counter;
 use crate::groups::{AttachOutcome, AttachV1, AttachmentV1, TakeLeadV1};
 use crate::peers::calls::{Call, Callee};
@@ -93,6 +96,9 @@ pub struct VolumeClient {
     /// Whether its host may write through another node while it still reads here.
     has_rivals: Cell<bool>,
     meter: Rc<VolumeMeter>,
+    reader: Reader,
+    /// `None` for a snapshot.
+    throttle: Option<Rc<Throttle>>,
 }
 
 struct Request<'a> {
@@ -150,6 +156,8 @@ impl VolumeClient {
             applied_here: Cell::new(0),
             has_rivals: Cell::new(false),
             meter: hosts.meters.volume(volume.group_id),
+            reader: Reader::default(),
+            throttle: None,
             hosts,
         }
     }
@@ -168,6 +176,19 @@ impl VolumeClient {
         let state = self.hosts.cluster.state();
         let known = state.volume_of_group(self.group_id).map_or(self.size, |it| it.size_bytes);
         known.max(self.size_told())
+    }
+
+    /// What holds it to its volume's limits.
+    pub(super) fn throttle(&self) -> Option<&Rc<Throttle>> {
+        self.throttle.as_ref()
+    }
+
+    /// Whether its volume is in the trash. The volume's group goes on there, and would not stop a
+    /// host without a lease.
+    pub(super) fn is_in_trash(&self) -> bool {
+        let state = self.hosts.cluster.state();
+        let volume = state.volume_of_group(self.group_id).filter(|_| self.snapshot.is_none());
+        volume.is_some_and(|it| it.trashed.is_some())
     }
 
     /// The largest size reported to a client here ahead of this node's cluster state; 0 if none.
@@ -338,7 +359,7 @@ impl VolumeClient {
         if *self.hosts.stopping.borrow() {
             return Err(IoError::ShuttingDown);
         }
-        let is_gone = |volume: &Volume| volume.headless && self.snapshot.is_none();
+        let is_gone = |volume: &Volume| volume.is_deleted() && self.snapshot.is_none();
         if self.hosts.cluster.state().volume_of_group(self.group_id).is_none_or(is_gone) {
             return Err(IoError::ShuttingDown);
         }

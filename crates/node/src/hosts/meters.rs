@@ -76,6 +76,14 @@ pub(crate) struct VolumeMeter {
     pub(crate) errors: [Cell<u64>; KINDS.len()],
     /// For reads and writes.
     pub(crate) times: [Times; 2],
+    /// How long the limits of commands and of bytes have held its hosts back since it was attached.
+    pub(crate) throttled: [Cell<Duration>; 2],
+}
+
+impl VolumeMeter {
+    pub(crate) fn note_throttled(&self, limit: usize, time: Duration) {
+        self.throttled[limit].set(self.throttled[limit].get() + time);
+    }
 }
 
 /// All counters of a node.
@@ -100,6 +108,7 @@ impl Meters {
         let meter = volumes.entry(group_id).or_default();
         if Rc::strong_count(meter) == 1 {
             meter.times.iter().for_each(Times::clear);
+            meter.throttled.iter().for_each(|it| it.set(Duration::ZERO));
         }
         meter.clone()
     }

@@ -17,13 +17,14 @@ mod nvme;
 mod operate;
 mod repeats;
 mod socket;
+mod throttle;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{Feature, GroupId, ShardId, SnapshotId};
+use ballast_block::{ByteRange, Epoch, Feature, GroupId, ShardId, SnapshotId};
 use ballast_cluster::Volume;
 use ballast_env::network::Address;
 use ballast_env::{AnyListener, Env};
@@ -53,6 +54,7 @@ pub(crate) use self::nvme::{OpenPathsV1, PortalAskV1};
 use self::operate::{OperateV1, SnapshotQuery};
 use self::repeats::Repeats;
 use self::socket::CLOSING_MAX;
+use self::throttle::Throttles;
 
 /// The hosts that one shard serves.
 pub(crate) struct Hosts {
@@ -67,6 +69,7 @@ pub(crate) struct Hosts {
     groups: Rc<Groups>,
     pace: Rc<Pace>,
     meters: Meters,
+    throttles: Rc<Throttles>,
     repeats: Repeats,
     /// NBD clients connected now.
     nbd_connections: Cell<usize>,
@@ -99,6 +102,7 @@ impl Hosts {
             groups: groups.clone(),
             pace: context.pace.clone(),
             meters: Meters::default(),
+            throttles: Rc::default(),
             repeats: Repeats::default(),
             nbd_connections: Cell::new(0),
             nbd_sessions: RefCell::default(),
@@ -180,8 +184,8 @@ impl Hosts {
         &self.request_memory
     }
 
-    /// Runs an operation that another node routed here, if this node leads the volume or has the
-    /// snapshot.
+    /// Runs an operation that another node routed here, if this node leads the volume, or any
+    /// replica may answer.
     pub(crate) async fn answer_operation(
         &self,
         frame: &Frame,
@@ -191,6 +195,8 @@ impl Hosts {
         let mut is_read = true;
         let result = if let Some((snapshot, query)) = operate::decode_query(&ask)? {
             self.query_here(frame.group_id, snapshot, query).await
+        } else if let Some((epoch, range)) = operate::decode_reader(&ask) {
+            self.read_here(frame.group_id, epoch, range).await
         } else {
             let (origin, operation) = operate::decode(&ask, &frame.payload)?;
             is_read = only_reads(&operation);
@@ -225,6 +231,17 @@ impl Hosts {
             true => Ok(OperationReply::Done),
             false => member.execute(origin, operation).await,
         }
+    }
+
+    /// Has this shard's replica read under a lease for readers.
+    async fn read_here(
+        &self,
+        group_id: GroupId,
+        epoch: Epoch,
+        range: ByteRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        let member = self.groups.volume_group(group_id).ok_or(ExecuteError::Stopped)?;
+        member.read_for_reader(epoch, range).await
     }
 
     /// Asks this node's replica about a snapshot.

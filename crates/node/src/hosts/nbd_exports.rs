@@ -67,8 +67,9 @@ impl Exports<'_> {
             return Err(ListExportsError::ShuttingDown);
         }
         let state = self.hosts.cluster.state();
-        let ready =
-            state.volumes().filter(|it| it.phase_for_users() == VolumePhase::Ready && !it.headless);
+        let ready = state
+            .volumes()
+            .filter(|it| it.phase_for_users() == VolumePhase::Ready && !it.is_deleted());
         let host = self.caller.host();
         let is_own =
             |it: &&Volume| host.is_none_or(|host| it.leases.iter().any(|it| it.host == host));
@@ -236,6 +237,7 @@ impl Exports<'_> {
         let state = self.hosts.cluster.state();
         let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);
         self.hosts.nbd_sizes.tell(volume.group_id, info.size, known);
+        client.throttle().inspect(|it| it.note_size_told(info.size));
         let attached = match member {
             Some(member) => Attached::Shared(client, member),
             None => Attached::Alone(client),

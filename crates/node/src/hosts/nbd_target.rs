@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use ballast_block::{IoError, IoReply, ShardId};
 use ballast_cluster::security::Traffic;
+use ballast_env::planted::PlantedBug;
 use ballast_env::{AnyListener, AnyStream};
 use ballast_nbd::{
     Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,
@@ -30,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::Hosts;
 use super::nbd_exports::{Attached, Exports, Opened};
 use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close, flush};
+use super::throttle::Pause;
 use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
 use crate::security::{Caller, Pass};
 use crate::shards::HandOver;
@@ -88,6 +90,7 @@ struct Connection {
     pass: Option<Pass>,
     session: Session,
     quantum: Quantum,
+    pause: Pause,
     attached: Attached,
     /// Completes when another connection has ended the session that this one shares.
     others_ended: LocalBoxFuture<'static, ()>,
@@ -154,6 +157,7 @@ impl Connection {
             pass: None,
             session,
             quantum: Quantum::default(),
+            pause: Pause::default(),
             attached: Attached::No,
             others_ended: std::future::pending().boxed_local(),
             running: FuturesUnordered::new(),
@@ -239,8 +243,8 @@ impl Connection {
             self.open(open, true).await?;
         }
         loop {
-            self.note_growth();
-            while let Some(event) = self.session.next_event().map_err(io::Error::other)? {
+            self.follow_volume();
+            while let Some(event) = self.next_event()? {
                 match event {
                     Event::OpenExport(open) => {
                         if let Some(shard) = self.shard_elsewhere(&open) {
@@ -257,7 +261,8 @@ impl Connection {
                     event => self.handle(event),
                 }
             }
-            if self.session.is_over() || matches!(self.session.want(), Want::Close) {
+            let has_closed = !self.pause.is_on() && matches!(self.session.want(), Want::Close);
+            if self.session.is_over() || has_closed {
                 return Ok(Served::Ended);
             }
             self.quantum.renew(&self.hosts.env).await;
@@ -265,14 +270,27 @@ impl Connection {
         }
     }
 
-    /// Passes the volume's growth on to the session. Checks when the cluster state has changed, or
-    /// when another client here has received a size that the state lacks.
-    fn note_growth(&mut self) {
+    fn next_event(&mut self) -> io::Result<Option<Event>> {
+        if !self.pause.is_on() {
+            return self.session.next_event().map_err(io::Error::other);
+        }
+        if !self.hosts.env.is_planted(PlantedBug::ThrottledHoldsMemory) {
+            self.session.free_memory();
+        }
+        Ok(None)
+    }
+
+    /// Passes the volume's growth or deletion on to the session. Checks when the cluster state has
+    /// changed, or when another client here has received a size that the state lacks.
+    fn follow_volume(&mut self) {
         let Some(client) = self.attached.client() else { return };
         let revision = self.hosts.cluster.state().revision();
         if self.revision_seen != revision || client.size_told() > 0 {
             self.revision_seen = revision;
             self.session.grow(client.size_now());
+            if client.is_in_trash() {
+                self.session.end();
+            }
         }
     }
 
@@ -309,7 +327,7 @@ impl Connection {
         if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|it| it.poll_withdrawn(context)) {
             return Poll::Ready(Err(why));
         }
-        let mut progress = false;
+        let mut progress = self.pause.poll_end(context);
         if self.others_ended.poll_unpin(context).is_ready() {
             self.others_ended = std::future::pending().boxed_local();
             self.session.end();
@@ -324,6 +342,7 @@ impl Connection {
         }
         progress |= self.quantum.send(&mut self.stream, self.session.replies(), context)?;
         if !progress
+            && !self.pause.is_on()
             && let Want::Read { first, .. } = self.session.want()
             && let Poll::Ready(count) =
                 self.quantum.poll_receive(&mut self.stream, first, context)?
@@ -357,6 +376,7 @@ impl Connection {
                 }
                 let client =
                     self.attached.client().cloned().expect("commands follow an attachment");
+                self.pause.charge(client.throttle(), &command);
                 let client_resends = self.client_resends;
                 self.running.push(Box::pin(async move {
                     let result = match client_resends {

@@ -31,6 +31,7 @@ const STATUS: u32 = 5;
 // Codes of their own: a version without snapshots would ignore the field and answer from the head.
 const SNAPSHOT_READ: u32 = 6;
 const SNAPSHOT_STATUS: u32 = 7;
+const READER_READ: u32 = 8;
 
 const DONE: u32 = 0;
 const NOT_LEADER: u32 = 1;
@@ -51,7 +52,8 @@ const OTHER_ERROR: u32 = 31;
 /// An operation of a host; data travels as the frame's payload.
 #[derive(Clone, PartialEq, Message)]
 pub struct OperateV1 {
-    /// 1 read, 2 write, 3 zero, 4 trim, 5 status, 6 read of a snapshot, 7 status of a snapshot.
+    /// 1 read, 2 write, 3 zero, 4 trim, 5 status, 6 read of a snapshot, 7 status of a snapshot,
+    /// 8 read of any replica under a lease for readers.
     #[prost(uint32, tag = "1")]
     pub operation: u32,
     /// First byte, or first block for trim and status.
@@ -192,6 +194,18 @@ pub fn decode_query(message: &OperateV1) -> Result<Option<(SnapshotId, SnapshotQ
     };
     let id = message.snapshot[..].try_into().map_err(|_| invalid("snapshot"))?;
     Ok(Some((SnapshotId::from_bytes(id), query)))
+}
+
+/// A read that any replica with the lease `epoch` may answer, as a message.
+pub fn encode_reader(epoch: Epoch, range: ByteRange) -> OperateV1 {
+    let (start, length, epoch) = (range.offset, range.length, epoch.get());
+    OperateV1 { operation: READER_READ, start, length, epoch, ..OperateV1::default() }
+}
+
+/// The reverse of [`encode_reader`]; `None` for anything else.
+pub fn decode_reader(message: &OperateV1) -> Option<(Epoch, ByteRange)> {
+    let epoch = Epoch::new(message.epoch).filter(|_| message.operation == READER_READ)?;
+    Some((epoch, ByteRange::new(message.start, message.length)))
 }
 
 fn blocks_of(message: &OperateV1) -> Result<BlockRange, PeerError> {

@@ -428,7 +428,7 @@ async fn note_missing_bases(pool: &SalvagedPool, groups: &mut [Group]) {
 
 /// A deleted volume's name may be another's by now.
 fn label(volume: &Volume) -> String {
-    format!("{}{}", volume.name, if volume.headless { " (deleted)" } else { "" })
+    format!("{}{}", volume.name, if volume.is_deleted() { " (deleted)" } else { "" })
 }
 
 async fn group(shard: usize, replica: &Replica, name: String, voters: usize, fate: Fate) -> Group {

@@ -9,12 +9,15 @@ mod leaders;
 mod maintenance;
 mod planning;
 mod readiness;
+mod reductions;
 mod returns;
+mod trash;
 mod watch;
 
+use std::cell::Cell;
 use std::rc::Rc;
 
-use ballast_block::{Feature, ShardId};
+use ballast_block::{Feature, ShardId, VolumeId};
 use ballast_cluster::planner::Patience;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -44,6 +47,9 @@ pub struct Upkeep {
     hosts: Rc<Hosts>,
     admin: Rc<Admin>,
     readiness: Readiness,
+    /// The volumes that the last plan wants verified, and then reduced to their goals.
+    to_reduce: Cell<Vec<VolumeId>>,
+    trash_clock: trash::TrashClock,
 }
 
 impl Upkeep {
@@ -67,6 +73,8 @@ impl Upkeep {
             hosts: hosts.clone(),
             admin: admin.clone(),
             readiness: Readiness::default(),
+            to_reduce: Cell::default(),
+            trash_clock: Default::default(),
         })
     }
 

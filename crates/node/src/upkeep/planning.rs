@@ -51,6 +51,8 @@ impl Upkeep {
                 true => self.plan_and_propose(&mut recorder).await,
                 false => Vec::new(),
             };
+            let to_reduce = moves.iter().filter(|it| rank == 0 && it.turn == Turn::AfterVerifying);
+            self.to_reduce.set(to_reduce.map(|it| it.volume).collect());
             moves.retain(|it| it.motive != Motive::Asked && !matches!(it.turn, Turn::Held(_)));
             watch.seen.is_balancing = moves.iter().any(|it| it.motive == Motive::Balance);
             let rounds = if rank == 0 && !moves.is_empty() { 1 } else { QUIET_ROUNDS };
@@ -106,7 +108,8 @@ impl Upkeep {
         };
         let is_moved =
             |volume: &Volume| volume.change().is_some_and(|it| it.motive != Motive::Asked);
-        movable.any(|it| is_due || is_moved(it) || shares_node(it))
+        state.volumes().any(Volume::has_goal)
+            || movable.any(|it| is_due || is_moved(it) || shares_node(it))
     }
 
     async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {
@@ -127,6 +130,14 @@ impl Upkeep {
 
 fn in_words(state: &ClusterState, one: &Move) -> String {
     let volume = state.volume(one.volume).expect("the plan is of this state");
+    if one.from.is_none() || one.to.is_none() {
+        let does = if volume.change().is_some() { "no longer changes" } else { "begins to change" };
+        return format!(
+            "{}: volume {} {does} its number of replicas",
+            one.motive.name(),
+            handle(volume)
+        );
+    }
     let name = |place: NodeShard| {
         let node = state.node(place.node).map_or("", |it| &it.name);
         match state.pools_on(place.node).all(|it| it.shard == place.shard) {

@@ -54,10 +54,10 @@ impl Service {
     /// A volume, and the shard of this node that serves its replicas.
     pub(super) async fn volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
         let (found, shard) = self.any_volume_at(volume).await?;
-        if found.headless { Err(volume_unknown(volume)) } else { Ok((found, shard)) }
+        if found.is_deleted() { Err(volume_unknown(volume)) } else { Ok((found, shard)) }
     }
 
-    /// The same, also for a deleted volume that stays for its snapshots.
+    /// The same, also for a deleted volume that stays in the trash or for its snapshots.
     pub(super) async fn any_volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
         let name = volume.to_owned();
         let find = async move |node: Node| {

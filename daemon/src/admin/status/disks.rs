@@ -76,7 +76,7 @@ fn misplaced(seen: &StatusReport, pool: &Pool) -> Option<String> {
     let mut volumes = seen
         .state
         .volumes()
-        .filter(|it| !pool.disk.is_of(it.disks))
+        .filter(|it| !pool.disk.is_of(it.disks) && !it.goal.moves_to_class)
         .filter(|it| seen.counted(it).any(|replica| replica.pool == pool.id));
     let (first, id, on) = (volumes.next()?, pool.id, seen.name_of(pool.node));
     Some(format!(

@@ -1,5 +1,6 @@
 //! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
+mod conditions;
 mod disks;
 pub mod keys;
 mod moves;
@@ -22,6 +23,7 @@ use ballast_node::config::Contact;
 
 use super::ancestry::listed;
 use super::status_report::{StatusReport, count};
+pub use conditions::with_conditions;
 pub use nodes::removal_waits_for;
 use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
@@ -143,7 +145,7 @@ fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
 
 fn counts(status_report: &StatusReport) -> api::Counts {
     let state = &status_report.state;
-    let shown = state.volumes().filter(|volume| !volume.headless).count();
+    let shown = state.volumes().filter(|volume| !volume.is_deleted()).count();
     let living = || state.volumes().filter(|volume| volume.is_live());
     let health = |wanted: VolumeHealth| {
         count(living().filter(|volume| status_report.health(volume) == wanted).count())

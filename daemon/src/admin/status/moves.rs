@@ -1,10 +1,10 @@
-//! Notes on what the planner does about nodes that are drained or gone.
+//! Notes on what the planner does about nodes that are drained or gone, and about goals.
 
 use ballast_api::v1 as api;
-use ballast_node::cluster::Node;
 use ballast_node::cluster::changes::Motive;
 use ballast_node::cluster::planner::{Hold, Move, Turn};
 use ballast_node::cluster::roster::{self, Duty};
+use ballast_node::cluster::{Node, Volume};
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -23,6 +23,16 @@ pub fn notes(seen: &StatusReport, notes: &mut Vec<api::HealthReason>) {
             notes.extend(repair(seen, node, &moves));
         }
     }
+    let waiting = seen.state.volumes().filter(|it| it.has_goal() && it.change().is_none());
+    notes.extend(waiting.filter_map(|volume| goal(seen, volume, &moves)));
+}
+
+fn goal(seen: &StatusReport, volume: &Volume, moves: &[Move]) -> Option<api::HealthReason> {
+    let next = moves.iter().find(|it| (it.volume, it.motive) == (volume.id, Motive::Goal));
+    let api::PlannedMove { volume: name, progress, .. } = seen.plan(next).moves.pop()?;
+    let message =
+        format!("volume {name} does not have the replicas that were asked for yet: {progress}");
+    Some(reason(api::ClusterHealth::Ok, "goal-waits", &name, message))
 }
 
 fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason {

@@ -5,7 +5,7 @@ use ballast_block::show::{show_seconds, show_size};
 use ballast_block::{Feature, Level};
 use ballast_node::cluster::health::{Provisioning, handle};
 use ballast_node::cluster::roster::Duty;
-use ballast_node::cluster::{Node, Replica, ReplicaState, Volume, VolumePhase};
+use ballast_node::cluster::{Node, Replica, ReplicaState, Volume, VolumePhase, trash};
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -51,8 +51,22 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
         notes.push(reason(api::ClusterHealth::Ok, "thin-provisioned", "", message));
     }
     notes.extend(status_report.state.volumes().filter_map(|it| changing(status_report, it)));
+    notes.extend(trash_held(status_report));
     super::snapshots::notes(status_report, &mut notes);
     notes
+}
+
+/// A full pool never empties the trash, so whoever looks for space must hear of it.
+fn trash_held(seen: &StatusReport) -> Option<api::HealthReason> {
+    let held = |it: &Volume| Some(seen.measured_by(it)?.used_bytes? * u64::from(it.replica_count));
+    let each = Vec::from_iter(trash::contents(&seen.state).map(|(it, _)| held(it).unwrap_or(0)));
+    let message = format!(
+        "the trash holds deleted volumes ({}) with {} on all pools: see `ballastctl trash list`; \
+         `trash purge` frees their space",
+        each.len(),
+        show_size(each.iter().sum())
+    );
+    (!each.is_empty()).then(|| reason(api::ClusterHealth::Ok, "trash-held", "", message))
 }
 
 fn maintenance(status_report: &StatusReport, node: &Node) -> Option<api::HealthReason> {
@@ -109,6 +123,7 @@ fn level(status_report: &StatusReport) -> Option<api::HealthReason> {
         (Feature::Clones, "clones"),
         (Feature::OwnWrites, "rollback and flatten"),
         (Feature::ReplicaChanges, "moves of replicas"),
+        (Feature::Attributes, "limits or trash"),
     ];
     let lacking = features.iter().filter(|(feature, _)| !level.has(*feature));
     let lacking: Vec<&str> = lacking.map(|(_, name)| *name).collect();

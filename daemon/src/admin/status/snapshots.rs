@@ -210,6 +210,7 @@ mod tests {
             absent: Vec::new(),
             disks: None,
             key: None,
+            profile: Default::default(),
         })) else {
             panic!("not a volume")
         };

@@ -24,36 +24,39 @@ const DIVERGED: &str = "it has diverged, with acknowledged writes that the volum
 /// Adds the status reasons for every volume.
 pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     for volume in status_report.state.volumes() {
-        let (name, first) = (&handle(volume), reasons.len());
-        match status_report.health(volume) {
-            VolumeHealth::Unavailable => reasons.push(reason(
-                api::ClusterHealth::Unavailable,
-                "volume-unavailable",
-                name,
-                unavailable(status_report, volume),
-            )),
-            VolumeHealth::Degraded => reasons.push(reason(
-                api::ClusterHealth::Degraded,
-                "volume-degraded",
-                name,
-                degraded(status_report, volume),
-            )),
-            VolumeHealth::Ok | VolumeHealth::Unknown => {}
-        }
-        stalled(status_report, volume, reasons);
-        map_damaged(status_report, volume, reasons);
-        waiting(status_report, volume, reasons);
-        scrubbed(status_report, volume, reasons);
-        if volume.headless {
-            for reason in &mut reasons[first..] {
-                let name = &volume.name;
-                reason.message = format!(
-                    "{} (it is {name}, which is deleted, and stays for its snapshots and clones)",
-                    reason.message
-                );
-            }
+        let why = match volume.trashed {
+            Some(_) => Some("is in the trash"),
+            None => volume.headless.then_some("is deleted, and stays for its snapshots and clones"),
+        };
+        for mut reason in of_one(status_report, volume) {
+            reason.message.extend(why.map(|why| format!(" (it is {}, which {why})", volume.name)));
+            reasons.push(reason);
         }
     }
+}
+
+/// The status reasons for one volume.
+pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
+    let (name, mut reasons) = (&handle(volume), Vec::new());
+    match status_report.health(volume) {
+        VolumeHealth::Unavailable => reasons.push(reason(
+            api::ClusterHealth::Unavailable,
+            "volume-unavailable",
+            name,
+            unavailable(status_report, volume),
+        )),
+        VolumeHealth::Degraded => reasons.push(reason(
+            api::ClusterHealth::Degraded,
+            "volume-degraded",
+            name,
+            degraded(status_report, volume),
+        )),
+        VolumeHealth::Ok | VolumeHealth::Unknown => {}
+    }
+    for add in [stalled, map_damaged, waiting, scrubbed] {
+        add(status_report, volume, &mut reasons);
+    }
+    reasons
 }
 
 /// Describes a volume's missing or lagging replicas and their progress.

@@ -15,9 +15,9 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, update]
-  # To read a claim's StorageClass.
+  # To read a claim's classes.
   - apiGroups: [storage.k8s.io]
-    resources: [storageclasses]
+    resources: [storageclasses, volumeattributesclasses]
     verbs: [get, list, watch]
   # Says on the claim why it waits or failed.
   - apiGroups: [""]
@@ -67,7 +67,11 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, patch]
-  # Claims that ask for more than they have.
+  # The parameters of the class that a claim changes to.
+  - apiGroups: [storage.k8s.io]
+    resources: [volumeattributesclasses]
+    verbs: [get, list, watch]
+  # Claims that ask for more than they have, or for another class.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch]

@@ -135,6 +135,23 @@ groups:
           summary: "The replica of {{ $labels.volume }} on {{ $labels.peer }} lags"
           description: "Its disk or network is too slow, or it is catching up after an outage."
           runbook: "docs/guide/trouble.md#volume-degraded-ballastreplicalags"
+      # One alert for all volumes, because a node that is down degrades thousands.
+      - alert: BallastVolumesDegraded
+        expr: count by (job) (ballast_volume_replicas_not_in_sync > 0) unless on (job) ballast_peer_maintenance == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Volumes have lacked a replica for an hour: {{ $value }} now"
+          description: "`ballastctl status` names them, and `ballastctl plan` says what their repair waits for."
+          runbook: "docs/guide/trouble.md#volume-degraded-ballastvolumesdegraded"
+      - alert: BallastVolumeThrottled
+        expr: max by (job, volume, limit) (rate(ballast_volume_throttled_seconds_total[5m])) > 0.5
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volume {{ $labels.volume }} waits for its {{ $labels.limit }} limit most of the time"
+          description: "If it needs more, give its claim another VolumeAttributesClass, or use `ballastctl volume set`."
+          runbook: "docs/guide/trouble.md#ballastvolumethrottled"
       - alert: BallastDamagedBlocks
         expr: increase(ballast_damaged_blocks_total[1h]) > 0
         labels: {severity: warning}

@@ -1,6 +1,7 @@
-# What Ballast claims (docs/reference/csi.md), for -storage.testdriver. The classes are those of deploy/kubernetes and deploy/snapshots.
+# What Ballast claims (docs/reference/csi.md), for -storage.testdriver. The classes are those of deploy/.
 StorageClass: {FromExistingClassName: ballast}
 SnapshotClass: {FromExistingClassName: ballast}
+VolumeAttributesClass: {FromExistingClassName: ballast-gold}
 DriverInfo:
   Name: csi.ballast.storage
   # xfs needs 300 MiB.

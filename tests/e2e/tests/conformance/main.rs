@@ -17,23 +17,25 @@ const TOPOLOGY: &str = " topology ";
 const CAPACITY: &str = "capacity provides";
 const SOURCES: &str = " provisioning | snapshottable";
 const SEVERAL: &str = " multiVolume ";
+const ATTRIBUTES: &str = " volume-modify";
 const SERIAL: &str = r"\[Serial\]";
 
 const USUAL: Selection =
     Selection { name: "", focus: "", skip: &[], class: "ballast", has_topology: false, at_once: 8 };
 
 /// Each with the number of its tests that apply to Ballast, in the order in which they run.
-const SELECTIONS: [(Selection, usize); 7] = [
+const SELECTIONS: [(Selection, usize); 8] = [
     (Selection { name: "topology", focus: TOPOLOGY, has_topology: true, at_once: 4, ..USUAL }, 4),
     // The driver can't grow a mounted ext4 on this cluster.
     (Selection { name: "growth", focus: GROWTH, class: "ballast-xfs", ..USUAL }, 11),
     (Selection { name: "sources", focus: SOURCES, skip: &[SERIAL], ..USUAL }, 18),
+    (Selection { name: "attributes", focus: ATTRIBUTES, ..USUAL }, 10),
     (Selection { name: "several", focus: SEVERAL, ..USUAL }, 30),
     (
         Selection {
             name: "mounts",
             focus: ".",
-            skip: &[GROWTH, TOPOLOGY, CAPACITY, SOURCES, SEVERAL, SERIAL],
+            skip: &[GROWTH, TOPOLOGY, CAPACITY, SOURCES, SEVERAL, ATTRIBUTES, SERIAL],
             ..USUAL
         },
         48,

@@ -53,7 +53,7 @@ impl<'a> Database<'a> {
         });
     }
 
-    fn ask(&self, query: &str) -> String {
+    pub fn ask(&self, query: &str) -> String {
         self.0.shell(POD, &format!("psql -U postgres -Atc '{query}'"))
     }
 

@@ -5,6 +5,7 @@
 //! Each test has a namespace of its own, which must go with all that is in it. `BALLAST_E2E_KEEP=1`
 //! leaves the cluster running after them, until Ctrl-C, and says how to reach it.
 
+mod attributes;
 mod database;
 mod faults;
 mod installation;
@@ -33,6 +34,9 @@ const AT_ONCE: usize = 3;
 /// Tests that do not disturb each other.
 const TOGETHER: &[Test] = &[
     ("first-volume", uses::first_volume),
+    ("class-changed", attributes::class_changed),
+    ("trash", attributes::trash),
+    ("health", uses::health),
     ("one-pod", uses::one_pod),
     ("growth", uses::growth),
     ("failed-growth", uses::failed_growth),

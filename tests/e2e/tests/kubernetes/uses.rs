@@ -55,6 +55,17 @@ pub fn one_pod(space: &Space) {
     assert_eq!(space.shell("second", "cat /data/hello"), "hello");
 }
 
+/// The kubelet reports a volume whose lease was taken away under its pod.
+pub fn health(space: &Space) {
+    space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on("node-b", pod("user", "data"))]);
+    space.ready("user");
+    let abnormal = || statistic(space, "node-b", "health_status_abnormal");
+    assert_eq!(abnormal(), 0);
+    space.cluster.ballast(&["lease", "release", &space.volume_of("data"), "--host", "node-b"]);
+    space.shell("user", "! dd if=/dev/zero of=/data/file count=1 conv=fsync 2>&1");
+    until_true("an abnormal volume", READY, || abnormal() == 1);
+}
+
 /// A class of ours with one parameter.
 pub fn class(name: &str, parameter: &str, value: &str) -> Value {
     json!({

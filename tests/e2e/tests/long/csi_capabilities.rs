@@ -70,6 +70,12 @@ fn works(csi: &Csi, used: &Used, capability: Capability) {
             let seen = std::fs::read_to_string(format!("{second}/file"));
             assert_eq!(seen.expect("it is there"), "of the first");
         }
+        Capability::VolumeCondition
+        | Capability::GetVolumeHealth
+        | Capability::GetStorageHealth => {
+            csi.stage(used).expect("it is staged");
+            crate::csi_health::await_on_host(csi, used, "", "");
+        }
         other => panic!("{other:?} is advertised and not tried here"),
     }
 }
@@ -86,22 +92,10 @@ fn what_the_driver_does_not_advertise_it_refuses() {
     }
     assert_eq!(code(csi.stage(&with_group)), Code::InvalidArgument);
 
-    // VOLUME_CONDITION.
-    csi.stage(&used).expect("it is staged");
-    let request = NodeGetVolumeStatsRequest {
-        volume_id: used.volume.volume_id.clone(),
-        volume_path: used.staging.clone(),
-        ..Default::default()
-    };
-    let stats = csi.node(async |mut it| it.node_get_volume_stats(request).await);
-    assert_eq!(stats.expect("statistics").volume_condition, None);
     csi.finish(&used);
 
-    // Changes of parameters; group snapshots and changed blocks are services of their own.
+    // Group snapshots and changed blocks are services of their own.
     let codes = [
-        code(csi.controller(async |mut it| {
-            it.controller_modify_volume(ControllerModifyVolumeRequest::default()).await
-        })),
         code(csi.through(async |channel| {
             let mut it = group_controller_client::GroupControllerClient::new(channel);
             let request = GroupControllerGetCapabilitiesRequest::default();
@@ -112,7 +106,7 @@ fn what_the_driver_does_not_advertise_it_refuses() {
             it.get_metadata_allocated(GetMetadataAllocatedRequest::default()).await.map(drop)
         })),
     ];
-    assert_eq!(codes, [Code::Unimplemented; 3]);
+    assert_eq!(codes, [Code::Unimplemented; 2]);
     csi.assert_nothing_left();
 }
 

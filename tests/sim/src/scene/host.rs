@@ -177,6 +177,11 @@ impl ScriptHost {
         self.connect(through, export, false).await;
     }
 
+    /// The same under its lease.
+    pub async fn attach_leased_reader(&self, through: NodeId) {
+        self.connect(through, format!("{},ro", self.export()), false).await;
+    }
+
     /// Tries once to attach as a reader, and returns whether the node accepted.
     pub async fn can_attach_reader(&self, through: NodeId) -> bool {
         let export = format!("{}@ro", volume_name(self.volume as usize));

@@ -91,6 +91,9 @@ pub enum Command {
     /// Take, list, show and delete snapshots of volumes, and let hosts read them
     #[command(subcommand)]
     Snapshot(crate::snapshots::SnapshotCommand),
+    /// List deleted volumes that are still kept, restore and purge them
+    #[command(subcommand)]
+    Trash(crate::trash::TrashCommand),
     /// Say which host may use a volume, and in which way
     #[command(subcommand)]
     Lease(LeaseCommand),
@@ -181,6 +184,9 @@ pub enum ClusterCommand {
         #[arg(long)]
         raise: bool,
     },
+    /// Change a setting of the cluster
+    #[command(subcommand)]
+    Set(crate::trash::Setting),
     /// Make the CA that signs the cluster's certificates
     InitCa(crate::certificates::InitCa),
     /// Make or renew a certificate
@@ -211,7 +217,10 @@ pub enum VolumeCommand {
         /// Name or id
         volume: String,
     },
-    /// Delete a volume, for good; its snapshots and clones stay, and one that is gone is no failure
+    /// Print a PersistentVolume for a volume, and its claim
+    Manifest(crate::manifest::Manifest),
+    /// Delete a volume, for good unless the trash keeps it; its snapshots and clones stay, and one
+    /// that is gone is no failure
     Delete {
         /// Name or id
         volume: String,
@@ -234,7 +243,7 @@ pub enum VolumeCommand {
     Flatten(crate::rewrites::Flatten),
     /// Write a volume anew under a new data key; a plain one becomes encrypted
     Rekey(crate::keys::Rekey),
-    /// Change how many replicas a volume has
+    /// Change a volume's limits, its number of replicas or its class of disks
     Set(crate::replicas::Set),
     /// Move one of a volume's replicas to another node
     Move(crate::replicas::Move),
@@ -417,6 +426,8 @@ pub struct CreateVolume {
     /// Wait until it can be used
     #[arg(long)]
     pub wait: bool,
+    #[command(flatten)]
+    pub attributes: Box<crate::attributes::Flags>,
 }
 
 /// `ballastctl pool ...`

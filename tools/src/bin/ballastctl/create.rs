@@ -88,6 +88,8 @@ fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
         replicas: replicas.unwrap_or_default(),
         preferred_nodes: prefer.clone(),
         disks: create.disks.map(|it| it.to_string()).unwrap_or_default(),
+        attributes: create.attributes.given(),
+        claim: None,
         source: source.map(|source| v1::VolumeSource { source: Some(source) }),
     })
 }

@@ -1,4 +1,5 @@
-//! Tells a user who has named a snapshot in place of a volume, or the reverse. Changes nothing.
+//! Tells a user who has named a snapshot in place of a volume, or the reverse, or a volume in the
+//! trash. Changes nothing.
 
 use std::io::Write;
 
@@ -30,6 +31,7 @@ impl<'a> Named<'a> {
             Command::Volume(V::Flatten(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Rekey(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Set(it)) => Some(Self::Volume(&it.volume)),
+            Command::Volume(V::Manifest(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Move(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Attach(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(
@@ -60,6 +62,16 @@ impl<'a> Named<'a> {
         }
     }
 
+    async fn hint(self, client: &Client) -> Option<String> {
+        if let Some(kind) = self.instead(client).await {
+            return Some(format!("a {kind} has that name"));
+        }
+        let Self::Volume(name) = self else { return None };
+        crate::trash::has(client, name)
+            .await
+            .then(|| "it is in the trash: see `ballastctl trash list`".to_owned())
+    }
+
     /// Warns after a deletion that found nothing. That is no failure, so a script would go on.
     pub async fn warn_of_deletion(self, client: &Client) {
         let (Self::Volume(name) | Self::Snapshot(name)) = self;
@@ -71,14 +83,14 @@ impl<'a> Named<'a> {
     }
 }
 
-/// Adds to a refusal for an unknown name that the other kind has it.
+/// Adds to a refusal for an unknown name who has it instead.
 pub async fn explain(client: &Client, command: &Command, failure: Failure) -> Failure {
     if let Failure::Refused(status) = &failure
         && status.code() == Code::NotFound
         && let Some(named) = Named::by(command)
-        && let Some(kind) = named.instead(client).await
+        && let Some(hint) = named.hint(client).await
     {
-        return Status::not_found(format!("{}; a {kind} has that name", status.message())).into();
+        return Status::not_found(format!("{}; {hint}", status.message())).into();
     }
     failure
 }

@@ -5,6 +5,7 @@
 //! standard output, everything else to standard error.
 
 mod amounts;
+mod attributes;
 mod bundle;
 mod certificates;
 mod cli;
@@ -18,6 +19,7 @@ mod keys;
 mod kinds;
 mod leases;
 mod line;
+mod manifest;
 mod map;
 mod names;
 mod nodes;
@@ -34,6 +36,7 @@ mod stops;
 mod table;
 mod time;
 mod top;
+mod trash;
 mod verify;
 
 use std::io::{self, Write};

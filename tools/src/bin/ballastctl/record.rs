@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use ballast_api::v1;
 use serde::Serialize;
 
+use crate::attributes::Profile;
 use crate::keys::Encryption;
 use crate::leases::Lease;
 use crate::replicas::Change;
@@ -46,6 +47,8 @@ pub struct Volume {
     pub disks: Option<String>,
     /// `null` if it is plain.
     pub encryption: Option<Encryption>,
+    #[serde(flatten)]
+    pub profile: Profile,
 }
 
 /// What a clone was made from. The snapshot is `null` if a volume was named.
@@ -243,6 +246,15 @@ pub struct Deleted {
     pub snapshots: u32,
     /// Its clones, which stay.
     pub clones: Vec<String>,
+    /// For how long the trash keeps it; 0 = it is gone.
+    pub kept_seconds: u64,
+}
+
+impl From<v1::DeleteVolumeResponse> for Deleted {
+    fn from(it: v1::DeleteVolumeResponse) -> Self {
+        let v1::DeleteVolumeResponse { deleted, snapshots, clones, kept_seconds } = it;
+        Self { deleted, snapshots, clones, kept_seconds }
+    }
 }
 
 /// `ballastctl volume move-leader`.
@@ -302,6 +314,7 @@ impl From<v1::Volume> for Volume {
         Self {
             phase,
             health,
+            profile: Profile::from(&it),
             leader_node: known(it.leader_node),
             id: it.id,
             name: it.name,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::show::show_size;
+use ballast_block::show::{show_seconds, show_size};
 use serde::Serialize;
 
 use crate::leases::lease_table;
@@ -121,6 +121,12 @@ impl Answer for Deleted {
             return "not there: nothing to delete\n".to_owned();
         }
         let mut text = "deleted\n".to_owned();
+        if self.kept_seconds > 0 {
+            let time = show_seconds(self.kept_seconds);
+            text += &format!(
+                "The trash keeps it, and its space, for {time} (`ballastctl trash list`)\n"
+            );
+        }
         if self.snapshots > 0 {
             let count = self.snapshots;
             text += &format!(
@@ -372,6 +378,7 @@ fn volume_fields(volume: &Volume) -> String {
     }
     shown.extend(crate::rewrites::fields_of(volume));
     shown.extend(crate::replicas::field_of(volume));
+    shown.extend(volume.profile.fields());
     fields(&shown)
 }
 

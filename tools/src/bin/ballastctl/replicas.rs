@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 
 use ballast_api::v1::change_replicas_request::Wish;
 use ballast_api::{Client, v1};
+use ballast_block::attributes::parse_disks;
 use clap::Args;
 use serde::Serialize;
 use thiserror::Error;
 use tonic::Code;
 
+use crate::attributes::Flags;
 use crate::cli::Cli;
 use crate::kinds::Named;
 use crate::line::Line;
@@ -24,13 +26,19 @@ use crate::verify;
 
 /// The pause between two polls of the volume.
 const POLL: Duration = Duration::from_millis(200);
+/// The same for the plan, which takes the reports of all replicas.
+const PLAN_POLL: Duration = Duration::from_secs(1);
 
 const SET_HELP: &str = "\
 Hosts go on meanwhile. New replicas are placed by zones, racks and free space. Before their number
 falls, the volume is verified, so that those which stay have no damage; the writer's stays.
+What is not named stays as it is, and a refusal changes nothing.
 
-Example:
-  ballastctl volume set db --replicas 3 --wait";
+Examples:
+  ballastctl volume set db --replicas 3 --wait
+  ballastctl volume set db --disks nvme --iops 16000
+  ballastctl volume set logs --throughput-per-tib 10MiB --throughput 600MiB
+  ballastctl volume set db --iops unlimited";
 
 const MOVE_HELP: &str = "\
 Hosts go on meanwhile. The old replica is deleted only after the new one has taken its place.
@@ -47,17 +55,22 @@ pub struct Set {
     /// Name or id
     pub volume: String,
     /// How many replicas it is to have: 1, 3 or 5
-    #[arg(long, value_name = "COUNT")]
-    replicas: u32,
+    #[arg(long, value_name = "COUNT", required_unless_present_any = ["disks", "attributes"])]
+    replicas: Option<u32>,
+    /// Move its replicas to this class of disks: nvme, ssd or hdd; or `any`
+    #[arg(long, value_name = "CLASS", value_parser = |it: &str| parse_disks(it).map(|_| it.to_owned()))]
+    disks: Option<String>,
     /// For a clone: first give as many to those of its sources that have fewer, and wait for that
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["disks", "attributes"])]
     with_source: bool,
     /// Drop replicas without verifying the volume first
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["disks", "attributes"])]
     no_verify: bool,
     /// Wait until it is done, or has been blocked for --timeout
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    attributes: Flags,
 }
 
 /// `ballastctl volume move ...`
@@ -102,6 +115,10 @@ pub enum ChangeFailure {
          itself; until clones follow, `ballastctl volume move --cancel` ends it"
     )]
     Blocked { volume: String, seconds: u64, why: String },
+    #[error(
+        "volume {volume:?} is changed, but its replicas are not yet: {why}. That goes on by itself"
+    )]
+    GoalWaits { volume: String, why: String },
 }
 
 /// A change of a volume's replicas that is under way.
@@ -120,15 +137,47 @@ pub struct Change {
 #[derive(Debug, Serialize)]
 struct Changed(VolumeDetail);
 
-/// Changes the number of replicas; returns what to print.
+/// Changes a volume; returns what to print.
 pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure> {
+    let (attributes, replicas, disks) = (it.attributes.given(), it.replicas, it.disks.clone());
+    // That needs no planner, and is refused at once if it can't begin.
+    if let Some(count) = replicas.filter(|_| attributes.is_empty() && disks.is_none()) {
+        return set_count(cli, client, it, count).await;
+    }
+    let request =
+        v1::ModifyVolumeRequest { volume: it.volume.clone(), attributes, replicas, disks };
+    let id =
+        client.modify_volume(request).await?.volume.ok_or(Failure::AnswerIncomplete("volume"))?.id;
+    let mut moved_at = Instant::now();
+    loop {
+        let seen = watch(cli, client, &id, it.wait).await?;
+        if !it.wait || seen.volume.profile.goal.is_none() {
+            return Ok(show_named(cli, client, &seen).await);
+        }
+        let request = v1::GetPlanRequest { volume: id.clone(), ..Default::default() };
+        match afresh(cli, client).get_plan(request).await?.moves.into_iter().find(|it| it.blocked) {
+            Some(held) if moved_at.elapsed() >= cli.timeout => {
+                return Err(ChangeFailure::GoalWaits {
+                    volume: seen.volume.name,
+                    why: held.progress,
+                }
+                .into());
+            }
+            Some(_) => {}
+            None => moved_at = Instant::now(),
+        }
+        tokio::time::sleep(PLAN_POLL).await;
+    }
+}
+
+async fn set_count(cli: &Cli, client: &Client, it: &Set, count: u32) -> Result<String, Failure> {
     let before = get(cli, client, &it.volume).await?.volume;
-    let falls = matches!(it.replicas, 1 | 3) && it.replicas < before.replicas;
+    let falls = matches!(count, 1 | 3) && count < before.replicas;
     if falls && before.change.is_none() && !it.no_verify {
         check_is_sound(cli, client, &before).await?;
     }
     loop {
-        let begun = ask(cli, client, &before.id, Wish::Count(it.replicas), it.with_source).await?;
+        let begun = ask(cli, client, &before.id, Wish::Count(count), it.with_source).await?;
         let is_source = begun.volume_id != before.id;
         let after = follow(cli, client, &begun, it.wait || is_source).await?;
         if !is_source {

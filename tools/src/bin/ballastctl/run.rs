@@ -15,9 +15,10 @@ use crate::kinds::{self, Named};
 use crate::nodes::{self, NodeCommand};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
+use crate::trash::{self, TrashCommand};
 use crate::{
-    bundle, certificates, create, explain, find, history, keys, leases, names, notices, plan,
-    record, replicas, rewrites, security, top, verify,
+    bundle, certificates, create, explain, find, history, keys, leases, manifest, names, notices,
+    plan, record, replicas, rewrites, security, top, verify,
 };
 
 /// Why a command failed.
@@ -228,6 +229,7 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
     match &cli.command {
         Command::Volume(command) => volume(cli, client, deadline, command).await,
         Command::Snapshot(command) => snapshots::run(cli, client, command).await,
+        Command::Trash(command) => trash::run(cli, client, command).await,
         Command::Lease(command) => leases::lease(cli, client, command).await,
         Command::Node(command) => nodes::run(cli, client, command).await,
         Command::Key(command) => keys::run(cli, client, command).await,
@@ -291,6 +293,7 @@ async fn cluster(cli: &Cli, client: &Client, command: &ClusterCommand) -> Result
             let next = Some(it.next).filter(|&next| next != 0);
             Ok(show(cli, &record::Level { level: it.level, next, in_the_way: it.in_the_way }))
         }
+        ClusterCommand::Set(it) => trash::set(cli, client, it).await,
         ClusterCommand::InitCa(it) => certificates::init_ca(cli, it),
         ClusterCommand::Issue(it) => certificates::issue(cli, it),
         ClusterCommand::Tls { command } => security::tls(cli, client, command.as_ref()).await,
@@ -319,17 +322,18 @@ async fn volume(
             let answer = client.get_volume(request).await?;
             let volume = answer.volume.ok_or(Failure::AnswerIncomplete("volume"))?;
             let detail = record::VolumeDetail::new(volume, answer.replicas, answer.writers);
-            Ok(show_named(cli, client, &detail).await)
+            let held_back = top::held_back(cli, client, &detail.volume).await;
+            Ok(show_named(cli, client, &top::WithLoad { detail, held_back }).await)
         }
         VolumeCommand::Delete { volume, .. } => {
             let request = v1::DeleteVolumeRequest { volume: volume.clone() };
-            let v1::DeleteVolumeResponse { deleted, snapshots, clones } =
-                client.delete_volume(request).await?;
-            if !deleted {
+            let answer = client.delete_volume(request).await?;
+            if !answer.deleted {
                 Named::Volume(volume).warn_of_deletion(client).await;
             }
-            Ok(show(cli, &record::Deleted { deleted, snapshots, clones }))
+            Ok(show(cli, &record::Deleted::from(answer)))
         }
+        VolumeCommand::Manifest(it) => manifest::run(cli, client, it).await,
         VolumeCommand::Resize { volume, size } => {
             let request = v1::ResizeVolumeRequest { volume: volume.clone(), size_bytes: *size };
             let volume = client.resize_volume(request).await?.volume;
@@ -357,7 +361,8 @@ async fn volume(
 /// Prompts for confirmation if the command is destructive and lacks `--yes`.
 fn confirm_first(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::Volume(VolumeCommand::Delete { volume, yes: false }) => confirm(volume),
+        Command::Volume(VolumeCommand::Delete { volume, yes: false })
+        | Command::Trash(TrashCommand::Purge { volume, yes: false }) => confirm(volume),
         Command::Snapshot(SnapshotCommand::Delete { snapshot, yes: false, .. }) => {
             snapshots::confirm_delete(snapshot)
         }

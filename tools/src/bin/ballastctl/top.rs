@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_api::{Client, v1};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::amounts::parse_seconds;
+use crate::attributes::{Limit, Profile};
 use crate::cli::{Cli, Format};
 use crate::names::{self, node_name, some_names};
-use crate::render::Answer;
+use crate::record::{Volume, VolumeDetail};
+use crate::render::{Answer, or_dash};
 use crate::run::{Failure, afresh, show};
 use crate::table::table;
 
@@ -20,6 +22,15 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 
 /// A pool holds a volume back if, on average, this many of its requests wait there.
 const WAITING_MIN: f64 = 0.5;
+
+/// A limit holds a volume back if its hosts wait for this share of the time.
+const THROTTLED_MIN: f64 = 0.01;
+
+/// How often claims, limits and health are read anew. That takes the reports of all replicas.
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
+
+/// For how long `volume show` measures a volume that has limits.
+const GLANCE: Duration = Duration::from_millis(500);
 
 /// `ballastctl top`
 #[derive(Debug, Args)]
@@ -61,6 +72,89 @@ struct Load {
     reads: Rates,
     writes: Rates,
     held_back_by: Option<Crowd>,
+    throttled: Option<Throttled>,
+    #[serde(flatten)]
+    about: About,
+}
+
+/// What the list of volumes says of one. All `null` if it is not in there yet.
+#[derive(Clone, Debug, Default, Serialize)]
+struct About {
+    claim: Option<String>,
+    health: Option<&'static str>,
+    iops_limit: Option<Limit>,
+    throughput_limit: Option<Limit>,
+    #[serde(skip)]
+    limits: Option<String>,
+}
+
+/// The limit that has held a volume's hosts back longest.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Throttled {
+    limit: &'static str,
+    /// Of the time, from 0 to 1.
+    share: f64,
+}
+
+impl Throttled {
+    fn text(self) -> String {
+        format!("{} limit, {:.0}%", self.limit, self.share * 100.0)
+    }
+
+    fn of([iops_us, throughput_us]: [u64; 2], micros: f64) -> Option<Self> {
+        let (waited, limit) = (iops_us, "iops").max((throughput_us, "throughput"));
+        Some(Self { limit, share: (waited as f64 / micros).min(1.0) })
+            .filter(|it| it.share >= THROTTLED_MIN)
+    }
+}
+
+/// `ballastctl volume show`
+#[derive(Serialize)]
+pub struct WithLoad {
+    #[serde(flatten)]
+    pub detail: VolumeDetail,
+    #[serde(rename = "throttled")]
+    pub held_back: Option<Throttled>,
+}
+
+impl Answer for WithLoad {
+    fn text(&self) -> String {
+        let now =
+            self.held_back.map(|it| format!("\nHeld back by its {} of the time\n", it.text()));
+        self.detail.text() + &now.unwrap_or_default()
+    }
+}
+
+/// Measures whether a volume's limits hold a host back now.
+pub async fn held_back(cli: &Cli, client: &Client, volume: &Volume) -> Option<Throttled> {
+    volume.profile.limits()?;
+    let before = counters_now(cli, client).await.ok()?;
+    let mut all = before.nodes.iter().flat_map(|it| &it.volumes);
+    all.find(|it| it.volume_id == volume.id && it.reads.is_some())?;
+    tokio::time::sleep(GLANCE).await;
+    let loads = between(&before, &counters_now(cli, client).await.ok()?).volumes;
+    loads.iter().filter(|it| it.volume_id == volume.id).find_map(|it| it.throttled)
+}
+
+async fn counters_now(cli: &Cli, client: &Client) -> Result<v1::GetLoadResponse, tonic::Status> {
+    afresh(cli, client).get_load(v1::GetLoadRequest {}).await
+}
+
+/// By volume id. The figures are worth showing also without it.
+async fn about_all(cli: &Cli, client: &Client) -> BTreeMap<String, About> {
+    let one = |Volume { id, health, profile, .. }| {
+        let (health, limits) = (profile.worst().or(Some(health)), profile.limits());
+        let Profile { claim, iops_limit, throughput_limit, .. } = profile;
+        (id, About { claim, health, iops_limit, throughput_limit, limits })
+    };
+    afresh(cli, client)
+        .all_volumes()
+        .await
+        .into_iter()
+        .flatten()
+        .map(Volume::from)
+        .map(one)
+        .collect()
 }
 
 #[derive(Debug, Serialize)]
@@ -93,17 +187,31 @@ impl Answer for Loads {
             let crowd = |it: Crowd| format!("shares pool {} of {}", it.shard, node_name(it.node));
             [
                 it.volume.clone(),
+                or_dash(it.about.claim.as_ref()),
                 node_name(it.node),
                 format!("{:.0}", it.reads.per_second),
                 format!("{:.0}", it.writes.per_second),
                 format!("{:.1}", it.key(Order::Throughput) / f64::from(1 << 20)),
                 show_bucket(it.reads.p99),
                 show_bucket(it.writes.p99),
-                it.held_back_by.map_or("-".to_owned(), crowd),
+                or_dash(it.about.health),
+                or_dash(it.about.limits.as_ref()),
+                or_dash(it.throttled.map(Throttled::text).or(it.held_back_by.map(crowd))),
             ]
         };
-        let header =
-            ["VOLUME", "NODE", "READ/s", "WRITE/s", "MiB/s", "P99 READ", "P99 WRITE", "HELD BACK"];
+        let header = [
+            "VOLUME",
+            "CLAIM",
+            "NODE",
+            "READ/s",
+            "WRITE/s",
+            "MiB/s",
+            "P99 READ",
+            "P99 WRITE",
+            "HEALTH",
+            "LIMITS",
+            "HELD BACK",
+        ];
         let mut text = table(header, &Vec::from_iter(self.volumes.iter().map(row)));
         if self.volumes.is_empty() && self.silent_nodes.is_empty() {
             text += "No volume is attached.\n";
@@ -191,7 +299,7 @@ fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
         let micros = (now.uptime_us - then.uptime_us) as f64;
         let old =
             BTreeMap::from_iter(then.volumes.iter().map(|it| ((&it.volume_id, it.shard), it)));
-        let mut attached = BTreeMap::<_, [Done; 2]>::new();
+        let mut attached = BTreeMap::<_, ([Done; 2], [u64; 2])>::new();
         for new in now.volumes.iter().filter(|it| then.shards.contains(&it.shard)) {
             let old = old.get(&(&new.volume_id, new.shard));
             let waited = new.turn_wait_us.saturating_sub(old.map_or(0, |it| it.turn_wait_us));
@@ -200,14 +308,26 @@ fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
                 crowds.insert(&new.volume_id, crowd);
             }
             let (Some(reads), Some(writes)) = (&new.reads, &new.writes) else { continue };
-            let done = attached.entry((&new.volume, &new.volume_id)).or_default();
+            let (done, waits) = attached.entry((&new.volume, &new.volume_id)).or_default();
             done[0].add(old.and_then(|it| it.reads.as_ref()), reads);
             done[1].add(old.and_then(|it| it.writes.as_ref()), writes);
+            waits[0] += new.iops_wait_us.saturating_sub(old.map_or(0, |it| it.iops_wait_us));
+            waits[1] +=
+                new.throughput_wait_us.saturating_sub(old.map_or(0, |it| it.throughput_wait_us));
         }
-        loads.volumes.extend(attached.into_iter().map(|((volume, volume_id), done)| {
+        loads.volumes.extend(attached.into_iter().map(|((volume, volume_id), (done, waits))| {
             let [reads, writes] = done.map(|it| it.rates(&after.bucket_bounds_us, micros / 1e6));
             let (volume, volume_id) = (volume.clone(), volume_id.clone());
-            Load { volume, volume_id, node: now.node, reads, writes, held_back_by: None }
+            Load {
+                volume,
+                volume_id,
+                node: now.node,
+                reads,
+                writes,
+                held_back_by: None,
+                throttled: Throttled::of(waits, micros),
+                about: About::default(),
+            }
         }));
     }
     for load in &mut loads.volumes {
@@ -223,12 +343,18 @@ pub async fn run(cli: &Cli, client: &Client, top: &Top) -> Result<String, Failur
         only = Some(found.ok_or(Failure::AnswerIncomplete("node"))?.id);
     }
     names::learn(client).await;
-    let ask = async || afresh(cli, client).get_load(v1::GetLoadRequest {}).await;
-    let mut before = ask().await?;
+    let (mut about, mut listed_at) = (about_all(cli, client).await, Instant::now());
+    let mut before = counters_now(cli, client).await?;
     loop {
+        if listed_at.elapsed() >= LIST_INTERVAL {
+            (about, listed_at) = (about_all(cli, client).await, Instant::now());
+        }
         tokio::time::sleep(top.interval).await;
-        let after = ask().await?;
+        let after = counters_now(cli, client).await?;
         let mut loads = between(&before, &after);
+        for load in &mut loads.volumes {
+            load.about = about.get(&load.volume_id).cloned().unwrap_or_default();
+        }
         loads.volumes.retain(|it| only.is_none_or(|node| it.node == node));
         loads.volumes.sort_by(|one, other| other.key(top.sort).total_cmp(&one.key(top.sort)));
         let text = match cli.output {
@@ -274,7 +400,19 @@ mod tests {
         let cells = Vec::from_iter(cells.into_iter().filter(|it| !it.is_empty()));
         assert_eq!(
             cells,
-            ["db", "node 1", "0", "500", "1.9", "-", "<2 ms", "shares pool 0 of node 2"]
+            [
+                "db",
+                "-",
+                "node 1",
+                "0",
+                "500",
+                "1.9",
+                "-",
+                "<2 ms",
+                "-",
+                "-",
+                "shares pool 0 of node 2"
+            ]
         );
         let slow = between(&before, &counters(12, [5, 5, 501], 7));
         assert_eq!(show_bucket(slow.volumes[0].writes.p99), ">2 ms");

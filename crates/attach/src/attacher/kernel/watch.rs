@@ -12,7 +12,7 @@ use super::super::Attachment;
 use super::crew::Crew;
 use super::silence::Silences;
 use super::sysfs::{self, devices, ours, queues, quiet_at};
-use super::{INDEX, LINK_DEAD, Shared, Streams, time_out, waits};
+use super::{INDEX, LINK_DEAD, Shared, Streams, locked, time_out, waits};
 use crate::host::HostError;
 use crate::host::netlink::{self, Notices};
 use crate::limits::{CHANGE_TIME, POLL_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, TURN_TIME, UNUSED_TIME};
@@ -170,7 +170,12 @@ impl Shared {
         if let Some(previous) = &record.server {
             route.put_last(previous);
         }
-        (!self.repair(&mut streams, index, 1, &route)).then_some(ToDo::Repair)
+        locked(&self.lost).insert(volume_id.clone());
+        if !self.repair(&mut streams, index, 1, &route) {
+            return Some(ToDo::Repair);
+        }
+        locked(&self.lost).remove(&volume_id);
+        None
     }
 
     /// Replaces all of a device's connections with new ones to the first working address; a

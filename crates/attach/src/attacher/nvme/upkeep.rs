@@ -2,7 +2,8 @@
 //!
 //! Works from the caller's records, so paths that somebody else has made stay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{MutexGuard, PoisonError};
 
 use ballast_api::v1 as api;
 use tokio::runtime::Handle;
@@ -25,6 +26,11 @@ pub(crate) struct Servers {
 }
 
 impl NvmeAttacher {
+    /// How many paths each subsystem should have, as the cluster last said.
+    pub(super) fn wanted(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Asks the cluster, because the addresses that came with a lease can be months old.
     pub(crate) async fn servers(
         &self,
@@ -39,8 +45,8 @@ impl NvmeAttacher {
             );
         }
         let (host, instead) = (&self.host, &self.instead);
-        let addresses =
-            servers::nvme_addresses(host, volume.leader_node, &replicas, nodes, instead);
+        let first = servers::answering_node(&volume, plan.epoch, &replicas);
+        let addresses = servers::nvme_addresses(host, first, &replicas, nodes, instead);
         let has_replica =
             |node: &&api::Node| replicas.iter().any(|replica| replica.node == node.id);
         Ok(Servers { addresses, replicas: nodes.iter().filter(has_replica).count() })
@@ -88,8 +94,8 @@ impl NvmeAttacher {
 pub(super) struct Upkeep {
     /// How many rounds have begun.
     rounds: u64,
-    /// How many paths each subsystem should have, as the cluster last said.
-    wanted: BTreeMap<String, usize>,
+    /// The subsystems that the cluster has answered about since it was last asked about all.
+    checked: BTreeSet<String>,
 }
 
 impl Upkeep {
@@ -110,13 +116,14 @@ impl Upkeep {
         }
         let asks_about_all = self.rounds.is_multiple_of(NVME_WHOLE_ROUNDS);
         self.rounds += 1;
-        self.wanted.retain(|subsystem, _| counts.contains_key(subsystem) && !asks_about_all);
+        self.checked.retain(|subsystem| counts.contains_key(subsystem) && !asks_about_all);
+        nvme.wanted().retain(|subsystem, _| counts.contains_key(subsystem));
         let mut plans = if counts.is_empty() { Vec::new() } else { plans() };
         plans.retain(|plan| {
             let export = &plan.attachment.export;
-            counts
-                .get(export)
-                .is_some_and(|it| it.live < it.all || self.wanted.get(export) != Some(&it.all))
+            let wanted =
+                nvme.wanted().get(export).copied().filter(|_| self.checked.contains(export));
+            counts.get(export).is_some_and(|it| it.live < it.all || wanted != Some(it.all))
         });
         if plans.is_empty() {
             return;
@@ -135,7 +142,8 @@ impl Upkeep {
             let are_all = addresses.len() >= replicas;
             let attachment = Attachment { addresses, ..plan.attachment };
             nvme.repair(&attachment, are_all, &mut probes);
-            self.wanted.insert(attachment.export, replicas);
+            nvme.wanted().insert(attachment.export.clone(), replicas);
+            self.checked.insert(attachment.export);
         }
     }
 }

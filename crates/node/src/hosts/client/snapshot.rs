@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use ballast_block::{Epoch, IoError, NodeShard, SnapshotId};
-use ballast_cluster::{Snapshot, Volume};
+use ballast_cluster::{Snapshot, Volume, readers};
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
 use super::VolumeClient;
@@ -19,7 +19,8 @@ use crate::peers::leader_search::Backoff;
 /// The snapshot that a client reads.
 pub(super) struct OpenSnapshot {
     id: SnapshotId,
-    /// The other node that answered last. An attempt at a silent node takes seconds.
+    /// The other node that answered last, or that is to be asked first. An attempt at a silent
+    /// node takes seconds.
     answered: Cell<Option<NodeShard>>,
 }
 
@@ -31,18 +32,30 @@ impl VolumeClient {
         snapshot: &Snapshot,
         epoch: Option<Epoch>,
     ) -> Self {
+        let rank = match epoch {
+            Some(epoch) => readers::rank(snapshot.leases.iter().map(|it| it.epoch), epoch),
+            None => hosts.config.node.0 as usize,
+        };
+        let first =
+            readers::replica_for(&hosts.cluster.state(), volume, Some(hosts.config.node), rank);
         let mut client = Self::new(hosts, volume, true, epoch);
-        client.snapshot = Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(None) });
+        client.snapshot = Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(first) });
         client.size = snapshot.size_bytes;
         client
     }
 
     /// Runs a read or a status on what the client has opened.
     pub(super) async fn query(&self, query: SnapshotQuery) -> Result<OperationReply, IoError> {
-        match &self.snapshot {
-            None => self.run_at_leader(query.into()).await,
-            Some(snapshot) => Box::pin(self.run_at_any_replica(snapshot, query)).await,
+        if let Some(snapshot) = &self.snapshot {
+            return Box::pin(self.run_at_any_replica(snapshot, query)).await;
         }
+        if let SnapshotQuery::Read(range) = query
+            && let Some(replica) = self.replica_to_read()
+            && let Some(reply) = Box::pin(self.read_at(replica, range)).await
+        {
+            return Ok(reply);
+        }
+        self.run_at_leader(query.into()).await
     }
 
     /// Asks the replicas in turn until one answers. An error of one replica counts only if no other

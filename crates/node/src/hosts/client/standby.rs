@@ -8,6 +8,7 @@ use ballast_cluster::Volume;
 use super::VolumeClient;
 use crate::counter;
 use crate::hosts::Hosts;
+use crate::hosts::throttle::Throttle;
 
 impl VolumeClient {
     /// A client that has yet to attach. This node vouches for it already, so that no other
@@ -18,7 +19,8 @@ impl VolumeClient {
         read_only: bool,
         epoch: Option<Epoch>,
     ) -> Self {
-        let client = Self::new(hosts, volume, read_only, epoch);
+        let mut client = Self::new(hosts, volume, read_only, epoch);
+        client.throttle = Some(Throttle::of(&client.hosts, (volume.group_id, epoch)));
         if !read_only {
             client.hosts.groups.hold_attachment(client.attachment, client.group_id);
         }

@@ -23,6 +23,7 @@ use super::association::Association;
 use super::{admin_queue, admission, authentication, discovery, io_queue};
 use crate::hosts::Hosts;
 use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, Quantum, close};
+use crate::hosts::throttle::Pause;
 use crate::limits::{NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_ONE_IN};
 use crate::security::{Caller, Denial, Pass};
 use crate::shards::HandOver;
@@ -74,9 +75,10 @@ impl Hosts {
         }
         self.nvme.connections.set(self.nvme.connections() + 1);
         let counted = Counted(self.clone());
-        let (hosts, quantum) = (self.clone(), Quantum::default());
+        let (hosts, quantum, pause) = (self.clone(), Quantum::default(), Pause::default());
         self.env.spawn(
-            Connection { hosts, stream, session, quantum, from, pass: None, counted }.run(asked),
+            Connection { hosts, stream, session, quantum, pause, from, pass: None, counted }
+                .run(asked),
         );
     }
 }
@@ -96,6 +98,8 @@ pub(super) struct Connection {
     stream: Secured<AnyStream>,
     pub(super) session: Session,
     pub(super) quantum: Quantum,
+    /// Only an I/O queue is ever paused.
+    pub(super) pause: Pause,
     /// The host's address, for the log.
     pub(super) from: String,
     /// From when its Connect is let in.
@@ -252,6 +256,10 @@ impl Connection {
 
     /// Takes the session's next event. A host that breaks the protocol ends the session.
     pub(super) fn take_event(&mut self, is_open: bool) -> Option<Event> {
+        if self.pause.is_on() {
+            self.session.free_memory();
+            return None;
+        }
         self.session.next_event(is_open).unwrap_or_else(|error| {
             tracing::warn!(from = self.from, %error, "NVMe connection ended");
             None
@@ -278,6 +286,9 @@ impl Connection {
         }
         if self.quantum.send(&mut self.stream, self.session.replies(), context)? {
             return Poll::Ready(Ok(()));
+        }
+        if self.pause.is_on() {
+            return Poll::Pending;
         }
         let Want::Read { first, .. } = self.session.want() else { return Poll::Pending };
         let received = self.quantum.poll_receive(&mut self.stream, first, context);

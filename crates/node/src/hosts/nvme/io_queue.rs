@@ -81,6 +81,8 @@ impl IoQueue {
             progress = true;
         }
         progress |= self.connection.poll_socket(context)?.is_ready();
+        // After the socket: the session must parse what it has before it gets more.
+        progress |= self.connection.pause.poll_end(context);
         if progress || self.connection.session.poll_memory(context.waker()).is_ready() {
             return Poll::Ready(Ok(()));
         }
@@ -92,6 +94,13 @@ impl IoQueue {
         self.association.note_use();
         if !matches!(event, Event::PayloadBuffer { .. }) {
             self.connection.quantum.note_command();
+        }
+        match &event {
+            Event::Command { command, .. } => {
+                self.connection.pause.charge(client.throttle(), command)
+            }
+            Event::Trim { .. } => self.connection.pause.charge_bytes(client.throttle(), 0),
+            _ => {}
         }
         match event {
             Event::PayloadBuffer { length } => {

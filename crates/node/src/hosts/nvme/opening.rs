@@ -7,6 +7,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::NodeId;
+use ballast_cluster::readers;
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::AnaState;
@@ -172,17 +174,31 @@ async fn watch_open(hosts: &Hosts, association: &Association, client: &VolumeCli
     }
 }
 
-/// The state of an open path. All paths of a reader are open, and that to the leader is the best.
+/// The state of an open path. All paths of a reader are open, and that to the replica which
+/// answers it is the best.
 ///
 /// A writer's path is non-optimized until it is used. The host may still have the one before as
 /// optimized, and must give that up first: its node may answer reads by a leader lease that a pause
 /// has outlived (hazard **two-open-paths**).
 fn ana_state(hosts: &Hosts, association: &Association) -> AnaState {
     let is_best = match association.target.read_only {
-        true => leads(hosts, association),
+        true => match node_for_reader(hosts, association) {
+            Some(node) => node == hosts.config.node,
+            None => leads(hosts, association),
+        },
         false => association.was_used() || hosts.env.is_planted(PlantedBug::OpensOptimized),
     };
     if is_best { AnaState::Optimized } else { AnaState::NonOptimized }
+}
+
+/// The node that should serve one of many readers: the host's own, or each in turn.
+fn node_for_reader(hosts: &Hosts, association: &Association) -> Option<NodeId> {
+    let state = hosts.cluster.state();
+    let volume = state.volume_of_group(association.target.group_id)?;
+    let lease = readers::lease(&state, volume, association.target.subsystem.lease?)?;
+    let own = state.nodes().find(|it| it.name == lease.host).map(|it| it.id);
+    let rank = readers::rank(volume.leases.iter().map(|it| it.epoch), lease.epoch);
+    readers::replica_for(&state, volume, own, rank).map(|it| it.node)
 }
 
 fn leads(hosts: &Hosts, association: &Association) -> bool {

@@ -65,6 +65,7 @@ fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
         absent: Vec::new(),
         disks: None,
         key: None,
+        profile: Default::default(),
     })) else {
         panic!("not a volume")
     };

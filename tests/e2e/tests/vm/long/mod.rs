@@ -2,6 +2,7 @@
 
 mod boot;
 mod by_hand;
+mod limits;
 mod nbd;
 mod nvme_driver;
 mod udev;

@@ -1,11 +1,14 @@
-//! The parameters of a StorageClass, and of a VolumeSnapshotClass.
+//! The parameters of a StorageClass, a VolumeAttributesClass and a VolumeSnapshotClass.
 //!
 //! An unknown parameter is refused by name, so that a typo can't silently create a volume with
 //! unintended properties.
 
+mod unknown;
+
 use std::collections::BTreeMap;
 
 use ballast_block::DiskClass;
+use ballast_block::attributes::{Attribute, AttributeChanges, parse_disks};
 use ballast_block::key::{DEFAULT_KEY, is_key_name};
 use ballast_block::limits::VOLUME_BYTES_MIN;
 
@@ -22,6 +25,9 @@ pub const FS_TYPE: &str = "fsType";
 /// Kubernetes' key for the file system type. Its provisioner strips the key; others may not.
 const KUBERNETES_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 
+const REPLICAS: &str = "replicas";
+const DISKS: &str = "disks";
+const PLACEMENT: &str = "placement";
 const ENCRYPTED: &str = "encrypted";
 const ENCRYPTION_KEY: &str = "encryptionKey";
 
@@ -64,13 +70,81 @@ pub struct Parameters {
     pub key: Option<String>,
     /// For volumes whose capability names no file system; empty if unspecified.
     pub fs_type: String,
+    /// Its limits, and its time in the trash.
+    pub attributes: AttributeChanges,
+}
+
+/// The parameters that can change later. What a class does not name stays as it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are those of `Parameters`")]
+pub struct Mutable {
+    pub replicas: Option<u32>,
+    pub disks: Option<Option<DiskClass>>,
+    pub attributes: AttributeChanges,
+}
+
+/// The names that a VolumeAttributesClass may have. A claim's owner chooses that class, and must
+/// not be able to shorten the time in the trash.
+fn mutable_names() -> Vec<&'static str> {
+    let limits = Attribute::ALL.into_iter().filter(|&it| it != Attribute::KeepDeleted);
+    [REPLICAS, DISKS].into_iter().chain(limits.map(Attribute::name)).collect()
+}
+
+/// The names that a StorageClass may have.
+fn all_names() -> Vec<&'static str> {
+    let fixed = [PLACEMENT, ENCRYPTED, ENCRYPTION_KEY, FS_TYPE, Attribute::KeepDeleted.name()];
+    [mutable_names(), fixed.to_vec()].concat()
+}
+
+fn own_names(given: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
+    given.keys().map(String::as_str).filter(|name| !ABOUT_THE_CLAIM.contains(name))
+}
+
+fn invalid<T>(name: &'static str, value: &str, allowed: &'static str) -> Result<T, Refusal> {
+    Err(Refusal::ParameterInvalid { name, value: value.to_owned(), allowed })
+}
+
+impl Mutable {
+    /// Checks what a VolumeAttributesClass says.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT, with the names of all unknown parameters, or of one with a bad value.
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Mutable, Refusal> {
+        unknown::refuse(own_names(given), &mutable_names())?;
+        Mutable::among(given)
+    }
+
+    fn among(given: &BTreeMap<String, String>) -> Result<Mutable, Refusal> {
+        let replicas = match given.get(REPLICAS).map(String::as_str) {
+            None => None,
+            Some(count @ ("1" | "3" | "5")) => count.parse().ok(),
+            Some(other) => return invalid(REPLICAS, other, "1, 3 or 5"),
+        };
+        let one = |it: Attribute| Some(it.parse(given.get(it.name())?).map(|value| (it, value)));
+        Ok(Mutable {
+            replicas,
+            disks: given.get(DISKS).map(|it| parse_disks(it)).transpose()?,
+            attributes: Attribute::ALL.into_iter().filter_map(one).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+fn fs_type_of(given: &BTreeMap<String, String>) -> Result<String, Refusal> {
+    let mut chosen = "";
+    for value in [KUBERNETES_FS_TYPE, FS_TYPE].into_iter().filter_map(|name| given.get(name)) {
+        if modes::check_fs_type(value).is_err() {
+            return invalid(FS_TYPE, value, "ext4 or xfs");
+        }
+        if !chosen.is_empty() && chosen != value {
+            return invalid(FS_TYPE, value, "one file system");
+        }
+        chosen = value;
+    }
+    Ok(chosen.to_owned())
 }
 
 /// A class that names a key wants encryption, also without saying so.
 fn key_of(given: &BTreeMap<String, String>) -> Result<Option<String>, Refusal> {
-    let invalid = |name, value: &str, allowed| {
-        Err(Refusal::ParameterInvalid { name, value: value.to_owned(), allowed })
-    };
     let [encrypted, key] = [ENCRYPTED, ENCRYPTION_KEY].map(|it| given.get(it).map(String::as_str));
     match (encrypted, key) {
         (None | Some("false"), None) => Ok(None),
@@ -87,55 +161,31 @@ impl Parameters {
     /// Checks what a StorageClass says.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT, with the name of the parameter.
+    /// As [`Mutable::parse`].
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Parameters, Refusal> {
-        let mut parameters = Parameters {
+        unknown::refuse(own_names(given).filter(|&it| it != KUBERNETES_FS_TYPE), &all_names())?;
+        let placement = match given.get(PLACEMENT).map(String::as_str) {
+            None | Some("spread") => Placement::Spread,
+            Some("local") => Placement::Local,
+            Some(other) => return invalid(PLACEMENT, other, "spread or local"),
+        };
+        let fixed = Parameters {
             replicas: DEFAULT_REPLICAS,
-            placement: Placement::default(),
+            placement,
             disks: None,
             key: key_of(given)?,
-            fs_type: String::new(),
+            fs_type: fs_type_of(given)?,
+            attributes: AttributeChanges::new(),
         };
-        for (name, value) in given {
-            let invalid = |name, allowed| {
-                let value = value.clone();
-                Refusal::ParameterInvalid { name, value, allowed }
-            };
-            match name.as_str() {
-                "replicas" => {
-                    parameters.replicas = match value.as_str() {
-                        "1" => 1,
-                        "3" => 3,
-                        "5" => 5,
-                        _ => return Err(invalid("replicas", "1, 3 or 5")),
-                    }
-                }
-                "placement" => {
-                    parameters.placement = match value.as_str() {
-                        "spread" => Placement::Spread,
-                        "local" => Placement::Local,
-                        _ => return Err(invalid("placement", "spread or local")),
-                    }
-                }
-                "disks" => {
-                    let class = value.parse().map_err(|_| invalid("disks", "nvme, ssd or hdd"))?;
-                    parameters.disks = Some(class);
-                }
-                FS_TYPE | KUBERNETES_FS_TYPE => {
-                    if modes::check_fs_type(value).is_err() {
-                        return Err(invalid(FS_TYPE, "ext4 or xfs"));
-                    }
-                    if !parameters.fs_type.is_empty() && parameters.fs_type != *value {
-                        return Err(invalid(FS_TYPE, "one file system"));
-                    }
-                    parameters.fs_type = value.clone();
-                }
-                ENCRYPTED | ENCRYPTION_KEY => {}
-                name if ABOUT_THE_CLAIM.contains(&name) => {}
-                _ => return Err(Refusal::ParameterUnknown(name.clone())),
-            }
-        }
-        Ok(parameters)
+        Ok(fixed.with(Mutable::among(given)?))
+    }
+
+    /// These parameters, except for those that `mutable` names.
+    pub fn with(mut self, mutable: Mutable) -> Parameters {
+        self.replicas = mutable.replicas.unwrap_or(self.replicas);
+        self.disks = mutable.disks.unwrap_or(self.disks);
+        self.attributes.extend(mutable.attributes);
+        self
     }
 
     /// The smallest volume that can hold the file system that these uses want.
@@ -167,17 +217,6 @@ pub fn check_for_snapshot(given: &BTreeMap<String, String>) -> Result<(), Refusa
     match given.keys().find(|name| !ABOUT_THE_SNAPSHOT.contains(&name.as_str())) {
         None => Ok(()),
         Some(name) => Err(Refusal::SnapshotParameterUnknown(name.clone())),
-    }
-}
-
-/// Refuses what a VolumeAttributesClass would set.
-///
-/// # Errors
-/// INVALID_ARGUMENT, with the name of the first.
-pub fn refuse_mutable(given: &BTreeMap<String, String>) -> Result<(), Refusal> {
-    match given.keys().next() {
-        None => Ok(()),
-        Some(name) => Err(Refusal::ParameterMutable(name.clone())),
     }
 }
 
@@ -218,6 +257,8 @@ mod tests {
             ("replicas", ""),
             ("placement", "near"),
             ("disks", "gp3"),
+            ("iops", "99"),
+            ("keepDeleted", "24"),
             ("encrypted", "yes"),
             ("encryptionKey", "default.1"),
             ("fsType", "btrfs"),
@@ -226,6 +267,5 @@ mod tests {
             assert!(text.contains(name), "{text}");
         }
         assert!(parse(&[("fsType", "xfs"), ("csi.storage.k8s.io/fstype", "ext4")]).is_err());
-        assert!(refuse_mutable(&[("iops".to_owned(), "1".to_owned())].into()).is_err());
     }
 }

@@ -1,0 +1,190 @@
+//! What a user may change of a volume that is in use (docs/decisions/0039-attributes.md).
+//!
+//! Attributes act as soon as a serving node sees them. Another number of replicas or class of disks
+//! is only stored here, as a goal for `crates/cluster/src/planner/goals.rs`.
+
+pub(crate) mod wire;
+
+use ballast_block::attributes::{AttributeChanges, Attributes, Limits};
+use ballast_block::{DiskClass, VolumeId};
+use thiserror::Error;
+
+pub use self::wire::Claim;
+use crate::changes::{ChangeRefusal, check_count, clones_of, source_of};
+use crate::disks::DiskRefusal;
+use crate::error::{Refusal, RefusalCode};
+use crate::records::{Node, Pool, PoolState, Volume};
+use crate::roster::Duty;
+use crate::state::{ClusterState, Outcome, Reply};
+
+/// What a volume's user has said of it, beyond its size and where it lies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Profile {
+    /// Its limits, and its time in the trash.
+    pub attributes: Attributes,
+    /// The Kubernetes claim that it was made for.
+    pub claim: Option<Box<Claim>>,
+}
+
+/// What the planner has yet to bring about for a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Goal {
+    /// That many replicas.
+    pub replicas: Option<u32>,
+    /// All replicas on [`Volume::disks`], which has changed.
+    pub moves_to_class: bool,
+}
+
+/// See [`crate::Command::ModifyVolume`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ModifyVolume {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The state's revision that the sender saw, so that a late command undoes no later one.
+    pub seen_revision: u64,
+    /// What changes.
+    pub to: Modification,
+}
+
+/// What is absent stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Modification {
+    /// New attributes.
+    pub attributes: AttributeChanges,
+    /// 1, 3 or 5.
+    pub replicas: Option<u32>,
+    /// The new [`Volume::disks`].
+    pub disks: Option<Option<DiskClass>>,
+}
+
+/// Why a volume does not get the attributes that were asked for.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
+pub enum AttributeRefusal {
+    #[error("volume {0:?} was changed since the request was made: ask again")]
+    MovedOn(String),
+    #[error(
+        "volume {volume:?} exists and is different: {difference}; change it with `ballastctl \
+         volume set`, or use another name"
+    )]
+    Differs { volume: String, difference: String },
+    #[error(
+        "volume {volume:?} lies beside its source {of:?}, so it can't have more replicas than that, \
+         or other disks: change the source, or run `ballastctl volume flatten {volume}` first"
+    )]
+    TiedToSource { volume: String, of: String },
+}
+
+impl AttributeRefusal {
+    pub(crate) fn code(&self) -> RefusalCode {
+        match self {
+            Self::MovedOn(_) => RefusalCode::Aborted,
+            Self::Differs { .. } => RefusalCode::AlreadyExists,
+            Self::TiedToSource { .. } => RefusalCode::InvalidArgument,
+        }
+    }
+}
+
+impl Volume {
+    /// What each of its hosts may do, unless that is unlimited.
+    pub fn limits(&self) -> Option<Limits> {
+        self.profile.attributes.limits(self.size_bytes)
+    }
+
+    /// Whether the planner has something to bring about for it.
+    pub fn has_goal(&self) -> bool {
+        self.goal != Goal::default()
+    }
+
+    /// How many replicas it has once its goal is reached.
+    pub fn replicas_wanted(&self) -> u32 {
+        let coming = self.change().map(|it| it.replica_count);
+        self.goal.replicas.or(coming).unwrap_or(self.replica_count)
+    }
+}
+
+/// Refuses unless an existing volume has the attributes that are asked for.
+pub(crate) fn check_same(volume: &Volume, asked: &Profile) -> Result<(), AttributeRefusal> {
+    match volume.profile.attributes.difference(&asked.attributes.changes()) {
+        Some(difference) => {
+            Err(AttributeRefusal::Differs { volume: volume.name.clone(), difference })
+        }
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<Outcome, Refusal> {
+    let ModifyVolume { volume: id, seen_revision, to } = command;
+    let before = state.usable(id)?;
+    let mut after = before.clone();
+    after.profile.attributes = after.profile.attributes.with(&to.attributes);
+    after.disks = to.disks.unwrap_or(before.disks);
+    after.goal.replicas = to.replicas.or(before.goal.replicas);
+    after.goal.moves_to_class |= to.disks.is_some();
+    after.goal = goal_left(state, &after);
+    if after == *before {
+        return Ok(Outcome { reply: Reply::Volume(after), changed: false });
+    }
+    if seen_revision < before.modified_at {
+        return Err(AttributeRefusal::MovedOn(after.name).into());
+    }
+    if (after.disks, after.replicas_wanted()) != (before.disks, before.replicas_wanted()) {
+        check_goal(state, before, &after)?;
+    }
+    if after.disks != before.disks {
+        pass_class_on(state, id, after.disks);
+    }
+    after.modified_at = state.revision + 1;
+    state.volumes.insert(id, after.clone());
+    Ok(Outcome { reply: Reply::Volume(after), changed: true })
+}
+
+/// Refuses a goal that waiting does not bring nearer. Space and silent nodes only delay one.
+fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(), Refusal> {
+    let (volume, wanted, disks) = (after.name.clone(), after.replicas_wanted(), after.disks);
+    check_count(after, wanted)?;
+    if before.changes.widening {
+        return Err(Refusal::VolumeNotReady { name: volume });
+    }
+    if let Some(source) = source_of(state, after)
+        && (wanted > source.replicas_wanted() || disks != before.disks)
+    {
+        return Err(AttributeRefusal::TiedToSource { volume, of: source.name.clone() }.into());
+    }
+    let is_wider = |it: &&Volume| !it.changes.widening && it.replicas_wanted() > wanted;
+    if let Some(it) = clones_of(state, after).into_iter().find(is_wider) {
+        let (clone, has) = (it.name.clone(), it.replicas_wanted());
+        return Err(ChangeRefusal::CloneIsWider { volume, count: wanted, clone, has }.into());
+    }
+    let can_hold = |node: &&Node| {
+        let has_one = |pool: &Pool| state.members_of(after.group_id).any(|it| it.pool == pool.id);
+        let is_open = |pool: &Pool| node.duty == Duty::Serving && !pool.disk.is_leaving();
+        let mut pools = state.pools_on(node.id).filter(|it| it.state != PoolState::Lost);
+        pools.any(|it| it.disk.is_of(disks) && (has_one(it) || is_open(it)))
+    };
+    match state.nodes().filter(can_hold).count() as u32 {
+        found if found < wanted => Err(DiskRefusal::TooFew { volume, disks, wanted, found }.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Clones move with their source, so they ask for its class.
+fn pass_class_on(state: &mut ClusterState, source: VolumeId, disks: Option<DiskClass>) {
+    let clones = Vec::from_iter(clones_of(state, &state.volumes[&source]).iter().map(|it| it.id));
+    for id in clones {
+        state.volumes.get_mut(&id).expect("it was found").disks = disks;
+        pass_class_on(state, id, disks);
+    }
+}
+
+/// The volume's goal without the parts that are reached, and that no open change can undo.
+pub(crate) fn goal_left(state: &ClusterState, volume: &Volume) -> Goal {
+    let has = |count: u32| {
+        count == volume.replica_count && volume.change().is_none_or(|it| it.replica_count == count)
+    };
+    let mut disks = state.members_of(volume.group_id).map(|it| state.pools[&it.pool].disk);
+    Goal {
+        replicas: volume.goal.replicas.filter(|&count| !has(count)),
+        moves_to_class: volume.goal.moves_to_class && disks.any(|it| !it.is_of(volume.disks)),
+    }
+}

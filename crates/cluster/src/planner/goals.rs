@@ -1,0 +1,24 @@
+//! The changes that give volumes the number of replicas and the class of disks of their goals.
+
+use super::board::{Board, Tree};
+use crate::changes::Motive;
+use crate::{ClusterState, Replica, Volume};
+
+/// The number comes first: new replicas go to the right disks, and dropped ones need no move.
+pub(super) fn all(board: &mut Board<'_>) {
+    for volume in board.volumes().filter(|it| it.change().is_none()) {
+        if let Some(count) = volume.goal.replicas {
+            board.add_count(volume, count);
+        }
+    }
+    let state = &board.seen.state;
+    let is_due = |it: &&Tree<'_>| {
+        it.volume.goal.replicas.is_none() && must_move(state, it.volume, it.replica)
+    };
+    board.trees().iter().filter(is_due).for_each(|tree| board.add(tree, Motive::Goal, None));
+}
+
+/// Whether the volume's goal rules out the disk of that replica.
+pub(super) fn must_move(state: &ClusterState, volume: &Volume, replica: &Replica) -> bool {
+    volume.goal.moves_to_class && !state.pools[&replica.pool].disk.is_of(volume.disks)
+}

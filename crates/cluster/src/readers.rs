@@ -1,0 +1,39 @@
+//! Which replica serves which of many readers (docs/decisions/0041-many-readers.md). Only spreads
+//! the load: whether that replica may answer is decided for each read.
+
+use ballast_block::{Epoch, Feature, NodeId, NodeShard};
+
+use crate::limits::{LEASES_PER_VOLUME_MAX, READERS_MAX};
+use crate::{ClusterState, Lease, LeaseMode, PoolState, Replica, ReplicaState, Volume};
+
+/// How many leases for readers a volume or a snapshot may have.
+pub(crate) fn leases_max(state: &ClusterState) -> usize {
+    if state.level.has(Feature::ManyReaders) { READERS_MAX } else { LEASES_PER_VOLUME_MAX }
+}
+
+/// The volume's lease of that epoch, if any replica may answer under it.
+pub fn lease<'a>(state: &ClusterState, volume: &'a Volume, epoch: Epoch) -> Option<&'a Lease> {
+    let lease = volume.lease_of_epoch(epoch)?;
+    (lease.mode == LeaseMode::Readers && state.level.has(Feature::ManyReaders)).then_some(lease)
+}
+
+/// How many of `all` are older than `epoch`. Epochs themselves have gaps.
+pub fn rank(all: impl Iterator<Item = Epoch>, epoch: Epoch) -> usize {
+    all.filter(|&it| it < epoch).count()
+}
+
+/// The shard of the sound replica on `node`, or else of the one for the reader of that [`rank`].
+pub fn replica_for(
+    state: &ClusterState,
+    volume: &Volume,
+    node: Option<NodeId>,
+    rank: usize,
+) -> Option<NodeShard> {
+    let is_sound = |it: &&Replica| {
+        let pool = &state.pools[&it.pool];
+        (it.state, pool.state) == (ReplicaState::Ready, PoolState::Ok) && pool.disk.is_sound()
+    };
+    let sound = || state.replicas_of(volume.group_id).filter(is_sound);
+    let own = sound().find(|it| Some(it.node) == node);
+    own.or_else(|| sound().nth(rank.checked_rem(sound().count())?)).map(|it| state.place_of(it))
+}

@@ -1,0 +1,113 @@
+//! Modifications of volumes: all or nothing, and only what is named.
+
+use ballast_block::DiskClass::Nvme;
+use ballast_block::attributes::Attribute::{self, Burst, Iops};
+use ballast_block::attributes::Attributes;
+use ballast_cluster::attributes::{Claim, Modification, ModifyVolume, Profile};
+use ballast_cluster::disks::DiskChange;
+use ballast_cluster::trash::{Elapsed, TrashCommand};
+use ballast_cluster::{
+    CloneVolume, ClusterState, Command, CreateVolume, LeaseMode, RefusalCode, Source,
+};
+
+use crate::common::snapshots::{
+    checked, clone_of, delete_volume, ready_clone, ready_snapshot, refusal_of, volume,
+    with_rewrites, with_volume,
+};
+use crate::common::{acquire, create, created, refused, volume_id};
+use crate::golden::compare_both;
+
+pub fn set(attribute: Attribute, value: Option<u64>) -> Modification {
+    Modification { attributes: [(attribute, value)].into(), ..Default::default() }
+}
+
+fn command(state: &ClusterState, id: u8, to: Modification) -> Command {
+    Command::ModifyVolume(ModifyVolume {
+        volume: volume_id(id),
+        seen_revision: state.revision(),
+        to,
+    })
+}
+
+pub fn modify(state: &mut ClusterState, id: u8, to: Modification) {
+    created(checked(state, command(state, id, to)));
+}
+
+#[test]
+fn what_is_absent_stays_and_a_late_command_undoes_nothing() {
+    let mut state = with_rewrites(3);
+    let first = command(&state, 1, set(Iops, Some(500)));
+    assert!(with_volume(3).check_level(&first).is_err());
+    for command in [first.clone(), first.clone()] {
+        created(checked(&mut state, command));
+    }
+    modify(&mut state, 1, set(Burst, Some(2)));
+    let limits = volume(&state, 1).limits().unwrap();
+    assert_eq!((limits.iops.unwrap().per_second, limits.burst), (500, 2));
+    modify(&mut state, 1, set(Iops, None));
+    assert!(refusal_of(&mut state, first).contains("was changed since"));
+    assert_eq!(volume(&state, 1).limits(), None);
+}
+
+#[test]
+fn no_part_of_a_refused_change_is_applied_and_a_clone_inherits_no_limit() {
+    let mut state = with_rewrites(3);
+    modify(&mut state, 1, set(Iops, Some(500)));
+    let base = ready_snapshot(&mut state, 1, "base", 7);
+    assert_eq!(ready_clone(&mut state, base, 2).limits(), None);
+    let before = state.clone();
+    for (id, replicas, disks, code) in [
+        (1, Some(2), None, RefusalCode::InvalidArgument),
+        (1, Some(5), None, RefusalCode::FailedPrecondition),
+        (1, Some(1), None, RefusalCode::FailedPrecondition),
+        (1, None, Some(Some(Nvme)), RefusalCode::FailedPrecondition),
+        (2, Some(5), None, RefusalCode::InvalidArgument),
+    ] {
+        let asked = command(&state, id, Modification { replicas, disks, ..set(Iops, Some(900)) });
+        assert_eq!(refused(state.apply(asked)).code(), code, "{id} {replicas:?}");
+        assert_eq!(state, before);
+    }
+}
+
+#[test]
+fn a_volume_has_256_readers_from_level_6_on() {
+    for (mut state, most) in [(with_volume(3), 64), (with_rewrites(3), 256)] {
+        for host in 0..300 {
+            state.apply(Command::AcquireLease(acquire(1, &format!("h{host}"), LeaseMode::Readers)));
+        }
+        assert_eq!(volume(&state, 1).leases.len(), most);
+        assert_eq!(ClusterState::decode(&state.encode()), Ok(state));
+    }
+}
+
+#[test]
+fn attributes_v11() {
+    let mut state = with_rewrites(4);
+    crate::disks::change(&mut state, 4, DiskChange::Class(Nvme));
+    let [namespace, name, storage_class, fs_type] = ["a", "b", "c", "xfs"].map(str::to_owned);
+    let [access_modes, mount_options] = ["ReadWriteOnce", "ro"].map(|it| vec![it.to_owned()]);
+    let claim =
+        Claim { namespace, name, storage_class, access_modes, block: true, fs_type, mount_options };
+    let values = [100, 2, 16 << 20, 1 << 20, 3, 4, 5].map(Some);
+    let attributes = Attributes::from(&Attribute::ALL.into_iter().zip(values).collect());
+    let profile = Profile { attributes, claim: Some(Box::new(claim)) };
+    let Command::CreateVolume(plain) = create("new", 2, 1) else { unreachable!() };
+    let (volume, deleted_at) = (volume_id(1), 7);
+    let commands = vec![
+        command(
+            &state,
+            1,
+            Modification { replicas: Some(1), disks: Some(Some(Nvme)), ..set(Iops, None) },
+        ),
+        Command::CreateVolume(CreateVolume { profile: profile.clone(), ..plain }),
+        Command::CloneVolume(CloneVolume { profile, ..clone_of(Source::Volume(volume_id(2)), 3) }),
+        Command::Trash(TrashCommand::KeepAll(60)),
+        Command::Trash(TrashCommand::Restore { volume, deleted_at, name: "back".to_owned() }),
+        Command::Trash(TrashCommand::Purge { volume, deleted_at }),
+        Command::Trash(TrashCommand::Count(vec![Elapsed { volume, counted_at: 8, seconds: 9 }])),
+    ];
+    assert!(commands.iter().all(|command| command.min_reader() == 11));
+    commands.iter().cloned().chain([delete_volume(1)]).for_each(|it| _ = checked(&mut state, it));
+    assert!(state.volume(volume).is_some_and(|it| it.has_goal() && it.trashed.is_some()));
+    compare_both(include_str!("golden/attributes-v11.txt"), commands, state);
+}

@@ -1,0 +1,162 @@
+//! Holds hosts to their volumes' limits, by reading their sockets more slowly. Step 2 of a write.
+//!
+//! A command is charged when it is parsed, and runs at once. If that leaves the lease in debt, its
+//! connection parses no further one until that debt is paid. So a lease's connections go in turn,
+//! and what waits holds no memory of the node. Never fails a command.
+
+mod budget;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::task::Context;
+use std::time::Duration;
+
+use ballast_block::attributes::Limits;
+use ballast_block::{Epoch, GroupId, IoCommand};
+use ballast_cluster::Volume;
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
+use futures_util::future::{FutureExt, LocalBoxFuture};
+
+use self::budget::Budget;
+use super::Hosts;
+use super::meters::VolumeMeter;
+use crate::cluster_group::ClusterGroup;
+
+/// How often a waiting connection looks whether the limits have changed.
+const RECHECK: Duration = Duration::from_millis(200);
+
+/// For how long a lease has no limits when its NBD device is about to grow. The driver waits up to
+/// ten seconds for a moment in which the device is idle, and one at its limit has none.
+const GROWTH_TIME: Duration = Duration::from_secs(10);
+
+/// A volume, and one of its leases. Hosts without a lease count as one.
+type Holder = (GroupId, Option<Epoch>);
+
+/// The throttles of the clients of one shard.
+#[derive(Default)]
+pub(super) struct Throttles(RefCell<BTreeMap<Holder, Weak<Throttle>>>);
+
+/// What the connections of one lease may still do.
+pub(super) struct Throttle {
+    env: Env,
+    cluster: Rc<ClusterGroup>,
+    all: Rc<Throttles>,
+    holder: Holder,
+    meter: Rc<VolumeMeter>,
+    /// The limits, and the revision of the cluster's state that they are from.
+    known: Cell<(Option<Limits>, u64)>,
+    budget: RefCell<Option<Budget>>,
+    /// The size that the first NBD connection was told.
+    first_size: Cell<Option<u64>>,
+    lifted_until: Cell<Instant>,
+    /// The waits up to here are in the meter.
+    metered_until: Cell<Instant>,
+}
+
+impl Throttle {
+    /// The lease's throttle, which lasts for as long as one of its clients.
+    pub(super) fn of(hosts: &Hosts, holder: Holder) -> Rc<Self> {
+        let known = hosts.throttles.0.borrow().get(&holder).and_then(Weak::upgrade);
+        if let Some(it) = known.filter(|_| !hosts.env.is_planted(PlantedBug::LimitPerConnection)) {
+            return it;
+        }
+        let new = Rc::new(Self {
+            env: hosts.env.clone(),
+            cluster: hosts.cluster.clone(),
+            all: hosts.throttles.clone(),
+            holder,
+            meter: hosts.meters.volume(holder.0),
+            known: Cell::default(),
+            budget: RefCell::default(),
+            first_size: Cell::default(),
+            lifted_until: Cell::default(),
+            metered_until: Cell::default(),
+        });
+        hosts.throttles.0.borrow_mut().insert(holder, Rc::downgrade(&new));
+        new
+    }
+
+    /// Notes the size that a new NBD connection is told. Before the driver grows a device, it asks
+    /// for the new size by a connection of its own.
+    pub(super) fn note_size_told(&self, size: u64) {
+        match self.first_size.get() {
+            None => self.first_size.set(Some(size)),
+            Some(first) if first < size && self.holder.1.is_some() => {
+                self.lifted_until.set(self.env.now().after(GROWTH_TIME));
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// The volume's limits now. New ones begin without debt.
+    fn limits(&self) -> Option<Limits> {
+        let (state, (before, revision)) = (self.cluster.state(), self.known.get());
+        if revision == state.revision() {
+            return before;
+        }
+        let limits = state.volume_of_group(self.holder.0).and_then(Volume::limits);
+        self.known.set((limits, state.revision()));
+        if limits != before {
+            self.budget.replace(limits.map(Budget::new));
+        }
+        limits
+    }
+
+    /// Charges one command of `bytes`, and returns its connection's wait if it has one.
+    fn charge(self: &Rc<Self>, bytes: u64) -> Option<LocalBoxFuture<'static, ()>> {
+        let limits = self.limits()?;
+        let now = Some(self.env.now()).filter(|&now| now >= self.lifted_until.get())?;
+        let (debt, limit) = self.budget.borrow_mut().as_mut()?.charge(bytes, now)?;
+        let (this, end) = (self.clone(), now.after(debt));
+        Some(Box::pin(async move {
+            let mut now = now;
+            while now < end && now >= this.lifted_until.get() && this.limits() == Some(limits) {
+                this.env.sleep(end.since(now).min(RECHECK)).await;
+                let before = std::mem::replace(&mut now, this.env.now());
+                let metered = this.metered_until.replace(now);
+                this.meter.note_throttled(limit, now.since(before.max(metered)));
+            }
+        }))
+    }
+}
+
+impl Drop for Throttle {
+    fn drop(&mut self) {
+        self.all.0.borrow_mut().remove(&self.holder);
+    }
+}
+
+/// A connection's wait for its lease's limits.
+#[derive(Default)]
+pub(super) struct Pause(Option<LocalBoxFuture<'static, ()>>);
+
+impl Pause {
+    /// Charges a command that the connection has parsed.
+    pub(super) fn charge(&mut self, throttle: Option<&Rc<Throttle>>, command: &IoCommand) {
+        match command {
+            IoCommand::Flush => {}
+            IoCommand::Read { range } | IoCommand::Write { range, .. } => {
+                self.charge_bytes(throttle, range.length);
+            }
+            _ => self.charge_bytes(throttle, 0),
+        }
+    }
+
+    /// Charges one command that moves `bytes`.
+    pub(super) fn charge_bytes(&mut self, throttle: Option<&Rc<Throttle>>, bytes: u64) {
+        self.0 = throttle.and_then(|it| it.charge(bytes));
+    }
+
+    /// Whether the connection must neither receive nor parse.
+    pub(super) fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns whether the pause has ended just now.
+    pub(super) fn poll_end(&mut self, context: &mut Context<'_>) -> bool {
+        self.0.take_if(|wait| wait.poll_unpin(context).is_ready()).is_some()
+    }
+}

@@ -1,0 +1,72 @@
+//! Counts down the time of the volumes in the trash. The cluster group's leader commits it.
+//!
+//! A node counts only time that it has seen pass on its monotonic clock. So restarts keep a volume
+//! longer, and nothing keeps it shorter (hazard **early-purge**).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::VolumeId;
+use ballast_cluster::Command;
+use ballast_cluster::trash::{self, Elapsed, TrashCommand, Trashed};
+use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
+
+use super::Upkeep;
+use crate::limits::TRASH_COUNTS_MAX;
+
+const ROUND: Duration = Duration::from_secs(1);
+
+/// The most seconds that pass before they are committed, and so that a restart loses.
+const COUNT_SECONDS: u64 = 600;
+
+/// When this node has first seen each `counted_at` that is in the trash.
+#[derive(Default)]
+pub(super) struct TrashClock(RefCell<BTreeMap<u64, Instant>>);
+
+impl Upkeep {
+    pub(crate) async fn run_trash(self: Rc<Self>) {
+        loop {
+            self.env.sleep(ROUND).await;
+            let all = uncounted(&self);
+            // Once one time is long, all go with it, so that many volumes share a command.
+            let is_due = all.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
+            let due = all.into_iter().filter(|&(_, left)| is_due || left == 0).map(|(it, _)| it);
+            for some in
+                Vec::from_iter(due).chunks(TRASH_COUNTS_MAX).filter(|_| self.leads_cluster())
+            {
+                // The next round tries again.
+                let _ =
+                    self.cluster.propose(&Command::Trash(TrashCommand::Count(some.to_vec()))).await;
+            }
+        }
+    }
+
+    /// How many seconds each volume in the trash has left. Ask shard 0.
+    pub fn trash_seconds_left(&self) -> BTreeMap<VolumeId, u64> {
+        uncounted(self).into_iter().map(|(it, left)| (it.volume, left)).collect()
+    }
+}
+
+/// Each volume's time that is not committed yet, and the seconds that it has left after that.
+fn uncounted(upkeep: &Upkeep) -> Vec<(Elapsed, u64)> {
+    let now = match upkeep.env.is_planted(PlantedBug::TrashExpiresByDate) {
+        true => Instant(upkeep.env.wall_ms().saturating_mul(1_000_000)),
+        false => upkeep.env.now(),
+    };
+    let (known, mut all) = (upkeep.trash_clock.0.take(), Vec::new());
+    for (volume, Trashed { counted_at, left_seconds, .. }) in
+        trash::contents(&upkeep.cluster.state())
+    {
+        let since = known.get(&counted_at).copied().unwrap_or(now);
+        upkeep.trash_clock.0.borrow_mut().insert(counted_at, since);
+        let seconds = now.since(since).as_secs();
+        all.push((
+            Elapsed { volume: volume.id, counted_at, seconds },
+            left_seconds.saturating_sub(seconds),
+        ));
+    }
+    all
+}

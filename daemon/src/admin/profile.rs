@@ -1,0 +1,51 @@
+//! A volume's attributes, its goal and its claim, to and from the administration interface's types.
+
+use ballast_api::v1 as api;
+use ballast_block::attributes::{self, AttributeError, Attributes, Rate};
+use ballast_node::cluster::Volume;
+use ballast_node::cluster::attributes::{Claim, Goal, Modification, Profile};
+use tonic::Status;
+
+pub fn invalid(error: AttributeError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// The profile that a new volume is to have.
+pub fn asked(request: &api::CreateVolumeRequest) -> Result<Profile, Status> {
+    let attributes =
+        Attributes::from(&attributes::parse_all(&request.attributes).map_err(invalid)?);
+    let claim = request.claim.clone().map(|it| {
+        let api::Claim { namespace, name, storage_class, access_modes, block, fs_type, .. } = it;
+        let mount_options = it.mount_options;
+        Claim { namespace, name, storage_class, access_modes, block, fs_type, mount_options }
+    });
+    Ok(Profile { attributes, claim: claim.map(Box::new) })
+}
+
+pub fn modification(request: &api::ModifyVolumeRequest) -> Result<Modification, AttributeError> {
+    Ok(Modification {
+        attributes: attributes::parse_all(&request.attributes)?,
+        replicas: request.replicas,
+        disks: request.disks.as_deref().map(attributes::parse_disks).transpose()?,
+    })
+}
+
+/// The fields of a volume that are about these things.
+pub fn shown(volume: &Volume) -> api::Volume {
+    let limit = |Rate { per_second, is_raised }| api::Limit { per_second, raised: is_raised };
+    let claim = volume.profile.claim.as_deref().cloned().map(|it| {
+        let Claim { namespace, name, storage_class, access_modes, block, fs_type, .. } = it;
+        let mount_options = it.mount_options;
+        api::Claim { namespace, name, storage_class, access_modes, block, fs_type, mount_options }
+    });
+    let Goal { replicas, moves_to_class } = volume.goal;
+    api::Volume {
+        attributes: attributes::to_text(&volume.profile.attributes.changes()),
+        iops_limit: volume.limits().and_then(|it| it.iops).map(limit),
+        throughput_limit: volume.limits().and_then(|it| it.throughput).map(limit),
+        goal: volume.has_goal().then_some(api::VolumeGoal { replicas, moves_to_class }),
+        claim,
+        in_trash: volume.trashed.is_some(),
+        ..Default::default()
+    }
+}

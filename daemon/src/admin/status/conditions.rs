@@ -1,0 +1,70 @@
+//! What each status reason of a volume means for its users. CSI's volume health is made of these.
+
+use ballast_api::v1::{self as api, Effect};
+use ballast_node::cluster::{ReplicaState, Volume};
+
+use super::volumes::{all_maps_are_damaged, of_one};
+use crate::admin::status_report::StatusReport;
+
+/// A volume, and what is wrong with it.
+pub fn with_conditions(seen: &StatusReport, volume: &Volume) -> api::Volume {
+    let condition = |api::HealthReason { code, message, .. }| api::VolumeCondition {
+        effect: effect(seen, volume, &code).into(),
+        code,
+        message,
+    };
+    let conditions = of_one(seen, volume).into_iter().map(condition).collect();
+    api::Volume { conditions, ..seen.volume(volume) }
+}
+
+/// Data counts as lost only if no replica that is away could have it.
+fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
+    let mut kept =
+        seen.state.replicas_of(volume.group_id).filter(|it| it.state != ReplicaState::Lost);
+    match code {
+        "volume-unavailable" if kept.next().is_none() => Effect::DataLoss,
+        "blocks-damaged" if kept.all(|it| seen.report(it).is_some()) => Effect::DataLoss,
+        "map-damaged" if all_maps_are_damaged(seen, volume) => Effect::DataLoss,
+        "volume-unavailable" | "writes-wait" => Effect::Inaccessible,
+        _ => Effect::Degraded,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::ShardId;
+    use ballast_node::cluster::{Command, PoolSpace, PoolState};
+    use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
+
+    use super::*;
+    use crate::admin::volumes::tests::{leased, status_report};
+
+    #[test]
+    fn each_cause_has_its_effect() {
+        let mut seen = status_report(leased(1, 0));
+        let replica = *seen.state.replicas().next().unwrap();
+        let found = |seen: &StatusReport, code: &str| {
+            let shown = with_conditions(seen, seen.state.volumes().next().unwrap());
+            shown.conditions.iter().find(|it| it.code == code).map(|it| it.effect())
+        };
+        let plain = || ReplicaReportV1 {
+            group_id: replica.group_id.0,
+            replica: replica.id.0,
+            ..Default::default()
+        };
+        for (report, code, effect) in [
+            (ReplicaReportV1 { differing: 1, ..plain() }, "replicas-differ", Effect::Degraded),
+            (ReplicaReportV1 { waits_ms: 60_000, ..plain() }, "writes-wait", Effect::Inaccessible),
+            (ReplicaReportV1 { unrepaired: 1, ..plain() }, "blocks-damaged", Effect::DataLoss),
+            (ReplicaReportV1 { map_lost: true, ..plain() }, "map-damaged", Effect::DataLoss),
+            (plain(), "volume-unavailable", Effect::Inaccessible),
+        ] {
+            let report = NodeReportV1 { replicas: vec![report], ..Default::default() };
+            seen.reports_mut().insert(ShardId(0), [(replica.node, report)].into());
+            assert_eq!(found(&seen, code), Some(effect), "{code}");
+        }
+        let (pool, space) = (replica.pool, PoolSpace::default());
+        seen.state.apply(Command::ReportPool { pool, space, state: PoolState::Lost });
+        assert_eq!(found(&seen, "volume-unavailable"), Some(Effect::DataLoss));
+    }
+}

@@ -1,0 +1,93 @@
+//! The planner gives a volume the number of replicas that a modification has asked for.
+
+use std::path::Path;
+
+use ballast_block::{BlockRange, NodeId};
+use ballast_cluster::attributes::Modification;
+use ballast_env::planted::PlantedBug;
+use ballast_sim::ballast::{POOL, Sizes, volume_name};
+use ballast_sim::machine::Crash;
+use ballast_sim::scene::{Scene, ScriptHost, fails, play};
+
+use crate::away::purge_logs;
+use crate::limits::modify;
+use crate::moves::watched;
+use crate::nodes::{settle, state};
+use crate::snapshots::{places_of, write_blocks};
+use crate::tier::seeds;
+
+const N1: NodeId = NodeId(1);
+
+fn sizes(nodes: u32) -> Sizes {
+    Sizes { nodes, move_rate: 1 << 20, ..Sizes::default() }.with_snapshots(true)
+}
+
+async fn written(scene: &Scene) -> ScriptHost {
+    let host = scene.host();
+    host.attach(N1).await;
+    write_blocks(&host, 0..256).await;
+    scene.level().await;
+    purge_logs(scene).await;
+    host
+}
+
+async fn ask_for(scene: &Scene, count: u32) {
+    modify(scene, Modification { replicas: Some(count), ..Default::default() }).await;
+}
+
+async fn until_it_has(scene: &Scene, host: &ScriptHost, count: u32) {
+    for _ in 0..1_200 {
+        let volume = state(scene).volume_by_name(&volume_name(0)).unwrap().clone();
+        if !volume.has_goal() && volume.change().is_none() {
+            return assert_eq!(volume.replica_count, count);
+        }
+        host.must_write(BlockRange::new(300, 1)).await;
+        host.pause(100).await;
+    }
+    panic!("it does not get {count} replicas");
+}
+
+#[test]
+fn the_last_of_several_goals_is_reached_through_power_losses() {
+    let script = async |scene: Scene| {
+        let (host, rng) = (written(&scene).await, scene.world.rng("goals", 0));
+        for last in [1, 5, 3] {
+            ask_for(&scene, *rng.pick(&[1, 3, 5])).await;
+            host.pause(rng.below(6_000)).await;
+            ask_for(&scene, last).await;
+            host.pause(rng.below(3_000)).await;
+            scene.machine(NodeId(1 + rng.below(5) as u32)).crash(Crash::PowerLoss);
+            host.pause(rng.below(3_000)).await;
+            scene.heal();
+            host.attach(N1).await;
+            until_it_has(&scene, &host, last).await;
+        }
+        settle(&scene).await;
+        scene.end().await;
+    };
+    seeds(12).for_each(|seed| play(seed, sizes(5), None, |it| watched(it, &script)));
+}
+
+/// Whichever replica stays has a damaged block.
+async fn each_replica_rots_elsewhere(scene: Scene) {
+    let host = written(&scene).await;
+    for id in scene.nodes() {
+        for (_, at) in places_of(&scene, id.0.into()).into_iter().filter(|it| it.0 == id) {
+            assert!(scene.world.disk(id).rot(Path::new(POOL), at));
+        }
+    }
+    ask_for(&scene, 1).await;
+    until_it_has(&scene, &host, 1).await;
+    settle(&scene).await;
+    assert!(
+        host.read(BlockRange::new(0, 8)).within(10_000).await.flatten().is_some(),
+        "a block is lost"
+    );
+    scene.check();
+}
+
+#[test]
+fn damage_is_repaired_before_replicas_are_dropped() {
+    seeds(3).for_each(|seed| play(seed, sizes(3), None, each_replica_rots_elsewhere));
+    fails(sizes(3), PlantedBug::ReducedUnverified, "a block is lost", each_replica_rots_elsewhere);
+}

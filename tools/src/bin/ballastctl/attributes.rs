@@ -1,0 +1,171 @@
+//! A volume's attributes on the command line, and in what is shown of it.
+
+use std::collections::BTreeMap;
+
+use ballast_api::v1;
+use ballast_block::attributes::Attribute::{self, *};
+use ballast_block::attributes::AttributeError;
+use ballast_block::show::show_size;
+use clap::Args;
+use serde::Serialize;
+
+/// The flags of `volume create` and `volume set`.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Limits and trash", allow_negative_numbers = true)]
+#[group(id = "attributes")]
+pub struct Flags {
+    /// Commands a second for each host: at least 100, or `unlimited`
+    #[arg(long, value_name = "COUNT", value_parser = checked(Iops))]
+    iops: Option<String>,
+    /// The same for each GiB of its size; the lower of the two holds
+    #[arg(long, value_name = "COUNT", value_parser = checked(IopsPerGib))]
+    iops_per_gib: Option<String>,
+    /// MiB a second for each host, read and written: at least 16, or `unlimited`
+    #[arg(long, value_name = "RATE", value_parser = checked(Throughput))]
+    throughput: Option<String>,
+    /// The same for each TiB of its size; the lower of the two holds
+    #[arg(long, value_name = "RATE", value_parser = checked(ThroughputPerTib))]
+    throughput_per_tib: Option<String>,
+    /// How many times its limits it may reach for a while: 1 to 10
+    #[arg(long, value_name = "TIMES", value_parser = checked(Burst))]
+    burst: Option<String>,
+    /// For how long; 60 unless set
+    #[arg(long, value_name = "SECONDS", value_parser = checked(BurstSeconds))]
+    burst_seconds: Option<String>,
+    /// How long the trash keeps it once it is deleted: 24h, 7d, or 0
+    #[arg(long, value_name = "TIME", value_parser = checked(KeepDeleted))]
+    keep_deleted: Option<String>,
+}
+
+/// The parser of an attribute's flag.
+pub fn checked(it: Attribute) -> impl Fn(&str) -> Result<String, AttributeError> + Clone {
+    move |text| it.parse(text).map(|value| it.text(value))
+}
+
+impl Flags {
+    /// Those that are given, by the names of their attributes.
+    pub fn given(&self) -> BTreeMap<String, String> {
+        let value = |it| match it {
+            Iops => &self.iops,
+            IopsPerGib => &self.iops_per_gib,
+            Throughput => &self.throughput,
+            ThroughputPerTib => &self.throughput_per_tib,
+            Burst => &self.burst,
+            BurstSeconds => &self.burst_seconds,
+            KeepDeleted => &self.keep_deleted,
+        };
+        Attribute::ALL
+            .into_iter()
+            .filter_map(|it| Some((it.name().to_owned(), value(it).clone()?)))
+            .collect()
+    }
+}
+
+/// The fields of a volume about what its user has asked for, and gets.
+#[derive(Debug, Serialize)]
+pub struct Profile {
+    /// Those that do not have their defaults.
+    attributes: BTreeMap<String, String>,
+    /// `null` = unlimited.
+    pub iops_limit: Option<Limit>,
+    pub throughput_limit: Option<Limit>,
+    /// What the planner has yet to bring about.
+    pub goal: Option<Goal>,
+    /// `NAMESPACE/NAME`.
+    pub claim: Option<String>,
+    conditions: Vec<Condition>,
+    in_trash: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Limit {
+    per_second: u64,
+    /// The size would give less than the lowest limit.
+    raised: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Goal {
+    replicas: Option<u32>,
+    moves_to_class: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Condition {
+    effect: &'static str,
+    code: String,
+    message: String,
+}
+
+impl From<&v1::Volume> for Profile {
+    fn from(it: &v1::Volume) -> Self {
+        let limit = |v1::Limit { per_second, raised }| Limit { per_second, raised };
+        let condition = |it: &v1::VolumeCondition| {
+            let effect = match it.effect() {
+                v1::Effect::Unspecified => "unknown",
+                v1::Effect::Degraded => "degraded",
+                v1::Effect::Inaccessible => "inaccessible",
+                v1::Effect::DataLoss => "data-loss",
+            };
+            Condition { effect, code: it.code.clone(), message: it.message.clone() }
+        };
+        Self {
+            attributes: it.attributes.clone(),
+            iops_limit: it.iops_limit.map(limit),
+            throughput_limit: it.throughput_limit.map(limit),
+            goal: it.goal.map(|v1::VolumeGoal { replicas, moves_to_class }| Goal {
+                replicas,
+                moves_to_class,
+            }),
+            claim: it.claim.as_ref().map(|it| format!("{}/{}", it.namespace, it.name)),
+            conditions: it.conditions.iter().map(condition).collect(),
+            in_trash: it.in_trash,
+        }
+    }
+}
+
+fn joined(parts: impl IntoIterator<Item = String>) -> Option<String> {
+    Some(Vec::from_iter(parts).join(", ")).filter(|it| !it.is_empty())
+}
+
+impl Profile {
+    /// Its limits in words, if it has any.
+    pub fn limits(&self) -> Option<String> {
+        let iops = self.iops_limit.map(|it| format!("{} IOPS", it.per_second));
+        joined(
+            iops.into_iter().chain(self.throughput_limit.map(|it| show_size(it.per_second) + "/s")),
+        )
+    }
+
+    /// The worst effect of its conditions.
+    pub fn worst(&self) -> Option<&'static str> {
+        let has = |effect: &&str| self.conditions.iter().any(|it| it.effect == *effect);
+        ["data-loss", "inaccessible", "degraded"].into_iter().find(has)
+    }
+
+    /// The lines of `volume show`.
+    pub fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let is_raised = self.iops_limit.iter().chain(&self.throughput_limit).any(|it| it.raised);
+        let raised =
+            if is_raised { " (raised to the lowest limit: its size gives less)" } else { "" };
+        let goal = self.goal.and_then(|it| {
+            let class = it.moves_to_class.then(|| "all on its class of disks".to_owned());
+            joined(it.replicas.map(|count| format!("replicas: {count}")).into_iter().chain(class))
+        });
+        let fields = [
+            ("Claim", self.claim.clone()),
+            ("Attributes", joined(self.attributes.iter().map(|(name, it)| format!("{name}={it}")))),
+            ("Limits", self.limits().map(|it| format!("{it} for each host{raised}"))),
+            ("Goal", goal.map(|it| it + " (`ballastctl plan`)")),
+            (
+                "Trash",
+                self.in_trash.then(|| "`ballastctl trash restore` brings it back".to_owned()),
+            ),
+        ];
+        let troubles = self
+            .conditions
+            .iter()
+            .map(|it| ("Condition", format!("{}: {}", it.effect, it.message)));
+        fields.into_iter().filter_map(|(name, text)| Some((name, text?))).chain(troubles)
+    }
+}
