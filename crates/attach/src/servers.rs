@@ -83,12 +83,9 @@ fn listener(node: &api::Node) -> Option<SocketAddr> {
 
 /// The node that is to answer under the lease of that epoch: the leader, or for one of many readers
 /// each replica in turn.
-pub fn answering_node(volume: &api::Volume, epoch: u64, replicas: &[api::Replica]) -> u32 {
-    let is_reader =
-        volume.leases.iter().any(|it| it.epoch == epoch && it.mode() == api::LeaseMode::Readers);
-    let rank = volume.leases.iter().filter(|it| it.epoch < epoch).count();
-    let ready = replicas.iter().filter(|it| is_reader && it.state() == api::ReplicaState::Ready);
-    ready.cycle().nth(rank).map_or(volume.leader_node, |it| it.node)
+pub fn first_node(volume: &api::Volume, epoch: u64) -> u32 {
+    let lease = volume.leases.iter().find(|it| it.epoch == epoch && it.reader_node != 0);
+    lease.map_or(volume.leader_node, |it| it.reader_node)
 }
 
 /// Where a volume is served, the best first: on the host itself, by the node `first`, by its other

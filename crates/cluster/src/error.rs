@@ -219,7 +219,8 @@ pub enum Refusal {
     #[error(
         "pool {pool} can't be abandoned: {left} of the {replicas} replicas of volume {name:?} would be \
          left, which is no majority, and without one nobody can say what it held; bring back its other \
-         nodes first, delete the volume, or take its loss by force (docs/guide/recover.md)"
+         nodes first, delete the volume (from the trash too), or take its loss by force \
+         (docs/guide/recover.md)"
     )]
     PoolHoldsMajority { pool: PoolId, name: String, left: usize, replicas: usize },
     /// See the message.

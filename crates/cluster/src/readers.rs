@@ -37,3 +37,14 @@ pub fn replica_for(
     let own = sound().find(|it| Some(it.node) == node);
     own.or_else(|| sound().nth(rank.checked_rem(sound().count())?)).map(|it| state.place_of(it))
 }
+
+/// [`replica_for`] the holder of that [`lease`] of the volume; `None` if the leader must answer.
+pub fn replica_under(
+    state: &ClusterState,
+    volume: &Volume,
+    epoch: Epoch,
+    node: Option<NodeId>,
+) -> Option<NodeShard> {
+    lease(state, volume, epoch)?;
+    replica_for(state, volume, node, rank(volume.leases.iter().map(|it| it.epoch), epoch))
+}

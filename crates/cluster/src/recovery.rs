@@ -45,7 +45,7 @@ impl ClusterState {
         if self.level.has(Feature::Roster) {
             roster::apply::skip_ids(self);
         }
-        trash::begin_anew(self);
+        trash::hold_all(self);
         for pool in lost {
             if let Some(&pool) = self.pools.get(pool).filter(|pool| pool.state != PoolState::Lost) {
                 self.abandon(&pool);

@@ -165,6 +165,9 @@ impl ClusterState {
         if volume.is_needed() && !self.level.has(Feature::Clones) {
             return Err(SnapshotRefusal::VolumeHasSnapshots { volume: volume.name.clone() }.into());
         }
+        // Nobody could take it back, and what stays of the volume needs its replicas.
+        let volume = self.volumes.get_mut(&id).expect("it was found");
+        volume.goal.replicas.take_if(|count| *count < volume.replica_count);
         if !trash::take(self, id) {
             self.destroy(id);
         }

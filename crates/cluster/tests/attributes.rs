@@ -11,7 +11,7 @@ use ballast_cluster::{
 };
 
 use crate::common::snapshots::{
-    checked, clone_of, delete_volume, ready_clone, ready_snapshot, refusal_of, volume,
+    checked, clone_of, delete_volume, form, ready_clone, ready_snapshot, refusal_of, volume,
     with_rewrites, with_volume,
 };
 use crate::common::{acquire, create, created, refused, volume_id};
@@ -107,7 +107,11 @@ fn attributes_v11() {
         Command::Trash(TrashCommand::Count(vec![Elapsed { volume, counted_at: 8, seconds: 9 }])),
     ];
     assert!(commands.iter().all(|command| command.min_reader() == 11));
-    commands.iter().cloned().chain([delete_volume(1)]).for_each(|it| _ = checked(&mut state, it));
-    assert!(state.volume(volume).is_some_and(|it| it.has_goal() && it.trashed.is_some()));
+    commands.iter().cloned().for_each(|it| _ = checked(&mut state, it));
+    form(&mut state, 2);
+    checked(&mut state, delete_volume(2));
+    assert!(
+        state.volume(volume).unwrap().has_goal() && state.volumes().any(|it| it.trashed.is_some())
+    );
     compare_both(include_str!("golden/attributes-v11.txt"), commands, state);
 }

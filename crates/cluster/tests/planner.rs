@@ -11,13 +11,14 @@ use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::{NodeReportV1, Observation, ReplicaReportV1, Role, WatchV1};
 use ballast_cluster::planner::{Hold, Move, Patience, Turn, plan};
 use ballast_cluster::roster::RosterCommand;
+use ballast_cluster::trash::TrashCommand;
 use ballast_cluster::{ClusterState, Command, NodeBooted, PoolState, Replica, Reply};
 use proptest::prelude::*;
 
 use crate::any_pool::{id_of, start};
 use crate::attributes::modify;
 use crate::changes::{begin, nodes, open, switch, to};
-use crate::common::snapshots::{form, rise, volume};
+use crate::common::snapshots::{delete_volume, form, rise, volume};
 use crate::common::{MIB, booted, cluster_of, create, ready_volume, report};
 use crate::disks::{FAILING, SLOW, change, on};
 use crate::roster::cordon;
@@ -378,4 +379,21 @@ fn a_goal_moves_replicas_to_its_class_and_drops_none_while_one_is_away() {
     assert_eq!(model.turn(), Turn::AfterVerifying);
     model.watch.silent_seconds.insert(5, 1);
     assert!(model.plan().iter().all(|it| matches!(it.turn, Turn::Held(_))));
+}
+
+#[test]
+fn a_volume_that_is_being_verified_holds_no_other_move_up() {
+    let mut model = Model::new("a a a b", &[1, 1]);
+    modify(&mut model.state, 1, Modification { replicas: Some(1), ..Default::default() });
+    assert_eq!(Vec::from_iter(model.settle().iter().map(|it| it.motive)), [Motive::Spread]);
+}
+
+#[test]
+fn a_volume_in_the_trash_is_repaired() {
+    let mut model = Model::new("a a a a", &[1]);
+    model.state.apply(Command::Trash(TrashCommand::KeepAll(60)));
+    model.state.apply(delete_volume(1));
+    model.watch.silent_seconds.insert(3, 1800);
+    model.settle();
+    assert_eq!(nodes(&model.state, 1), [1, 2, 4].into());
 }

@@ -1,6 +1,7 @@
 //! The trash: what it keeps, and that no repeated or late command shortens that.
 
 use ballast_block::attributes::Attribute::KeepDeleted;
+use ballast_cluster::attributes::Modification;
 use ballast_cluster::trash::{self, Elapsed, TrashCommand, Trashed};
 use ballast_cluster::{ClusterState, Command, LeaseMode, Source, VolumePhase};
 
@@ -94,4 +95,12 @@ fn a_volume_that_was_never_ready_is_not_kept() {
     checked(&mut state, create("new", 2, 3));
     checked(&mut state, delete_volume(2));
     assert_eq!(volume(&state, 2).phase, VolumePhase::Deleting);
+}
+
+#[test]
+fn a_deletion_ends_a_goal_of_fewer_replicas() {
+    let mut state = keeping(60);
+    modify(&mut state, 1, Modification { replicas: Some(1), ..Default::default() });
+    deleted(&mut state);
+    assert!(!volume(&state, 1).has_goal());
 }

@@ -46,7 +46,7 @@ impl ControllerService {
         let lease = answer.lease.ok_or(ClusterError::AnswerIncomplete("lease"))?;
         let volume = answer.volume.ok_or(ClusterError::AnswerIncomplete("volume"))?;
         let address = |node: &api::Node| servers::beside_peers(node, self.nbd_port);
-        let first = servers::answering_node(&volume, lease.epoch, &replicas);
+        let first = servers::first_node(&volume, lease.epoch);
         let context = PublishContext {
             volume: volume.name.clone(),
             epoch: lease.epoch,

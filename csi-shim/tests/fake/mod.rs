@@ -327,12 +327,7 @@ impl Admin for Fake {
         request: Request<api::ModifyVolumeRequest>,
     ) -> Result<Response<api::ModifyVolumeResponse>, Status> {
         let api::ModifyVolumeRequest { volume, attributes, .. } = request.into_inner();
-        self.ask()?
-            .volumes
-            .get_mut(&volume)
-            .expect("it was looked up")
-            .attributes
-            .extend(attributes);
+        self.ask()?.find(&volume)?.attributes.extend(attributes);
         Ok(Response::new(Default::default()))
     }
 

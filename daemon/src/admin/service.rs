@@ -184,11 +184,13 @@ impl Admin for Service {
             let (volume, _) = self.any_volume_at(&request.volume).await?;
             change.name(&volume);
             let percent = self.access.overcommit_percent;
+            let had_goal = volume.goal.replicas.is_some();
             let begin = move |node| replicas::change(node, volume, request, percent);
-            self.ask(begin).await?
+            Ok((self.ask(begin).await??, had_goal))
         };
         let begun = begun.await;
-        change.came_to_if(begun, |it| it.changing).map(Response::new)
+        let (answer, _) = change.came_to_if(begun, |(it, had_goal)| it.changing || *had_goal)?;
+        Ok(Response::new(answer))
     }
 
     async fn create_snapshot(

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::{Feature, NodeId, ShardId};
-use ballast_node::cluster::disks;
 use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
 use ballast_node::cluster::planner::Patience;
 use ballast_node::cluster::roster::Duty;
 use ballast_node::cluster::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
+use ballast_node::cluster::{disks, readers};
 use ballast_node::cluster_group::Members;
 use ballast_node::groups::{Cover, NodeReportV1, ReplicaReportV1};
 use ballast_node::node;
@@ -159,6 +159,10 @@ impl StatusReport {
             VolumeHealth::Unavailable => api::VolumeHealth::Unavailable,
         };
         let counted = self.measured_by(volume);
+        let lease = |it: &Lease| {
+            let place = readers::replica_under(&self.state, volume, it.epoch, None);
+            api::Lease { reader_node: place.unwrap_or_default().node.0, ..api_lease(volume, it) }
+        };
         api::Volume {
             id: volume.id.to_string(),
             name: volume.name.clone(),
@@ -170,7 +174,7 @@ impl StatusReport {
             leader_node: self.leader(volume.group_id).map_or(0, |(node, _)| node.0),
             health: health.into(),
             shard: volume.shard.0,
-            leases: volume.leases.iter().map(|lease| api_lease(volume, lease)).collect(),
+            leases: volume.leases.iter().map(lease).collect(),
             lease_revision: Some(volume.lease_revision),
             used_bytes: counted.and_then(|report| report.used_bytes),
             origin: api_origin(&self.state, volume),
@@ -412,6 +416,7 @@ pub fn api_lease(volume: &Volume, lease: &Lease) -> api::Lease {
         epoch: lease.epoch.get(),
         acquired_at_ms: lease.acquired_at_ms,
         reason: lease.reason.clone(),
+        reader_node: 0,
     }
 }
 

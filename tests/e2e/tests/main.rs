@@ -41,6 +41,7 @@ mod operator;
 mod package;
 mod planner;
 mod postgres;
+mod readers;
 mod recover;
 mod security;
 mod sessions;

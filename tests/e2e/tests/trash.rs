@@ -31,10 +31,20 @@ fn a_deleted_volume_comes_back_until_it_is_purged_or_its_time_is_over() {
     assert_eq!(shell.follow(&mut Section::of("trash", "Free its space"), 1), "deleted\n");
     assert!(shell.run("ballastctl trash purge old --yes").starts_with("not there"));
     shell.run(&io("read", "old"));
+    for (flags, why) in [
+        ("", "--claim"),
+        ("--claim A/b", "a-z"),
+        ("--claim a/b --access-mode ReadWriteMany", "--block"),
+    ] {
+        assert!(
+            shell.run_failing(&format!("ballastctl volume manifest old {flags}")).contains(why)
+        );
+    }
 
     shell.run(
         "ballastctl cluster set keep-deleted 0 && ballastctl volume set old --keep-deleted 1s",
     );
     assert!(shell.run("ballastctl volume delete old --yes").contains("The trash keeps it"));
+    until_true("its event", 60, || shell.run("ballastctl events").contains("in the trash is over"));
     until_true("no replica", 60, || (1..=3).all(|id| cluster.metric(id, "ballast_replicas") == 0));
 }

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::attributes::Modification;
+use ballast_cluster::changes::Wish;
 use ballast_env::planted::PlantedBug;
+use ballast_node::node::Node;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
@@ -79,6 +81,10 @@ async fn each_replica_rots_elsewhere(scene: Scene) {
     ask_for(&scene, 1).await;
     until_it_has(&scene, &host, 1).await;
     settle(&scene).await;
+    // Its memory may still have the block.
+    scene.machine(N1).crash(Crash::Kill);
+    scene.heal();
+    host.attach(N1).await;
     assert!(
         host.read(BlockRange::new(0, 8)).within(10_000).await.flatten().is_some(),
         "a block is lost"
@@ -90,4 +96,20 @@ async fn each_replica_rots_elsewhere(scene: Scene) {
 fn damage_is_repaired_before_replicas_are_dropped() {
     seeds(3).for_each(|seed| play(seed, sizes(3), None, each_replica_rots_elsewhere));
     fails(sizes(3), PlantedBug::ReducedUnverified, "a block is lost", each_replica_rots_elsewhere);
+}
+
+#[test]
+fn an_administrator_ends_a_goal_by_cancelling_or_by_asking_for_another_number() {
+    play(0, sizes(5), None, async |scene| {
+        let (host, id) = (written(&scene).await, state(&scene).volumes().next().unwrap().id);
+        ask_for(&scene, 1).await;
+        scene.ask(N1, async move |it: Node| it.admin().cancel_change(id).await).await.unwrap();
+        until_it_has(&scene, &host, 3).await;
+        let five =
+            async move |it: Node| it.admin().change_replicas(id, Wish::Count(5), false).await;
+        scene.ask(N1, five).await.unwrap();
+        ask_for(&scene, 1).await;
+        scene.ask(N1, five).await.unwrap();
+        until_it_has(&scene, &host, 5).await;
+    });
 }

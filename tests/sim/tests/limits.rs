@@ -139,3 +139,27 @@ fn a_host_that_waits_for_its_limit_holds_no_memory() {
     play(0, sizes(), None, in_debt_for_a_second);
     fails(sizes(), PlantedBug::ThrottledHoldsMemory, "its memory is free", in_debt_for_a_second);
 }
+
+#[test]
+fn growth_lifts_the_limit_only_for_a_few_tries() {
+    play(0, sizes(), None, async |scene| {
+        set(&scene, Throughput, Some(16 << 20)).await;
+        let (host, probe) = (leased(&scene, LeaseMode::SingleNodeWriter).await, scene.host());
+        host.attach(N1).await;
+        scene
+            .ask(N1, async |it: Node| it.admin().resize_volume(&volume_name(0), 32 << 20).await)
+            .await
+            .unwrap();
+        for tries in 0..7 {
+            probe
+                .open(N1, &format!("vol-0@ro,lease={}", host.epoch().unwrap().get()))
+                .await
+                .unwrap();
+            host.ask(Command::Read { offset: 0, length: 8 << 20 }).await.unwrap();
+            let start = scene.world.now_ms();
+            host.ask(Command::Flush).await.unwrap();
+            assert_eq!(scene.world.now_ms() - start < 100, tries < 5, "after {tries}");
+            host.pause(10_000).await;
+        }
+    });
+}

@@ -4,8 +4,10 @@
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::LeaseMode::{Readers, SingleNodeWriter};
 use ballast_env::planted::PlantedBug;
+use ballast_node::node::Node;
 use ballast_nvme_tcp::AnaState::Optimized;
 use ballast_sim::ballast::Sizes;
+use ballast_sim::env::network::Link;
 use ballast_sim::host::nbd::Command;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
@@ -21,8 +23,8 @@ const N3: NodeId = NodeId(3);
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 2 };
 const READ: Command = Command::Read { offset: 0, length: 4096 };
 
-/// How the oracle begins to tell of a read that no order of the writes explains.
-const STALE: &str = "STALE";
+/// How the oracle tells of a read that no order of the writes explains.
+const STALE: &str = "was seen although";
 
 fn sizes(nodes: u32) -> Sizes {
     Sizes { nodes, ..Sizes::default() }.with_snapshots(true)
@@ -92,7 +94,12 @@ fn readers_of_a_snapshot_are_spread_by_a_node_without_a_replica() {
         let state = crate::nodes::state(&scene);
         let snapshot = state.volumes().next().unwrap().snapshots.iter().next().unwrap();
         for host in [(); 9].map(|()| scene.host()) {
-            host.open(NodeId(4), &format!("vol-0@ro,snapshot={}", snapshot.name)).await.unwrap();
+            let (name, of) = (snapshot.name.clone(), host.id().to_string());
+            let acquire = async move |it: Node| it.admin().acquire_snapshot_lease(&name, &of).await;
+            let epoch = scene.ask(NodeId(4), acquire).await.unwrap().1.epoch.get();
+            host.open(NodeId(4), &format!("vol-0@ro,lease={epoch},snapshot={}", snapshot.name))
+                .await
+                .unwrap();
             host.ask(READ).await.unwrap();
         }
         assert_eq!(answered(&scene), [3; 3]);
@@ -101,29 +108,29 @@ fn readers_of_a_snapshot_are_spread_by_a_node_without_a_replica() {
 
 /// The leader's yes to a first read is still on its way when the lease has ended, and a second read
 /// arrives.
-async fn a_replica_hears_nothing(scene: Scene) {
+async fn a_replica_hears_late(scene: Scene) {
     writer(&scene).await;
     scene.move_leader(N1).await;
     let host = reader(&scene, N3).await;
     host.pause(200).await;
     must_read(&host, BLOCKS).await;
-    scene.set_cut(&[(1, 3), (2, 3)], true);
+    for from in [N1, NodeId(2)] {
+        let slow = Link { delay_min_ms: 500, delay_max_ms: 500, ..Link::default() };
+        scene.world.net().set_link(&scene.world, from, N3, slow);
+    }
     host.read(BLOCKS);
     host.pause(20).await;
     writer(&scene).await;
-    let late = host.read(BLOCKS);
-    host.pause(20).await;
-    scene.heal();
-    let late = late.within(20_000).await;
+    let late = host.read(BLOCKS).within(20_000).await;
     scene.check();
     assert_eq!(late, Some(None), "its lease has ended");
 }
 
 #[test]
 fn a_replica_that_has_missed_the_end_of_a_lease_gives_no_old_data() {
-    seeds(5).for_each(|seed| play(seed, sizes(3), None, a_replica_hears_nothing));
+    seeds(5).for_each(|seed| play(seed, sizes(3), None, a_replica_hears_late));
     for bug in [PlantedBug::LeaderNotAsked, PlantedBug::ReadJoinsEarlierCall] {
-        fails(sizes(3), bug, STALE, a_replica_hears_nothing);
+        fails(sizes(3), bug, STALE, a_replica_hears_late);
     }
 }
 

@@ -86,3 +86,21 @@ fn a_volume_in_the_trash_is_repaired_and_so_outlives_two_of_its_nodes() {
     };
     seeds(3).for_each(|seed| play(seed, sizes(7), None, script));
 }
+
+#[test]
+fn a_recovery_that_has_lost_a_restore_does_not_let_the_volume_expire() {
+    play(0, sizes(3), None, async |scene| {
+        let (survivor, lost) = (NodeId(3), [N1, NodeId(2)]);
+        let restore = async |it: Node| restore(it.admin(), &volume_name(0), None).await;
+        delete_for(&scene, 20).await;
+        scene.world.sleep_ms(1_000).await;
+        scene.machine(survivor).crash(Crash::Kill);
+        scene.ask(N1, restore).await.unwrap();
+        lost.iter().for_each(|&id| scene.machine(id).crash(Crash::Kill));
+        scene.recover(survivor, &lost).await.unwrap();
+        scene.start_node(survivor);
+        scene.world.sleep_ms(60_000).await;
+        scene.ask(survivor, restore).await.unwrap();
+        scene.read_back(survivor).await;
+    });
+}

@@ -6,6 +6,7 @@ use ballast_cluster::LeaseMode;
 /// A lease as the service shows it.
 pub fn lease(volume: &ballast_cluster::Volume, it: &ballast_cluster::Lease) -> v1::Lease {
     let mut shown = v1::Lease {
+        reader_node: 0,
         volume: volume.name.clone(),
         volume_id: volume.id.to_string(),
         host: it.host.clone(),

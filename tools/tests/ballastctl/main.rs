@@ -68,7 +68,10 @@ fn a_volume_from_creation_to_deletion() {
     assert_eq!(by_id, done(&node, "volume show db"));
     assert_eq!(done(&node, "volume delete db --yes"), "deleted\n");
     let again = done(&node, "volume delete db --yes -o json");
-    assert_eq!(again, "{\n  \"deleted\": false,\n  \"snapshots\": 0,\n  \"clones\": []\n}\n");
+    assert_eq!(
+        again,
+        "{\n  \"deleted\": false,\n  \"snapshots\": 0,\n  \"clones\": [],\n  \"kept_seconds\": 0\n}\n"
+    );
     assert_golden("list-deleting.txt", &done(&node, "volume list"));
 }
 

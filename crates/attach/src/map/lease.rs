@@ -156,7 +156,7 @@ pub(super) async fn addresses(
 ) -> Result<Vec<Address>, MapError> {
     let nodes = asking.nodes().await?;
     let address = |node: &api::Node| servers::of_node(node, &nodes);
-    let first = servers::answering_node(volume, epoch, replicas);
+    let first = servers::first_node(volume, epoch);
     let mut ranked = servers::ranked(&host_name(), first, replicas, &nodes, address);
     let mut seen = BTreeSet::new();
     ranked.retain(|address| seen.insert(address.clone()));

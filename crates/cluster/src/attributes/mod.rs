@@ -13,6 +13,7 @@ pub use self::wire::Claim;
 use crate::changes::{ChangeRefusal, check_count, clones_of, source_of};
 use crate::disks::DiskRefusal;
 use crate::error::{Refusal, RefusalCode};
+use crate::health::handle;
 use crate::records::{Node, Pool, PoolState, Volume};
 use crate::roster::Duty;
 use crate::state::{ClusterState, Outcome, Reply};
@@ -149,11 +150,11 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
     if let Some(source) = source_of(state, after)
         && (wanted > source.replicas_wanted() || disks != before.disks)
     {
-        return Err(AttributeRefusal::TiedToSource { volume, of: source.name.clone() }.into());
+        return Err(AttributeRefusal::TiedToSource { volume, of: handle(source) }.into());
     }
     let is_wider = |it: &&Volume| !it.changes.widening && it.replicas_wanted() > wanted;
     if let Some(it) = clones_of(state, after).into_iter().find(is_wider) {
-        let (clone, has) = (it.name.clone(), it.replicas_wanted());
+        let (clone, has) = (handle(it), it.replicas_wanted());
         return Err(ChangeRefusal::CloneIsWider { volume, count: wanted, clone, has }.into());
     }
     let can_hold = |node: &&Node| {
@@ -168,11 +169,14 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
     }
 }
 
-/// Clones move with their source, so they ask for its class.
+/// Clones move with their source, so they ask for its class. One may be flattened before that.
 fn pass_class_on(state: &mut ClusterState, source: VolumeId, disks: Option<DiskClass>) {
     let clones = Vec::from_iter(clones_of(state, &state.volumes[&source]).iter().map(|it| it.id));
     for id in clones {
-        state.volumes.get_mut(&id).expect("it was found").disks = disks;
+        let mut clone = state.volumes[&id].clone();
+        (clone.disks, clone.goal.moves_to_class) = (disks, true);
+        clone.goal = goal_left(state, &clone);
+        state.volumes.insert(id, clone);
         pass_class_on(state, id, disks);
     }
 }

@@ -12,6 +12,7 @@ use super::{ChangeRefusal, Motive, Obstacle, Stage, Step};
 use crate::command::{Command, CreateVolume};
 use crate::error::Refusal;
 use crate::health::Observation;
+use crate::health::handle;
 use crate::limits::{CLONES_MOVING_MAX, MOVE_POOL_PERCENT_MAX};
 use crate::placement;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
@@ -147,7 +148,7 @@ fn check_clones_can_follow(
     for clone in moving.iter().filter_map(|&id| state.volume_of_group(id)) {
         let answering = state.replicas_of(clone.group_id).filter(answers).count();
         if has_majority(state, clone) && answering * 2 <= clone.replicas.len() {
-            let (volume, clone) = (volume.name.clone(), clone.name.clone());
+            let (volume, clone) = (volume.name.clone(), handle(clone));
             return Err(ChangeRefusal::CloneIsDown { volume, clone });
         }
     }
@@ -445,7 +446,7 @@ pub(super) fn check_begin(
     let is_wider = |it: &&Volume| add.is_empty() && it.replica_count_max() > count;
     match clones_of(state, volume).into_iter().find(is_wider) {
         Some(it) => {
-            let (clone, has) = (it.name.clone(), it.replica_count_max());
+            let (clone, has) = (handle(it), it.replica_count_max());
             Err(ChangeRefusal::CloneIsWider { volume: name(), count, clone, has }.into())
         }
         None => Ok(count),

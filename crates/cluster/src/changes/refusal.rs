@@ -41,7 +41,8 @@ pub enum ChangeRefusal {
     TooFewInSync { volume: String, count: u32, in_sync: usize },
     #[error(
         "volume {volume:?} can't be reduced to {count}: the {has} replicas of its clone {clone:?} \
-         each read from one of its own; reduce or flatten the clone first"
+         each read from one of its own; reduce or flatten the clone first, or purge it if it is in \
+         the trash"
     )]
     CloneIsWider { volume: String, count: u32, clone: String, has: u32 },
     #[error(

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use ballast_block::NodeId;
 
+use super::Hold;
 use super::board::{Board, FULL, Tree};
-use super::{Hold, Turn};
 use crate::Pool;
 use crate::changes::Motive;
 use crate::domains::{self, crowding};
@@ -70,7 +70,7 @@ pub(super) fn balance(board: &mut Board<'_>, overshoots: bool) {
 /// urgent moves run: the result would not last. Never an only replica, whose move could lose a
 /// block that the disk fails to read just then.
 fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
-    let mut active = board.moves().iter().filter(|it| !matches!(it.turn, Turn::Held(_)));
+    let mut active = board.moves().iter().filter(|it| it.turn.is_near());
     let mut replicas = board.volumes().flat_map(|it| board.seen.counted(it));
     if active.any(|it| it.motive < motive && it.motive != Motive::Asked)
         || replicas.any(|it| !board.answers(board.seen.state.place_of(it)))
@@ -82,6 +82,7 @@ fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
     trees.retain(|it| {
         !it.is_wanted_there
             && !it.has_diverged
+            && !it.volume.has_goal()
             && !it.has_last_copy
             && board.fill(it.place, 0).is_some()
             && board.seen.health(it.volume) == VolumeHealth::Ok

@@ -303,6 +303,8 @@ impl<'a> Board<'a> {
             }
             _ => (Vec::new(), 0),
         };
+        let is_damaged =
+            |it| seen.report(it).is_some_and(|it| it.unrepaired > 0 || it.differing > 0);
         let turn = match (seen.leader_place(volume.group_id), planned) {
             (None, _) => Turn::Held(Hold::NoLeader),
             (_, Err(refusal)) => Turn::Held(Hold::Refused(refusal)),
@@ -310,6 +312,9 @@ impl<'a> Board<'a> {
             _ if self.has_move(volume) => Turn::Queued,
             _ if to.is_empty() && !seen.counted(volume).all(|it| seen.is_good(it)) => {
                 Turn::Held(Hold::NotInSync)
+            }
+            _ if to.is_empty() && seen.counted(volume).any(is_damaged) => {
+                Turn::Held(Hold::NotSound)
             }
             _ if to.is_empty() => Turn::AfterVerifying,
             (Some(leader), Ok(Some(command)))

@@ -100,6 +100,13 @@ pub enum Turn {
     Held(Hold),
 }
 
+impl Turn {
+    /// Whether it runs or is about to. What may take any time holds no other move up.
+    pub fn is_near(&self) -> bool {
+        !matches!(self, Self::Held(_) | Self::AfterVerifying)
+    }
+}
+
 /// Why a move does not begin.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the messages say it")]
@@ -128,10 +135,12 @@ pub enum Hold {
          free space"
     )]
     NoPlace,
-    #[error(
-        "no replica is dropped until all are in sync and can be compared: see `ballastctl status`"
-    )]
+    #[error("no replica is dropped until all are in sync and can be compared: start their nodes")]
     NotInSync,
+    #[error(
+        "no replica is dropped while they differ or have damage: see `ballastctl volume verify`"
+    )]
+    NotSound,
     #[error(transparent)]
     Refused(Refusal),
 }

@@ -7,6 +7,7 @@ pub(crate) mod wire;
 
 use ballast_block::VolumeId;
 use ballast_block::attributes::Attribute;
+use ballast_block::limits::KEEP_DELETED_SECONDS_MAX;
 use thiserror::Error;
 
 pub use self::wire::Trashed;
@@ -84,6 +85,11 @@ pub fn find<'a>(
     }
 }
 
+/// Whether a volume is neither live nor in the trash.
+pub fn is_purged(state: &ClusterState, id: VolumeId) -> bool {
+    state.volume(id).is_none_or(|it| !it.is_live() && it.trashed.is_none())
+}
+
 /// For how many seconds the trash keeps the volume: the longer of its own time and the cluster's.
 fn time_for(state: &ClusterState, volume: &Volume) -> u64 {
     let own = volume.profile.attributes.get(Attribute::KeepDeleted);
@@ -103,15 +109,11 @@ pub(crate) fn take(state: &mut ClusterState, id: VolumeId) -> bool {
     true
 }
 
-/// Gives all volumes their whole time again. The log that a recovery has lost may have restored
-/// some, and the administrator needs time to miss them.
-pub(crate) fn begin_anew(state: &mut ClusterState) {
-    let anew = |(volume, before): (&Volume, Trashed)| {
-        let left_seconds = time_for(state, volume).max(before.left_seconds);
-        (volume.id, Trashed { left_seconds, counted_at: state.revision + 1, ..before })
-    };
-    for (id, trashed) in Vec::from_iter(contents(state).map(anew)) {
-        state.volumes.get_mut(&id).expect("it was found").trashed = Some(trashed);
+/// Gives all volumes the longest time. The log that a recovery has lost may have restored some, and
+/// what it has saved is their last copy.
+pub(crate) fn hold_all(state: &mut ClusterState) {
+    for trashed in state.volumes.values_mut().filter_map(|it| it.trashed.as_mut()) {
+        (trashed.left_seconds, trashed.counted_at) = (KEEP_DELETED_SECONDS_MAX, state.revision + 1);
     }
 }
 

@@ -51,13 +51,15 @@ impl Admin {
         self.observe(if is_alone { Cover::Group(volume.group_id) } else { Cover::All }).await
     }
 
-    /// Cancels the change of a volume's replicas, if it has one, and returns the volume.
+    /// Cancels the change of a volume's replicas, or its goal for their number. Returns the volume.
     ///
     /// # Errors
     /// [`AdminError`].
     pub async fn cancel_change(&self, volume: VolumeId) -> Result<Volume, AdminError> {
         let plan = async |volume: Volume| {
             let cancel = volume.change().map(|_| volume.change_command(Step::Cancel(Cause::Asked)));
+            let cancel = cancel
+                .or_else(|| replace_goal(&self.cluster_state(), &volume, volume.replica_count));
             Ok((volume, cancel))
         };
         self.take_step(volume, plan).await
@@ -108,15 +110,22 @@ fn plan_up(
         (Err(Refusal::Change(it)), Some(source)) if with_source && it.needs_source() => {
             plan_up(seen, source.id, wish, with_source)
         }
-        // It has that many, and the planner would change that.
-        (Ok(None), _)
-            if wish == Wish::Count(volume.replica_count) && volume.goal.replicas.is_some() =>
-        {
-            let to =
-                Modification { replicas: Some(volume.replica_count), ..Modification::default() };
-            let modify = ModifyVolume { volume: id, seen_revision: seen.state.revision(), to };
-            Ok((volume.clone(), Some(Command::ModifyVolume(modify))))
-        }
+        // It has or is getting that many, and the planner would change that.
+        (Ok(None), _) => match wish {
+            Wish::Count(count) => Ok((volume.clone(), replace_goal(&seen.state, volume, count))),
+            _ => Ok((volume.clone(), None)),
+        },
         (planned, _) => Ok((volume.clone(), planned?)),
     }
+}
+
+/// The command that sets the volume's goal to `count`, if its goal is another number.
+fn replace_goal(state: &ClusterState, volume: &Volume, count: u32) -> Option<Command> {
+    volume.goal.replicas.filter(|&goal| goal != count)?;
+    let to = Modification { replicas: Some(count), ..Modification::default() };
+    Some(Command::ModifyVolume(ModifyVolume {
+        volume: volume.id,
+        seen_revision: state.revision(),
+        to,
+    }))
 }

@@ -54,6 +54,5 @@ pub async fn purge(admin: &Admin, name_or_id: &str) -> Result<Option<VolumeId>, 
         Err(refusal) => return Err(Refusal::from(refusal).into()),
     };
     admin.decide(Command::Trash(TrashCommand::Purge { volume, deleted_at })).await?;
-    let is_gone = |it: &Volume| !it.is_live() && it.trashed.is_none();
-    Ok(admin.cluster_state().volume(volume).is_none_or(is_gone).then_some(volume))
+    Ok(trash::is_purged(&admin.cluster_state(), volume).then_some(volume))
 }

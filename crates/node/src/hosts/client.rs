@@ -206,6 +206,14 @@ impl VolumeClient {
         }
     }
 
+    /// While this host was idle, its leader may have handed over and been switched off.
+    fn doubt_leader_in_maintenance(&self) {
+        self.search.doubt(|&leader| {
+            leader.node != self.hosts.config.node
+                && in_maintenance(&self.hosts.cluster.state(), leader.node)
+        });
+    }
+
     /// Asks the likely leader once. `None` if that node did not decide.
     pub(super) async fn try_attach(
         &mut self,
@@ -296,11 +304,7 @@ impl VolumeClient {
         let start = self.hosts.env.now();
         let mut backoff = Backoff::new();
         let mut perhaps_proposed = false;
-        // While this host was idle, its leader may have handed over and been switched off.
-        self.search.doubt(|&leader| {
-            leader.node != self.hosts.config.node
-                && in_maintenance(&self.hosts.cluster.state(), leader.node)
-        });
+        self.doubt_leader_in_maintenance();
         loop {
             let target = self.target();
             match self.attempt(target, request.number, &operation).await {

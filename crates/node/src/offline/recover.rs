@@ -428,7 +428,8 @@ async fn note_missing_bases(pool: &SalvagedPool, groups: &mut [Group]) {
 
 /// A deleted volume's name may be another's by now.
 fn label(volume: &Volume) -> String {
-    format!("{}{}", volume.name, if volume.is_deleted() { " (deleted)" } else { "" })
+    let how = volume.trashed.map(|_| " (in the trash)").or(volume.headless.then_some(" (deleted)"));
+    format!("{}{}", volume.name, how.unwrap_or_default())
 }
 
 async fn group(shard: usize, replica: &Replica, name: String, voters: usize, fate: Fate) -> Group {

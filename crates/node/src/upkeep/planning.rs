@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{NodeShard, PoolId, ShardId};
+use ballast_cluster::attributes::Goal;
 use ballast_cluster::changes::Motive;
 use ballast_cluster::health::{WatchV1, handle};
 use ballast_cluster::planner::{self, Move, Turn};
@@ -29,7 +30,7 @@ const VOLUMES_PER_ROUND: usize = 1000;
 impl Upkeep {
     pub(crate) async fn run_planner(self: Rc<Self>) {
         let (mut watch, mut recorder) = (Watch::default(), Recorder::default());
-        let (mut goals, mut rounds_left) = (self.goals(), 0_usize);
+        let (mut requests, mut rounds_left) = (self.requests(), 0_usize);
         loop {
             self.env.sleep(ROUND).await;
             if !self.may_act() {
@@ -41,7 +42,7 @@ impl Upkeep {
                 continue;
             }
             let (is_asked, rank) =
-                (std::mem::replace(&mut goals, self.goals()) != goals, self.rank());
+                (std::mem::replace(&mut requests, self.requests()) != requests, self.rank());
             rounds_left = rounds_left.saturating_sub(1);
             if rounds_left > 0 && !(is_asked && rank == 0) {
                 continue;
@@ -53,7 +54,7 @@ impl Upkeep {
             };
             let to_reduce = moves.iter().filter(|it| rank == 0 && it.turn == Turn::AfterVerifying);
             self.to_reduce.set(to_reduce.map(|it| it.volume).collect());
-            moves.retain(|it| it.motive != Motive::Asked && !matches!(it.turn, Turn::Held(_)));
+            moves.retain(|it| it.motive != Motive::Asked && it.turn.is_near());
             watch.seen.is_balancing = moves.iter().any(|it| it.motive == Motive::Balance);
             let rounds = if rank == 0 && !moves.is_empty() { 1 } else { QUIET_ROUNDS };
             rounds_left = rounds * (1 + self.cluster.state().volumes().count() / VOLUMES_PER_ROUND);
@@ -71,11 +72,12 @@ impl Upkeep {
     }
 
     /// What administrators and failing disks have asked of the planner.
-    fn goals(&self) -> (bool, Vec<Duty>, Vec<PoolId>) {
+    fn requests(&self) -> (bool, Vec<Duty>, Vec<PoolId>, Vec<Goal>) {
         let state = self.cluster.state();
         let leaving = state.pools().filter(|it| it.disk.is_leaving());
         let duties = state.nodes().map(|it| it.duty).collect();
-        (state.is_planner_paused(), duties, leaving.map(|it| it.id).collect())
+        let goals = state.volumes().filter(|it| it.has_goal()).map(|it| it.goal).collect();
+        (state.is_planner_paused(), duties, leaving.map(|it| it.id).collect(), goals)
     }
 
     /// How many nodes with a lower id could plan.

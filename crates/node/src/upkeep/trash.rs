@@ -15,6 +15,7 @@ use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;
+use super::events::Recorder;
 use crate::limits::TRASH_COUNTS_MAX;
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -28,18 +29,17 @@ pub(super) struct TrashClock(RefCell<BTreeMap<u64, Instant>>);
 
 impl Upkeep {
     pub(crate) async fn run_trash(self: Rc<Self>) {
+        let mut recorder = Recorder::default();
         loop {
             self.env.sleep(ROUND).await;
-            let all = uncounted(&self);
+            let mut due = uncounted(&self);
             // Once one time is long, all go with it, so that many volumes share a command.
-            let is_due = all.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
-            let due = all.into_iter().filter(|&(_, left)| is_due || left == 0).map(|(it, _)| it);
+            let are_all_due = due.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
+            due.retain(|&(_, left)| are_all_due || left == 0);
             for some in
-                Vec::from_iter(due).chunks(TRASH_COUNTS_MAX).filter(|_| self.leads_cluster())
+                due.chunks(TRASH_COUNTS_MAX).filter(|_| self.may_act() && self.leads_cluster())
             {
-                // The next round tries again.
-                let _ =
-                    self.cluster.propose(&Command::Trash(TrashCommand::Count(some.to_vec()))).await;
+                commit(&self, some, &mut recorder).await;
             }
         }
     }
@@ -47,6 +47,26 @@ impl Upkeep {
     /// How many seconds each volume in the trash has left. Ask shard 0.
     pub fn trash_seconds_left(&self) -> BTreeMap<VolumeId, u64> {
         uncounted(self).into_iter().map(|(it, left)| (it.volume, left)).collect()
+    }
+}
+
+async fn commit(upkeep: &Upkeep, due: &[(Elapsed, u64)], recorder: &mut Recorder) {
+    let named = |id| Some((id, upkeep.cluster.state().volume(id)?.name.clone()));
+    let over = Vec::from_iter(
+        due.iter().filter(|(_, left)| *left == 0).filter_map(|(it, _)| named(it.volume)),
+    );
+    let count = TrashCommand::Count(due.iter().map(|&(it, _)| it).collect());
+    // The next round tries again.
+    let _ = upkeep.cluster.propose(&Command::Trash(count)).await;
+    for (id, name) in over {
+        if trash::is_purged(&upkeep.cluster.state(), id) {
+            recorder
+                .record(
+                    upkeep,
+                    format!("volume {name} ({id}) is purged: its time in the trash is over"),
+                )
+                .await;
+        }
     }
 }
 

@@ -121,7 +121,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             message,
         ));
     }
-    let ready = seen.state.volumes().filter(|it| it.is_live() && it.phase == VolumePhase::Ready);
+    let ready = seen.state.volumes().filter(|it| !it.headless && it.phase == VolumePhase::Ready);
     reasons.extend(ready.filter_map(|volume| rekey(seen, volume)));
 }
 

@@ -124,7 +124,7 @@ pub fn other_cluster(status_report: &StatusReport, reasons: &mut Vec<api::Health
              meets nodes of the other. Volumes in this one: {}; ask the other's nodes, too, and keep \
              the cluster that has yours (docs/guide/trouble.md)",
             status_report.name_of(node),
-            status_report.state.volumes().filter(|volume| !volume.is_deleted()).count()
+            status_report.state.volumes().filter(|volume| !volume.headless).count()
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "two-clusters", "", message));
     }

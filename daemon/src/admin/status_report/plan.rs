@@ -31,10 +31,9 @@ impl StatusReport {
                 (Turn::Held(hold), _) => (hold.to_string(), !matches!(hold, Hold::Early(_))),
                 (Turn::Due(_), Some(_)) => ("is about to be cancelled".to_owned(), false),
                 (Turn::Due(_), None) => ("is next".to_owned(), false),
-                (Turn::AfterVerifying, _) => (
-                    "is verified before replicas are dropped: see `ballastctl events`".to_owned(),
-                    false,
-                ),
+                (Turn::AfterVerifying, _) => {
+                    ("is verified before replicas are dropped".to_owned(), false)
+                }
                 (_, Some(it)) => {
                     (format!("waits for the volume's change: {}", it.progress), it.blocked)
                 }

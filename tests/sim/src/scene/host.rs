@@ -179,7 +179,7 @@ impl ScriptHost {
 
     /// The same under its lease.
     pub async fn attach_leased_reader(&self, through: NodeId) {
-        self.connect(through, format!("{},ro", self.export()), false).await;
+        self.connect(through, self.export().replace('@', "@ro,"), false).await;
     }
 
     /// Tries once to attach as a reader, and returns whether the node accepted.

@@ -17,13 +17,13 @@ pub struct Flags {
     /// Commands a second for each host: at least 100, or `unlimited`
     #[arg(long, value_name = "COUNT", value_parser = checked(Iops))]
     iops: Option<String>,
-    /// The same for each GiB of its size; the lower of the two holds
+    /// The same for each GiB of its size, or `unlimited`; the lower of the two holds
     #[arg(long, value_name = "COUNT", value_parser = checked(IopsPerGib))]
     iops_per_gib: Option<String>,
     /// MiB a second for each host, read and written: at least 16, or `unlimited`
     #[arg(long, value_name = "RATE", value_parser = checked(Throughput))]
     throughput: Option<String>,
-    /// The same for each TiB of its size; the lower of the two holds
+    /// The same for each TiB of its size, or `unlimited`; the lower of the two holds
     #[arg(long, value_name = "RATE", value_parser = checked(ThroughputPerTib))]
     throughput_per_tib: Option<String>,
     /// How many times its limits it may reach for a while: 1 to 10
@@ -131,10 +131,12 @@ fn joined(parts: impl IntoIterator<Item = String>) -> Option<String> {
 impl Profile {
     /// Its limits in words, if it has any.
     pub fn limits(&self) -> Option<String> {
-        let iops = self.iops_limit.map(|it| format!("{} IOPS", it.per_second));
-        joined(
-            iops.into_iter().chain(self.throughput_limit.map(|it| show_size(it.per_second) + "/s")),
-        )
+        let raised = |it: Limit| if it.raised { " (raised to the lowest limit)" } else { "" };
+        let iops = self.iops_limit.map(|it| format!("{} IOPS{}", it.per_second, raised(it)));
+        let bytes =
+            self.throughput_limit.map(|it| format!("{}/s{}", show_size(it.per_second), raised(it)));
+        let burst = self.attributes.get(Burst.name()).map(|times| format!(", bursts of {times}x"));
+        Some(joined(iops.into_iter().chain(bytes))? + &burst.unwrap_or_default())
     }
 
     /// The worst effect of its conditions.
@@ -145,9 +147,6 @@ impl Profile {
 
     /// The lines of `volume show`.
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let is_raised = self.iops_limit.iter().chain(&self.throughput_limit).any(|it| it.raised);
-        let raised =
-            if is_raised { " (raised to the lowest limit: its size gives less)" } else { "" };
         let goal = self.goal.and_then(|it| {
             let class = it.moves_to_class.then(|| "all on its class of disks".to_owned());
             joined(it.replicas.map(|count| format!("replicas: {count}")).into_iter().chain(class))
@@ -155,7 +154,7 @@ impl Profile {
         let fields = [
             ("Claim", self.claim.clone()),
             ("Attributes", joined(self.attributes.iter().map(|(name, it)| format!("{name}={it}")))),
-            ("Limits", self.limits().map(|it| format!("{it} for each host{raised}"))),
+            ("Limits", self.limits().map(|it| format!("{it} for each host"))),
             ("Goal", goal.map(|it| it + " (`ballastctl plan`)")),
             (
                 "Trash",

@@ -243,7 +243,7 @@ pub enum VolumeCommand {
     Flatten(crate::rewrites::Flatten),
     /// Write a volume anew under a new data key; a plain one becomes encrypted
     Rekey(crate::keys::Rekey),
-    /// Change a volume's limits, its number of replicas or its class of disks
+    /// Change a volume's limits, number of replicas, class of disks or time in the trash
     Set(crate::replicas::Set),
     /// Move one of a volume's replicas to another node
     Move(crate::replicas::Move),

@@ -68,7 +68,7 @@ pub async fn nvme(client: &Client, nodes: &[v1::Node], lease: &Lease) -> Option<
     nodes.iter().find(|node| !node.nvme_address.is_empty())?;
     let request = v1::GetVolumeRequest { volume: lease.volume_id.clone(), fresh: false };
     let answer = client.get_volume(request).await.ok()?;
-    let first = servers::answering_node(&answer.volume?, lease.epoch, &answer.replicas);
+    let first = servers::first_node(&answer.volume?, lease.epoch);
     let paths = servers::nvme_paths(&lease.host, first, &answer.replicas, nodes)?;
     let has_replica = |node: &&v1::Node| answer.replicas.iter().any(|it| it.node == node.id);
     for node in nodes.iter().filter(has_replica).filter(|node| node.nvme_address.is_empty()) {

@@ -69,17 +69,21 @@ impl<'a> Named<'a> {
         let Self::Volume(name) = self else { return None };
         crate::trash::has(client, name)
             .await
-            .then(|| "it is in the trash: see `ballastctl trash list`".to_owned())
+            .then(|| "it is in the trash: `ballastctl trash restore` brings it back".to_owned())
     }
 
     /// Warns after a deletion that found nothing. That is no failure, so a script would go on.
     pub async fn warn_of_deletion(self, client: &Client) {
         let (Self::Volume(name) | Self::Snapshot(name)) = self;
-        if let Some(kind) = self.instead(client).await {
-            let warning = format!("{name:?} is a {kind}: `ballastctl {kind} delete` deletes it");
-            // The command has succeeded even if the warning cannot be printed.
-            let _ = writeln!(std::io::stderr(), "warning: {warning}");
-        }
+        let warning = match self.instead(client).await {
+            Some(kind) => format!("{name:?} is a {kind}: `ballastctl {kind} delete` deletes it"),
+            None if matches!(self, Self::Volume(_)) && crate::trash::has(client, name).await => {
+                format!("{name:?} is in the trash: `ballastctl trash purge` deletes it for good")
+            }
+            None => return,
+        };
+        // The command has succeeded even if the warning cannot be printed.
+        let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
 }
 

@@ -55,14 +55,16 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
         let request = v1::AcquireLeaseRequest { volume, seen_lease_revision, ..request.clone() };
         client.acquire_lease(request).await
     };
-    let lease = match it.force {
-        true => ask(it.volume.clone(), None).await?.lease,
-        false => at_revision(cli, client, &it.volume, ask).await?.lease,
+    let v1::AcquireLeaseResponse { lease, volume, .. } = match it.force {
+        true => ask(it.volume.clone(), None).await?,
+        false => at_revision(cli, client, &it.volume, ask).await?,
     };
     let lease = Lease::from(lease.ok_or(Failure::AnswerIncomplete("lease"))?);
     let export = export_name(&lease.volume, lease.read_only, lease.epoch);
     let nodes = client.list_nodes(v1::ListNodesRequest {}).await.unwrap_or_default().nodes;
-    let (server, nvme) = (server_among(&nodes), connect::nvme(client, &nodes, &lease).await);
+    let own = volume.iter().flat_map(|it| &it.leases).find(|it| it.epoch == lease.epoch);
+    let server = server_among(&nodes, own.filter(|it| it.reader_node != 0));
+    let nvme = connect::nvme(client, &nodes, &lease).await;
     let nvme_obstacle = connect::nvme_obstacle(&nodes);
     let uri = server.as_ref().map(|server| format!("nbd://{server}/{export}"));
     if let Some(server) = server.as_ref()
@@ -82,13 +84,16 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
 /// Returns a node's NBD address, preferring the responding node unless its version does not report
 /// one. Failure is no error: the lease is already granted and must be shown.
 pub async fn server(client: &Client) -> Option<Address> {
-    server_among(&client.list_nodes(v1::ListNodesRequest {}).await.ok()?.nodes)
+    server_among(&client.list_nodes(v1::ListNodesRequest {}).await.ok()?.nodes, None)
 }
 
-fn server_among(nodes: &[v1::Node]) -> Option<Address> {
+/// One of many readers gets its own node, or else the one that the cluster names.
+fn server_among(nodes: &[v1::Node], reader: Option<&v1::Lease>) -> Option<Address> {
     let doubt =
         |node: &&v1::Node| (node.nbd_addresses.is_empty(), node.liveness() != v1::NodeLiveness::Up);
-    servers::of_node(nodes.iter().min_by_key(doubt)?, nodes)
+    let distance =
+        |node: &v1::Node| reader.map(|it| (node.name != it.host, node.id != it.reader_node));
+    servers::of_node(nodes.iter().min_by_key(|it| (doubt(it), distance(it)))?, nodes)
 }
 
 /// Ends a host's lease; returns what to print.

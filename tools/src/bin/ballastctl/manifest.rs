@@ -30,7 +30,7 @@ pub struct Manifest {
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = parse_claim)]
     claim: Option<(String, String)>,
     /// The claim's StorageClass; without one it can't grow
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     storage_class: Option<String>,
     /// Who may use it at the same time
     #[arg(long, value_name = "MODE", value_parser = ["ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"])]
@@ -47,12 +47,15 @@ pub struct Manifest {
 }
 
 fn parse_claim(text: &str) -> Result<(String, String), &'static str> {
-    match text.split('/').collect::<Vec<_>>()[..] {
-        [namespace, name] if !namespace.is_empty() && !name.is_empty() => {
-            Ok((namespace.to_owned(), name.to_owned()))
-        }
-        _ => Err("give its namespace and its name, as in shop/data-db-0"),
-    }
+    let (namespace, name) =
+        text.split_once('/').ok_or("give its namespace and its name, as in shop/data-db-0")?;
+    Ok((parse_name(namespace)?, parse_name(name)?))
+}
+
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    let is_name = !text.is_empty()
+        && text.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+    is_name.then(|| text.to_owned()).ok_or("a name in Kubernetes has a-z, 0-9, '-' and '.'")
 }
 
 pub async fn run(cli: &Cli, client: &Client, it: &Manifest) -> Result<String, Failure> {
@@ -69,6 +72,12 @@ pub async fn run(cli: &Cli, client: &Client, it: &Manifest) -> Result<String, Fa
     claim.fs_type = it.fs_type.clone().unwrap_or(claim.fs_type);
     if it.access_mode.is_some() || claim.access_modes.is_empty() {
         claim.access_modes = vec![it.access_mode.as_deref().unwrap_or("ReadWriteOnce").to_owned()];
+    }
+    if !claim.block && claim.access_modes.iter().any(|it| it == "ReadWriteMany") {
+        return Err(Status::invalid_argument(
+            "ReadWriteMany is only for raw devices: give --block",
+        )
+        .into());
     }
     // Any claim of any namespace could bind a PersistentVolume that names none.
     if claim.name.is_empty() {

@@ -55,7 +55,7 @@ pub struct Set {
     /// Name or id
     pub volume: String,
     /// How many replicas it is to have: 1, 3 or 5
-    #[arg(long, value_name = "COUNT", required_unless_present_any = ["disks", "attributes"])]
+    #[arg(long, value_name = "COUNT")]
     replicas: Option<u32>,
     /// Move its replicas to this class of disks: nvme, ssd or hdd; or `any`
     #[arg(long, value_name = "CLASS", value_parser = |it: &str| parse_disks(it).map(|_| it.to_owned()))]
@@ -144,6 +144,9 @@ pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure
     if let Some(count) = replicas.filter(|_| attributes.is_empty() && disks.is_none()) {
         return set_count(cli, client, it, count).await;
     }
+    if attributes.is_empty() && disks.is_none() && !it.wait {
+        return Err(Failure::NothingToSet);
+    }
     let request =
         v1::ModifyVolumeRequest { volume: it.volume.clone(), attributes, replicas, disks };
     let id =
@@ -155,7 +158,8 @@ pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure
             return Ok(show_named(cli, client, &seen).await);
         }
         let request = v1::GetPlanRequest { volume: id.clone(), ..Default::default() };
-        match afresh(cli, client).get_plan(request).await?.moves.into_iter().find(|it| it.blocked) {
+        let moves = afresh(cli, client).get_plan(request).await?.moves;
+        match moves.into_iter().filter(|it| it.blocked).max_by_key(|it| it.reason == "goal") {
             Some(held) if moved_at.elapsed() >= cli.timeout => {
                 return Err(ChangeFailure::GoalWaits {
                     volume: seen.volume.name,

@@ -74,6 +74,11 @@ pub enum Failure {
          SNAPSHOT`; or make a new volume: `ballastctl volume create NAME --from-snapshot SNAPSHOT`"
     )]
     NoRollback,
+    /// `volume set` has no flag.
+    #[error(
+        "name what is to change, such as --replicas or --iops: see `ballastctl volume set --help`"
+    )]
+    NothingToSet,
     /// A snapshot of that name exists, and a new one was asked for.
     #[error(
         "snapshot {0:?} exists, and is older than this command: delete it, or use another name"
@@ -172,6 +177,7 @@ impl Failure {
             | Failure::NobodyToAsk(_)
             | Failure::NobodyToAskForSnapshot(_)
             | Failure::NoRollback
+            | Failure::NothingToSet
             | Failure::NobodyToAskForNode(_)
             | Failure::NobodyToAskForPool(_)
             | Failure::NobodyToAskForForce(_) => 2,

@@ -209,7 +209,7 @@ impl Answer for Loads {
             "P99 READ",
             "P99 WRITE",
             "HEALTH",
-            "LIMITS",
+            "LIMITS PER HOST",
             "HELD BACK",
         ];
         let mut text = table(header, &Vec::from_iter(self.volumes.iter().map(row)));

@@ -93,7 +93,13 @@ pub async fn run(cli: &Cli, client: &Client, command: &TrashCommand) -> Result<S
         }
         TrashCommand::Purge { volume, .. } => {
             let request = v1::DeleteVolumeRequest { volume: volume.clone() };
-            Ok(show(cli, &Deleted::from(client.purge_volume(request).await?)))
+            let answer = client.purge_volume(request).await?;
+            if !answer.deleted {
+                eprintln!(
+                    "warning: the trash has no volume {volume:?}: see `ballastctl trash list`"
+                );
+            }
+            Ok(show(cli, &Deleted::from(answer)))
         }
     }
 }
@@ -135,6 +141,12 @@ impl Trash {
     }
 }
 
+/// To the second, which tells volumes of one name apart by when they were deleted.
+fn show_left(seconds: u64) -> String {
+    let (days, hours) = (seconds / 86_400, seconds / 3600 % 24);
+    format!("{days}d {hours:02}:{:02}:{:02}", seconds / 60 % 60, seconds % 60)
+}
+
 impl Answer for Trash {
     fn text(&self) -> String {
         let row = |Trashed { volume, seconds_left }: &Trashed| {
@@ -145,10 +157,11 @@ impl Answer for Trash {
                 show_size(volume.size_bytes),
                 or_dash(volume.used_bytes.map(show_size)),
                 show_time(volume.created_at_ms),
-                show_seconds(*seconds_left),
+                volume.profile.worst().unwrap_or(volume.health).to_owned(),
+                show_left(*seconds_left),
             ]
         };
-        let header = ["ID", "NAME", "CLAIM", "SIZE", "USED", "CREATED", "PURGED IN"];
+        let header = ["ID", "NAME", "CLAIM", "SIZE", "USED", "CREATED", "HEALTH", "PURGED IN"];
         format!(
             "{}\n{}",
             table(header, &Vec::from_iter(self.volumes.iter().map(row))),
@@ -173,10 +186,10 @@ impl Answer for KeepDeleted {
 
 impl Answer for Restored {
     fn text(&self) -> String {
-        let Volume { name, profile, .. } = &self.volume;
+        let Volume { name, profile, health, .. } = &self.volume;
         let next = profile.claim.as_ref().map(|_| {
             format!("For its claim: ballastctl volume manifest {name} | kubectl apply -f -\n")
         });
-        format!("volume {name} is restored\n{}", next.unwrap_or_default())
+        format!("volume {name} is restored; its health is {health}\n{}", next.unwrap_or_default())
     }
 }

@@ -45,7 +45,7 @@ impl NvmeAttacher {
             );
         }
         let (host, instead) = (&self.host, &self.instead);
-        let first = servers::answering_node(&volume, plan.epoch, &replicas);
+        let first = servers::first_node(&volume, plan.epoch);
         let addresses = servers::nvme_addresses(host, first, &replicas, nodes, instead);
         let has_replica =
             |node: &&api::Node| replicas.iter().any(|replica| replica.node == node.id);

@@ -11,7 +11,7 @@ use ballast_cluster::readers;
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_volume::split::Operation;
-use ballast_volume::volume_group::OperationReply;
+use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use futures_util::future::join;
 use tokio::sync::{Mutex, oneshot};
 
@@ -38,9 +38,7 @@ impl VolumeClient {
         let epoch = self.epoch.filter(|_| self.read_only)?;
         let state = self.hosts.cluster.state();
         let volume = state.volume_of_group(self.group_id)?;
-        readers::lease(&state, volume, epoch)?;
-        let rank = readers::rank(volume.leases.iter().map(|it| it.epoch), epoch);
-        let place = readers::replica_for(&state, volume, Some(self.hosts.config.node), rank)?;
+        let place = readers::replica_under(&state, volume, epoch, Some(self.hosts.config.node))?;
         (self.hosts.env.now() >= self.reader.rests_until.get()).then_some((place, epoch))
     }
 
@@ -93,10 +91,18 @@ impl VolumeClient {
         let mut answered = reader.answered.lock().await;
         if answered.0 < needed {
             reader.asked.set(reader.asked.get() + 1);
+            self.doubt_leader_in_maintenance();
             let (question, target) = (Operation::Status(BlockRange::new(0, 0)), self.target());
             let request = self.request(&question);
             let answer = self.attempt(target, request.number, &question).await;
             *answered = (reader.asked.get(), answer.is_ok());
+            match answer {
+                Ok(_) => self.search.found(target),
+                Err(error @ (ExecuteError::NotLeader { .. } | ExecuteError::Stopped)) => {
+                    self.redirected(target, error.into()).await
+                }
+                Err(_) => {}
+            }
         }
         answered.1
     }

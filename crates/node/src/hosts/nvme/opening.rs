@@ -197,8 +197,7 @@ fn node_for_reader(hosts: &Hosts, association: &Association) -> Option<NodeId> {
     let volume = state.volume_of_group(association.target.group_id)?;
     let lease = readers::lease(&state, volume, association.target.subsystem.lease?)?;
     let own = state.nodes().find(|it| it.name == lease.host).map(|it| it.id);
-    let rank = readers::rank(volume.leases.iter().map(|it| it.epoch), lease.epoch);
-    readers::replica_for(&state, volume, own, rank).map(|it| it.node)
+    readers::replica_under(&state, volume, lease.epoch, own).map(|it| it.node)
 }
 
 fn leads(hosts: &Hosts, association: &Association) -> bool {

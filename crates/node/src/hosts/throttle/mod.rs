@@ -32,6 +32,9 @@ const RECHECK: Duration = Duration::from_millis(200);
 /// ten seconds for a moment in which the device is idle, and one at its limit has none.
 const GROWTH_TIME: Duration = Duration::from_secs(10);
 
+/// How often that happens for one new size: the driver may have to try again.
+const GROWTH_TRIES: u32 = 5;
+
 /// A volume, and one of its leases. Hosts without a lease count as one.
 type Holder = (GroupId, Option<Epoch>);
 
@@ -49,8 +52,8 @@ pub(super) struct Throttle {
     /// The limits, and the revision of the cluster's state that they are from.
     known: Cell<(Option<Limits>, u64)>,
     budget: RefCell<Option<Budget>>,
-    /// The size that the first NBD connection was told.
-    first_size: Cell<Option<u64>>,
+    /// The largest size that an NBD connection was told, and the tries that are left to grow to it.
+    size_told: Cell<Option<(u64, u32)>>,
     lifted_until: Cell<Instant>,
     /// The waits up to here are in the meter.
     metered_until: Cell<Instant>,
@@ -71,7 +74,7 @@ impl Throttle {
             meter: hosts.meters.volume(holder.0),
             known: Cell::default(),
             budget: RefCell::default(),
-            first_size: Cell::default(),
+            size_told: Cell::default(),
             lifted_until: Cell::default(),
             metered_until: Cell::default(),
         });
@@ -82,13 +85,13 @@ impl Throttle {
     /// Notes the size that a new NBD connection is told. Before the driver grows a device, it asks
     /// for the new size by a connection of its own.
     pub(super) fn note_size_told(&self, size: u64) {
-        match self.first_size.get() {
-            None => self.first_size.set(Some(size)),
-            Some(first) if first < size && self.holder.1.is_some() => {
-                self.lifted_until.set(self.env.now().after(GROWTH_TIME));
-            }
-            Some(_) => {}
+        let (before, tries) = self.size_told.get().unwrap_or((size, 0));
+        let (mut tries, now) = (if size > before { GROWTH_TRIES } else { tries }, self.env.now());
+        if tries > 0 && self.holder.1.is_some() {
+            self.lifted_until.set(now.after(GROWTH_TIME));
+            tries -= 1;
         }
+        self.size_told.set(Some((size.max(before), tries)));
     }
 
     /// The volume's limits now. New ones begin without debt.
