@@ -3,8 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ballast_block::attributes::Attribute;
 use ballast_block::{Level, NodeId, Sequence, SnapshotId, VolumeId};
+use ballast_cluster::attributes::{Modification, ModifyVolume};
 use ballast_cluster::changes::{self, Stage, Wish, plan, plan_for_clone};
+use ballast_cluster::trash::{self, Elapsed, TrashCommand, Trashed};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CutReport, NodeBooted, PoolState, ReplicaState, Reply,
     RewritesApplied, RollbackVolume, SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
@@ -12,6 +15,7 @@ use ballast_cluster::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
+use crate::attributes::set;
 use crate::changes::{all_well, approval, cancel, members};
 use crate::common::snapshots::{
     clone_of, cut, delete, flatten, read, rise, rollback, snapshot_of, with_volume,
@@ -49,6 +53,9 @@ enum Step {
     /// A leader takes the next step of its change, or gives its approval back.
     Advance,
     GiveBack,
+    /// These too: a goal or a time for the trash, and what becomes of a volume in there.
+    Modify,
+    Trash,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -78,6 +85,8 @@ fn step() -> impl Strategy<Value = Step> {
         (Cancel, 1),
         (Advance, 12),
         (GiveBack, 1),
+        (Modify, 5),
+        (Trash, 2),
     ];
     let steps = weights.into_iter().flat_map(|(step, weight)| std::iter::repeat_n(step, weight));
     prop::sample::select(steps.collect::<Vec<_>>())
@@ -112,6 +121,11 @@ impl World {
         let state = &self.state;
         assert_eq!(state.revision(), before.revision() + u64::from(*state != before), "{command}");
         assert!(!matches!(reply, Reply::Refused(_)) || *state == before, "{command}");
+        let keeps = |(it, _): (&Volume, _)| !trash::is_purged(state, it.id);
+        assert!(
+            matches!(command, Command::Trash(_)) || trash::contents(&before).all(keeps),
+            "{command}"
+        );
         let mut twice = state.clone();
         twice.apply(command.clone());
         assert_eq!(twice, *state, "a repetition of {command} changed something");
@@ -241,6 +255,16 @@ impl World {
                 plan(&self.state, volume, wish, &all_well()).ok()??
             }
             Step::Cancel | Step::Advance | Step::GiveBack => self.step_of_change(step, pick)?,
+            Step::Modify if self.state.level() >= Level(6) => {
+                let replicas = [1, 3, 5].get(usize::from(self.number % 7)).copied();
+                let to = Modification { replicas, ..set(Attribute::KeepDeleted, Some(60)) };
+                Command::ModifyVolume(ModifyVolume {
+                    volume: volume.id,
+                    seen_revision: self.state.revision(),
+                    to,
+                })
+            }
+            Step::Trash => Command::Trash(self.step_of_trash()?),
             Step::Read => read(snapshot?, "h"),
             Step::DeleteSnapshot => delete(snapshot?),
             Step::DeleteVolume => Command::DeleteVolume { volume: volume.id },
@@ -254,6 +278,16 @@ impl World {
                 Command::ReplicasLeft { group_id: volume.group_id, members }
             }
             _ => return None,
+        })
+    }
+
+    fn step_of_trash(&self) -> Option<TrashCommand> {
+        let (kept, Trashed { deleted_at, counted_at, .. }) = trash::contents(&self.state).next()?;
+        let volume = kept.id;
+        Some(match self.number % 3 {
+            0 => TrashCommand::Restore { volume, deleted_at, name: kept.name.clone() },
+            1 => TrashCommand::Purge { volume, deleted_at },
+            _ => TrashCommand::Count(vec![Elapsed { volume, counted_at, seconds: 40 }]),
         })
     }
 
@@ -325,6 +359,13 @@ impl World {
         }
         for command in commands {
             assert_eq!(self.apply(command), Reply::Done);
+            let purge = |(it, kept): (&Volume, Trashed)| TrashCommand::Purge {
+                volume: it.id,
+                deleted_at: kept.deleted_at,
+            };
+            for purge in Vec::from_iter(trash::contents(&self.state).map(purge)) {
+                self.apply(Command::Trash(purge));
+            }
         }
         loop {
             let deleting = self.state.volumes().find(|it| it.phase == VolumePhase::Deleting);

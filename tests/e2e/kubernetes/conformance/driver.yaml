@@ -34,3 +34,4 @@ DriverInfo:
     volumeLimits: true
   StressTestOptions: {NumPods: 6, NumRestarts: 3}
   VolumeSnapshotStressTestOptions: {NumPods: 3, NumSnapshots: 10}
+  VolumeModifyStressTestOptions: {NumPods: 3}

@@ -29,7 +29,7 @@ const SELECTIONS: [(Selection, usize); 8] = [
     // The driver can't grow a mounted ext4 on this cluster.
     (Selection { name: "growth", focus: GROWTH, class: "ballast-xfs", ..USUAL }, 11),
     (Selection { name: "sources", focus: SOURCES, skip: &[SERIAL], ..USUAL }, 18),
-    (Selection { name: "attributes", focus: ATTRIBUTES, ..USUAL }, 10),
+    (Selection { name: "attributes", focus: ATTRIBUTES, ..USUAL }, 14),
     (Selection { name: "several", focus: SEVERAL, ..USUAL }, 30),
     (
         Selection {
