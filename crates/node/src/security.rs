@@ -303,7 +303,7 @@ impl Security {
     /// Begins TLS if a new client asks for it, and this node has a certificate.
     ///
     /// # Errors
-    /// As [`Self::accept`].
+    /// Those of the socket and of the handshake.
     pub async fn accept_if_offered<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: &mut Secured<S>,
