@@ -134,7 +134,7 @@ impl Cluster {
             let _ = std::fs::remove_dir_all(scratch.path().join(node).join("lib"));
             let _ = std::fs::remove_file(scratch.path().join(node).join("disk"));
         }
-        println!("left for you to look at: {}", scratch.path().display());
+        scratch.keep();
         std::mem::forget(scratch);
     }
 

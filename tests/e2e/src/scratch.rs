@@ -60,15 +60,20 @@ impl Scratch {
     pub fn file(&self, name: &str) -> String {
         self.path.join(name).display().to_string()
     }
+
+    /// Keeps later tests from removing the folder of one that has failed.
+    pub(crate) fn keep(&self) {
+        // Without the mark the folder is only removed earlier.
+        let _ = File::create(self.path.join(FAILED));
+        eprintln!("kept for an hour: {}", self.path.display());
+    }
 }
 
 impl Drop for Scratch {
     /// Keeps the folder of a failed test: its logs say why.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // Without the mark the folder is only removed earlier.
-            let _ = File::create(self.path.join(FAILED));
-            eprintln!("kept for an hour: {}", self.path.display());
+            self.keep();
         } else if let Err(error) = fs::remove_dir_all(&self.path) {
             eprintln!("{} stays: {error}", self.path.display());
         }

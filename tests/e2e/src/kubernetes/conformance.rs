@@ -58,7 +58,7 @@ pub fn start(scratch: &Scratch) -> Cluster {
     cluster.install();
     cluster.raise_level();
     cluster.install_snapshots();
-    cluster.kubectl(&["apply", "-f", &path(&format!("{FOLDER}/xfs.yaml"))]);
+    cluster.kubectl(&["apply", "-f", &path(&format!("{FOLDER}/classes.yaml"))]);
     cluster.kubectl(&["apply", "-f", &path("deploy/examples/attributes-classes.yaml")]);
     cluster
 }

@@ -29,7 +29,8 @@ const SELECTIONS: [(Selection, usize); 8] = [
     // The driver can't grow a mounted ext4 on this cluster.
     (Selection { name: "growth", focus: GROWTH, class: "ballast-xfs", ..USUAL }, 11),
     (Selection { name: "sources", focus: SOURCES, skip: &[SERIAL], ..USUAL }, 18),
-    (Selection { name: "attributes", focus: ATTRIBUTES, ..USUAL }, 14),
+    // The stress tests start no pod, and a claim that is not bound can't change its class.
+    (Selection { name: "attributes", focus: ATTRIBUTES, class: "ballast-immediate", ..USUAL }, 14),
     (Selection { name: "several", focus: SEVERAL, ..USUAL }, 30),
     (
         Selection {

@@ -6,3 +6,11 @@ provisioner: csi.ballast.storage
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 parameters: {replicas: "3", placement: local, csi.storage.k8s.io/fstype: xfs}
+---
+# For tests that start no pod for their claims.
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: ballast-immediate
+provisioner: csi.ballast.storage
+volumeBindingMode: Immediate
