@@ -67,6 +67,9 @@ var types = map[string]func() any{
 	"storage.k8s.io/v1 StorageClass": func() any {
 		return new(storage.StorageClass)
 	},
+	"storage.k8s.io/v1 VolumeAttributesClass": func() any {
+		return new(storage.VolumeAttributesClass)
+	},
 	"rbac.authorization.k8s.io/v1 ClusterRole":         func() any { return new(rbac.ClusterRole) },
 	"rbac.authorization.k8s.io/v1 ClusterRoleBinding":  func() any { return new(rbac.ClusterRoleBinding) },
 	"rbac.authorization.k8s.io/v1 Role":                func() any { return new(rbac.Role) },
