@@ -157,7 +157,7 @@ mod long {
     fn a_leader_that_resumes_its_term_is_found() {
         is_found(
             "leader-restore",
-            24,
+            41,
             "--faults=kill-soon,slow-disk,restart-in-turn --every=400",
             &[STALE, DIVERGED],
         );
@@ -179,7 +179,7 @@ mod long {
     fn a_checkpoint_above_the_durable_watermark_is_found() {
         is_found(
             "early-checkpoint",
-            18,
+            21,
             "--faults=checkpoint-and-crash,slow-disk --every=400",
             &[DAMAGE, STALE, DIVERGED],
         );
@@ -230,7 +230,7 @@ mod long {
     fn a_path_that_reopens_is_found() {
         is_found(
             "path-reopened",
-            55,
+            59,
             "--nvme --faults=isolate-from-nodes,stop,move-leaders --every=1500",
             &[STALE],
         );
@@ -240,7 +240,7 @@ mod long {
     fn a_path_error_for_a_command_that_runs_is_found() {
         is_found(
             "path-error-after-start",
-            32,
+            69,
             "--nvme --faults=isolate-from-nodes,slow-link,move-leaders",
             &[STALE],
         );
