@@ -10,7 +10,7 @@ umask 022
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 out=${1:-target/package}
-programs=(ballastd ballastctl ballast-inspect)
+programs=(ballastd ballastctl ballast-inspect ballast-backup)
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 machine=$(uname -m)
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
@@ -79,11 +79,12 @@ Version: $version
 Architecture: $architecture
 Maintainer: Ballast maintainers
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
-Recommends: iproute2, kmod
+Recommends: ca-certificates, iproute2, kmod
 Section: admin
 Priority: optional
 Description: replicated block storage
- Storage node (ballastd), administration (ballastctl) and the offline look at a pool (ballast-inspect).
+ Storage node (ballastd), administration (ballastctl), the offline look at a pool (ballast-inspect)
+ and backups (ballast-backup).
  Volumes are kept on several nodes by Raft, and served to hosts over NBD.
 CONTROL
 [[ -z $glibc ]] || echo "Depends: libc6 (>= $glibc), libgcc-s1" >>"$root/DEBIAN/control"

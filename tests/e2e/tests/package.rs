@@ -171,7 +171,7 @@ mod long {
         let mut cargo = Running::start(&scratch.path().join("cargo.log"), &words, false);
         assert_eq!(cargo.wait(1800), 0, "{}", cargo.log());
         let commit = run("git", &["-C", &source, "rev-parse", "HEAD"]);
-        for program in ["ballastd", "ballastctl", "ballast-inspect"] {
+        for program in ["ballastd", "ballastctl", "ballast-inspect", "ballast-backup"] {
             let help = run(&format!("{root}/bin/{program}"), &["--help"]);
             assert!(help.contains(program), "{help}");
             let version = run(&format!("{root}/bin/{program}"), &["--version"]);

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::cli::Cli;
 use crate::render::Answer;
 use crate::run::{Failure, show};
-use crate::time::show_time;
+use ballast_tools::time::show_time;
 
 const DAY_SECONDS: u64 = 24 * 3600;
 

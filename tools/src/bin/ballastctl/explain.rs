@@ -11,7 +11,7 @@ use crate::plan::Plan;
 use crate::record::{Reason, Status, Volume};
 use crate::render::{Answer, or_dash, reason_table};
 use crate::run::{Failure, show_named};
-use crate::table::{fields, table};
+use ballast_tools::table::{fields, table};
 
 /// What to explain.
 #[derive(Debug, Subcommand)]

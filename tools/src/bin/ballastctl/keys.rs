@@ -15,7 +15,7 @@ use crate::record::Volume;
 use crate::render::Answer;
 use crate::rewrites;
 use crate::run::{Failure, show};
-use crate::table::{printable, table};
+use ballast_tools::table::{printable, table};
 
 /// How long followers may take to apply a rewrap that their leaders have reported.
 const FOLLOWERS_MAX: Duration = Duration::from_secs(3);

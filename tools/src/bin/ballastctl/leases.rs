@@ -12,9 +12,9 @@ use tonic::{Code, Status};
 use crate::cli::{AcquireLease, Cli, LeaseCommand, Mode, ReleaseLease};
 use crate::render::Answer;
 use crate::run::{Failure, all, show};
-use crate::table::{fields, table};
-use crate::time::show_time;
 use crate::{confirm, connect};
+use ballast_tools::table::{fields, table};
+use ballast_tools::time::show_time;
 
 /// Does what the command line says; returns what to print.
 pub async fn lease(cli: &Cli, client: &Client, command: &LeaseCommand) -> Result<String, Failure> {

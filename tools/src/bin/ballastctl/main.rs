@@ -33,8 +33,6 @@ mod run;
 mod security;
 mod snapshots;
 mod stops;
-mod table;
-mod time;
 mod top;
 mod trash;
 mod verify;

@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::cli::Cli;
 use crate::render::Answer;
 use crate::run::{all, endpoints, show};
-use crate::table::table;
+use ballast_tools::table::table;
 
 const MAP_HELP: &str = "\
 Needs root. The device stays until `volume unmap`, and goes on at another node when its own is lost.

@@ -12,8 +12,8 @@ use crate::amounts::parse_seconds;
 use crate::cli::{Cli, Format};
 use crate::render::Answer;
 use crate::run::{Failure, afresh, show};
-use crate::table::printable;
-use crate::time::show_time;
+use ballast_tools::table::printable;
+use ballast_tools::time::show_time;
 
 const POLL: Duration = Duration::from_secs(1);
 

@@ -14,7 +14,7 @@ use crate::line::Line;
 use crate::names::node_name;
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, afresh, show, show_named};
-use crate::table::table;
+use ballast_tools::table::table;
 
 /// The pause between two looks at a drain. Each has all nodes report on all replicas.
 const POLL: Duration = Duration::from_secs(1);

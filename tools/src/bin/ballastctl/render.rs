@@ -11,8 +11,8 @@ use crate::record::{
     Created, Deleted, LeaderMoved, Level, NodeDetail, Nodes, OneVolume, Pool, PoolReplaced, Pools,
     Reason, Replica, Status, Volume, VolumeDetail, Volumes, Writer,
 };
-use crate::table::{fields, table};
-use crate::time::show_time;
+use ballast_tools::table::{fields, table};
+use ballast_tools::time::show_time;
 
 /// Up to this many reasons of one kind are listed individually.
 const REASONS_ALIKE: usize = 3;

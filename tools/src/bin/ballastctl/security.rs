@@ -11,8 +11,8 @@ use serde::Serialize;
 use crate::cli::Cli;
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, show};
-use crate::table::{fields, table};
-use crate::time::show_time;
+use ballast_tools::table::{fields, table};
+use ballast_tools::time::show_time;
 
 /// `ballastctl cluster tls ...`
 #[derive(Debug, Subcommand)]

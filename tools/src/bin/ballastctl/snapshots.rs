@@ -12,8 +12,8 @@ use crate::leases::{Released, server};
 use crate::names::{natural_key, some_names};
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, all, show};
-use crate::table::{fields, table};
-use crate::time::show_time;
+use ballast_tools::table::{fields, table};
+use ballast_tools::time::show_time;
 
 /// `ballastctl snapshot ...`
 #[derive(Debug, Subcommand)]

@@ -15,7 +15,7 @@ use crate::names::{self, node_name, some_names};
 use crate::record::{Volume, VolumeDetail};
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, afresh, show};
-use crate::table::table;
+use ballast_tools::table::table;
 
 /// Clears a terminal, and moves its cursor to the top.
 const CLEAR: &str = "\x1b[2J\x1b[H";

@@ -12,8 +12,8 @@ use crate::cli::Cli;
 use crate::record::{Deleted, Volume};
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, show};
-use crate::table::table;
-use crate::time::show_time;
+use ballast_tools::table::table;
+use ballast_tools::time::show_time;
 
 /// `ballastctl trash ...`
 #[derive(Debug, Subcommand)]

@@ -13,7 +13,7 @@ use crate::line::Line;
 use crate::names::node_name;
 use crate::render::Answer;
 use crate::run::{Failure, show_named};
-use crate::table::{fields, table};
+use ballast_tools::table::{fields, table};
 
 /// Most blocks of each kind that the table lists; the JSON has them all.
 const LISTED: usize = 20;

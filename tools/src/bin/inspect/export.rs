@@ -21,9 +21,9 @@ use ballast_volume::offline::{OfflineVolume, ciphers_of, replay_log, unapplied_c
 use clap::Args;
 use futures_util::{StreamExt, stream};
 
-use crate::image::Image;
 use crate::keys;
 use crate::report::{Report, list};
+use ballast_tools::image::Image;
 
 /// Exit code: the file was written but is incomplete.
 const INCOMPLETE: u8 = 3;
@@ -169,7 +169,7 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
     let ciphers = ciphers_of(&copy.replica, keys::for_export(asked.keys.as_deref(), volume)?);
     // What was encrypted must not become readable by every user.
     let mode = if asked.keys.is_some() { 0o600 } else { 0o666 };
-    let mut image = Image::create(path, volume.size, mode, asked.force, &asked.pool)?;
+    let mut image = Image::create(path, volume.size, mode, asked.force, ("pool", &asked.pool))?;
     let mut report = Report::new(&pool, copy, volume, snapshot);
     let written = write(copy, &ciphers, snapshot, volume, &mut image, &mut report).await;
     written

@@ -2,7 +2,6 @@
 //! it (`export`). Never writes to a pool.
 
 mod export;
-mod image;
 mod keys;
 mod report;
 

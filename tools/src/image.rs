@@ -30,6 +30,7 @@ enum Out {
 
 impl Image {
     /// Begins an image of `size` bytes; `-` is standard output. A file gets `mode`, less the umask.
+    /// It never replaces the file in `needed`, which has a word for it.
     ///
     /// # Errors
     /// A message for the user, for example if the file exists and `force` is not set.
@@ -38,7 +39,7 @@ impl Image {
         size: u64,
         mode: u32,
         force: bool,
-        pool: &Path,
+        needed: (&str, &Path),
     ) -> Result<Self, String> {
         if path == Path::new("-") {
             let out = io::stdout();
@@ -62,8 +63,11 @@ impl Image {
         begun.push(".partial");
         let begun = PathBuf::from(begun);
         let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
-        if [path, &begun].into_iter().filter_map(inode).any(|it| Some(it) == inode(pool)) {
-            return Err(named("that would overwrite the pool; give another name"));
+        if [path, &begun].into_iter().filter_map(inode).any(|it| Some(it) == inode(needed.1)) {
+            return Err(named(&format!(
+                "that would overwrite the {}; give another name",
+                needed.0
+            )));
         }
         let failed = |error: io::Error| format!("{}: {error}", begun.display());
         // One that was left behind would keep its mode. If it stays, the next line says so.
@@ -104,6 +108,14 @@ impl Image {
         count.min(self.size - self.at)
     }
 
+    /// Removes what has been written of a file.
+    pub fn abandon(self) -> io::Result<()> {
+        match self.out {
+            Out::Sparse { begun, .. } => fs::remove_file(begun),
+            Out::Stream(_) => Ok(()),
+        }
+    }
+
     /// Syncs the file and gives it its final name.
     pub fn finish(self) -> io::Result<()> {
         assert_eq!(self.at, self.size, "an image is written to its end");
@@ -127,8 +139,8 @@ mod tests {
     fn a_file_gets_its_name_when_it_is_whole_and_is_replaced_only_if_asked() {
         let folder = std::env::temp_dir().join(format!("ballast-image-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("volume.raw");
-        let mut image = Image::create(&path, 10_000, 0o600, false, Path::new("pool")).unwrap();
+        let (path, pool) = (folder.join("volume.raw"), ("pool", Path::new("pool")));
+        let mut image = Image::create(&path, 10_000, 0o600, false, pool).unwrap();
         image.zeroes(4096).unwrap();
         image.data(&[7; 4096]).unwrap();
         assert!(!path.exists());
@@ -138,9 +150,9 @@ mod tests {
         assert_eq!(written.len(), 10_000);
         assert!(written[..4096].iter().all(|&byte| byte == 0));
         assert!(written[8192..].iter().all(|&byte| byte == 8));
-        assert!(Image::create(&path, 1, 0o600, false, Path::new("pool")).is_err());
-        assert!(Image::create(&folder, 1, 0o600, true, Path::new("pool")).is_err());
-        Image::create(&path, 0, 0o600, true, Path::new("pool")).unwrap().finish().unwrap();
+        assert!(Image::create(&path, 1, 0o600, false, pool).is_err());
+        assert!(Image::create(&folder, 1, 0o600, true, pool).is_err());
+        Image::create(&path, 0, 0o600, true, pool).unwrap().finish().unwrap();
         assert!(fs::read(&path).unwrap().is_empty());
         fs::remove_dir_all(folder).unwrap();
     }

@@ -1,0 +1,335 @@
+//! Makes a backup: one pass over the volume that copies what the newest backup does not have right.
+//!
+//! That is what the source says has changed since some backup, what later backups have added, what
+//! lies beyond the newest one's size, what it could not read, and what the dropped packs show.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+use ballast_block::BLOCK_SIZE;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::limits::VOLUME_BYTES_MAX;
+use uuid::Uuid;
+
+use crate::catalog::{Backup, Catalog, Pack, Unfinished};
+use crate::drops;
+use crate::error::Error;
+use crate::index::Kind;
+use crate::limits::{BACKUPS_MAX, COMMIT_EVERY_MS, NAME_BYTES_MAX, PACKS_MAX, Shape};
+use crate::merge::{Found, Merge};
+use crate::names::{Generation, ObjectId};
+use crate::pack_builder::{Built, PackBuilder};
+use crate::reader::Piece;
+use crate::store::Pending;
+use crate::writer::Writer;
+
+/// What is to be backed up.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The same for every attempt at the same contents, and for nothing else.
+    pub job: Uuid,
+    /// Of the volume or image.
+    pub name: String,
+    /// The time of the contents, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// In bytes.
+    pub size: u64,
+    /// Who finished the backup since which the source knows the changes. Without one that the
+    /// catalog has, everything is copied.
+    pub since: Option<Generation>,
+    /// How to cut the packs.
+    pub shape: Shape,
+}
+
+/// The changes from some block on, up to `end`.
+#[derive(Clone, Debug, Default)]
+pub struct Changes {
+    /// Ascending. They may have blocks that are the same, and lack none that differs.
+    pub runs: VecDeque<Range<u64>>,
+    /// Above the block that was asked for.
+    pub end: u64,
+}
+
+/// Contents that do not change. No call names a block below one that an earlier call began at, and
+/// changes are asked for only from the end of the last ones on.
+#[allow(async_fn_in_trait, reason = "a backup runs on one thread")]
+pub trait Source {
+    /// The next changes since [`Request::since`].
+    async fn changes(&mut self, from: u64) -> Result<Changes, Error>;
+
+    /// The first piece of these blocks.
+    async fn read(&mut self, blocks: Range<u64>) -> Result<Piece, Error>;
+}
+
+/// Adds a backup to the writer's catalog, or goes on with this job's. It counts once
+/// [`Writer::finish`] has succeeded.
+///
+/// # Errors
+/// The source's, the store's, [`Error::Superseded`], or a limit.
+pub async fn back_up(
+    writer: &mut Writer,
+    request: &Request,
+    source: &mut impl Source,
+) -> Result<Backup, Error> {
+    let Unfinished { since, position, .. } = begin(writer, request).await?;
+    // What a failed attempt has left may fill the store. And a first backup gives a series its name.
+    if writer.has_garbage() || writer.catalog.backups.is_empty() {
+        writer.commit().await?;
+    }
+    let mut wanted = Wanted::new(writer, since);
+    let mut upload = Upload::new(writer, request.shape);
+    let (mut block, blocks) = (position, request.size.div_ceil(BLOCK_SIZE_U64));
+    while block < blocks {
+        let (end, reason) = wanted.at(block, source).await?;
+        let end = end.min(blocks);
+        while block < end && reason != Reason::None {
+            let piece = source.read(block..end).await?;
+            assert!((1..=end - block).contains(&piece.blocks()), "the source gave another range");
+            upload.add(block, &piece, reason).await?;
+            block += piece.blocks();
+        }
+        block = end;
+    }
+    upload.finish().await?;
+    writer.mark_damaged(&wanted.damaged);
+    Ok(end(writer, request))
+}
+
+async fn begin(writer: &mut Writer, request: &Request) -> Result<Unfinished, Error> {
+    if !(1..=NAME_BYTES_MAX).contains(&request.name.len()) {
+        return Err(Error::NameInvalid);
+    }
+    if request.size > VOLUME_BYTES_MAX {
+        return Err(Error::TooLarge(request.size));
+    }
+    writer.catalog.name.clone_from(&request.name);
+    if writer.is_survey_due() {
+        writer.survey().await?;
+    }
+    let catalog = &writer.catalog;
+    let base = catalog.backups.iter().find(|it| Some(it.finished_by) == request.since);
+    let since = base.filter(|_| !catalog.upkeep.is_distrusted).map(|it| it.number);
+    let next = catalog.next_number();
+    let is_sound = !catalog.packs.iter().any(|pack| pack.is_damaged && pack.is_in(next));
+    match &catalog.unfinished {
+        Some(it) if (it.job, it.since) == (request.job, since) && is_sound => return Ok(it.clone()),
+        _ => writer.discard_unfinished(),
+    }
+    let unfinished = Unfinished { job: request.job, since, position: 0, unreadable: 0 };
+    writer.catalog.unfinished = Some(unfinished.clone());
+    if writer.catalog.backups.len() >= BACKUPS_MAX {
+        writer.purge();
+    }
+    match (since, writer.catalog.backups.last().cloned()) {
+        _ if writer.catalog.backups.len() >= BACKUPS_MAX => return Err(Error::TooManyBackups),
+        (Some(_), Some(newest)) => {
+            drops::choose(writer, &newest, request.time_ms, request.shape).await?;
+        }
+        _ => {
+            for pack in &mut writer.catalog.packs {
+                pack.dropped.get_or_insert(next);
+            }
+            writer.catalog.upkeep.uncounted = 0;
+        }
+    }
+    writer.catalog.upkeep.changed = 0;
+    Ok(unfinished)
+}
+
+fn end(writer: &mut Writer, request: &Request) -> Backup {
+    let catalog = &mut writer.catalog;
+    let number = catalog.next_number();
+    let added = catalog.packs.iter().rev().take_while(|pack| pack.added == number);
+    let backup = Backup {
+        number,
+        finished_by: writer.generation,
+        time_ms: request.time_ms,
+        size: request.size,
+        uploaded: added.map(|pack| u64::from(pack.bytes)).sum(),
+        unreadable: catalog.unfinished.take().expect("it was begun").unreadable,
+        deleted_ms: None,
+    };
+    (catalog.last_number, catalog.upkeep.is_distrusted) = (number, false);
+    catalog.backups.push(backup.clone());
+    backup
+}
+
+/// Why blocks are copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reason {
+    None,
+    /// The source says so.
+    Changed,
+    /// The newest backup may lack them, or have others.
+    Unknown,
+    /// This pack has them right, and is dropped.
+    Dropped(ObjectId),
+}
+
+/// Which blocks a backup copies.
+struct Wanted {
+    /// Everything from this block on.
+    known: u64,
+    since: u32,
+    changes: Changes,
+    merge: Merge,
+    /// Packs that turned out to have no index.
+    damaged: BTreeSet<ObjectId>,
+}
+
+impl Wanted {
+    fn new(writer: &Writer, since: Option<u32>) -> Self {
+        let newest = writer.catalog.backups.last().zip(since);
+        let packs = newest.map(|(it, since)| packs_to_consult(&writer.catalog, it, since));
+        Self {
+            known: newest.map_or(0, |(it, _)| it.blocks()),
+            since: since.unwrap_or(0),
+            changes: Changes::default(),
+            merge: Merge::new(&writer.repository, writer.series, packs.unwrap_or_default()),
+            damaged: BTreeSet::new(),
+        }
+    }
+
+    /// The reason for this block, and up to where it is the same.
+    async fn at(&mut self, block: u64, source: &mut impl Source) -> Result<(u64, Reason), Error> {
+        if block >= self.known {
+            return Ok((u64::MAX, Reason::Unknown));
+        }
+        if block >= self.changes.end {
+            self.changes = source.changes(block).await?;
+            assert!(self.changes.end > block, "the source's changes do not advance");
+        }
+        while self.changes.runs.front().is_some_and(|run| run.end <= block) {
+            self.changes.runs.pop_front();
+        }
+        let mut end = self.changes.end.min(self.known);
+        match self.changes.runs.front() {
+            Some(run) if run.start <= block => return Ok((end.min(run.end), Reason::Changed)),
+            Some(run) => end = end.min(run.start),
+            None => {}
+        }
+        let shown = self.merge.at(block).await?;
+        let reason = match shown.by {
+            Some((pack, Found::NoIndex(_))) => {
+                self.damaged.insert(pack.id);
+                Reason::Unknown
+            }
+            Some((_, Found::Unreadable)) => Reason::Unknown,
+            Some((pack, _)) if pack.added > self.since || pack.is_damaged => Reason::Unknown,
+            Some((pack, _)) if pack.dropped.is_some() => Reason::Dropped(pack.id),
+            _ => Reason::None,
+        };
+        Ok((end.min(shown.end), reason))
+    }
+}
+
+/// The newest backup's packs that may show a block to copy, and the newer ones that may hide it.
+/// Usually there are none, and no index is read.
+fn packs_to_consult(catalog: &Catalog, newest: &Backup, since: u32) -> Vec<Pack> {
+    // Each backup tries all unreadable blocks again, so only the newest one's packs show any.
+    let is_wanted = |pack: &&Pack| {
+        pack.added > since
+            || pack.dropped.is_some()
+            || (pack.added == newest.number && newest.unreadable > 0)
+    };
+    let wanted = || catalog.packs_of(newest.number).filter(is_wanted);
+    let Some(oldest) = wanted().next().map(|pack| pack.added) else { return Vec::new() };
+    let mut spans: Vec<Range<u64>> = wanted().map(Pack::span).collect();
+    spans.sort_unstable_by_key(|span| span.start);
+    spans.dedup_by(|later, earlier| {
+        let touches = later.start <= earlier.end;
+        earlier.end = if touches { earlier.end.max(later.end) } else { earlier.end };
+        touches
+    });
+    let overlaps = |pack: &Pack| {
+        let span = spans.get(spans.partition_point(|span| span.end <= pack.first));
+        span.is_some_and(|span| span.start < pack.end)
+    };
+    let packs = catalog.packs_of(newest.number);
+    packs.filter(|pack| pack.added >= oldest && overlaps(pack)).copied().collect()
+}
+
+/// Fills packs, and puts one while it fills the next.
+struct Upload<'a> {
+    writer: &'a mut Writer,
+    shape: Shape,
+    filling: Option<PackBuilder>,
+    /// With its unreadable blocks.
+    on_its_way: Option<(Pack, u64, Pending<()>)>,
+    committed_ms: u64,
+}
+
+impl<'a> Upload<'a> {
+    fn new(writer: &'a mut Writer, shape: Shape) -> Self {
+        let committed_ms = writer.repository.system.now_ms();
+        Self { writer, shape, filling: None, on_its_way: None, committed_ms }
+    }
+
+    async fn add(&mut self, first: u64, piece: &Piece, reason: Reason) -> Result<(), Error> {
+        if reason == Reason::Changed {
+            let upkeep = &mut self.writer.catalog.upkeep;
+            upkeep.uncounted = upkeep.uncounted.saturating_add(piece.blocks());
+            upkeep.changed += if matches!(piece, Piece::Data(_)) { piece.blocks() } else { 0 };
+        }
+        let blocks = first..first + piece.blocks();
+        match (piece, reason) {
+            (Piece::Data(bytes), _) => {
+                for (block, bytes) in blocks.zip(bytes.as_chunks::<BLOCK_SIZE>().0) {
+                    self.with_room().await?.add_block(block, bytes);
+                }
+            }
+            (Piece::Hole(_), _) => self.with_room().await?.add_run(blocks, Kind::Hole),
+            // That pack may be the last copy of these blocks, so it stays.
+            (Piece::Lost(..), Reason::Dropped(id)) => {
+                let mut packs = self.writer.catalog.packs.iter_mut();
+                packs.find(|pack| pack.id == id).expect("it is the catalog's").dropped = None;
+            }
+            (Piece::Lost(..), _) => self.with_room().await?.add_run(blocks, Kind::Unreadable),
+        }
+        Ok(())
+    }
+
+    async fn with_room(&mut self) -> Result<&mut PackBuilder, Error> {
+        if self.filling.as_ref().is_some_and(PackBuilder::is_full) {
+            self.put().await?;
+        }
+        Ok(self.filling.get_or_insert_with(|| {
+            let id = self.writer.name_pack();
+            PackBuilder::new(&self.writer.repository, self.writer.series, id, self.shape)
+        }))
+    }
+
+    /// Begins to put the pack that is being filled, once the one before it is stored.
+    async fn put(&mut self) -> Result<(), Error> {
+        let Some(builder) = self.filling.take() else { return Ok(()) };
+        let Built { pack, parts, unreadable } = builder.finish(self.writer.catalog.next_number());
+        let has_advanced = self.await_put().await?;
+        let now_ms = self.writer.repository.system.now_ms();
+        if has_advanced && now_ms.abs_diff(self.committed_ms) >= COMMIT_EVERY_MS {
+            self.writer.commit().await?;
+            self.committed_ms = self.writer.repository.system.now_ms();
+        }
+        if self.writer.catalog.packs.len() >= PACKS_MAX {
+            return Err(Error::TooManyPacks);
+        }
+        let pending = self.writer.repository.store.put(&self.writer.series.pack(pack.id), parts);
+        self.on_its_way = Some((pack, unreadable, pending));
+        Ok(())
+    }
+
+    /// The catalog lists a pack only once the store has it. Returns whether there was one.
+    async fn await_put(&mut self) -> Result<bool, Error> {
+        let Some((pack, unreadable, pending)) = self.on_its_way.take() else { return Ok(false) };
+        pending.await?;
+        let unfinished = self.writer.catalog.unfinished.as_mut().expect("it was begun");
+        unfinished.position = pack.end;
+        unfinished.unreadable += unreadable;
+        self.writer.catalog.packs.push(pack);
+        Ok(true)
+    }
+
+    async fn finish(mut self) -> Result<(), Error> {
+        self.put().await?;
+        self.await_put().await.map(drop)
+    }
+}

@@ -1,0 +1,196 @@
+//! A catalog: all backups of a series, and which packs each has. Pure.
+//!
+//! A backup is the packs that were added up to it and not yet dropped. For each block the newest of
+//! them counts: that pack *shows* the block.
+
+use std::fmt;
+use std::ops::Range;
+
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{ClusterId, VolumeId};
+use uuid::Uuid;
+
+use crate::error::Error;
+use crate::limits::HIDDEN_MS;
+use crate::names::{Generation, ObjectId};
+
+/// Who may add backups to a series.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Owner {
+    /// Whoever imports an image under its name.
+    #[default]
+    Images,
+    /// A volume of a cluster.
+    Volume(ClusterId, VolumeId),
+}
+
+/// A finished backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backup {
+    /// Counts the series' backups from 1.
+    pub number: u32,
+    /// The writer that finished it. Unlike the number, that is never given out again after a
+    /// catalog is lost.
+    pub finished_by: Generation,
+    /// The time of its data, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Bytes of the volume.
+    pub size: u64,
+    /// Bytes of the packs that it added.
+    pub uploaded: u64,
+    /// Blocks that its source could not read. With any, it is *incomplete*.
+    pub unreadable: u64,
+    /// When it was deleted. It stays hidden for a day.
+    pub deleted_ms: Option<u64>,
+}
+
+/// A backup that is being made. It has the number after the newest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unfinished {
+    /// The only job that may go on with it.
+    pub job: Uuid,
+    /// The number of the backup whose changes it copies; `None` if it copies everything.
+    pub since: Option<u32>,
+    /// All blocks below this one are done.
+    pub position: u64,
+    /// Blocks so far that its source could not read.
+    pub unreadable: u64,
+}
+
+/// What a catalog knows of a pack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pack {
+    /// Its name.
+    pub id: ObjectId,
+    /// Its first block.
+    pub first: u64,
+    /// One past its last block.
+    pub end: u64,
+    /// Length of the object.
+    pub bytes: u32,
+    /// Length of the header and the index, with which it begins.
+    pub head_bytes: u32,
+    /// Its blocks of data.
+    pub held: u32,
+    /// At least as many as the newest backup shows of them.
+    pub shown: u32,
+    /// The first backup that has it.
+    pub added: u32,
+    /// The first backup after that which does not.
+    pub dropped: Option<u32>,
+    /// The next backup drops it.
+    pub is_damaged: bool,
+}
+
+/// What writers remember to decide which packs to drop. No reader needs it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Upkeep {
+    /// When all packs were last listed.
+    pub(crate) surveyed_ms: u64,
+    /// Blocks that have changed since the packs' `shown` was counted.
+    pub(crate) uncounted: u64,
+    /// Blocks that backups may still copy to free half-empty packs.
+    pub(crate) credit: u64,
+    /// Blocks of data that the newest backup found changed.
+    pub(crate) changed: u64,
+    /// A catalog was lost, so its writer may yet delete packs that this one lists.
+    pub(crate) is_distrusted: bool,
+}
+
+/// All backups of a series.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    /// Who may add to it.
+    pub owner: Owner,
+    /// The name of the volume or image at the last backup.
+    pub name: String,
+    /// The number of the last backup that was finished, even if it is gone.
+    pub last_number: u32,
+    /// Oldest first.
+    pub backups: Vec<Backup>,
+    /// The one that is being made.
+    pub unfinished: Option<Unfinished>,
+    /// By the backup that added them, then by block.
+    pub packs: Vec<Pack>,
+    pub(crate) upkeep: Upkeep,
+}
+
+impl Backup {
+    /// Its size in blocks. Zeroes fill up the last one.
+    pub fn blocks(&self) -> u64 {
+        self.size.div_ceil(BLOCK_SIZE_U64)
+    }
+}
+
+impl Pack {
+    /// Whether the backup with this number has it.
+    pub fn is_in(&self, backup: u32) -> bool {
+        self.added <= backup && self.dropped.is_none_or(|dropped| backup < dropped)
+    }
+
+    /// From its first block to its last.
+    pub fn span(&self) -> Range<u64> {
+        self.first..self.end
+    }
+}
+
+impl Catalog {
+    /// The packs of the backup with this number.
+    pub fn packs_of(&self, backup: u32) -> impl Iterator<Item = &Pack> {
+        self.packs.iter().filter(move |pack| pack.is_in(backup))
+    }
+
+    /// The number of the unfinished backup, or of the next to begin.
+    pub(crate) fn next_number(&self) -> u32 {
+        self.last_number + 1
+    }
+
+    pub(crate) fn backup_mut(&mut self, number: u32) -> Result<&mut Backup, Error> {
+        self.backups.iter_mut().find(|it| it.number == number).ok_or(Error::NoSuchBackup(number))
+    }
+
+    /// Forgets the unfinished backup and undoes its drops. Returns its packs.
+    pub(crate) fn discard_unfinished(&mut self) -> Vec<ObjectId> {
+        let number = self.next_number();
+        self.unfinished = None;
+        for pack in self.packs.iter_mut().filter(|pack| pack.dropped == Some(number)) {
+            pack.dropped = None;
+        }
+        self.packs.extract_if(.., |pack| pack.added == number).map(|pack| pack.id).collect()
+    }
+
+    /// Forgets the backups that have been deleted for a day. Returns the packs that none has now.
+    ///
+    /// The next backup builds on the newest, so that one goes only with all others.
+    pub(crate) fn purge(&mut self, now_ms: u64) -> Vec<ObjectId> {
+        let has_expired =
+            |it: &Backup| it.deleted_ms.is_some_and(|at| now_ms.saturating_sub(at) >= HIDDEN_MS);
+        let newest = self.backups.last().map(|it| it.number);
+        let keeps_newest = self.unfinished.is_some() || !self.backups.iter().all(has_expired);
+        self.backups.retain(|it| !has_expired(it) || (keeps_newest && Some(it.number) == newest));
+        let mut numbers: Vec<u32> = self.backups.iter().map(|it| it.number).collect();
+        numbers.extend(self.unfinished.as_ref().map(|_| self.next_number()));
+        let is_unused = |pack: &mut Pack| {
+            let first = numbers.get(numbers.partition_point(|number| *number < pack.added));
+            !first.is_some_and(|number| pack.is_in(*number))
+        };
+        self.packs.extract_if(.., is_unused).map(|pack| pack.id).collect()
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Images => f.write_str("imported images"),
+            Self::Volume(cluster, volume) => write!(f, "volume {volume} of cluster {cluster}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_pack_takes_the_memory_that_its_limit_counts_on() {
+        assert_eq!(size_of::<super::Pack>(), 64);
+    }
+}

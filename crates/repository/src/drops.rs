@@ -1,0 +1,106 @@
+//! Chooses the packs that a new backup does without. It copies again what they show, so that their
+//! space is freed with the older backups, and so that a restore reads little that it does not need.
+//!
+//! No choice made here can harm a backup: it only costs space or time.
+
+use std::collections::BTreeMap;
+
+use crate::catalog::{Backup, Catalog, Pack};
+use crate::error::Error;
+use crate::limits::{DAILY_COPY_PERCENT, DAY_MS, RECOUNT_PERCENT, Shape};
+use crate::merge::{Found, Merge};
+use crate::writer::Writer;
+
+/// Marks packs of the newest backup as dropped by the next, whose data is of `time_ms`.
+pub(crate) async fn choose(
+    writer: &mut Writer,
+    newest: &Backup,
+    time_ms: u64,
+    shape: Shape,
+) -> Result<(), Error> {
+    let catalog = &writer.catalog;
+    let data: u64 = catalog.packs_of(newest.number).map(|pack| u64::from(pack.shown)).sum();
+    let uncounted = catalog.upkeep.uncounted;
+    if uncounted > 0 && uncounted >= data * RECOUNT_PERCENT / 100 {
+        recount(writer, newest).await?;
+    }
+    let catalog = &mut writer.catalog;
+    let next = Some(catalog.next_number());
+    for pack in live(catalog).filter(|pack| pack.is_damaged) {
+        pack.dropped = next;
+    }
+    let (daily, elapsed_ms) =
+        (data * DAILY_COPY_PERCENT / 100, time_ms.saturating_sub(newest.time_ms));
+    let by_time = daily * elapsed_ms.min(DAY_MS) / DAY_MS;
+    let earned = by_time.max(catalog.upkeep.changed.saturating_mul(2));
+    // Frequent backups save up, or none could ever afford a pack.
+    let most = earned.max(daily).max(shape.pack_blocks.into());
+    catalog.upkeep.credit = catalog.upkeep.credit.saturating_add(earned).min(most);
+    drop_half_empty(catalog);
+    drop_deep(catalog, shape.depth);
+    Ok(())
+}
+
+fn live(catalog: &mut Catalog) -> impl Iterator<Item = &mut Pack> {
+    catalog.packs.iter_mut().filter(|pack| pack.dropped.is_none())
+}
+
+/// Reads all indexes. A pack that shows nothing is dropped at no cost.
+async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), Error> {
+    let packs = writer.catalog.packs_of(newest.number).copied().collect();
+    let mut merge = Merge::new(&writer.repository, writer.series, packs);
+    let (mut block, mut counts) = (0, BTreeMap::new());
+    while block < newest.blocks() {
+        let shown = merge.at(block).await?;
+        let end = shown.end.min(newest.blocks());
+        if let Some((pack, found)) = shown.by {
+            let (data, is_damaged) = counts.entry(pack.id).or_insert((0, false));
+            match found {
+                Found::Data(_) => *data += (end - block) as u32,
+                Found::NoIndex(_) => *is_damaged = true,
+                Found::Hole | Found::Unreadable => {}
+            }
+        }
+        block = end;
+    }
+    let next = Some(writer.catalog.next_number());
+    for pack in live(&mut writer.catalog) {
+        match counts.get(&pack.id) {
+            Some((_, true)) => pack.is_damaged = true,
+            Some((data, false)) => pack.shown = *data,
+            None => (pack.shown, pack.dropped) = (0, next),
+        }
+    }
+    writer.catalog.upkeep.uncounted = 0;
+    Ok(())
+}
+
+/// The emptiest first, as far as the credit goes.
+fn drop_half_empty(catalog: &mut Catalog) {
+    let (next, mut credit) = (Some(catalog.next_number()), catalog.upkeep.credit);
+    let mut packs: Vec<&mut Pack> = live(catalog).filter(|it| it.shown * 2 < it.held).collect();
+    packs.sort_by(|a, b| (a.shown * b.held).cmp(&(b.shown * a.held)));
+    for pack in packs {
+        let Some(left) = credit.checked_sub(pack.shown.into()) else { break };
+        (credit, pack.dropped) = (left, next);
+    }
+    catalog.upkeep.credit = credit;
+}
+
+/// Where `depth` packs span one block, the quarter of them that shows least.
+fn drop_deep(catalog: &mut Catalog, depth: usize) {
+    let next = Some(catalog.next_number());
+    let mut packs: Vec<&mut Pack> = live(catalog).collect();
+    packs.sort_by_key(|pack| pack.first);
+    let mut spanning: Vec<&mut Pack> = Vec::new();
+    for pack in packs {
+        spanning.retain(|other| other.end > pack.first);
+        spanning.push(pack);
+        if spanning.len() >= depth {
+            spanning.sort_by_key(|pack| pack.shown);
+            for pack in spanning.drain(..depth.div_ceil(4)) {
+                pack.dropped = next;
+            }
+        }
+    }
+}

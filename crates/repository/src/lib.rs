@@ -1,0 +1,42 @@
+//! A repository of backups: its format, and how writers change it without a lock.
+//!
+//! Does no I/O and reads no clock: [`Store`] and [`System`] are handed in, so that tests decide the
+//! order and the fate of every request. `docs/internals/backup-format.md` has the bytes.
+//!
+//! To read, [`Repository::open`], [`Repository::newest_catalog`], then [`Reader`] or [`verify()`].
+//! To write, [`Claim::put`], [`Claim::open`], [`back_up`], then [`Writer::finish`].
+
+mod backup;
+mod catalog;
+mod drops;
+mod error;
+mod index;
+mod keys;
+pub mod limits;
+mod merge;
+mod names;
+mod pack_builder;
+mod pack_reader;
+mod reader;
+mod repository;
+mod sealed;
+mod series;
+mod store;
+mod verify;
+mod wire;
+mod writer;
+
+pub use backup::{Changes, Request, Source, back_up};
+pub use catalog::{Backup, Catalog, Owner, Pack, Unfinished};
+pub use error::{Damage, Error, Problem, StoreError};
+pub use index::Index;
+pub use keys::Fingerprint;
+pub use limits::Shape;
+pub use names::{Generation, ObjectId, SeriesId};
+pub use reader::{Loss, Piece, Reader};
+pub use repository::Repository;
+pub use sealed::Secret;
+pub use series::Newest;
+pub use store::{Listed, Pending, Store, System};
+pub use verify::{Report, verify};
+pub use writer::{Claim, Terms, Writer};

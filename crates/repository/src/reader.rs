@@ -1,0 +1,104 @@
+//! Reads a backup from its first block to its last. Never gives a block that it can't vouch for.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+
+use ballast_block::BLOCK_SIZE;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use bytes::Bytes;
+
+use crate::catalog::Catalog;
+use crate::error::{Damage, Error, split_damage};
+use crate::merge::{Found, Merge};
+use crate::names::{ObjectId, SeriesId};
+use crate::repository::Repository;
+
+/// Adjacent blocks of a volume; at least one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Piece {
+    /// Whole blocks.
+    Data(Bytes),
+    /// So many blocks of zeroes.
+    Hole(u64),
+    /// So many blocks whose contents nobody knows.
+    Lost(u64, Loss),
+}
+
+/// Why blocks are lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The volume could not read them.
+    Unreadable,
+    /// Their pack is damaged.
+    Damaged(Damage),
+    /// No pack has them, so a writer has a bug.
+    Uncovered,
+}
+
+impl Piece {
+    /// How many blocks it has.
+    pub fn blocks(&self) -> u64 {
+        match self {
+            Self::Data(bytes) => bytes.len() as u64 / BLOCK_SIZE_U64,
+            Self::Hole(blocks) | Self::Lost(blocks, _) => *blocks,
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreadable => f.write_str("the volume could not read them for this backup"),
+            Self::Damaged(damage) => damage.fmt(f),
+            Self::Uncovered => f.write_str("the catalog has no pack for them"),
+        }
+    }
+}
+
+/// One backup, in ascending order.
+pub struct Reader {
+    merge: Merge,
+    damaged: BTreeMap<ObjectId, Damage>,
+}
+
+impl Reader {
+    /// For the backup with this number.
+    pub fn new(repository: &Repository, series: SeriesId, catalog: &Catalog, backup: u32) -> Self {
+        let merge = Merge::new(repository, series, catalog.packs_of(backup).copied().collect());
+        Self { merge, damaged: BTreeMap::new() }
+    }
+
+    /// The first piece of these blocks. No later call may begin at a lower block.
+    ///
+    /// # Errors
+    /// The store's. Damage is a [`Piece::Lost`].
+    pub async fn read(&mut self, blocks: Range<u64>) -> Result<Piece, Error> {
+        assert!(!blocks.is_empty(), "a piece has a block");
+        let shown = self.merge.at(blocks.start).await?;
+        let mut count = shown.end.min(blocks.end) - blocks.start;
+        let Some((pack, found)) = shown.by else { return Ok(Piece::Lost(count, Loss::Uncovered)) };
+        let damage = match found {
+            Found::Hole => return Ok(Piece::Hole(count)),
+            Found::Unreadable => return Ok(Piece::Lost(count, Loss::Unreadable)),
+            Found::NoIndex(damage) => damage,
+            Found::Data(data) => {
+                let (frame, within) = self.merge.frame_of(&pack, data);
+                count = count.min(within.len() as u64);
+                let start = within.start as usize * BLOCK_SIZE;
+                let bytes = start..start + count as usize * BLOCK_SIZE;
+                match split_damage(self.merge.frame(&pack, frame).await)? {
+                    Ok(frame) => return Ok(Piece::Data(frame.slice(bytes))),
+                    Err(damage) => damage,
+                }
+            }
+        };
+        self.damaged.entry(pack.id).or_insert_with(|| damage.clone());
+        Ok(Piece::Lost(count, Loss::Damaged(damage)))
+    }
+
+    /// The packs that have cost it blocks so far.
+    pub fn damaged(&self) -> &BTreeMap<ObjectId, Damage> {
+        &self.damaged
+    }
+}

@@ -1,0 +1,125 @@
+//! Reads every byte of a series, and says which backups the damage costs how many blocks. Changes
+//! nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::catalog::{Backup, Catalog, Pack};
+use crate::error::{Damage, Error, Problem, split_damage};
+use crate::limits::RANGE_BYTES_MAX;
+use crate::merge::{Found, Merge};
+use crate::names::{ObjectId, SeriesId};
+use crate::pack_reader::Opening;
+use crate::repository::Repository;
+use crate::series::catalogs;
+
+/// What [`verify()`] has found.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// Bytes of the packs that were read.
+    pub bytes: u64,
+    /// The first problem of each damaged object.
+    pub damage: Vec<Damage>,
+    /// The packs among those.
+    pub packs: BTreeSet<ObjectId>,
+    /// The catalogs among those.
+    pub catalogs: BTreeSet<ObjectId>,
+    /// For each backup that a restore would not get whole, the blocks that it would lack.
+    pub lost: BTreeMap<u32, u64>,
+}
+
+/// Checks the packs of one backup, or all packs and catalogs.
+///
+/// # Errors
+/// The store's.
+pub async fn verify(
+    repository: &Repository,
+    series: SeriesId,
+    catalog: &Catalog,
+    only: Option<u32>,
+) -> Result<Report, Error> {
+    let (mut report, mut bad_frames) = (Report::default(), BTreeSet::new());
+    if only.is_none() {
+        for id in catalogs(&repository.list_catalogs(series).await?) {
+            match split_damage(repository.read_catalog(series, id).await)? {
+                // A writer may have deleted it since it was listed.
+                Err(damage) if damage.problem != Problem::Missing => {
+                    report.catalogs.insert(id);
+                    report.damage.push(damage);
+                }
+                _ => {}
+            }
+        }
+    }
+    for pack in catalog.packs.iter().filter(|pack| only.is_none_or(|it| pack.is_in(it))) {
+        report.bytes += u64::from(pack.bytes);
+        if let Some(damage) = read_pack(repository, series, pack, &mut bad_frames).await? {
+            report.packs.insert(pack.id);
+            report.damage.push(damage);
+        }
+    }
+    let asked = only.unwrap_or(catalog.last_number);
+    for backup in catalog.backups.iter().filter(|it| only.is_none_or(|only| only == it.number)) {
+        let packs = || catalog.packs_of(backup.number);
+        let is_suspect =
+            !report.packs.is_empty() && packs().any(|it| report.packs.contains(&it.id));
+        // Merging all of 5,000 backups would read each index 5,000 times.
+        let lost = if is_suspect || backup.number == asked {
+            let merge = Merge::new(repository, series, packs().copied().collect());
+            count_lost(merge, backup, &bad_frames).await?
+        } else {
+            backup.unreadable
+        };
+        report.lost.extend((lost > 0).then_some((backup.number, lost)));
+    }
+    Ok(report)
+}
+
+async fn read_pack(
+    repository: &Repository,
+    series: SeriesId,
+    pack: &Pack,
+    bad_frames: &mut BTreeSet<(ObjectId, usize)>,
+) -> Result<Option<Damage>, Error> {
+    let (name, end) = (series.pack(pack.id), u64::from(pack.bytes));
+    // It begins inside the object, because stores refuse a range beyond the end.
+    let last = repository.store.get(&name, end - 1..end + 1);
+    let opened = Opening::begin(repository, series, *pack).finish(repository).await;
+    let mut reader = match split_damage(opened)? {
+        Ok(reader) => reader,
+        Err(damage) => return Ok(Some(damage)),
+    };
+    let mut first = None;
+    for frame in 0..reader.index.frames() {
+        let read = reader.frame(&*repository.store, frame, RANGE_BYTES_MAX).await;
+        if let Err(damage) = split_damage(read)? {
+            bad_frames.insert((pack.id, frame));
+            first.get_or_insert(damage);
+        }
+    }
+    let is_too_long = last.await?.is_some_and(|bytes| bytes.len() > 1);
+    Ok(first.or(is_too_long.then(|| Problem::TooLong.of(&name))))
+}
+
+async fn count_lost(
+    mut merge: Merge,
+    backup: &Backup,
+    bad_frames: &BTreeSet<(ObjectId, usize)>,
+) -> Result<u64, Error> {
+    let (mut block, mut lost) = (0, 0);
+    while block < backup.blocks() {
+        let shown = merge.at(block).await?;
+        let mut count = shown.end.min(backup.blocks()) - block;
+        let is_lost = match shown.by {
+            Some((_, Found::Hole)) => false,
+            Some((pack, Found::Data(data))) => {
+                let (frame, within) = merge.frame_of(&pack, data);
+                count = count.min(within.len() as u64);
+                bad_frames.contains(&(pack.id, frame))
+            }
+            None | Some((_, Found::Unreadable | Found::NoIndex(_))) => true,
+        };
+        lost += if is_lost { count } else { 0 };
+        block += count;
+    }
+    Ok(lost)
+}

@@ -1,0 +1,281 @@
+//! A catalog as frames of protobuf: a head, then the packs. Decoding checks all that readers and
+//! writers rely on.
+
+use ballast_block::limits::VOLUME_BYTES_MAX;
+use ballast_block::{ClusterId, VolumeId};
+use prost::Message;
+use uuid::Uuid;
+
+use crate::catalog::{Backup, Catalog, Owner, Pack, Unfinished, Upkeep};
+use crate::error::Problem;
+use crate::limits::{
+    BACKUPS_MAX, BLOCKS_MAX, NAME_BYTES_MAX, PACK_BLOCKS_MAX, PACKS_MAX, PACKS_PER_FRAME,
+};
+use crate::names::Generation;
+use crate::sealed::{HEADER_BYTES, SEALED_BYTES_MAX};
+
+#[derive(Clone, PartialEq, Message)]
+struct HeadV1 {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(bytes = "vec", tag = "2")]
+    cluster: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    volume: Vec<u8>,
+    #[prost(uint32, tag = "4")]
+    last_number: u32,
+    #[prost(message, repeated, tag = "5")]
+    backups: Vec<BackupV1>,
+    #[prost(message, optional, tag = "6")]
+    unfinished: Option<UnfinishedV1>,
+    #[prost(uint32, tag = "7")]
+    packs: u32,
+    #[prost(bool, tag = "8")]
+    is_repeated: bool,
+    #[prost(uint64, tag = "9")]
+    surveyed_ms: u64,
+    #[prost(uint64, tag = "10")]
+    uncounted: u64,
+    #[prost(uint64, tag = "11")]
+    credit: u64,
+    #[prost(uint64, tag = "12")]
+    changed: u64,
+    #[prost(bool, tag = "13")]
+    is_distrusted: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct BackupV1 {
+    #[prost(uint32, tag = "1")]
+    number: u32,
+    #[prost(uint32, tag = "2")]
+    generation: u32,
+    #[prost(fixed64, tag = "3")]
+    generation_id: u64,
+    #[prost(uint64, tag = "4")]
+    time_ms: u64,
+    #[prost(uint64, tag = "5")]
+    size: u64,
+    #[prost(uint64, tag = "6")]
+    uploaded: u64,
+    #[prost(uint64, tag = "7")]
+    unreadable: u64,
+    #[prost(uint64, optional, tag = "8")]
+    deleted_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct UnfinishedV1 {
+    #[prost(bytes = "vec", tag = "1")]
+    job: Vec<u8>,
+    #[prost(uint32, optional, tag = "2")]
+    since: Option<u32>,
+    #[prost(uint64, tag = "3")]
+    position: u64,
+    #[prost(uint64, tag = "4")]
+    unreadable: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PacksV1 {
+    #[prost(message, repeated, tag = "1")]
+    packs: Vec<PackV1>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PackV1 {
+    #[prost(uint32, tag = "1")]
+    generation: u32,
+    #[prost(fixed64, tag = "2")]
+    generation_id: u64,
+    #[prost(uint32, tag = "3")]
+    number: u32,
+    #[prost(uint64, tag = "4")]
+    first: u64,
+    #[prost(uint64, tag = "5")]
+    span: u64,
+    #[prost(uint32, tag = "6")]
+    bytes: u32,
+    #[prost(uint32, tag = "7")]
+    head_bytes: u32,
+    #[prost(uint32, tag = "8")]
+    held: u32,
+    #[prost(uint32, tag = "9")]
+    shown: u32,
+    #[prost(uint32, tag = "10")]
+    added: u32,
+    #[prost(uint32, optional, tag = "11")]
+    dropped: Option<u32>,
+    #[prost(bool, tag = "12")]
+    is_damaged: bool,
+}
+
+impl Catalog {
+    /// Its frames before they are sealed. `is_repeated` says that the writer's next catalog will
+    /// have the same contents.
+    pub fn encode(&self, is_repeated: bool) -> impl Iterator<Item = Vec<u8>> {
+        let (cluster, volume) = match self.owner {
+            Owner::Images => Default::default(),
+            Owner::Volume(cluster, volume) => (cluster.as_bytes().into(), volume.as_bytes().into()),
+        };
+        let Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted } = self.upkeep;
+        let head = HeadV1 {
+            name: self.name.clone(),
+            cluster,
+            volume,
+            last_number: self.last_number,
+            backups: self.backups.iter().map(BackupV1::of).collect(),
+            unfinished: self.unfinished.as_ref().map(UnfinishedV1::of),
+            packs: self.packs.len() as u32,
+            is_repeated,
+            surveyed_ms,
+            uncounted,
+            credit,
+            changed,
+            is_distrusted,
+        };
+        let packs = self.packs.chunks(PACKS_PER_FRAME);
+        let packs = packs.map(|it| PacksV1 { packs: it.iter().map(PackV1::of).collect() });
+        [head.encode_to_vec()].into_iter().chain(packs.map(|it| it.encode_to_vec()))
+    }
+
+    /// The reverse of [`Self::encode`].
+    ///
+    /// # Errors
+    /// That of a frame, or what is wrong with the contents.
+    pub fn decode(
+        mut frames: impl Iterator<Item = Result<Vec<u8>, Problem>>,
+    ) -> Result<(Self, bool), Problem> {
+        let head: HeadV1 = message(&frames.next().ok_or(Problem::Truncated)??)?;
+        let (count, is_repeated) = (head.packs as usize, head.is_repeated);
+        require(count <= PACKS_MAX, "it has too many packs")?;
+        let mut catalog = head.into_catalog()?;
+        catalog.packs.reserve_exact(count);
+        while catalog.packs.len() < count {
+            let frame: PacksV1 = message(&frames.next().ok_or(Problem::Truncated)??)?;
+            for pack in frame.packs {
+                catalog.packs.push(pack.into_pack()?);
+            }
+        }
+        if frames.next().is_some() || catalog.packs.len() > count {
+            return Err(Problem::TooLong);
+        }
+        catalog.check_order()?;
+        Ok((catalog, is_repeated))
+    }
+
+    fn check_order(&self) -> Result<(), Problem> {
+        let backups = &self.backups;
+        require(backups.is_sorted_by(|a, b| a.number < b.number), "its backups are out of order")?;
+        let is_newest = backups.last().is_none_or(|it| it.number == self.last_number);
+        require(is_newest && self.last_number < u32::MAX, "its newest backup is not the last")?;
+        let in_order = self.packs.is_sorted_by(|a, b| (a.added, a.end) <= (b.added, b.first));
+        require(in_order, "its packs are out of order")?;
+        let highest = self.last_number + u32::from(self.unfinished.is_some());
+        let is_known = |pack: &Pack| pack.dropped.unwrap_or(pack.added) <= highest;
+        require(self.packs.iter().all(is_known), "a pack names a backup that was not begun")
+    }
+}
+
+fn require(holds: bool, otherwise: &'static str) -> Result<(), Problem> {
+    holds.then_some(()).ok_or(Problem::Invalid(otherwise))
+}
+
+fn message<M: Message + Default>(frame: &[u8]) -> Result<M, Problem> {
+    M::decode(frame).map_err(|_| Problem::Invalid("a frame is not protobuf"))
+}
+
+fn uuid(bytes: &[u8]) -> Result<Uuid, Problem> {
+    Uuid::from_slice(bytes).map_err(|_| Problem::Invalid("an id does not have 16 bytes"))
+}
+
+impl HeadV1 {
+    fn into_catalog(self) -> Result<Catalog, Problem> {
+        let Self { surveyed_ms, uncounted, credit, changed, is_distrusted, .. } = self;
+        require(self.name.len() <= NAME_BYTES_MAX, "its name is too long")?;
+        require(self.backups.len() <= BACKUPS_MAX, "it has too many backups")?;
+        let owner = match self.cluster.is_empty() {
+            true => Owner::Images,
+            false => Owner::Volume(ClusterId(uuid(&self.cluster)?), VolumeId(uuid(&self.volume)?)),
+        };
+        Ok(Catalog {
+            owner,
+            name: self.name,
+            last_number: self.last_number,
+            backups: self.backups.iter().map(BackupV1::to_backup).collect::<Result<_, _>>()?,
+            unfinished: self.unfinished.as_ref().map(UnfinishedV1::to_unfinished).transpose()?,
+            packs: Vec::new(),
+            upkeep: Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted },
+        })
+    }
+}
+
+impl BackupV1 {
+    fn of(backup: &Backup) -> Self {
+        let Backup { number, finished_by, time_ms, size, uploaded, unreadable, deleted_ms } =
+            *backup;
+        Self {
+            number,
+            generation: finished_by.number,
+            generation_id: finished_by.id,
+            time_ms,
+            size,
+            uploaded,
+            unreadable,
+            deleted_ms,
+        }
+    }
+
+    fn to_backup(&self) -> Result<Backup, Problem> {
+        let Self { number, time_ms, size, uploaded, unreadable, deleted_ms, .. } = *self;
+        require(size <= VOLUME_BYTES_MAX && unreadable <= BLOCKS_MAX, "a backup is too large")?;
+        let finished_by = Generation { number: self.generation, id: self.generation_id };
+        Ok(Backup { number, finished_by, time_ms, size, uploaded, unreadable, deleted_ms })
+    }
+}
+
+impl UnfinishedV1 {
+    fn of(unfinished: &Unfinished) -> Self {
+        let Unfinished { job, since, position, unreadable } = *unfinished;
+        Self { job: job.into(), since, position, unreadable }
+    }
+
+    fn to_unfinished(&self) -> Result<Unfinished, Problem> {
+        let Self { since, position, unreadable, .. } = *self;
+        require(position.max(unreadable) <= BLOCKS_MAX, "a backup is too large")?;
+        Ok(Unfinished { job: uuid(&self.job)?, since, position, unreadable })
+    }
+}
+
+impl PackV1 {
+    fn of(pack: &Pack) -> Self {
+        let Pack { id, first, end, bytes, head_bytes, held, shown, added, dropped, is_damaged } =
+            *pack;
+        Self {
+            generation: id.generation().number,
+            generation_id: id.generation().id,
+            number: id.number(),
+            first,
+            span: end - first,
+            bytes,
+            head_bytes,
+            held,
+            shown,
+            added,
+            dropped,
+            is_damaged,
+        }
+    }
+
+    fn into_pack(self) -> Result<Pack, Problem> {
+        let Self { first, bytes, head_bytes, held, shown, added, dropped, is_damaged, .. } = self;
+        let end = first.saturating_add(self.span);
+        require(first < end && end <= BLOCKS_MAX, "a pack lies outside every volume")?;
+        let head_fits = head_bytes <= bytes.min((HEADER_BYTES + SEALED_BYTES_MAX) as u32);
+        require(head_fits && head_bytes as usize > HEADER_BYTES, "a pack's index does not fit")?;
+        require(shown <= held && held <= PACK_BLOCKS_MAX, "a pack has too many blocks")?;
+        require(dropped.is_none_or(|it| it > added), "a pack is dropped before it is added")?;
+        let id = Generation { number: self.generation, id: self.generation_id }.object(self.number);
+        Ok(Pack { id, first, end, bytes, head_bytes, held, shown, added, dropped, is_damaged })
+    }
+}

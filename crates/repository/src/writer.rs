@@ -1,0 +1,304 @@
+//! Changes a series without a lock: the newest writer wins, and nobody waits.
+//!
+//! 1. Put a *claim* under a generation above all that are listed.
+//! 2. List again, and stop if there is a higher one. Only then read the highest catalog.
+//! 3. Put packs and a catalog, named by this generation.
+//! 4. List again. Without a higher generation, the catalog is *committed*: a later writer's claim
+//!    comes after this list, so it reads this catalog or one that builds on it.
+//! 5. Delete what the committed catalog does not need, but nothing of a higher generation.
+//!
+//! Decides nothing about what a backup copies.
+
+use std::collections::BTreeSet;
+
+use futures_util::TryStreamExt;
+
+use crate::catalog::{Catalog, Owner};
+use crate::error::Error;
+use crate::limits::{DELETES_MAX, OLD_CATALOGS, SURVEY_EVERY_MS};
+use crate::names::{Generation, ObjectId, SeriesId};
+use crate::repository::Repository;
+use crate::sealed::seal_all;
+use crate::series::{Newest, catalogs};
+use crate::store::random;
+
+/// On what terms a writer begins.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Terms {
+    /// Whom it works for.
+    pub owner: Owner,
+    /// Whether the series becomes that owner's if it is another's.
+    pub takes_over: bool,
+    /// A generation that is known to have committed.
+    pub reported: Option<Generation>,
+    /// Whether it goes on from an older catalog if the newest is lost.
+    pub discards_lost: bool,
+}
+
+impl Terms {
+    /// Returns whether a catalog is lost.
+    fn check(&self, newest: &Newest) -> Result<bool, Error> {
+        let found = newest.id.map(ObjectId::generation);
+        let loss = match (newest.lost(), self.reported) {
+            (Some(damage), _) => Some(Error::CatalogLost(damage.clone())),
+            (_, Some(reported)) if found < Some(reported) => Some(Error::BackInTime(reported)),
+            _ => None,
+        };
+        match loss {
+            _ if found.is_some() && newest.catalog.owner != self.owner && !self.takes_over => {
+                Err(Error::OtherOwner(newest.catalog.owner))
+            }
+            Some(error) if !self.discards_lost => Err(error),
+            loss => Ok(loss.is_some()),
+        }
+    }
+}
+
+/// A writer after step 1. One that works for a cluster now asks whether the job is still its own:
+/// if it was paused before its claim, it has the highest generation all the same.
+pub struct Claim {
+    repository: Repository,
+    series: SeriesId,
+    terms: Terms,
+    generation: Generation,
+    seen: Newest,
+}
+
+impl Claim {
+    /// Step 1, which ends every other writer. So it checks the terms first.
+    ///
+    /// # Errors
+    /// [`Error::OtherOwner`], [`Error::CatalogLost`], [`Error::BackInTime`], or the store's.
+    pub async fn put(
+        repository: &Repository,
+        series: SeriesId,
+        terms: Terms,
+    ) -> Result<Self, Error> {
+        let listed = repository.list_catalogs(series).await?;
+        let seen = repository.newest_among(series, &listed).await?;
+        if let Err(refusal) = terms.check(&seen) {
+            // What seems lost may have been deleted by newer writers since it was listed.
+            let is_stale = repository.list_catalogs(series).await?.last() > listed.last();
+            return Err(if is_stale { Error::Superseded } else { refusal });
+        }
+        let highest = listed.last().map(|id| id.generation()).max(terms.reported);
+        let number = highest.unwrap_or_default().number.checked_add(1);
+        let number = number.ok_or(Error::GenerationsUsedUp)?;
+        let generation = Generation { number, id: u64::from_le_bytes(random(&*repository.system)) };
+        repository.store.put(&series.catalog(generation.object(0)), Vec::new()).await?;
+        Ok(Self { repository: repository.clone(), series, terms, generation, seen })
+    }
+
+    /// Step 2.
+    ///
+    /// # Errors
+    /// [`Error::Superseded`], and those of [`Self::put`].
+    pub async fn open(self) -> Result<Writer, Error> {
+        let Self { repository, series, terms, generation, mut seen } = self;
+        let listed = list_as_highest(&repository, series, generation.object(0)).await?;
+        // No object ever changes, so the same name needs no second reading.
+        if catalogs(&listed).next_back() != seen.id {
+            drop(seen);
+            seen = repository.newest_among(series, &listed).await?;
+        }
+        let checked = terms.check(&seen);
+        if checked.is_err() {
+            list_as_highest(&repository, series, generation.object(0)).await?;
+        }
+        let mut writer = Writer {
+            repository,
+            series,
+            generation,
+            catalog: Catalog { owner: terms.owner, ..seen.catalog },
+            catalogs_put: 0,
+            packs_named: 0,
+            garbage: BTreeSet::new(),
+            damaged_catalogs: seen.damaged.into_iter().map(|(id, _)| id).collect(),
+        };
+        if checked? {
+            writer.discard_unfinished();
+            writer.catalog.upkeep.is_distrusted = true;
+        }
+        Ok(writer)
+    }
+}
+
+/// The claims and catalogs, if `own` is the highest of them.
+async fn list_as_highest(
+    repository: &Repository,
+    series: SeriesId,
+    own: ObjectId,
+) -> Result<Vec<ObjectId>, Error> {
+    let listed = repository.list_catalogs(series).await?;
+    match listed.last() {
+        Some(highest) if *highest > own => Err(Error::Superseded),
+        // Without the claim, this is another store than it was: an unmounted folder, say.
+        Some(highest) if *highest == own && listed.contains(&own.generation().object(0)) => {
+            Ok(listed)
+        }
+        _ => Err(Error::Forgetful(series.catalog(own))),
+    }
+}
+
+/// The right to change a series, until another writer claims it. Nothing counts before a commit.
+/// After an error it must be dropped.
+pub struct Writer {
+    pub(crate) repository: Repository,
+    pub(crate) series: SeriesId,
+    pub(crate) generation: Generation,
+    pub(crate) catalog: Catalog,
+    catalogs_put: u32,
+    packs_named: u32,
+    /// Packs of this and lower generations that the catalog does not list.
+    garbage: BTreeSet<ObjectId>,
+    damaged_catalogs: BTreeSet<ObjectId>,
+}
+
+impl Writer {
+    /// The catalog with this writer's changes.
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// What it has claimed.
+    pub fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// Hides a backup. Its space is freed by the first writer a day later, or by this one if
+    /// `at_once`.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchBackup`].
+    pub fn delete(&mut self, backup: u32, at_once: bool) -> Result<(), Error> {
+        let now_ms = self.repository.system.now_ms();
+        let deleted_ms = &mut self.catalog.backup_mut(backup)?.deleted_ms;
+        *deleted_ms = Some(if at_once { 0 } else { deleted_ms.unwrap_or(now_ms) });
+        Ok(())
+    }
+
+    /// Brings a hidden backup back.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchBackup`].
+    pub fn undelete(&mut self, backup: u32) -> Result<(), Error> {
+        self.catalog.backup_mut(backup)?.deleted_ms = None;
+        Ok(())
+    }
+
+    /// Gives up the backup that another writer has begun, if there is one.
+    pub fn discard_unfinished(&mut self) {
+        self.garbage.extend(self.catalog.discard_unfinished());
+    }
+
+    /// Makes the next backup do without these packs.
+    pub fn mark_damaged(&mut self, packs: &BTreeSet<ObjectId>) {
+        for pack in self.catalog.packs.iter_mut().filter(|pack| packs.contains(&pack.id)) {
+            pack.is_damaged = true;
+        }
+    }
+
+    /// Has these catalogs deleted at the end.
+    pub fn delete_catalogs(&mut self, damaged: &BTreeSet<ObjectId>) {
+        self.damaged_catalogs.extend(damaged);
+    }
+
+    /// Lists the packs. Those that are missing or have another length become damaged, and what
+    /// killed writers left behind becomes garbage.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn survey(&mut self) -> Result<(), Error> {
+        let packs = &mut self.catalog.packs;
+        let mut by_id: Vec<u32> = (0..packs.len() as u32).collect();
+        by_id.sort_unstable_by_key(|at| packs[*at as usize].id);
+        let mut is_whole = vec![false; packs.len()];
+        let mut listing = self.repository.store.list(&self.series.packs());
+        while let Some(object) = listing.try_next().await? {
+            let Some(id) = ObjectId::parse(&object.name) else { continue };
+            match by_id.binary_search_by_key(&id, |at| packs[*at as usize].id) {
+                Ok(found) => {
+                    let at = by_id[found] as usize;
+                    is_whole[at] = object.bytes == u64::from(packs[at].bytes);
+                }
+                Err(_) if id.generation() < self.generation => drop(self.garbage.insert(id)),
+                Err(_) => {}
+            }
+        }
+        for (pack, is_whole) in packs.iter_mut().zip(is_whole) {
+            pack.is_damaged |= !is_whole;
+        }
+        self.catalog.upkeep.surveyed_ms = self.repository.system.now_ms();
+        Ok(())
+    }
+
+    pub(crate) fn is_survey_due(&self) -> bool {
+        self.repository.system.now_ms().abs_diff(self.catalog.upkeep.surveyed_ms) >= SURVEY_EVERY_MS
+    }
+
+    /// Forgets the backups that have been hidden for long enough.
+    pub(crate) fn purge(&mut self) {
+        self.garbage.extend(self.catalog.purge(self.repository.system.now_ms()));
+    }
+
+    pub(crate) fn name_pack(&mut self) -> ObjectId {
+        self.packs_named += 1;
+        self.generation.object(self.packs_named)
+    }
+
+    pub(crate) fn has_garbage(&self) -> bool {
+        !self.garbage.is_empty()
+    }
+
+    /// Steps 3 to 5, so that another writer can go on from here.
+    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+        let id = self.put_catalog(false).await?;
+        list_as_highest(&self.repository, self.series, id).await?;
+        // One a minute would add up. The one before stays, in case this one is damaged.
+        let outdated = id.number().checked_sub(2).filter(|number| *number > 0);
+        let outdated = outdated.map(|it| self.series.catalog(self.generation.object(it)));
+        let packs = std::mem::take(&mut self.garbage).into_iter().map(|id| self.series.pack(id));
+        // A store may refuse deletes, which must not stop backups. The next survey finds the rest.
+        let _left = self.delete_all(packs.chain(outdated)).await;
+        Ok(())
+    }
+
+    async fn put_catalog(&mut self, is_repeated: bool) -> Result<ObjectId, Error> {
+        self.catalogs_put += 1;
+        let id = self.generation.object(self.catalogs_put);
+        let (name, repository) = (self.series.catalog(id), &self.repository);
+        let frames = self.catalog.encode(is_repeated);
+        let parts = seal_all(repository.secret(), &name, &*repository.system, frames);
+        repository.store.put(&name, parts).await?;
+        Ok(id)
+    }
+
+    /// Steps 3 to 5. The catalog is put twice, so that one damaged object loses no backup.
+    ///
+    /// Returns the committed catalog, and why garbage is left if some is. A later writer finds that
+    /// again, so it is no failure.
+    ///
+    /// # Errors
+    /// [`Error::Superseded`], or the store's. The changes may count or not.
+    pub async fn finish(mut self) -> Result<(Catalog, Option<Error>), Error> {
+        self.purge();
+        let first = self.put_catalog(true).await?;
+        let second = self.put_catalog(false).await?;
+        let mut lower = list_as_highest(&self.repository, self.series, second).await?;
+        lower.retain(|id| *id < first);
+        let whole = catalogs(&lower).filter(|id| !self.damaged_catalogs.contains(id));
+        let kept: Vec<ObjectId> = whole.rev().take(OLD_CATALOGS).collect();
+        let old = lower.iter().filter(|id| !kept.contains(id)).map(|id| self.series.catalog(*id));
+        let packs = self.garbage.iter().map(|id| self.series.pack(*id));
+        let left = self.delete_all(packs.chain(old)).await.err();
+        Ok((self.catalog, left))
+    }
+
+    async fn delete_all(&self, names: impl IntoIterator<Item = String>) -> Result<(), Error> {
+        let mut names = names.into_iter().peekable();
+        while names.peek().is_some() {
+            self.repository.store.delete(names.by_ref().take(DELETES_MAX).collect()).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! What a backup copies, and what deleting frees, in scripted cases.
+
+use ballast_block::{ClusterId, VolumeId};
+use ballast_repository::limits::{COMMIT_EVERY_MS, DAY_MS, HIDDEN_MS};
+use ballast_repository::{Changes, Error, Owner, Piece, Source, Terms, back_up};
+
+use crate::volume::{SMALL, Snapshot, Volume, catalog, change, writer};
+use crate::world::{World, now};
+
+#[test]
+fn a_backup_copies_only_what_has_changed_and_an_unchanged_one_reads_no_pack() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(800);
+    assert_eq!(volume.back_up(&world, &repository).0.read, 800);
+    volume.write(5..7);
+    volume.trim(20..23);
+    volume.resize(900);
+    let (snapshot, _) = volume.back_up(&world, &repository);
+    assert_eq!((snapshot.read, snapshot.lost(&repository)), (2, vec![]));
+
+    world.requests.set(0);
+    let (snapshot, backup) = volume.back_up(&world, &repository);
+    assert_eq!((snapshot.read, backup.uploaded, world.requests.get()), (0, 0, 8));
+}
+
+#[test]
+fn after_a_lost_report_what_that_backup_changed_is_copied_too() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(80);
+    volume.back_up(&world, &repository);
+    // The volume is recovered to before the backup that follows.
+    let mut recovered = volume.clone();
+    volume.write(3..4);
+    volume.trim(9..10);
+    volume.back_up(&world, &repository);
+    let (snapshot, _) = recovered.back_up(&world, &repository);
+    assert_eq!((snapshot.read, snapshot.lost(&repository)), (2, vec![]));
+}
+
+#[test]
+fn an_unreadable_block_is_tried_again_until_it_is_read() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(20);
+    volume.unreadable.insert(4);
+    for _ in 0..2 {
+        let (snapshot, backup) = volume.back_up(&world, &repository);
+        assert_eq!((backup.unreadable, snapshot.lost(&repository)), (1, vec![4]));
+    }
+    volume.unreadable.clear();
+    let (snapshot, backup) = volume.back_up(&world, &repository);
+    assert_eq!((snapshot.read, backup.unreadable, snapshot.lost(&repository)), (1, 0, vec![]));
+}
+
+#[test]
+fn a_pack_stays_while_it_has_the_last_copy_of_a_block() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(8);
+    volume.back_up(&world, &repository);
+    volume.write(0..6);
+    volume.back_up(&world, &repository);
+    volume.unreadable.insert(7);
+    let (snapshot, backup) = volume.back_up(&world, &repository);
+    assert_eq!((snapshot.read, backup.unreadable, snapshot.lost(&repository)), (1, 0, vec![]));
+    volume.unreadable.clear();
+    world.pass(DAY_MS);
+    let (snapshot, backup) = volume.back_up(&world, &repository);
+    assert_eq!(snapshot.lost(&repository), []);
+    assert_eq!(catalog(&repository).packs[0].dropped, Some(backup.number));
+}
+
+#[test]
+fn few_packs_span_one_block() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(400);
+    for round in 0..40 {
+        volume.write(round * 4..round * 4 + 1);
+        volume.write(399 - round * 4..400 - round * 4);
+        let (snapshot, backup) = volume.back_up(&world, &repository);
+        let catalog = catalog(&repository);
+        let spanning = catalog.packs_of(backup.number).filter(|pack| pack.span().contains(&200));
+        assert!(spanning.count() <= SMALL.depth, "round {round}");
+        assert_eq!(snapshot.lost(&repository), []);
+    }
+}
+
+/// Takes a minute for each piece, and fails from a block on.
+struct Dying<'a>(&'a World, Snapshot, u64);
+
+impl Source for Dying<'_> {
+    async fn changes(&mut self, from: u64) -> Result<Changes, Error> {
+        self.1.changes(from).await
+    }
+
+    async fn read(&mut self, blocks: std::ops::Range<u64>) -> Result<Piece, Error> {
+        self.0.pass(COMMIT_EVERY_MS);
+        match blocks.start < self.2 {
+            true => self.1.read(blocks).await,
+            false => Err(Error::Source("it is gone".to_owned())),
+        }
+    }
+}
+
+#[test]
+fn only_the_same_job_goes_on_where_it_was_killed() {
+    for (is_same_job, read) in [(true, 28), (false, 100)] {
+        let (world, repository) = World::with_repository(1);
+        let mut volume = Volume::full(100);
+        let mut snapshot = volume.snapshot(&world, SMALL);
+        let mut killed = writer(&repository, Terms::default()).unwrap();
+        let mut source = Dying(&world, snapshot.clone(), 85);
+        assert!(now(back_up(&mut killed, &snapshot.request, &mut source)).is_err());
+        assert_eq!(catalog(&repository).backups, []);
+        assert_eq!(world.names("/catalogs/").len(), 3, "its claim and its last two");
+        if !is_same_job {
+            volume.write(0..1);
+            snapshot = volume.snapshot(&world, SMALL);
+        }
+        now(snapshot.back_up(&repository, Terms::default())).unwrap();
+        assert_eq!((snapshot.read, snapshot.lost(&repository)), (read, vec![]));
+    }
+}
+
+#[test]
+fn a_deleted_backup_can_come_back_for_a_day_and_then_frees_only_its_own_packs() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(16);
+    let (first, _) = volume.back_up(&world, &repository);
+    volume.write(0..8);
+    volume.back_up(&world, &repository);
+    let (third, _) = volume.back_up(&world, &repository);
+    change(&repository, |writer| (1..=3).for_each(|number| writer.delete(number, false).unwrap()));
+    world.pass(HIDDEN_MS - 1);
+    change(&repository, |writer| writer.undelete(3).unwrap());
+    assert_eq!((first.lost(&repository), world.names("/packs/").len()), (vec![], 3));
+
+    world.pass(1);
+    change(&repository, |_| ());
+    assert_eq!(catalog(&repository).backups.len(), 1);
+    assert_eq!((third.lost(&repository), world.names("/packs/").len()), (vec![], 2));
+    change(&repository, |writer| writer.delete(3, true).unwrap());
+    assert_eq!(world.names("/packs/"), [""; 0]);
+    assert_eq!(volume.back_up(&world, &repository).1.number, 4);
+}
+
+#[test]
+fn a_former_owner_does_not_disturb_the_new_one() {
+    let (world, repository) = World::with_repository(1);
+    Volume::full(4).back_up(&world, &repository);
+    let owner = Owner::Volume(ClusterId::from_bytes([1; 16]), VolumeId::from_bytes([2; 16]));
+    let terms = Terms { owner, ..Terms::default() };
+    assert_eq!(writer(&repository, terms).err(), Some(Error::OtherOwner(Owner::Images)));
+    now(writer(&repository, Terms { takes_over: true, ..terms }).unwrap().finish()).unwrap();
+
+    let new = writer(&repository, terms).unwrap();
+    assert_eq!(writer(&repository, Terms::default()).err(), Some(Error::OtherOwner(owner)));
+    assert!(now(new.finish()).is_ok());
+}

@@ -1,0 +1,84 @@
+//! `delete` and `undelete`.
+
+use ballast_block::show::show_size;
+use ballast_repository::{Backup, Catalog, Writer};
+
+use crate::cli::Delete;
+use crate::output::{Failure, Outcome, print};
+use crate::select::{Selector, Which};
+use crate::session::{Session, finish};
+
+pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failure> {
+    let (selector, name) = (&asked.backup, &asked.backup.name);
+    if selector.which == Some(Which::Unfinished) {
+        let mut writer = session.writer(session.named(name).await?, false).await?;
+        writer.discard_unfinished();
+        finish(writer).await?;
+        print(&format!("Deleted what unfinished imports of {name} had left."))?;
+        return Ok(Outcome::Whole);
+    }
+    let (mut writer, numbers) =
+        choose(session, selector, |it| asked.now || it.deleted_ms.is_none()).await?;
+    let before = stored(writer.catalog());
+    if selector.which == Some(Which::All) {
+        writer.discard_unfinished();
+    }
+    for number in &numbers {
+        writer.delete(*number, asked.now)?;
+    }
+    let catalog = finish(writer).await?;
+    let stays = catalog.backups.iter().any(|it| numbers.contains(&it.number));
+    let rest = match (asked.now, stays) {
+        (false, _) => "For a day, `ballast-backup undelete` can undo that.".to_owned(),
+        (true, true) => {
+            "The next import builds on it, so its space is freed after that.".to_owned()
+        }
+        (true, false) => format!("That freed {}.", show_size(before - stored(&catalog))),
+    };
+    print(&format!("Deleted {}. {rest}", show(name, &numbers)))?;
+    Ok(Outcome::Whole)
+}
+
+pub async fn undelete(session: &Session, selector: &Selector) -> Result<Outcome, Failure> {
+    let (mut writer, numbers) = choose(session, selector, |it| it.deleted_ms.is_some()).await?;
+    for number in &numbers {
+        writer.undelete(*number)?;
+    }
+    finish(writer).await?;
+    print(&format!("Brought back {}.", show(&selector.name, &numbers)))?;
+    Ok(Outcome::Whole)
+}
+
+/// The backups are chosen before the claim, so a mistyped name ends no import, and one that ends
+/// meanwhile does not become the `latest` that is deleted.
+async fn choose(
+    session: &Session,
+    selector: &Selector,
+    is_meant: impl Fn(&Backup) -> bool,
+) -> Result<(Writer, Vec<u32>), Failure> {
+    let series = session.named(&selector.name).await?;
+    let (catalog, _) = session.catalog(series).await?;
+    let chosen: Vec<_> = selector.several(&catalog, is_meant)?.into_iter().cloned().collect();
+    drop(catalog);
+    let writer = session.writer(series, false).await?;
+    let is_listed = |it: &Backup| {
+        writer.catalog().backups.iter().any(|other| other.finished_by == it.finished_by)
+    };
+    match chosen.iter().all(is_listed) {
+        true => Ok((writer, chosen.iter().map(|it| it.number).collect())),
+        false => {
+            Err(format!("{selector} has just been changed by another command: look again").into())
+        }
+    }
+}
+
+fn stored(catalog: &Catalog) -> u64 {
+    catalog.packs.iter().map(|pack| u64::from(pack.bytes)).sum()
+}
+
+fn show(name: &str, numbers: &[u32]) -> String {
+    match numbers {
+        [number] => format!("{name}@{number}"),
+        _ => format!("{} backups of {name}", numbers.len()),
+    }
+}

@@ -1,0 +1,145 @@
+//! Which repository a command is for: from its options, and from the file that defines them.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use url::Url;
+use zeroize::Zeroizing;
+
+use crate::cli::PlaceOptions;
+use crate::output::Failure;
+
+/// Bytes of a file of settings, credentials or certificates. A bundle of all public CAs fits.
+const TEXT_BYTES_MAX: u64 = 1 << 20;
+
+/// A repository, and what it takes to reach and open it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Place {
+    pub url: String,
+    pub key_file: PathBuf,
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    pub credentials_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
+    #[serde(default)]
+    pub read_only: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Defined {
+    #[serde(default)]
+    repositories: BTreeMap<String, Place>,
+}
+
+/// What a URL names.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Location {
+    Folder(PathBuf),
+    S3 { bucket: String, prefix: String },
+}
+
+impl Place {
+    /// Options go before the file.
+    pub fn of(options: &PlaceOptions) -> Result<Self, Failure> {
+        let base = match (&options.url, &options.key_file) {
+            (Some(url), Some(_)) => Self { url: url.clone(), ..Self::default() },
+            (Some(_), None) => return Err("--url needs --key-file".to_owned().into()),
+            (None, _) => Self::defined(&options.config, options.repository.as_deref())?,
+        };
+        Ok(Self {
+            key_file: options.key_file.clone().unwrap_or(base.key_file),
+            endpoint: options.endpoint.clone().or(base.endpoint),
+            region: options.region.clone().or(base.region),
+            credentials_file: options.credentials_file.clone().or(base.credentials_file),
+            ca_file: options.ca_file.clone().or(base.ca_file),
+            ..base
+        })
+    }
+
+    fn defined(file: &Path, name: Option<&str>) -> Result<Self, Failure> {
+        let refuse = |problem: String| Failure::at(file)(problem);
+        let text = read_text(file).map_err(|error| {
+            refuse(format!("{error}: define the repository there, or give --url and --key-file"))
+        })?;
+        let mut all = toml::from_str::<Defined>(&text).map_err(Failure::at(file))?.repositories;
+        let names = all.keys().cloned().collect::<Vec<_>>().join(", ");
+        let mut place = match (name, all.len()) {
+            (_, 0) => Err("it has no section such as [repositories.offsite]".to_owned()),
+            (Some(name), _) => all.remove(name).ok_or(format!("it has {names}, but no {name:?}")),
+            (None, 1) => Ok(all.into_values().next().expect("it has one")),
+            (None, _) => Err(format!("it has {names}: choose one with --repository")),
+        }
+        .map_err(refuse)?;
+        let paths =
+            [Some(&mut place.key_file), place.credentials_file.as_mut(), place.ca_file.as_mut()];
+        for path in paths.into_iter().flatten() {
+            *path = file.with_file_name("").join(&*path);
+        }
+        Ok(place)
+    }
+
+    pub fn location(&self) -> Result<Location, Failure> {
+        Location::parse(&self.url).ok_or_else(|| {
+            let remedy = match self.url.starts_with("http") {
+                true => "give s3://BUCKET/PREFIX, and the server as the endpoint",
+                false => "give file:///FOLDER, with the whole path, or s3://BUCKET/PREFIX",
+            };
+            format!("the URL names no repository: {remedy}").into()
+        })
+    }
+}
+
+impl Location {
+    fn parse(text: &str) -> Option<Self> {
+        if text.starts_with('/') {
+            return Some(Self::Folder(text.into()));
+        }
+        if let Some(rest) = text.strip_prefix("s3://") {
+            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            let is_name = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
+            let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
+            let is_bucket = !bucket.is_empty() && bucket.chars().all(is_name);
+            return is_bucket.then_some(Self::S3 { bucket, prefix });
+        }
+        let url = Url::parse(text).ok().filter(|_| text.starts_with("file:///"))?;
+        // Such a part is no part of the path, so another folder would be used than was meant.
+        (url.query().is_none() && url.fragment().is_none()).then_some(())?;
+        url.to_file_path().ok().map(Self::Folder)
+    }
+}
+
+/// A small file, without the mark that some editors put first.
+pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
+    let mut text = Zeroizing::new(String::new());
+    File::open(path)?.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text)?;
+    if text.len() as u64 > TEXT_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {TEXT_BYTES_MAX} bytes")));
+    }
+    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_names_a_folder_or_a_prefix() {
+        for text in ["/mnt/my backups", "file:///mnt/my backups", "file:///mnt/my%20backups/"] {
+            assert_eq!(Location::parse(text), Some(Location::Folder("/mnt/my backups".into())));
+        }
+        for (text, prefix) in [("s3://acme", ""), ("s3://acme/", ""), ("s3://acme/a/b/", "a/b")] {
+            let (bucket, prefix) = ("acme".to_owned(), prefix.to_owned());
+            assert_eq!(Location::parse(text), Some(Location::S3 { bucket, prefix }));
+        }
+        let wrong =
+            ["", "backups", "file://mnt/a", "file:a", "file:///a#1", "s3:///a", "s3://u:p@b"];
+        for text in wrong {
+            assert_eq!(Location::parse(text), None, "{text}");
+        }
+    }
+}
