@@ -2,9 +2,10 @@
 # Installs what the tests need on a Debian 12 machine that has Rust (rustup). Run as root. Does nothing, in a fraction of a
 # second, when everything is there.
 #
-#   install-test-tools.sh [--bench | --deny | --fuzz | --vault]
+#   install-test-tools.sh [--bench | --deny | --fuzz | --seaweedfs | --vault]
 #
-# --bench adds the peers of the benchmark (Ceph, nbd-server), --deny cargo-deny, --fuzz cargo-fuzz, and --vault Vault.
+# --bench adds the peers of the benchmark (Ceph, nbd-server), --deny cargo-deny, --fuzz cargo-fuzz, --seaweedfs that S3
+# server, and --vault Vault.
 set -euo pipefail
 export PATH=$PATH:/usr/local/go/bin
 
@@ -20,6 +21,7 @@ packages=(
     shellcheck python3-pip                         # scripts/lint.sh
     git ca-certificates xz-utils dash socat binutils curl
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
+    python3-cryptography python3-zstandard strace  # the second reader of backups, and what they sync
     udev systemd iputils-ping                      # the guide's rule, units and MTU check
 )
 bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf python3)
@@ -29,6 +31,7 @@ own=/usr/local/lib/ballast-tests
 nextest=0.9.132
 cargo_deny=0.20.2
 cargo_fuzz=0.13.2
+seaweedfs=4.18
 vault=1.21.4
 # Debian 12's Go is too old for csi-sanity and Kubernetes. This one is used unless the machine has one as new.
 go_minor=25
@@ -87,12 +90,14 @@ install_nextest() {
     has_version nextest "$nextest" || build_crate cargo-nextest "$nextest" --no-default-features
 }
 
-install_vault() {
-    command -v vault >/dev/null && return
-    command -v micromamba >/dev/null || { log "Debian has no Vault: install it, or micromamba" >&2; exit 1; }
-    log "installing Vault $vault from conda-forge"
-    micromamba create --quiet --yes --prefix "$own/vault" --channel conda-forge "vault=$vault" >/dev/null
-    ln -sf "$own/vault/bin/vault" /usr/local/bin/
+# install_from_conda PACKAGE VERSION PROGRAM
+install_from_conda() {
+    command -v "$3" >/dev/null && return
+    command -v micromamba >/dev/null || { log "Debian has no $1: install it, or micromamba" >&2; exit 1; }
+    log "installing $1 $2 from conda-forge"
+    rm -rf "${own:?}/$1"
+    micromamba create --quiet --yes --prefix "$own/$1" --channel conda-forge "$1=$2" >/dev/null
+    ln -sf "$own/$1/bin/$3" /usr/local/bin/
 }
 
 has_go() {
@@ -142,6 +147,7 @@ case ${1:-} in
         install_packages g++
         has_version fuzz "$cargo_fuzz" || build_crate cargo-fuzz "$cargo_fuzz"
         ;;
-    --vault) install_vault ;;
+    --seaweedfs) install_from_conda seaweedfs "$seaweedfs" weed ;;
+    --vault) install_from_conda vault "$vault" vault ;;
     *) log "there is no option $1" >&2; exit 2 ;;
 esac

@@ -104,6 +104,7 @@ run_long_run() {
 
 run_processes() {
     stage processes-tools scripts/install-test-tools.sh --vault
+    stage processes-s3 scripts/install-test-tools.sh --seaweedfs
     nextest processes "$end_to_end - ($in_guest | $of_faults | $of_csi | $of_sources | $of_packages)" BALLAST_LONG=1
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The file gets its final name only when fully written, so that name never holds half a volume.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -24,6 +24,7 @@ enum Out {
         file: File,
         begun: PathBuf,
         path: PathBuf,
+        force: bool,
     },
     Stream(File),
 }
@@ -62,7 +63,6 @@ impl Image {
         let mut begun = path.as_os_str().to_owned();
         begun.push(".partial");
         let begun = PathBuf::from(begun);
-        let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
         if [path, &begun].into_iter().filter_map(inode).any(|it| Some(it) == inode(needed.1)) {
             return Err(named(&format!(
                 "that would overwrite the {}; give another name",
@@ -70,12 +70,21 @@ impl Image {
             )));
         }
         let failed = |error: io::Error| format!("{}: {error}", begun.display());
+        if File::open(&begun).is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)))
+        {
+            return Err(named("another export is writing it; give another name"));
+        }
         // One that was left behind would keep its mode. If it stays, the next line says so.
         let _ = fs::remove_file(&begun);
         let file = File::options().write(true).create_new(true).mode(mode).open(&begun);
         let file = file.map_err(failed)?;
-        file.set_len(size).map_err(failed)?;
-        Ok(Self { out: Out::Sparse { file, begun, path: path.to_owned() }, at: 0, size })
+        // Some file systems have no locks. There, `finish` notices another export.
+        let _ = file.try_lock();
+        if let Err(error) = file.set_len(size) {
+            let _ = fs::remove_file(&begun);
+            return Err(failed(error));
+        }
+        Ok(Self { out: Out::Sparse { file, begun, path: path.to_owned(), force }, at: 0, size })
     }
 
     /// Appends `bytes`, dropping any beyond the volume's end.
@@ -120,8 +129,17 @@ impl Image {
     pub fn finish(self) -> io::Result<()> {
         assert_eq!(self.at, self.size, "an image is written to its end");
         match self.out {
-            Out::Sparse { file, begun, path } => {
+            Out::Sparse { file, begun, path, force } => {
                 file.sync_all()?;
+                let own = file.metadata()?;
+                if inode(&begun) != Some((own.dev(), own.ino())) {
+                    return Err(io::Error::other("another export has begun to write it"));
+                }
+                if !force && path.exists() {
+                    let problem =
+                        format!("it was made meanwhile; the image is {}", begun.display());
+                    return Err(io::Error::other(problem));
+                }
                 fs::rename(begun, &path)?;
                 // The pool may be wiped next, so the new name must be durable, too.
                 File::open(path.with_file_name("."))?.sync_all()
@@ -129,6 +147,10 @@ impl Image {
             Out::Stream(mut out) => out.flush(),
         }
     }
+}
+
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|it| (it.dev(), it.ino()))
 }
 
 #[cfg(test)]
@@ -144,6 +166,7 @@ mod tests {
         image.zeroes(4096).unwrap();
         image.data(&[7; 4096]).unwrap();
         assert!(!path.exists());
+        assert!(Image::create(&path, 1, 0o600, true, pool).is_err(), "it is being written");
         image.data(&[8; 4096]).unwrap();
         image.finish().unwrap();
         let written = fs::read(&path).unwrap();
@@ -154,6 +177,13 @@ mod tests {
         assert!(Image::create(&folder, 1, 0o600, true, pool).is_err());
         Image::create(&path, 0, 0o600, true, pool).unwrap().finish().unwrap();
         assert!(fs::read(&path).unwrap().is_empty());
+
+        let replaced = Image::create(&path, 0, 0o600, true, pool).unwrap();
+        fs::rename(&path, folder.join("volume.raw.partial")).unwrap();
+        assert!(replaced.finish().is_err() && !path.exists());
+        let late = Image::create(&path, 0, 0o600, false, pool).unwrap();
+        fs::write(&path, "another's").unwrap();
+        assert!(late.finish().is_err() && fs::read(&path).unwrap() == b"another's");
         fs::remove_dir_all(folder).unwrap();
     }
 }

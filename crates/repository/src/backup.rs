@@ -87,12 +87,16 @@ pub async fn back_up(
             assert!((1..=end - block).contains(&piece.blocks()), "the source gave another range");
             upload.add(block, &piece, reason).await?;
             block += piece.blocks();
+            upload.commit_if_due(block).await?;
         }
         block = end;
+        upload.commit_if_due(block).await?;
     }
-    upload.finish().await?;
+    upload.flush().await?;
     writer.mark_damaged(&wanted.damaged);
-    Ok(end(writer, request))
+    let backup = end(writer, request);
+    drops::recount(writer, &backup).await?;
+    Ok(backup)
 }
 
 async fn begin(writer: &mut Writer, request: &Request) -> Result<Unfinished, Error> {
@@ -123,7 +127,12 @@ async fn begin(writer: &mut Writer, request: &Request) -> Result<Unfinished, Err
     match (since, writer.catalog.backups.last().cloned()) {
         _ if writer.catalog.backups.len() >= BACKUPS_MAX => return Err(Error::TooManyBackups),
         (Some(_), Some(newest)) => {
-            drops::choose(writer, &newest, request.time_ms, request.shape).await?;
+            let elapsed_ms = request.time_ms.saturating_sub(newest.time_ms);
+            drops::choose(&mut writer.catalog, elapsed_ms, request.shape);
+            // What a smaller size cuts off leaves packs empty, as a trim does.
+            let cut_off = newest.size.saturating_sub(request.size) / BLOCK_SIZE_U64;
+            let uncounted = &mut writer.catalog.upkeep.uncounted;
+            *uncounted = uncounted.saturating_add(cut_off);
         }
         _ => {
             for pack in &mut writer.catalog.packs {
@@ -162,8 +171,10 @@ enum Reason {
     Changed,
     /// The newest backup may lack them, or have others.
     Unknown,
+    /// They lie beyond the newest backup, or there is none to build on.
+    New,
     /// This pack has them right, and is dropped.
-    Dropped(ObjectId),
+    Dropped(Pack),
 }
 
 /// Which blocks a backup copies.
@@ -193,7 +204,7 @@ impl Wanted {
     /// The reason for this block, and up to where it is the same.
     async fn at(&mut self, block: u64, source: &mut impl Source) -> Result<(u64, Reason), Error> {
         if block >= self.known {
-            return Ok((u64::MAX, Reason::Unknown));
+            return Ok((u64::MAX, Reason::New));
         }
         if block >= self.changes.end {
             self.changes = source.changes(block).await?;
@@ -216,7 +227,7 @@ impl Wanted {
             }
             Some((_, Found::Unreadable)) => Reason::Unknown,
             Some((pack, _)) if pack.added > self.since || pack.is_damaged => Reason::Unknown,
-            Some((pack, _)) if pack.dropped.is_some() => Reason::Dropped(pack.id),
+            Some((pack, _)) if pack.dropped.is_some() => Reason::Dropped(pack),
             _ => Reason::None,
         };
         Ok((end.min(shown.end), reason))
@@ -227,26 +238,11 @@ impl Wanted {
 /// Usually there are none, and no index is read.
 fn packs_to_consult(catalog: &Catalog, newest: &Backup, since: u32) -> Vec<Pack> {
     // Each backup tries all unreadable blocks again, so only the newest one's packs show any.
-    let is_wanted = |pack: &&Pack| {
+    catalog.packs_over(newest.number, |pack| {
         pack.added > since
             || pack.dropped.is_some()
             || (pack.added == newest.number && newest.unreadable > 0)
-    };
-    let wanted = || catalog.packs_of(newest.number).filter(is_wanted);
-    let Some(oldest) = wanted().next().map(|pack| pack.added) else { return Vec::new() };
-    let mut spans: Vec<Range<u64>> = wanted().map(Pack::span).collect();
-    spans.sort_unstable_by_key(|span| span.start);
-    spans.dedup_by(|later, earlier| {
-        let touches = later.start <= earlier.end;
-        earlier.end = if touches { earlier.end.max(later.end) } else { earlier.end };
-        touches
-    });
-    let overlaps = |pack: &Pack| {
-        let span = spans.get(spans.partition_point(|span| span.end <= pack.first));
-        span.is_some_and(|span| span.start < pack.end)
-    };
-    let packs = catalog.packs_of(newest.number);
-    packs.filter(|pack| pack.added >= oldest && overlaps(pack)).copied().collect()
+    })
 }
 
 /// Fills packs, and puts one while it fills the next.
@@ -266,7 +262,7 @@ impl<'a> Upload<'a> {
     }
 
     async fn add(&mut self, first: u64, piece: &Piece, reason: Reason) -> Result<(), Error> {
-        if reason == Reason::Changed {
+        if matches!(reason, Reason::Changed | Reason::Unknown) {
             let upkeep = &mut self.writer.catalog.upkeep;
             upkeep.uncounted = upkeep.uncounted.saturating_add(piece.blocks());
             upkeep.changed += if matches!(piece, Piece::Data(_)) { piece.blocks() } else { 0 };
@@ -280,9 +276,11 @@ impl<'a> Upload<'a> {
             }
             (Piece::Hole(_), _) => self.with_room().await?.add_run(blocks, Kind::Hole),
             // That pack may be the last copy of these blocks, so it stays.
-            (Piece::Lost(..), Reason::Dropped(id)) => {
-                let mut packs = self.writer.catalog.packs.iter_mut();
-                packs.find(|pack| pack.id == id).expect("it is the catalog's").dropped = None;
+            (Piece::Lost(..), Reason::Dropped(pack)) => {
+                let packs = &mut self.writer.catalog.packs;
+                let at = packs
+                    .binary_search_by_key(&(pack.added, pack.first), |it| (it.added, it.first));
+                packs[at.expect("it is the catalog's")].dropped = None;
             }
             (Piece::Lost(..), _) => self.with_room().await?.add_run(blocks, Kind::Unreadable),
         }
@@ -303,12 +301,7 @@ impl<'a> Upload<'a> {
     async fn put(&mut self) -> Result<(), Error> {
         let Some(builder) = self.filling.take() else { return Ok(()) };
         let Built { pack, parts, unreadable } = builder.finish(self.writer.catalog.next_number());
-        let has_advanced = self.await_put().await?;
-        let now_ms = self.writer.repository.system.now_ms();
-        if has_advanced && now_ms.abs_diff(self.committed_ms) >= COMMIT_EVERY_MS {
-            self.writer.commit().await?;
-            self.committed_ms = self.writer.repository.system.now_ms();
-        }
+        self.await_put().await?;
         if self.writer.catalog.packs.len() >= PACKS_MAX {
             return Err(Error::TooManyPacks);
         }
@@ -317,19 +310,39 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// The catalog lists a pack only once the store has it. Returns whether there was one.
-    async fn await_put(&mut self) -> Result<bool, Error> {
-        let Some((pack, unreadable, pending)) = self.on_its_way.take() else { return Ok(false) };
+    /// The catalog lists a pack only once the store has it.
+    async fn await_put(&mut self) -> Result<(), Error> {
+        let Some((pack, unreadable, pending)) = self.on_its_way.take() else { return Ok(()) };
         pending.await?;
-        let unfinished = self.writer.catalog.unfinished.as_mut().expect("it was begun");
-        unfinished.position = pack.end;
-        unfinished.unreadable += unreadable;
+        self.unfinished().position = pack.end;
+        self.unfinished().unreadable += unreadable;
         self.writer.catalog.packs.push(pack);
-        Ok(true)
+        Ok(())
     }
 
-    async fn finish(mut self) -> Result<(), Error> {
+    fn unfinished(&mut self) -> &mut Unfinished {
+        self.writer.catalog.unfinished.as_mut().expect("it was begun")
+    }
+
+    /// All blocks below `position` have been added, or need no copy.
+    async fn commit_if_due(&mut self, position: u64) -> Result<(), Error> {
+        if self.writer.repository.system.now_ms().abs_diff(self.committed_ms) < COMMIT_EVERY_MS {
+            return Ok(());
+        }
+        // A pack is cut short only if none has filled up since the last commit.
+        if self.on_its_way.is_some() {
+            self.await_put().await?;
+        } else {
+            self.flush().await?;
+            self.unfinished().position = position;
+        }
+        self.writer.commit().await?;
+        self.committed_ms = self.writer.repository.system.now_ms();
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Error> {
         self.put().await?;
-        self.await_put().await.map(drop)
+        self.await_put().await
     }
 }

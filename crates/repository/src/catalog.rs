@@ -72,7 +72,7 @@ pub struct Pack {
     pub head_bytes: u32,
     /// Its blocks of data.
     pub held: u32,
-    /// At least as many as the newest backup shows of them.
+    /// The newest backup shows at most so many of them.
     pub shown: u32,
     /// The first backup that has it.
     pub added: u32,
@@ -113,6 +113,8 @@ pub struct Catalog {
     /// By the backup that added them, then by block.
     pub packs: Vec<Pack>,
     pub(crate) upkeep: Upkeep,
+    /// It has fields that this version does not know, and would lose by writing it anew.
+    pub(crate) needs_newer_writer: bool,
 }
 
 impl Backup {
@@ -138,6 +140,28 @@ impl Catalog {
     /// The packs of the backup with this number.
     pub fn packs_of(&self, backup: u32) -> impl Iterator<Item = &Pack> {
         self.packs.iter().filter(move |pack| pack.is_in(backup))
+    }
+
+    /// Some packs of a backup, and the newer ones that may hide their blocks. A merge of these
+    /// tells what the wanted ones show, without reading all indexes.
+    pub(crate) fn packs_over(&self, backup: u32, is_wanted: impl Fn(&Pack) -> bool) -> Vec<Pack> {
+        let wanted = || self.packs_of(backup).filter(|pack| is_wanted(pack));
+        let Some(oldest) = wanted().next().map(|pack| pack.added) else { return Vec::new() };
+        let mut spans: Vec<Range<u64>> = wanted().map(Pack::span).collect();
+        spans.sort_unstable_by_key(|span| span.start);
+        spans.dedup_by(|later, earlier| {
+            let touches = later.start <= earlier.end;
+            earlier.end = if touches { earlier.end.max(later.end) } else { earlier.end };
+            touches
+        });
+        let overlaps = |pack: &Pack| {
+            let span = spans.get(spans.partition_point(|span| span.end <= pack.first));
+            span.is_some_and(|span| span.start < pack.end)
+        };
+        self.packs_of(backup)
+            .filter(|pack| pack.added >= oldest && overlaps(pack))
+            .copied()
+            .collect()
     }
 
     /// The number of the unfinished backup, or of the next to begin.

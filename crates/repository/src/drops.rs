@@ -1,7 +1,5 @@
 //! Chooses the packs that a new backup does without. It copies again what they show, so that their
 //! space is freed with the older backups, and so that a restore reads little that it does not need.
-//!
-//! No choice made here can harm a backup: it only costs space or time.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +9,13 @@ use crate::limits::{DAILY_COPY_PERCENT, DAY_MS, RECOUNT_PERCENT, Shape};
 use crate::merge::{Found, Merge};
 use crate::writer::Writer;
 
-/// Marks packs of the newest backup as dropped by the next, whose data is of `time_ms`.
-pub(crate) async fn choose(
-    writer: &mut Writer,
-    newest: &Backup,
-    time_ms: u64,
-    shape: Shape,
-) -> Result<(), Error> {
-    let catalog = &writer.catalog;
-    let data: u64 = catalog.packs_of(newest.number).map(|pack| u64::from(pack.shown)).sum();
-    let uncounted = catalog.upkeep.uncounted;
-    if uncounted > 0 && uncounted >= data * RECOUNT_PERCENT / 100 {
-        recount(writer, newest).await?;
-    }
-    let catalog = &mut writer.catalog;
+/// Marks packs of the newest backup as dropped by the next, which is `elapsed_ms` newer.
+pub(crate) fn choose(catalog: &mut Catalog, elapsed_ms: u64, shape: Shape) {
     let next = Some(catalog.next_number());
     for pack in live(catalog).filter(|pack| pack.is_damaged) {
         pack.dropped = next;
     }
-    let (daily, elapsed_ms) =
-        (data * DAILY_COPY_PERCENT / 100, time_ms.saturating_sub(newest.time_ms));
+    let daily = data(catalog) * DAILY_COPY_PERCENT / 100;
     let by_time = daily * elapsed_ms.min(DAY_MS) / DAY_MS;
     let earned = by_time.max(catalog.upkeep.changed.saturating_mul(2));
     // Frequent backups save up, or none could ever afford a pack.
@@ -38,15 +23,24 @@ pub(crate) async fn choose(
     catalog.upkeep.credit = catalog.upkeep.credit.saturating_add(earned).min(most);
     drop_half_empty(catalog);
     drop_deep(catalog, shape.depth);
-    Ok(())
 }
 
 fn live(catalog: &mut Catalog) -> impl Iterator<Item = &mut Pack> {
     catalog.packs.iter_mut().filter(|pack| pack.dropped.is_none())
 }
 
-/// Reads all indexes. A pack that shows nothing is dropped at no cost.
-async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), Error> {
+/// At least the blocks of data of the newest backup.
+fn data(catalog: &Catalog) -> u64 {
+    catalog.packs_of(catalog.last_number).map(|pack| u64::from(pack.shown)).sum()
+}
+
+/// Once enough has changed, reads all indexes of the backup that has just been made. It does
+/// without the packs that show nothing.
+pub(crate) async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), Error> {
+    let uncounted = writer.catalog.upkeep.uncounted;
+    if uncounted == 0 || uncounted < data(&writer.catalog) * RECOUNT_PERCENT / 100 {
+        return Ok(());
+    }
     let packs = writer.catalog.packs_of(newest.number).copied().collect();
     let mut merge = Merge::new(&writer.repository, writer.series, packs);
     let (mut block, mut counts) = (0, BTreeMap::new());
@@ -63,15 +57,17 @@ async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), Error> {
         }
         block = end;
     }
-    let next = Some(writer.catalog.next_number());
+    // A pack without an index only seems to hide all below it, and may be put back.
+    let is_exact = counts.values().all(|(_, is_damaged)| !is_damaged);
     for pack in live(&mut writer.catalog) {
         match counts.get(&pack.id) {
             Some((_, true)) => pack.is_damaged = true,
-            Some((data, false)) => pack.shown = *data,
-            None => (pack.shown, pack.dropped) = (0, next),
+            Some((data, false)) if is_exact => pack.shown = *data,
+            None if is_exact => (pack.shown, pack.dropped) = (0, Some(newest.number)),
+            _ => {}
         }
     }
-    writer.catalog.upkeep.uncounted = 0;
+    writer.catalog.upkeep.uncounted = if is_exact { 0 } else { uncounted };
     Ok(())
 }
 

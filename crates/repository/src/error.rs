@@ -1,11 +1,12 @@
 //! What can go wrong. A store that fails is never taken for damage: only what it returns can be.
 
 use thiserror::Error;
+use uuid::Uuid;
 
 use crate::catalog::Owner;
 use crate::keys::Fingerprint;
 use crate::limits::{BACKUPS_MAX, FORMAT, NAME_BYTES_MAX, PACKS_MAX};
-use crate::names::Generation;
+use crate::names::SeriesId;
 
 /// A request that the store did not answer, or refused. It may still take effect.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct Damage {
 pub enum Problem {
     #[error("is missing")]
     Missing,
+    #[error("can't be read from its disk")]
+    Unreadable,
     #[error("is cut short")]
     Truncated,
     #[error("has bytes after its end")]
@@ -45,6 +48,9 @@ pub enum Problem {
     Frame(u32),
     #[error("differs from its copy")]
     Differs,
+    /// No damage: [`Error::NewerCatalog`] takes its place.
+    #[error("needs a newer program")]
+    Newer,
     /// It was sealed with the right key, so a writer has a bug.
     #[error("was written wrongly: {0}")]
     Invalid(&'static str),
@@ -67,11 +73,13 @@ pub enum Error {
     #[error("can't read what is to be backed up: {0}")]
     Source(String),
     #[error(
-        "there is no repository: check the URL and that its file system is mounted, or make one \
+        "there is no repository: check the URL, and for a directory that it is mounted, or make one \
          with `ballast-backup init`"
     )]
     NoRepository,
-    #[error("it has {0} already: a new repository needs an empty folder or prefix")]
+    #[error("it is a repository already")]
+    Exists,
+    #[error("it is not empty, but has {0:?}: a new repository needs an empty folder or prefix")]
     NotEmpty(String),
     #[error(
         "the store does not list or return {0}, which it has just taken: it can't hold backups"
@@ -95,6 +103,10 @@ pub enum Error {
     )]
     KeyInUse(Fingerprint),
     #[error(
+        "another command removed the key {0} meanwhile, which was put back so that one is left"
+    )]
+    KeysCrossed(Fingerprint),
+    #[error(
         "another command has begun to change these backups, and the newest one wins: run this one \
          again when that has ended"
     )]
@@ -103,14 +115,23 @@ pub enum Error {
     OtherOwner(Owner),
     #[error(
         "{0}, and may have listed newer backups than the other catalogs: put it back, or go on \
-         without it by `ballast-backup repair --discard`"
+         without it by `ballast-backup repair NAME --discard`"
     )]
     CatalogLost(Damage),
     #[error(
-        "the catalog of generation {0} was reported as stored and is gone, so the store was put \
-         back in time or its lists lag: go on without it by `ballast-backup repair --discard`"
+        "no catalog of these backups can be read: put them back from a copy of the repository, or \
+         give all of them up by removing series/{0}"
     )]
-    BackInTime(Generation),
+    NoCatalog(SeriesId),
+    #[error(
+        "a newer ballast-backup has written these backups, and this one could harm them: use that"
+    )]
+    NewerCatalog,
+    #[error(
+        "its folder `keys` is that of the repository {keys}, and its file `repository` that of \
+         {label}: put the right one back"
+    )]
+    MixedUp { keys: Uuid, label: Uuid },
     #[error("a catalog has the highest possible generation, which no writer reaches: remove it")]
     GenerationsUsedUp,
     #[error(

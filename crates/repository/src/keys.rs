@@ -75,7 +75,7 @@ impl Master {
     /// Reads one copy.
     pub(crate) async fn get(store: &dyn Store, key: &Secret, name: &str) -> Result<Self, Error> {
         let object = store.get(name, 0..SMALL_OBJECT_BYTES_MAX).await?;
-        let opened = object.ok_or(Problem::Missing).and_then(|object| Self::open(key, &object));
+        let opened = object.and_then(|object| Self::open(key, &object));
         Ok(opened.map_err(|problem| problem.of(name))?)
     }
 
@@ -96,7 +96,8 @@ impl Master {
 pub(crate) async fn list(store: &dyn Store) -> Result<BTreeSet<Fingerprint>, Error> {
     let (mut listing, mut keys) = (store.list(FOLDER), BTreeSet::new());
     while let Some(object) = listing.try_next().await? {
-        keys.extend(object.name.split_once('.').and_then(|(key, _)| Fingerprint::parse(key)));
+        let key = object.name.strip_suffix(".1").or(object.name.strip_suffix(".2"));
+        keys.extend(key.and_then(Fingerprint::parse));
     }
     Ok(keys)
 }
@@ -106,8 +107,8 @@ pub(crate) async fn compare(store: &dyn Store, key: Fingerprint) -> Result<Optio
     let [first, second] = key.copies();
     let get = |name: &str| store.get(name, 0..SMALL_OBJECT_BYTES_MAX);
     Ok(match (get(&first).await?, get(&second).await?) {
-        (None, _) => Some(Problem::Missing.of(&first)),
-        (_, None) => Some(Problem::Missing.of(&second)),
+        (Err(problem), _) => Some(problem.of(&first)),
+        (_, Err(problem)) => Some(problem.of(&second)),
         (one, other) => (one != other).then(|| Problem::Differs.of(&first)),
     })
 }

@@ -19,11 +19,14 @@ pub const PACK_RUNS_MAX: u32 = 2 * PACK_BLOCKS_MAX;
 /// Bytes of a frame before compression.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// Backups of a series, deleted ones included. Their records fit one frame.
+/// Backups of a series, deleted ones included. That is 17 days of one every five minutes.
 pub const BACKUPS_MAX: usize = 5_000;
 
 /// Packs of a series: 256 TiB if they are full. Each takes 64 bytes of a reader's memory.
 pub const PACKS_MAX: usize = 1 << 22;
+
+/// Backups in one frame of a catalog, which leaves 2 KiB for each record.
+pub const BACKUPS_PER_FRAME: usize = 500;
 
 /// Packs in one frame of a catalog. A record has under 100 bytes.
 pub const PACKS_PER_FRAME: usize = 4_096;

@@ -12,13 +12,15 @@ use crate::limits::FRAME_BYTES_MAX;
 use crate::names::SeriesId;
 use crate::repository::Repository;
 use crate::sealed::{Cipher, HEADER_BYTES};
-use crate::store::{Pending, Store};
+use crate::store::{Part, Pending, Store};
+
+const NOTHING: (Range<usize>, Part) = (0..0, Err(Problem::Missing));
 
 /// A pack whose header and index have been asked for.
 pub(crate) struct Opening {
     pub(crate) pack: Pack,
     name: String,
-    head: Pending<Option<Bytes>>,
+    head: Pending<Part>,
 }
 
 /// A pack whose index is whole.
@@ -28,8 +30,8 @@ pub(crate) struct PackReader {
     cipher: Cipher,
     pub(crate) index: Index,
     /// Frames as they are stored, or as much of them as the object has.
-    fetched: (Range<usize>, Option<Bytes>),
-    ahead: Option<(Range<usize>, Pending<Option<Bytes>>)>,
+    fetched: (Range<usize>, Part),
+    ahead: Option<(Range<usize>, Pending<Part>)>,
     /// The frame that was last asked for.
     current: Option<(usize, Result<Bytes, Problem>)>,
 }
@@ -44,7 +46,7 @@ impl Opening {
         let Self { pack, name, head } = self;
         let head = head.await?;
         let open = || {
-            let head = head.as_ref().ok_or(Problem::Missing)?;
+            let head = head.as_ref().map_err(|problem| *problem)?;
             let frame =
                 head.get(HEADER_BYTES..pack.head_bytes as usize).ok_or(Problem::Truncated)?;
             let cipher = Cipher::of(repository.secret(), &name, head)?;
@@ -56,7 +58,7 @@ impl Opening {
             }
         };
         let (cipher, index) = open().map_err(|problem: Problem| problem.of(&name))?;
-        let (head_bytes, fetched) = (pack.head_bytes.into(), (0..0, None));
+        let (head_bytes, fetched) = (pack.head_bytes.into(), NOTHING);
         Ok(PackReader { name, head_bytes, cipher, index, fetched, ahead: None, current: None })
     }
 }
@@ -76,7 +78,7 @@ impl PackReader {
                 self.fetch(store, frame, range_bytes).await?;
                 let opened = self.open(frame);
                 if self.fetched.0.end == frame + 1 {
-                    self.fetched = (0..0, None);
+                    self.fetched = NOTHING;
                 }
                 opened
             }
@@ -89,7 +91,7 @@ impl PackReader {
         if self.fetched.0.contains(&frame) {
             return Ok(());
         }
-        self.fetched = (0..0, None);
+        self.fetched = NOTHING;
         let ahead = self.ahead.take().filter(|(frames, _)| frames.contains(&frame));
         let (frames, pending) = ahead.unwrap_or_else(|| self.ask(store, frame, bytes));
         // Where many packs share the memory, none can hold a second frame.
@@ -97,15 +99,15 @@ impl PackReader {
             self.ahead = Some(self.ask(store, frames.end, bytes));
         }
         self.fetched = (frames, pending.await?);
+        // One bad sector fails a whole range, and must cost only its frame.
+        if self.fetched.1 == Err(Problem::Unreadable) && self.fetched.0.len() > 1 {
+            let (frames, pending) = self.ask(store, frame, 0);
+            self.fetched = (frames, pending.await?);
+        }
         Ok(())
     }
 
-    fn ask(
-        &self,
-        store: &dyn Store,
-        first: usize,
-        bytes: u64,
-    ) -> (Range<usize>, Pending<Option<Bytes>>) {
+    fn ask(&self, store: &dyn Store, first: usize, bytes: u64) -> (Range<usize>, Pending<Part>) {
         let offsets = &self.index.offsets;
         let end = (offsets.partition_point(|it| *it <= offsets[first] + bytes) - 1).max(first + 1);
         let range = self.head_bytes + offsets[first]..self.head_bytes + offsets[end];
@@ -115,7 +117,7 @@ impl PackReader {
     fn open(&self, frame: usize) -> Result<Bytes, Problem> {
         let ((frames, stored), index) = (&self.fetched, &self.index);
         let at = |frame: usize| (index.offsets[frame] - index.offsets[frames.start]) as usize;
-        let stored = stored.as_ref().ok_or(Problem::Missing)?;
+        let stored = stored.as_ref().map_err(|problem| *problem)?;
         let sealed = stored.get(at(frame)..at(frame + 1)).ok_or(Problem::Truncated)?;
         let blocks = index.frame_blocks.min(index.held - frame as u32 * index.frame_blocks);
         let bytes = blocks as usize * BLOCK_SIZE;

@@ -8,12 +8,11 @@ use uuid::Uuid;
 
 use crate::error::{Damage, Error, Problem, split_damage};
 use crate::keys::{self, Fingerprint, Master};
-use crate::limits::{FORMAT, SMALL_OBJECT_BYTES_MAX};
+use crate::label;
+use crate::limits::SMALL_OBJECT_BYTES_MAX;
 use crate::names::SeriesId;
 use crate::sealed::Secret;
 use crate::store::{Store, System, random};
-
-const FIRST_LINE: &str = "Ballast backup repository";
 
 /// A repository whose key is known. Clones are cheap.
 #[derive(Clone)]
@@ -31,7 +30,7 @@ impl Repository {
     /// Makes a repository in an empty store, and tries that it can be listed and opened.
     ///
     /// # Errors
-    /// [`Error::NotEmpty`], [`Error::Forgetful`], or the store's.
+    /// [`Error::Exists`], [`Error::NotEmpty`], [`Error::Forgetful`], or the store's.
     pub async fn create(
         store: Rc<dyn Store>,
         system: Rc<dyn System>,
@@ -54,8 +53,11 @@ impl Repository {
     /// Whether [`Self::create`] would begin, for a caller that must first make a key.
     ///
     /// # Errors
-    /// [`Error::NotEmpty`], or the store's.
+    /// [`Error::Exists`], [`Error::NotEmpty`], or the store's.
     pub async fn check_empty(store: &dyn Store) -> Result<(), Error> {
+        if store.get(Self::LABEL, 0..SMALL_OBJECT_BYTES_MAX).await?.is_ok() {
+            return Err(Error::Exists);
+        }
         match store.list("").try_next().await? {
             Some(object) => Err(Error::NotEmpty(object.name)),
             None => Ok(()),
@@ -65,20 +67,24 @@ impl Repository {
     /// Opens it if one copy of the key's object is whole. [`Self::check`] looks at the rest.
     ///
     /// # Errors
-    /// [`Error::NoRepository`], [`Error::WrongKey`], [`Error::NewerFormat`], damage of both copies,
-    /// or the store's.
+    /// [`Error::NoRepository`], [`Error::WrongKey`], [`Error::NewerFormat`], [`Error::MixedUp`],
+    /// damage of both copies, or the store's.
     pub async fn open(
         store: Rc<dyn Store>,
         system: Rc<dyn System>,
         key: Secret,
     ) -> Result<Self, Error> {
         let label = store.get(Self::LABEL, 0..SMALL_OBJECT_BYTES_MAX).await?;
-        if let Some(format) = label.as_deref().and_then(format_in).filter(|it| *it > FORMAT) {
-            return Err(Error::NewerFormat(format));
-        }
+        let labelled = label.as_deref().map_or(Ok(None), label::decode)?;
         let (given, mut damaged) = (Fingerprint::of(&key), None);
         for name in given.copies() {
             match split_damage(Master::get(&*store, &key, &name).await)? {
+                // With another master key all would look damaged, and a repair would delete it.
+                Ok(Master { repository: keys, .. })
+                    if let Some(label) = labelled.filter(|it| *it != keys) =>
+                {
+                    return Err(Error::MixedUp { keys, label });
+                }
                 Ok(master) => return Ok(Self { store, system, master, key }),
                 Err(damage) if damage.problem != Problem::Missing => damaged = Some(damage),
                 Err(_) => {}
@@ -88,7 +94,7 @@ impl Repository {
         Err(match damaged {
             Some(damage) => damage.into(),
             None if !known.is_empty() => Error::WrongKey { given, known: known.join(" or ") },
-            None if label.is_some() => Error::NoKeys,
+            None if label != Err(Problem::Missing) => Error::NoKeys,
             None => Error::NoRepository,
         })
     }
@@ -109,9 +115,11 @@ impl Repository {
     pub async fn check(&self) -> Result<Vec<Damage>, Error> {
         let mut found = Vec::new();
         match self.store.get(Self::LABEL, 0..SMALL_OBJECT_BYTES_MAX).await? {
-            None => found.push(Problem::Missing.of(Self::LABEL)),
-            Some(text) if text != label(self.id()) => found.push(Problem::Header.of(Self::LABEL)),
-            Some(_) => {}
+            Err(problem) => found.push(problem.of(Self::LABEL)),
+            Ok(text) if text != label::encode(self.id()) => {
+                found.push(Problem::Header.of(Self::LABEL))
+            }
+            Ok(_) => {}
         }
         for name in self.key_in_use().copies() {
             found.extend(split_damage(Master::get(&*self.store, &self.key, &name).await)?.err());
@@ -128,7 +136,7 @@ impl Repository {
     /// The store's.
     pub async fn put_basics(&self) -> Result<(), Error> {
         self.add_key(&self.key).await?;
-        Ok(self.store.put(Self::LABEL, vec![label(self.id()).into()]).await?)
+        Ok(self.store.put(Self::LABEL, vec![label::encode(self.id()).into()]).await?)
     }
 
     /// The key that opened it.
@@ -155,7 +163,7 @@ impl Repository {
     /// Keeps a key from opening it. The master key stays the same.
     ///
     /// # Errors
-    /// [`Error::KeyInUse`], [`Error::NoSuchKey`], or the store's.
+    /// [`Error::KeyInUse`], [`Error::NoSuchKey`], [`Error::KeysCrossed`], or the store's.
     pub async fn remove_key(&self, key: Fingerprint) -> Result<(), Error> {
         if key == self.key_in_use() {
             return Err(Error::KeyInUse(key));
@@ -167,7 +175,7 @@ impl Repository {
         // The holder of that key may have removed ours meanwhile, which would leave none.
         match self.keys().await?.contains(&self.key_in_use()) {
             true => Ok(()),
-            false => self.add_key(&self.key).await,
+            false => self.add_key(&self.key).await.and(Err(Error::KeysCrossed(self.key_in_use()))),
         }
     }
 
@@ -186,16 +194,4 @@ impl Repository {
         let bytes = self.secret().derive(&[], &format!("series {name}"));
         SeriesId(Uuid::from_bytes(*bytes.first_chunk().expect("32 bytes")))
     }
-}
-
-/// The format stands twice, so that one damaged byte can't pass for a newer one.
-fn label(id: Uuid) -> String {
-    format!("{FIRST_LINE}\nformat {FORMAT} {FORMAT}\nid {id}\n")
-}
-
-fn format_in(label: &[u8]) -> Option<u32> {
-    let mut lines = str::from_utf8(label).ok()?.lines();
-    lines.next().filter(|line| *line == FIRST_LINE)?;
-    let (format, again) = lines.next()?.strip_prefix("format ")?.split_once(' ')?;
-    format.parse().ok().filter(|_| format == again)
 }

@@ -1,11 +1,13 @@
 //! Finds a series' newest catalog. Only reads.
 
+use std::collections::BTreeSet;
+
 use futures_util::TryStreamExt;
 
 use crate::catalog::Catalog;
 use crate::error::{Damage, Error, Problem, split_damage};
 use crate::limits::CATALOG_BYTES_MAX;
-use crate::names::{ObjectId, SeriesId};
+use crate::names::{Generation, ObjectId, SeriesId};
 use crate::repository::Repository;
 use crate::sealed::open_all;
 
@@ -18,17 +20,23 @@ pub struct Newest {
     pub id: Option<ObjectId>,
     /// The catalogs above it, highest first.
     pub damaged: Vec<(ObjectId, Damage)>,
+    /// The catalogs of a generation above it, which are known to have been written.
+    gone: Option<Damage>,
     /// Whether the next catalog of its writer was a copy of it.
     is_repeated: bool,
 }
 
 impl Newest {
-    /// The damaged catalog that may have said something else, if there is one.
+    /// A damaged or missing catalog that may have said something else, if there is one.
     pub fn lost(&self) -> Option<&Damage> {
-        let (highest, damage) = self.damaged.first()?;
-        let copy = self.id.filter(|_| self.is_repeated);
-        let copy = copy.map(|id| id.generation().object(id.number().wrapping_add(1)));
-        (copy != Some(*highest)).then_some(damage)
+        let damaged = self.damaged.first().filter(|(highest, _)| Some(*highest) != self.copy());
+        damaged.map(|(_, damage)| damage).or(self.gone.as_ref())
+    }
+
+    /// The catalog that should follow it, with the same contents.
+    pub(crate) fn copy(&self) -> Option<ObjectId> {
+        let id = self.id.filter(|_| self.is_repeated)?;
+        Some(id.generation().object(id.number().checked_add(1)?))
     }
 }
 
@@ -36,9 +44,24 @@ impl Repository {
     /// The catalog that says what a series has.
     ///
     /// # Errors
-    /// The store's.
+    /// [`Error::NewerCatalog`], or the store's.
     pub async fn newest_catalog(&self, series: SeriesId) -> Result<Newest, Error> {
-        self.newest_among(series, &self.list_catalogs(series).await?).await
+        let committed = self.committed_by_packs(series).await?;
+        self.newest_among(series, &self.list_catalogs(series).await?, committed).await
+    }
+
+    /// A generation that the highest catalog must have reached: that of a pack whose claim is gone.
+    /// Only the same or a higher writer deletes a claim, and only once it has committed.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn committed_by_packs(&self, series: SeriesId) -> Result<Option<Generation>, Error> {
+        let (mut listing, mut writers) = (self.store.list(&series.packs()), BTreeSet::new());
+        while let Some(object) = listing.try_next().await? {
+            writers.extend(ObjectId::parse(&object.name).map(ObjectId::generation));
+        }
+        let listed = self.list_catalogs(series).await?;
+        Ok(writers.into_iter().rfind(|it| listed.binary_search(&it.object(0)).is_err()))
     }
 
     /// Claims and catalogs, lowest first.
@@ -51,21 +74,26 @@ impl Repository {
         Ok(ids)
     }
 
+    /// `committed` is a generation that was known to have committed before they were listed.
     pub(crate) async fn newest_among(
         &self,
         series: SeriesId,
         listed: &[ObjectId],
+        committed: Option<Generation>,
     ) -> Result<Newest, Error> {
-        let mut damaged = Vec::new();
+        let mut newest = Newest::default();
         for id in catalogs(listed).rev() {
             match split_damage(self.read_catalog(series, id).await)? {
-                Ok((catalog, is_repeated)) => {
-                    return Ok(Newest { catalog, id: Some(id), damaged, is_repeated });
+                Ok(found) => {
+                    ((newest.catalog, newest.is_repeated), newest.id) = (found, Some(id));
+                    break;
                 }
-                Err(damage) => damaged.push((id, damage)),
+                Err(damage) => newest.damaged.push((id, damage)),
             }
         }
-        Ok(Newest { damaged, ..Newest::default() })
+        let gone = committed.filter(|_| committed > newest.id.map(ObjectId::generation));
+        newest.gone = gone.map(|it| Problem::Missing.of(&format!("{}/{it}.*", series.catalogs())));
+        Ok(newest)
     }
 
     pub(crate) async fn read_catalog(
@@ -74,9 +102,12 @@ impl Repository {
         id: ObjectId,
     ) -> Result<(Catalog, bool), Error> {
         let name = series.catalog(id);
-        let object = self.store.get(&name, 0..CATALOG_BYTES_MAX).await?.ok_or(Problem::Missing);
+        let object = self.store.get(&name, 0..CATALOG_BYTES_MAX).await?;
         let decoded = object.and_then(|it| Catalog::decode(open_all(self.secret(), &name, &it)?));
-        Ok(decoded.map_err(|problem| problem.of(&name))?)
+        decoded.map_err(|problem| match problem {
+            Problem::Newer => Error::NewerCatalog,
+            _ => problem.of(&name).into(),
+        })
     }
 }
 

@@ -6,11 +6,14 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 
-use crate::error::StoreError;
+use crate::error::{Problem, StoreError};
 
 /// The answer to a request. The request begins before this is polled, and may take effect after it
 /// is dropped or has failed.
 pub type Pending<T> = LocalBoxFuture<'static, Result<T, StoreError>>;
+
+/// A part of an object, or [`Problem::Missing`], or [`Problem::Unreadable`].
+pub type Part = Result<Bytes, Problem>;
 
 /// An object in a folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,10 +29,12 @@ pub trait Store {
     /// Stores the parts, one after the other, as one object.
     fn put(&self, name: &str, parts: Vec<Bytes>) -> Pending<()>;
 
-    /// As much of the range as the object has, which may be nothing. `None` if it is missing.
-    fn get(&self, name: &str, range: Range<u64>) -> Pending<Option<Bytes>>;
+    /// As much of the range as the object has, which may be nothing.
+    fn get(&self, name: &str, range: Range<u64>) -> Pending<Part>;
 
-    /// All objects below a folder, in any order. The empty name is the top.
+    /// The objects of a folder; the empty name is the top. Their names are those of one moment, or
+    /// are looked up in ascending order. Otherwise a list could miss both a writer's claim and the
+    /// catalog that replaces it.
     fn list(&self, folder: &str) -> LocalBoxStream<'static, Result<Listed, StoreError>>;
 
     /// The names of the folders in a folder.

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::catalog::{Backup, Catalog, Pack};
+use crate::catalog::{Backup, Pack};
 use crate::error::{Damage, Error, Problem, split_damage};
 use crate::limits::RANGE_BYTES_MAX;
 use crate::merge::{Found, Merge};
 use crate::names::{ObjectId, SeriesId};
 use crate::pack_reader::Opening;
 use crate::repository::Repository;
-use crate::series::catalogs;
+use crate::series::{Newest, catalogs};
 
 /// What [`verify()`] has found.
 #[derive(Debug, Default)]
@@ -34,12 +34,14 @@ pub struct Report {
 pub async fn verify(
     repository: &Repository,
     series: SeriesId,
-    catalog: &Catalog,
+    newest: &Newest,
     only: Option<u32>,
 ) -> Result<Report, Error> {
     let (mut report, mut bad_frames) = (Report::default(), BTreeSet::new());
+    let catalog = &newest.catalog;
     if only.is_none() {
-        for id in catalogs(&repository.list_catalogs(series).await?) {
+        let listed = repository.list_catalogs(series).await?;
+        for id in catalogs(&listed) {
             match split_damage(repository.read_catalog(series, id).await)? {
                 // A writer may have deleted it since it was listed.
                 Err(damage) if damage.problem != Problem::Missing => {
@@ -49,7 +51,10 @@ pub async fn verify(
                 _ => {}
             }
         }
+        let copy = newest.copy().filter(|_| catalogs(&listed).next_back() == newest.id);
+        report.damage.extend(copy.map(|id| Problem::Missing.of(&series.catalog(id))));
     }
+    report.damage.extend(newest.lost().filter(|it| !report.damage.contains(it)).cloned());
     for pack in catalog.packs.iter().filter(|pack| only.is_none_or(|it| pack.is_in(it))) {
         report.bytes += u64::from(pack.bytes);
         if let Some(damage) = read_pack(repository, series, pack, &mut bad_frames).await? {
@@ -59,16 +64,15 @@ pub async fn verify(
     }
     let asked = only.unwrap_or(catalog.last_number);
     for backup in catalog.backups.iter().filter(|it| only.is_none_or(|only| only == it.number)) {
-        let packs = || catalog.packs_of(backup.number);
-        let is_suspect =
-            !report.packs.is_empty() && packs().any(|it| report.packs.contains(&it.id));
-        // Merging all of 5,000 backups would read each index 5,000 times.
-        let lost = if is_suspect || backup.number == asked {
-            let merge = Merge::new(repository, series, packs().copied().collect());
-            count_lost(merge, backup, &bad_frames).await?
-        } else {
-            backup.unreadable
-        };
+        // Merging all packs for each of 5,000 backups would read each index 5,000 times.
+        let is_wanted = |pack: &Pack| backup.number == asked || report.packs.contains(&pack.id);
+        let mut lost = backup.unreadable;
+        if backup.number == asked || !report.packs.is_empty() {
+            let merge =
+                Merge::new(repository, series, catalog.packs_over(backup.number, is_wanted));
+            let (damaged, uncovered) = count_lost(merge, backup, &bad_frames).await?;
+            lost += damaged + if backup.number == asked { uncovered } else { 0 };
+        }
         report.lost.extend((lost > 0).then_some((backup.number, lost)));
     }
     Ok(report)
@@ -96,30 +100,31 @@ async fn read_pack(
             first.get_or_insert(damage);
         }
     }
-    let is_too_long = last.await?.is_some_and(|bytes| bytes.len() > 1);
+    let is_too_long = last.await?.is_ok_and(|bytes| bytes.len() > 1);
     Ok(first.or(is_too_long.then(|| Problem::TooLong.of(&name))))
 }
 
+/// The blocks that damage costs, and those that none of the merged packs has.
 async fn count_lost(
     mut merge: Merge,
     backup: &Backup,
     bad_frames: &BTreeSet<(ObjectId, usize)>,
-) -> Result<u64, Error> {
-    let (mut block, mut lost) = (0, 0);
+) -> Result<(u64, u64), Error> {
+    let (mut block, mut damaged, mut uncovered) = (0, 0, 0);
     while block < backup.blocks() {
         let shown = merge.at(block).await?;
         let mut count = shown.end.min(backup.blocks()) - block;
-        let is_lost = match shown.by {
-            Some((_, Found::Hole)) => false,
+        match shown.by {
+            None => uncovered += count,
+            Some((_, Found::Hole | Found::Unreadable)) => {}
+            Some((_, Found::NoIndex(_))) => damaged += count,
             Some((pack, Found::Data(data))) => {
                 let (frame, within) = merge.frame_of(&pack, data);
                 count = count.min(within.len() as u64);
-                bad_frames.contains(&(pack.id, frame))
+                damaged += if bad_frames.contains(&(pack.id, frame)) { count } else { 0 };
             }
-            None | Some((_, Found::Unreadable | Found::NoIndex(_))) => true,
-        };
-        lost += if is_lost { count } else { 0 };
+        }
         block += count;
     }
-    Ok(lost)
+    Ok((damaged, uncovered))
 }

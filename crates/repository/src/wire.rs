@@ -1,4 +1,4 @@
-//! A catalog as frames of protobuf: a head, then the packs. Decoding checks all that readers and
+//! A catalog as frames of protobuf: a head, then the backups and the packs. Decoding checks all that readers and
 //! writers rely on.
 
 use ballast_block::limits::VOLUME_BYTES_MAX;
@@ -9,10 +9,15 @@ use uuid::Uuid;
 use crate::catalog::{Backup, Catalog, Owner, Pack, Unfinished, Upkeep};
 use crate::error::Problem;
 use crate::limits::{
-    BACKUPS_MAX, BLOCKS_MAX, NAME_BYTES_MAX, PACK_BLOCKS_MAX, PACKS_MAX, PACKS_PER_FRAME,
+    BACKUPS_MAX, BACKUPS_PER_FRAME, BLOCKS_MAX, NAME_BYTES_MAX, PACK_BLOCKS_MAX, PACKS_MAX,
+    PACKS_PER_FRAME,
 };
 use crate::names::Generation;
 use crate::sealed::{HEADER_BYTES, SEALED_BYTES_MAX};
+
+/// Which fields this version knows. A version that adds one raises this, and in each catalog that
+/// has the field, the level that writers need, and if readers can't do without it, theirs.
+const LEVEL: u32 = 0;
 
 #[derive(Clone, PartialEq, Message)]
 struct HeadV1 {
@@ -24,8 +29,8 @@ struct HeadV1 {
     volume: Vec<u8>,
     #[prost(uint32, tag = "4")]
     last_number: u32,
-    #[prost(message, repeated, tag = "5")]
-    backups: Vec<BackupV1>,
+    #[prost(uint32, tag = "5")]
+    backups: u32,
     #[prost(message, optional, tag = "6")]
     unfinished: Option<UnfinishedV1>,
     #[prost(uint32, tag = "7")]
@@ -42,6 +47,10 @@ struct HeadV1 {
     changed: u64,
     #[prost(bool, tag = "13")]
     is_distrusted: bool,
+    #[prost(uint32, tag = "14")]
+    reader_level: u32,
+    #[prost(uint32, tag = "15")]
+    writer_level: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -77,8 +86,10 @@ struct UnfinishedV1 {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct PacksV1 {
+struct RecordsV1 {
     #[prost(message, repeated, tag = "1")]
+    backups: Vec<BackupV1>,
+    #[prost(message, repeated, tag = "2")]
     packs: Vec<PackV1>,
 }
 
@@ -124,7 +135,7 @@ impl Catalog {
             cluster,
             volume,
             last_number: self.last_number,
-            backups: self.backups.iter().map(BackupV1::of).collect(),
+            backups: self.backups.len() as u32,
             unfinished: self.unfinished.as_ref().map(UnfinishedV1::of),
             packs: self.packs.len() as u32,
             is_repeated,
@@ -133,10 +144,18 @@ impl Catalog {
             credit,
             changed,
             is_distrusted,
+            reader_level: LEVEL,
+            writer_level: LEVEL,
         };
-        let packs = self.packs.chunks(PACKS_PER_FRAME);
-        let packs = packs.map(|it| PacksV1 { packs: it.iter().map(PackV1::of).collect() });
-        [head.encode_to_vec()].into_iter().chain(packs.map(|it| it.encode_to_vec()))
+        let backups = self.backups.chunks(BACKUPS_PER_FRAME).map(|it| RecordsV1 {
+            backups: it.iter().map(BackupV1::of).collect(),
+            packs: Vec::new(),
+        });
+        let packs = self.packs.chunks(PACKS_PER_FRAME).map(|it| RecordsV1 {
+            backups: Vec::new(),
+            packs: it.iter().map(PackV1::of).collect(),
+        });
+        [head.encode_to_vec()].into_iter().chain(backups.chain(packs).map(|it| it.encode_to_vec()))
     }
 
     /// The reverse of [`Self::encode`].
@@ -147,17 +166,24 @@ impl Catalog {
         mut frames: impl Iterator<Item = Result<Vec<u8>, Problem>>,
     ) -> Result<(Self, bool), Problem> {
         let head: HeadV1 = message(&frames.next().ok_or(Problem::Truncated)??)?;
-        let (count, is_repeated) = (head.packs as usize, head.is_repeated);
-        require(count <= PACKS_MAX, "it has too many packs")?;
-        let mut catalog = head.into_catalog()?;
-        catalog.packs.reserve_exact(count);
-        while catalog.packs.len() < count {
-            let frame: PacksV1 = message(&frames.next().ok_or(Problem::Truncated)??)?;
+        if head.reader_level > LEVEL {
+            return Err(Problem::Newer);
+        }
+        let (backups, packs) = (head.backups as usize, head.packs as usize);
+        require(backups <= BACKUPS_MAX && packs <= PACKS_MAX, "it has too many records")?;
+        let (is_repeated, mut catalog) = (head.is_repeated, head.into_catalog()?);
+        while (catalog.backups.len(), catalog.packs.len()) != (backups, packs) {
+            let frame: RecordsV1 = message(&frames.next().ok_or(Problem::Truncated)??)?;
+            for backup in frame.backups {
+                catalog.backups.push(backup.to_backup()?);
+            }
             for pack in frame.packs {
                 catalog.packs.push(pack.into_pack()?);
             }
+            let fits = catalog.backups.len() <= backups && catalog.packs.len() <= packs;
+            require(fits, "it has more records than its head says")?;
         }
-        if frames.next().is_some() || catalog.packs.len() > count {
+        if frames.next().is_some() {
             return Err(Problem::TooLong);
         }
         catalog.check_order()?;
@@ -193,7 +219,6 @@ impl HeadV1 {
     fn into_catalog(self) -> Result<Catalog, Problem> {
         let Self { surveyed_ms, uncounted, credit, changed, is_distrusted, .. } = self;
         require(self.name.len() <= NAME_BYTES_MAX, "its name is too long")?;
-        require(self.backups.len() <= BACKUPS_MAX, "it has too many backups")?;
         let owner = match self.cluster.is_empty() {
             true => Owner::Images,
             false => Owner::Volume(ClusterId(uuid(&self.cluster)?), VolumeId(uuid(&self.volume)?)),
@@ -202,10 +227,11 @@ impl HeadV1 {
             owner,
             name: self.name,
             last_number: self.last_number,
-            backups: self.backups.iter().map(BackupV1::to_backup).collect::<Result<_, _>>()?,
+            backups: Vec::new(),
             unfinished: self.unfinished.as_ref().map(UnfinishedV1::to_unfinished).transpose()?,
             packs: Vec::new(),
             upkeep: Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted },
+            needs_newer_writer: self.writer_level > LEVEL,
         })
     }
 }
@@ -277,5 +303,22 @@ impl PackV1 {
         require(dropped.is_none_or(|it| it > added), "a pack is dropped before it is added")?;
         let id = Generation { number: self.generation, id: self.generation_id }.object(self.number);
         Ok(Pack { id, first, end, bytes, head_bytes, held, shown, added, dropped, is_damaged })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_catalog_says_whether_an_older_version_may_read_or_write_it() {
+        let decode = |reader_level, writer_level| {
+            let head = HeadV1 { reader_level, writer_level, ..HeadV1::default() }.encode_to_vec();
+            Catalog::decode([Ok(head)].into_iter()).map(|(it, _)| it.needs_newer_writer)
+        };
+        assert_eq!(
+            [decode(0, 0), decode(0, 1), decode(1, 1)],
+            [Ok(false), Ok(true), Err(Problem::Newer)]
+        );
     }
 }

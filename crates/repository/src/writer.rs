@@ -29,27 +29,24 @@ pub struct Terms {
     pub owner: Owner,
     /// Whether the series becomes that owner's if it is another's.
     pub takes_over: bool,
-    /// A generation that is known to have committed.
-    pub reported: Option<Generation>,
+    /// A generation that is known to have committed: from the cluster's record, or
+    /// [`Repository::committed_by_packs`].
+    pub committed: Option<Generation>,
     /// Whether it goes on from an older catalog if the newest is lost.
     pub discards_lost: bool,
 }
 
 impl Terms {
-    /// Returns whether a catalog is lost.
-    fn check(&self, newest: &Newest) -> Result<bool, Error> {
-        let found = newest.id.map(ObjectId::generation);
-        let loss = match (newest.lost(), self.reported) {
-            (Some(damage), _) => Some(Error::CatalogLost(damage.clone())),
-            (_, Some(reported)) if found < Some(reported) => Some(Error::BackInTime(reported)),
-            _ => None,
-        };
-        match loss {
-            _ if found.is_some() && newest.catalog.owner != self.owner && !self.takes_over => {
+    fn check(&self, series: SeriesId, newest: &Newest) -> Result<(), Error> {
+        match (newest.id, newest.lost()) {
+            // It may be the key that is wrong, and going on would delete all packs.
+            (None, Some(_)) => Err(Error::NoCatalog(series)),
+            _ if newest.catalog.needs_newer_writer => Err(Error::NewerCatalog),
+            (Some(_), _) if newest.catalog.owner != self.owner && !self.takes_over => {
                 Err(Error::OtherOwner(newest.catalog.owner))
             }
-            Some(error) if !self.discards_lost => Err(error),
-            loss => Ok(loss.is_some()),
+            (_, Some(damage)) if !self.discards_lost => Err(Error::CatalogLost(damage.clone())),
+            _ => Ok(()),
         }
     }
 }
@@ -68,20 +65,21 @@ impl Claim {
     /// Step 1, which ends every other writer. So it checks the terms first.
     ///
     /// # Errors
-    /// [`Error::OtherOwner`], [`Error::CatalogLost`], [`Error::BackInTime`], or the store's.
+    /// [`Error::OtherOwner`], [`Error::CatalogLost`], [`Error::NoCatalog`],
+    /// [`Error::NewerCatalog`], or the store's.
     pub async fn put(
         repository: &Repository,
         series: SeriesId,
         terms: Terms,
     ) -> Result<Self, Error> {
         let listed = repository.list_catalogs(series).await?;
-        let seen = repository.newest_among(series, &listed).await?;
-        if let Err(refusal) = terms.check(&seen) {
+        let seen = repository.newest_among(series, &listed, terms.committed).await?;
+        if let Err(refusal) = terms.check(series, &seen) {
             // What seems lost may have been deleted by newer writers since it was listed.
             let is_stale = repository.list_catalogs(series).await?.last() > listed.last();
             return Err(if is_stale { Error::Superseded } else { refusal });
         }
-        let highest = listed.last().map(|id| id.generation()).max(terms.reported);
+        let highest = listed.last().map(|id| id.generation()).max(terms.committed);
         let number = highest.unwrap_or_default().number.checked_add(1);
         let number = number.ok_or(Error::GenerationsUsedUp)?;
         let generation = Generation { number, id: u64::from_le_bytes(random(&*repository.system)) };
@@ -99,12 +97,13 @@ impl Claim {
         // No object ever changes, so the same name needs no second reading.
         if catalogs(&listed).next_back() != seen.id {
             drop(seen);
-            seen = repository.newest_among(series, &listed).await?;
+            seen = repository.newest_among(series, &listed, terms.committed).await?;
         }
-        let checked = terms.check(&seen);
-        if checked.is_err() {
+        if let Err(refusal) = terms.check(series, &seen) {
             list_as_highest(&repository, series, generation.object(0)).await?;
+            return Err(refusal);
         }
+        let has_lost_one = seen.lost().is_some();
         let mut writer = Writer {
             repository,
             series,
@@ -115,9 +114,13 @@ impl Claim {
             garbage: BTreeSet::new(),
             damaged_catalogs: seen.damaged.into_iter().map(|(id, _)| id).collect(),
         };
-        if checked? {
+        if has_lost_one {
             writer.discard_unfinished();
             writer.catalog.upkeep.is_distrusted = true;
+            // The lost catalog may have brought some back, so their day begins again.
+            let now_ms = writer.repository.system.now_ms();
+            let backups = writer.catalog.backups.iter_mut();
+            backups.filter_map(|it| it.deleted_ms.as_mut()).for_each(|it| *it = now_ms);
         }
         Ok(writer)
     }
@@ -152,6 +155,15 @@ pub struct Writer {
     /// Packs of this and lower generations that the catalog does not list.
     garbage: BTreeSet<ObjectId>,
     damaged_catalogs: BTreeSet<ObjectId>,
+}
+
+/// What a writer leaves.
+#[derive(Debug)]
+pub struct Finished {
+    /// It is committed.
+    pub catalog: Catalog,
+    /// Why some garbage is left. A later writer finds that again.
+    pub not_freed: Option<Error>,
 }
 
 impl Writer {
@@ -195,6 +207,13 @@ impl Writer {
     pub fn mark_damaged(&mut self, packs: &BTreeSet<ObjectId>) {
         for pack in self.catalog.packs.iter_mut().filter(|pack| packs.contains(&pack.id)) {
             pack.is_damaged = true;
+        }
+    }
+
+    /// Undoes that for packs that have been read whole since.
+    pub fn mark_whole(&mut self, packs: &BTreeSet<ObjectId>) {
+        for pack in self.catalog.packs.iter_mut().filter(|pack| packs.contains(&pack.id)) {
+            pack.is_damaged = false;
         }
     }
 
@@ -275,12 +294,9 @@ impl Writer {
 
     /// Steps 3 to 5. The catalog is put twice, so that one damaged object loses no backup.
     ///
-    /// Returns the committed catalog, and why garbage is left if some is. A later writer finds that
-    /// again, so it is no failure.
-    ///
     /// # Errors
     /// [`Error::Superseded`], or the store's. The changes may count or not.
-    pub async fn finish(mut self) -> Result<(Catalog, Option<Error>), Error> {
+    pub async fn finish(mut self) -> Result<Finished, Error> {
         self.purge();
         let first = self.put_catalog(true).await?;
         let second = self.put_catalog(false).await?;
@@ -290,8 +306,8 @@ impl Writer {
         let kept: Vec<ObjectId> = whole.rev().take(OLD_CATALOGS).collect();
         let old = lower.iter().filter(|id| !kept.contains(id)).map(|id| self.series.catalog(*id));
         let packs = self.garbage.iter().map(|id| self.series.pack(*id));
-        let left = self.delete_all(packs.chain(old)).await.err();
-        Ok((self.catalog, left))
+        let not_freed = self.delete_all(packs.chain(old)).await.err();
+        Ok(Finished { catalog: self.catalog, not_freed })
     }
 
     async fn delete_all(&self, names: impl IntoIterator<Item = String>) -> Result<(), Error> {

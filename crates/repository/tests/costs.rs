@@ -45,14 +45,12 @@ impl Load {
     }
 }
 
-/// The last 7, and the newest of the last 4 weeks and 12 months before those.
+/// The last 7, one for each of 4 weeks before those, and one for each of 12 months before those.
 fn kept(newest: u32) -> BTreeSet<u32> {
     let mut kept = BTreeSet::new();
-    for (period, count) in [(1, 7), (7, 4), (30, 12)] {
+    for (period, count) in [(1, 7), (7, 4), (28, 12)] {
         let below = kept.first().copied().unwrap_or(newest + 1);
-        kept.extend(
-            (1..below).rev().filter(|number| number % period == 0 || *number % 30 == 0).take(count),
-        );
+        kept.extend((1..below).rev().filter(|number| number % period == 0).take(count));
     }
     kept
 }

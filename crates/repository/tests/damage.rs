@@ -15,7 +15,7 @@ fn check(world: &std::rc::Rc<World>, name: &str, snapshots: &[Snapshot]) {
     let repository = world.open(key(1)).unwrap();
     let newest = now(repository.newest_catalog(SERIES)).unwrap();
     assert_eq!(newest.lost(), None, "{name}");
-    let report = now(verify(&repository, SERIES, &newest.catalog, None)).unwrap();
+    let report = now(verify(&repository, SERIES, &newest, None)).unwrap();
     let found = [now(repository.check()).unwrap(), report.damage].concat();
     assert_eq!(found.iter().map(|it| &it.name).collect::<Vec<_>>(), [name]);
     for (snapshot, backup) in snapshots.iter().zip(&newest.catalog.backups) {
@@ -47,12 +47,48 @@ fn any_flipped_byte_and_any_wrong_length_is_found_and_harms_no_other_backup() {
             damaged(&|bytes| bytes.truncate(at));
         }
         damaged(&|bytes| bytes.push(0));
-        if !name.contains("/catalogs/") {
+        // Older catalogs come and go.
+        if !name.contains("/catalogs/") || Some(name) == world.names("/catalogs/").last() {
             world.remove(name);
             check(&world, name, &snapshots);
             world.objects.replace(whole.clone());
         }
     }
+}
+
+#[test]
+fn a_bad_sector_costs_only_its_frame() {
+    let (world, repository) = World::with_repository(1);
+    let snapshots = [Volume::full(8).back_up(&world, &repository).0];
+    let objects = world.objects.borrow().clone();
+    for (name, bytes) in objects {
+        world.bad_byte.replace(Some((name.clone(), bytes.len() as u64 - 1)));
+        check(&world, &name, &snapshots);
+        let lost = if name.contains("/packs/") { vec![6, 7] } else { vec![] };
+        assert_eq!(snapshots[0].lost(&repository), lost);
+    }
+}
+
+#[test]
+fn packs_tell_that_the_newest_catalogs_are_missing() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(20);
+    volume.back_up(&world, &repository);
+    let older = world.names("/catalogs/");
+    for block in 0..3 {
+        volume.write(block..block + 1);
+        volume.back_up(&world, &repository);
+    }
+    world
+        .objects
+        .borrow_mut()
+        .retain(|name, _| !name.contains("/catalogs/") || older.contains(name));
+    assert!(now(repository.newest_catalog(SERIES)).unwrap().lost().is_some());
+    let committed = now(repository.committed_by_packs(SERIES)).unwrap();
+    let terms = Terms { committed, ..Terms::default() };
+    assert!(matches!(writer(&repository, terms), Err(Error::CatalogLost(_))));
+    now(writer(&repository, Terms { discards_lost: true, ..terms }).unwrap().finish()).unwrap();
+    assert_eq!(now(repository.newest_catalog(SERIES)).unwrap().lost(), None);
 }
 
 #[test]
@@ -69,7 +105,8 @@ fn an_object_in_the_place_of_another_is_damage() {
 }
 
 fn mark_damage(repository: &Repository) {
-    let report = now(verify(repository, SERIES, &catalog(repository), None)).unwrap();
+    let newest = now(repository.newest_catalog(SERIES)).unwrap();
+    let report = now(verify(repository, SERIES, &newest, None)).unwrap();
     change(repository, |writer| writer.mark_damaged(&report.packs));
 }
 
@@ -105,6 +142,21 @@ fn the_backup_after_any_damage_is_whole() {
 }
 
 #[test]
+fn a_pack_that_is_away_for_one_backup_has_no_other_dropped() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(40);
+    volume.back_up(&world, &repository);
+    [0, 31].into_iter().for_each(|block| volume.trim(block..block + 1));
+    volume.back_up(&world, &repository);
+    let name = world.names("/packs/").pop().unwrap();
+    let pack = world.objects.borrow_mut().remove(&name).unwrap();
+    volume.write(36..40);
+    let (snapshot, _) = volume.back_up(&world, &repository);
+    world.objects.borrow_mut().insert(name, pack);
+    assert_eq!(snapshot.lost(&repository), []);
+}
+
+#[test]
 fn a_store_that_fails_is_not_taken_for_damage() {
     let (world, repository) = World::with_repository(1);
     let mut volume = Volume::full(30);
@@ -135,10 +187,13 @@ fn writers_stop_at_a_lost_catalog_until_it_is_given_up() {
     let (world, repository) = World::with_repository(1);
     let mut volume = Volume::full(20);
     let (first, _) = volume.back_up(&world, &repository);
+    change(&repository, |writer| writer.delete(1, false).unwrap());
+    change(&repository, |writer| writer.undelete(1).unwrap());
     let record = volume.last;
+    world.pass(DAY_MS);
     volume.write(0..2);
     volume.back_up(&world, &repository);
-    let lost: BTreeSet<String> = world.names("/catalogs/").into_iter().rev().take(2).collect();
+    let lost: BTreeSet<String> = world.names("/catalogs/").into_iter().rev().take(4).collect();
     for name in &lost {
         world.change(name, |bytes| bytes[50] ^= 1);
     }
@@ -151,6 +206,7 @@ fn writers_stop_at_a_lost_catalog_until_it_is_given_up() {
     let terms = Terms { discards_lost: true, ..Terms::default() };
     now(writer(&repository, terms).unwrap().finish()).unwrap();
     assert!(world.names("/catalogs/").iter().all(|name| !lost.contains(name)));
+    assert_eq!(first.lost(&repository), [], "it can be brought back again");
     // The lost catalog's writer may be about to delete packs of the first backup.
     volume.last = record;
     let (snapshot, _) = volume.back_up(&world, &repository);
@@ -166,8 +222,8 @@ fn writers_stop_if_the_store_is_put_back_in_time() {
     let earlier = world.objects.borrow().clone();
     let reported = volume.back_up(&world, &repository).1.finished_by;
     world.objects.replace(earlier);
-    let terms = Terms { reported: Some(reported), ..Terms::default() };
-    assert_eq!(writer(&repository, terms).err(), Some(Error::BackInTime(reported)));
+    let terms = Terms { committed: Some(reported), ..Terms::default() };
+    assert!(matches!(writer(&repository, terms), Err(Error::CatalogLost(_))));
     now(writer(&repository, Terms { discards_lost: true, ..terms }).unwrap().finish()).unwrap();
     assert!(writer(&repository, terms).is_ok());
 }

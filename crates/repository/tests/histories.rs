@@ -1,5 +1,6 @@
 //! Random histories of up to three writers, for two volumes that take the series from each other.
-//! Writers are paused and killed, and the store delays, loses and repeats their requests.
+//! Writers are paused and killed, and the store delays, loses and repeats their requests. With
+//! an odd seed the newest catalogs are destroyed now and then, and writers go on without them.
 //!
 //! The oracle is the guarantee **restorable**. `BALLAST_SEED` replays one history.
 
@@ -14,7 +15,7 @@ use futures_util::future::LocalBoxFuture;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::volume::{SERIES, SMALL, Snapshot, Volume, catalog, change};
+use crate::volume::{SERIES, SMALL, Snapshot, Volume, change};
 use crate::world::{World, key, now};
 
 const STEPS: u64 = 2_000;
@@ -29,6 +30,9 @@ struct Known {
     reported: BTreeSet<Generation>,
     /// Somebody has tried to delete them.
     deleted: BTreeSet<Generation>,
+    /// The highest generation when catalogs were last destroyed. Its backups and older ones may be
+    /// lost.
+    excused: u32,
     superseded: u64,
     resumed: u64,
 }
@@ -43,6 +47,7 @@ struct History {
     paused_until: Vec<u64>,
     /// The volume that takes the series over.
     active: usize,
+    loses_catalogs: bool,
 }
 
 fn owner(site: usize) -> Owner {
@@ -57,9 +62,10 @@ async fn back_up(
     mut job: Snapshot,
 ) -> Result<(), Error> {
     let mut writer = Claim::put(&repository, SERIES, terms).await?.open().await?;
-    let unfinished = writer.catalog().unfinished.as_ref();
-    known.borrow_mut().resumed += u64::from(unfinished.is_some_and(|it| it.job == job.request.job));
+    let before = writer.generation();
     let backup = ballast_repository::back_up(&mut writer, &job.request.clone(), &mut job).await?;
+    let mut added = writer.catalog().packs.iter().filter(|pack| pack.added == backup.number);
+    known.borrow_mut().resumed += u64::from(added.any(|pack| pack.id.generation() < before));
     writer.finish().await?;
     let known = &mut *known.borrow_mut();
     known.reported.insert(backup.finished_by);
@@ -99,7 +105,16 @@ impl History {
         let known = Known { volumes: [Volume::full(40), Volume::full(30)], ..Known::default() };
         let (random, known) = (SmallRng::seed_from_u64(seed), Rc::new(RefCell::new(known)));
         let (writers, paused_until) = Default::default();
-        Self { world, repository, random, known, writers, paused_until, active: 0 }
+        Self {
+            world,
+            repository,
+            random,
+            known,
+            writers,
+            paused_until,
+            active: 0,
+            loses_catalogs: seed % 2 == 1,
+        }
     }
 
     /// The site's open job, or a new one.
@@ -120,13 +135,18 @@ impl History {
         let site = self.active ^ usize::from(self.random.random_bool(0.1));
         let (world, known, client) =
             (self.world.clone(), self.known.clone(), self.paused_until.len());
-        let reported = known.borrow().volumes[site].last.map(|(generation, _)| generation);
+        let committed = known.borrow().volumes[site].last.map(|(generation, _)| generation);
         let takes_over = site == self.active;
-        let terms = Terms { owner: owner(site), takes_over, reported, discards_lost: false };
+        let discards_lost = self.loses_catalogs;
+        let mut terms = Terms { owner: owner(site), takes_over, committed, discards_lost };
+        let lists_packs = self.random.random_bool(0.3);
         let job = self.random.random_bool(0.8).then(|| self.job(site));
         let random = SmallRng::seed_from_u64(self.random.random());
         let work = async move {
             let repository = Repository::open(world.store(Some(client)), world, key(1)).await?;
+            if lists_packs {
+                terms.committed = repository.committed_by_packs(SERIES).await?;
+            }
             match job {
                 Some(job) => back_up(repository, known, site, terms, job).await,
                 None => delete(repository, known, terms, random).await,
@@ -185,15 +205,33 @@ impl History {
         self.writers.len() < before
     }
 
+    fn destroy_catalogs(&mut self) {
+        let names = self.world.names("/catalogs/");
+        let whole =
+            names.iter().rev().filter(|name| !self.world.objects.borrow()[*name].is_empty());
+        let whole: Vec<&String> = whole.collect();
+        if whole.len() > 6 {
+            let highest = &names[names.len() - 1].rsplit('/').next().unwrap()[..8];
+            self.known.borrow_mut().excused = u32::from_str_radix(highest, 16).unwrap();
+            for name in &whole[..self.random.random_range(1..5)] {
+                self.world.change(name, Vec::clear);
+            }
+        }
+    }
+
     fn check(&self) {
-        let (known, catalog) = (self.known.borrow(), catalog(&self.repository));
-        for reported in known.reported.difference(&known.deleted) {
+        let (known, newest) =
+            (self.known.borrow(), now(self.repository.newest_catalog(SERIES)).unwrap());
+        assert!(known.excused > 0 || newest.lost().is_none(), "{:?}", newest.lost());
+        let (catalog, counts) = (newest.catalog, |it: &Generation| it.number > known.excused);
+        for reported in known.reported.difference(&known.deleted).filter(|it| counts(it)) {
             let backup = catalog.backups.iter().find(|it| it.finished_by == *reported);
             assert!(backup.is_some_and(|it| it.deleted_ms.is_none()), "{reported} is gone");
         }
         for backup in &catalog.backups {
             let lost = known.snapshots[&backup.time_ms].compare(&self.repository, &catalog, backup);
-            assert_eq!(lost.len() as u64, backup.unreadable, "backup {}", backup.number);
+            let is_whole = lost.len() as u64 == backup.unreadable;
+            assert!(is_whole || !counts(&backup.finished_by), "backup {}", backup.number);
         }
     }
 
@@ -204,6 +242,9 @@ impl History {
             let chance = if is_busy { 0.015 } else { 0.3 };
             if self.writers.len() < 3 && self.random.random_bool(chance) {
                 self.start_writer();
+            }
+            if self.loses_catalogs && self.random.random_bool(0.004) {
+                self.destroy_catalogs();
             }
             if self.poll_writers() {
                 self.check();
@@ -218,7 +259,7 @@ impl History {
 
     /// Whatever the writers left behind, one more finds and deletes.
     fn check_that_all_is_freed(&self) {
-        let terms = Terms { takes_over: true, ..Terms::default() };
+        let terms = Terms { takes_over: true, discards_lost: true, ..Terms::default() };
         now(crate::volume::writer(&self.repository, terms).unwrap().finish()).unwrap();
         change(&self.repository, |writer| {
             for backup in writer.catalog().backups.clone() {

@@ -1,8 +1,8 @@
 //! Making and opening a repository, and its keys.
 
-use ballast_repository::{Error, Fingerprint, Repository};
+use ballast_repository::{Error, Fingerprint, Repository, Terms};
 
-use crate::volume::Volume;
+use crate::volume::{SERIES, Volume, writer};
 use crate::world::{World, key, now};
 
 #[test]
@@ -11,8 +11,10 @@ fn only_an_empty_store_becomes_a_repository() {
     let (world, _) = World::with_repository(1);
     let before = world.objects.borrow().clone();
     let again = now(Repository::create(world.store(None), world.clone(), key(2)));
-    assert!(matches!(again, Err(Error::NotEmpty(_))));
+    assert!(matches!(again, Err(Error::Exists)));
     assert_eq!(*world.objects.borrow(), before);
+    world.remove("repository");
+    assert!(matches!(now(Repository::check_empty(&*world.store(None))), Err(Error::NotEmpty(_))));
 }
 
 #[test]
@@ -31,7 +33,7 @@ fn a_key_opens_the_backups_from_when_it_is_added_until_it_is_removed() {
     assert_eq!(snapshot.lost(&world.open(key(2)).unwrap()), []);
 
     // The first one's holder removes the second at the same time.
-    now(first.remove_key(two)).unwrap();
+    assert_eq!(now(first.remove_key(two)), Err(Error::KeysCrossed(one)));
     assert_eq!(snapshot.lost(&world.open(key(1)).unwrap()), []);
 }
 
@@ -56,8 +58,19 @@ fn damaged_keys_are_told_from_wrong_ones_and_are_mended() {
 }
 
 #[test]
-fn a_newer_format_is_refused() {
-    let (world, _) = World::with_repository(1);
-    world.change("repository", |bytes| *bytes = b"Ballast backup repository\nformat 2 2\n".into());
-    assert_eq!(world.open(key(1)).err(), Some(Error::NewerFormat(2)));
+fn the_keys_of_another_repository_open_nothing() {
+    let ((world, ours), (other, theirs)) = (World::with_repository(1), World::with_repository(2));
+    for name in other.names("keys/") {
+        world.change(&name, |bytes| *bytes = other.objects.borrow()[&name].to_vec());
+    }
+    assert_eq!(
+        world.open(key(1)).err(),
+        Some(Error::MixedUp { keys: theirs.id(), label: ours.id() })
+    );
+
+    // Without the label nothing tells, but no repair deletes what it can't read.
+    Volume::full(5).back_up(&world, &ours);
+    world.remove("repository");
+    let terms = Terms { discards_lost: true, ..Terms::default() };
+    assert_eq!(writer(&world.open(key(1)).unwrap(), terms).err(), Some(Error::NoCatalog(SERIES)));
 }

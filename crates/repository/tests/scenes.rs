@@ -102,7 +102,7 @@ impl Source for Dying<'_> {
 
 #[test]
 fn only_the_same_job_goes_on_where_it_was_killed() {
-    for (is_same_job, read) in [(true, 28), (false, 100)] {
+    for (is_same_job, read) in [(true, 15), (false, 100)] {
         let (world, repository) = World::with_repository(1);
         let mut volume = Volume::full(100);
         let mut snapshot = volume.snapshot(&world, SMALL);
@@ -121,25 +121,50 @@ fn only_the_same_job_goes_on_where_it_was_killed() {
 }
 
 #[test]
+fn a_backup_of_few_changes_keeps_its_progress_too() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(100);
+    volume.back_up(&world, &repository);
+    [10, 50, 90].into_iter().for_each(|block| volume.write(block..block + 1));
+    let mut snapshot = volume.snapshot(&world, SMALL);
+    let mut killed = writer(&repository, Terms::default()).unwrap();
+    let mut source = Dying(&world, snapshot.clone(), 85);
+    assert!(now(back_up(&mut killed, &snapshot.request, &mut source)).is_err());
+    now(snapshot.back_up(&repository, Terms::default())).unwrap();
+    assert_eq!((snapshot.read, snapshot.lost(&repository)), (1, vec![]));
+}
+
+#[test]
+fn packs_that_a_smaller_size_cuts_off_are_dropped() {
+    let (world, repository) = World::with_repository(1);
+    let mut volume = Volume::full(8);
+    for size in [80, 8, 80, 8] {
+        volume.resize(size);
+        volume.write(8..size);
+        volume.back_up(&world, &repository);
+    }
+    assert_eq!(catalog(&repository).packs_of(4).count(), 1);
+}
+
+#[test]
 fn a_deleted_backup_can_come_back_for_a_day_and_then_frees_only_its_own_packs() {
     let (world, repository) = World::with_repository(1);
     let mut volume = Volume::full(16);
     let (first, _) = volume.back_up(&world, &repository);
     volume.write(0..8);
-    volume.back_up(&world, &repository);
-    let (third, _) = volume.back_up(&world, &repository);
-    change(&repository, |writer| (1..=3).for_each(|number| writer.delete(number, false).unwrap()));
+    let (second, _) = volume.back_up(&world, &repository);
+    change(&repository, |writer| (1..=2).for_each(|number| writer.delete(number, false).unwrap()));
     world.pass(HIDDEN_MS - 1);
-    change(&repository, |writer| writer.undelete(3).unwrap());
+    change(&repository, |writer| writer.undelete(2).unwrap());
     assert_eq!((first.lost(&repository), world.names("/packs/").len()), (vec![], 3));
 
     world.pass(1);
     change(&repository, |_| ());
     assert_eq!(catalog(&repository).backups.len(), 1);
-    assert_eq!((third.lost(&repository), world.names("/packs/").len()), (vec![], 2));
-    change(&repository, |writer| writer.delete(3, true).unwrap());
+    assert_eq!((second.lost(&repository), world.names("/packs/").len()), (vec![], 2));
+    change(&repository, |writer| writer.delete(2, true).unwrap());
     assert_eq!(world.names("/packs/"), [""; 0]);
-    assert_eq!(volume.back_up(&world, &repository).1.number, 4);
+    assert_eq!(volume.back_up(&world, &repository).1.number, 3);
 }
 
 #[test]

@@ -191,5 +191,5 @@ pub fn writer(repository: &Repository, terms: Terms) -> Result<Writer, Error> {
 pub fn change(repository: &Repository, change: impl FnOnce(&mut Writer)) {
     let mut writer = writer(repository, Terms::default()).unwrap();
     change(&mut writer);
-    assert_eq!(now(writer.finish()).unwrap().1, None);
+    assert_eq!(now(writer.finish()).unwrap().not_freed, None);
 }

@@ -7,7 +7,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::task::Poll;
 
-use ballast_repository::{Listed, Pending, Repository, Secret, Store, StoreError, System};
+use ballast_repository::{
+    Listed, Part, Pending, Problem, Repository, Secret, Store, StoreError, System,
+};
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{FutureExt, StreamExt, TryFutureExt, future};
@@ -21,7 +23,8 @@ pub struct World {
     pub now_ms: Cell<u64>,
     pub waiting: RefCell<Vec<Waiting>>,
     pub requests: Cell<u64>,
-    pub bytes_read: Cell<u64>,
+    /// The object and the offset of a bad sector.
+    pub bad_byte: RefCell<Option<(String, u64)>>,
     /// Requests that take effect at once fail after so many.
     pub fails_after: Cell<u64>,
     random: RefCell<SmallRng>,
@@ -59,7 +62,7 @@ impl World {
             now_ms: Cell::new(1_800_000_000_000),
             waiting: RefCell::default(),
             requests: Cell::new(0),
-            bytes_read: Cell::new(0),
+            bad_byte: RefCell::default(),
             fails_after: Cell::new(u64::MAX),
             random: RefCell::new(SmallRng::seed_from_u64(seed)),
         })
@@ -158,19 +161,26 @@ impl Store for Client {
         self.ask("put", name, move |objects| {
             let old = objects.insert(own.clone(), bytes.clone());
             assert!(
-                !own.starts_with("series/") || old.is_none_or(|it| it == bytes),
+                !own.starts_with("series/") || old.is_none_or(|it| it == bytes || it.is_empty()),
                 "{own} changed"
             );
         })
     }
 
-    fn get(&self, name: &str, range: Range<u64>) -> Pending<Option<Bytes>> {
+    fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
         let (own, world) = (name.to_owned(), Rc::downgrade(&self.world));
         self.ask("get", name, move |objects| {
-            let (bytes, world) = (objects.get(&own)?, world.upgrade()?);
+            let (bytes, world) = objects.get(&own).zip(world.upgrade()).ok_or(Problem::Missing)?;
+            if world
+                .bad_byte
+                .borrow()
+                .as_ref()
+                .is_some_and(|it| it.0 == own && range.contains(&it.1))
+            {
+                return Err(Problem::Unreadable);
+            }
             let [start, end] = [range.start, range.end].map(|it| bytes.len().min(it as usize));
-            world.bytes_read.set(world.bytes_read.get() + (end - start) as u64);
-            Some(bytes.slice(start..end))
+            Ok(bytes.slice(start..end))
         })
     }
 

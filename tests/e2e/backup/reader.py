@@ -99,17 +99,18 @@ def master_key(root: Path, key: bytes) -> bytes:
     return frames[0][16:]
 
 
-def find_series(root: Path, key: bytes, name: str) -> tuple[str, Message, list[Message]]:
-    """The folder, the head and the packs of the series with that name."""
+def find_series(root: Path, key: bytes, name: str) -> tuple[str, list[Message], list[Message]]:
+    """The folder, the backups and the packs of the series with that name."""
     names = sorted(path.relative_to(root).as_posix() for path in root.glob("series/*/catalogs/*"))
     highest = {n.split("/catalogs/")[0]: n for n in names if re.fullmatch(CATALOG, n)}
     found = []
     for series, catalog in highest.items():
         head, *rest = map(parse, unseal((root / catalog).read_bytes(), key, catalog))
-        packs = [parse(pack) for frame in rest for pack in frame.get(1, [])]
-        require(len(packs) == one(head, 7), f"{catalog}: wrong number of packs")
+        require(one(head, 14) == 0, f"{catalog}: it needs a newer reader")
+        backups, packs = ([parse(it) for part in rest for it in part.get(n, [])] for n in (1, 2))
+        require([len(backups), len(packs)] == [one(head, 5), one(head, 7)], f"{catalog}: cut short")
         if one(head, 1, b"") == name.encode():
-            found.append((series, head, packs))
+            found.append((series, backups, packs))
     require(len(found) == 1, f"{len(found)} series have the name {name!r}")
     return found[0]
 
@@ -136,11 +137,11 @@ def lay_over(name: str, frames: list[bytes], kinds: bytearray, blocks: dict[int,
 def restore(root: Path, key_file: Path, name: str, number: int, image: Path) -> int:
     """Writes the image, and returns how many blocks were unreadable."""
     label = (root / "repository").read_bytes().splitlines()
-    require(label[:2] == [b"Ballast backup repository", b"format 1 1"], "not a label of format 1")
+    require(label[:2] == [b"Ballast backup repository", b"format 1"], "not a label of format 1")
     key = master_key(root, key_file.read_bytes())
-    series, head, packs = find_series(root, key, name)
+    series, backups, packs = find_series(root, key, name)
     # A deleted backup keeps its packs while the catalog lists it, so it is read like any other.
-    sizes = {one(backup, 1): one(backup, 5) for backup in map(parse, head.get(5, []))}
+    sizes = {one(backup, 1): one(backup, 5) for backup in backups}
     require(number in sizes, f"{name!r} has no backup {number}")
     kinds = bytearray([IN_NO_PACK]) * ((sizes[number] + BLOCK - 1) // BLOCK)
     blocks: dict[int, bytes] = {}

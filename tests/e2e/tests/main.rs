@@ -7,6 +7,7 @@
 //! process of its own and run beside another, except those of `vm`.
 
 mod administration;
+mod backup;
 mod bad_input;
 mod clients;
 mod csi;

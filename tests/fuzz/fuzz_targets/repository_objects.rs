@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use ballast_repository::{
-    Catalog, Index, Listed, Pending, Repository, Secret, Store, StoreError, System,
+    Catalog, Index, Listed, Part, Pending, Repository, Secret, Store, StoreError, System,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
@@ -20,9 +20,9 @@ impl Store for Anything {
         panic!("a reader writes")
     }
 
-    fn get(&self, _: &str, range: Range<u64>) -> Pending<Option<Bytes>> {
+    fn get(&self, _: &str, range: Range<u64>) -> Pending<Part> {
         let [start, end] = [range.start, range.end].map(|it| self.0.len().min(it as usize));
-        future::ok(Some(self.0.slice(start..end))).boxed_local()
+        future::ok(Ok(self.0.slice(start..end))).boxed_local()
     }
 
     fn list(&self, _: &str) -> LocalBoxStream<'static, Result<Listed, StoreError>> {
@@ -61,6 +61,7 @@ fuzz_target!(|bytes: &[u8]| {
     let frames = [head, packs].into_iter().filter(|it| !it.is_empty());
     if let Ok((catalog, is_repeated)) = Catalog::decode(frames.map(|it| Ok(it.to_vec()))) {
         let again = Catalog::decode(catalog.encode(is_repeated).map(Ok));
-        assert_eq!(again, Ok((catalog, is_repeated)));
+        let (again, is_still) = again.expect("what was read can be written");
+        assert_eq!((again.backups, again.packs, is_still), (catalog.backups, catalog.packs, is_repeated));
     }
 });

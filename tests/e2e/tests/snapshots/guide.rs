@@ -1,19 +1,18 @@
-//! The procedures of `docs/guide/snapshots.md` and `docs/guide/backups.md`, as they are printed.
+//! The procedures of `docs/guide/snapshots.md`, as they are printed.
 
-use ballast_e2e::cluster::{Cluster, MIB};
+use ballast_e2e::cluster::MIB;
 use ballast_e2e::guide::{Section, Shell};
 
 use super::image::Image;
-use super::{ctl, names, start};
+use super::{ctl, start};
 
 #[test]
-fn snapshots_clones_and_backups_are_made_as_the_guide_says() {
+fn snapshots_and_clones_are_made_as_the_guide_says() {
     let cluster = start("snapshot-guide", 3, 4);
     let mut shell = Shell::beside(&cluster);
     ctl(&cluster, "volume create db --size 16MiB --wait");
     let mut db = Image::blank("db", 16);
     db.write(&cluster, 1, 0, 4 * MIB);
-    back_up(&cluster, &mut shell, &mut db);
 
     let listed = shell.follow(&mut Section::of("snapshots", "Take a snapshot"), 2);
     assert!(listed.lines().any(|line| line.starts_with("db-monday ")), "{listed}");
@@ -30,17 +29,4 @@ fn snapshots_clones_and_backups_are_made_as_the_guide_says() {
     monday.assert_at(&cluster.uri_of(1, "db"));
     shell.follow(&mut Section::of("snapshots", "Flatten a clone"), 1);
     db.assert_at(&cluster.uri_of(1, "db-test"));
-}
-
-/// First from a snapshot, then from the volume itself.
-fn back_up(cluster: &Cluster, shell: &mut Shell, db: &mut Image) {
-    let (mut guide, copy) = (Section::of("backups", "Backups"), cluster.scratch.file("db.raw"));
-    shell.run(&guide.take());
-    let then = db.clone();
-    db.write(cluster, 2, 2 * MIB, 4 * MIB);
-    shell.follow(&mut guide, 4);
-    then.assert_in(&copy);
-    assert_eq!(names(cluster, "snapshot list", "snapshots"), [""; 0]);
-    shell.follow(&mut guide, 3);
-    db.assert_in(&copy);
 }

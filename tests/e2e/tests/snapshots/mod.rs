@@ -53,7 +53,7 @@ pub fn attach(cluster: &Cluster, snapshot: &str) -> String {
 
 /// The names in a list that `ballastctl` prints.
 #[track_caller]
-fn names(cluster: &Cluster, line: &str, list: &str) -> Vec<String> {
+pub fn names(cluster: &Cluster, line: &str, list: &str) -> Vec<String> {
     let items = json(cluster, line)[list].as_array().cloned().expect("a list");
     items.iter().map(|it| it["name"].as_str().expect("a name").to_owned()).collect()
 }

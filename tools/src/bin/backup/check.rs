@@ -1,15 +1,17 @@
 //! `verify` and `repair`.
 
+use std::collections::BTreeSet;
+
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::show::show_size;
-use ballast_repository::{Catalog, Damage, Error, Report, SeriesId};
+use ballast_repository::{Catalog, Damage, Newest, Report, SeriesId};
 use ballast_tools::table::table;
 use serde_json::{Value, json};
 
 use crate::cli::{Format, Repair, Verify};
 use crate::output::{Failure, Outcome, print, warn};
 use crate::select::Which;
-use crate::session::{Session, finish, name_of};
+use crate::session::{Purpose, Session, name_of};
 
 /// What was found in the whole repository.
 #[derive(Default)]
@@ -34,6 +36,10 @@ impl Findings {
 
     fn harmed(&self) -> usize {
         self.backups.iter().filter(|(_, _, lost)| *lost > 0).count()
+    }
+
+    fn outcome(&self) -> Outcome {
+        Outcome::damaged_if(!self.damage.is_empty() || self.harmed() > 0)
     }
 
     fn text(&self) -> String {
@@ -64,24 +70,21 @@ impl Findings {
 pub async fn verify(session: &Session, asked: &Verify) -> Result<Outcome, Failure> {
     let (repository, selector) = (&session.repository, asked.backup.as_ref());
     let mut findings = Findings { damage: repository.check().await?, ..Findings::default() };
-    let mut outcome = Outcome::Whole;
     for series in session.series(selector.map(|it| it.name.as_str())).await? {
-        let (catalog, found) = session.catalog(series).await?;
+        let newest = session.newest(series).await?;
         let one = selector.filter(|it| !matches!(it.which, None | Some(Which::All)));
-        let only = one.map(|it| it.one(&catalog)).transpose()?.map(|it| it.number);
-        let report = ballast_repository::verify(repository, series, &catalog, only).await?;
-        findings.add(series, &catalog, only, &report);
-        outcome = outcome.max(found);
+        let only = one.map(|it| it.one(&newest.catalog)).transpose()?.map(|it| it.number);
+        let report = ballast_repository::verify(repository, series, &newest, only).await?;
+        findings.add(series, &newest.catalog, only, &report);
     }
     print(&match asked.output {
         Format::Json => format!("{:#}", findings.json()),
         Format::Table => findings.text(),
     })?;
-    let is_damaged = !findings.damage.is_empty() || findings.harmed() > 0;
-    if is_damaged {
-        warn("run `ballast-backup repair`, and make new backups in place of those with losses");
+    if findings.outcome() == Outcome::Damaged {
+        warn("docs/guide/backups.md says what to do, under \"When something is wrong\"");
     }
-    Ok(outcome.max(Outcome::damaged_if(is_damaged)))
+    Ok(findings.outcome())
 }
 
 pub async fn repair(session: &Session, asked: &Repair) -> Result<Outcome, Failure> {
@@ -96,28 +99,46 @@ pub async fn repair(session: &Session, asked: &Repair) -> Result<Outcome, Failur
             "another key's objects are damaged: `ballast-backup key add` with its file mends them",
         );
     }
-    let mut outcome = Outcome::Whole;
     for series in session.series(asked.name.as_deref()).await? {
-        let newest = repository.newest_catalog(series).await?;
-        let (catalog, name) = (&newest.catalog, name_of(series, &newest.catalog));
-        if let Some(damage) = newest.lost().filter(|_| !asked.discard) {
-            warn(format!("{name}: {}", Error::CatalogLost(damage.clone())));
-            outcome = Outcome::Damaged;
-            continue;
-        }
-        let mut report = ballast_repository::verify(repository, series, catalog, None).await?;
-        if !report.damage.is_empty() {
-            let mut writer = session.writer(series, asked.discard).await?;
-            writer.mark_damaged(&report.packs);
-            writer.delete_catalogs(&report.catalogs);
-            finish(writer).await?;
-            let next =
-                if newest.lost().is_some() { "stores everything" } else { "uses no damaged pack" };
-            print(&format!("Wrote a new catalog for {name}. Its next backup {next}."))?;
+        let newest = match asked.discard {
+            true => repository.newest_catalog(series).await?,
+            false => session.newest(series).await?,
+        };
+        let mut report = ballast_repository::verify(repository, series, &newest, None).await?;
+        if newest.lost().is_none() || asked.discard {
+            mend(session, series, &newest, &report).await?;
             report.damage.retain(|damage| !damage.name.starts_with(&series.catalogs()));
         }
-        findings.add(series, catalog, None, &report);
+        findings.add(series, &newest.catalog, None, &report);
     }
     print(&findings.text())?;
-    Ok(outcome.max(Outcome::damaged_if(!findings.damage.is_empty() || findings.harmed() > 0)))
+    Ok(findings.outcome())
+}
+
+/// Writes a catalog that says what was found, unless all is well.
+async fn mend(
+    session: &Session,
+    series: SeriesId,
+    newest: &Newest,
+    report: &Report,
+) -> Result<(), Failure> {
+    let marked = newest.catalog.packs.iter().filter(|pack| pack.is_damaged).map(|pack| pack.id);
+    let put_back: BTreeSet<_> = marked.filter(|id| !report.packs.contains(id)).collect();
+    if report.damage.is_empty() && put_back.is_empty() {
+        return Ok(());
+    }
+    let (purpose, effect) = match newest.lost() {
+        Some(_) => (
+            Purpose::Discard,
+            "The deletes and undeletes of the lost one are undone too, so look at `ballast-backup \
+             list`. The next backup stores everything",
+        ),
+        None => (Purpose::Change, "The next backup uses no damaged pack"),
+    };
+    let mut writer = session.writer(series, purpose).await?;
+    writer.mark_whole(&put_back);
+    writer.mark_damaged(&report.packs);
+    writer.delete_catalogs(&report.catalogs);
+    let name = name_of(series, &session.finish(writer).await?);
+    print(&format!("Wrote a new catalog for {name}. {effect}."))
 }

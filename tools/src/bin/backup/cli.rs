@@ -19,7 +19,7 @@ use crate::select::Selector;
         ballast-backup import db db.raw\n  \
         ballast-backup list db\n  \
         ballast-backup export db@latest db.raw\n  \
-        ballast-backup export db@2026-12-01T02:00Z - | nbdcopy - nbd://node-1/new-db"
+        ballast-backup export db@2026-12-01T02:00Z - | sha256sum"
 )]
 pub struct Cli {
     #[command(subcommand)]
@@ -64,6 +64,7 @@ pub enum Command {
     Init,
     Import(Import),
     List(List),
+    #[command(alias = "restore")]
     Export(Export),
     Verify(Verify),
     Repair(Repair),
@@ -100,7 +101,7 @@ pub struct Import {
 #[derive(Debug, Args)]
 pub struct List {
     /// Only those with this name, or in the series with this id
-    pub name: Option<String>,
+    pub name: Option<Selector>,
     #[arg(short, long, default_value = "table")]
     pub output: Format,
 }

@@ -45,7 +45,8 @@ fn parse(text: &str) -> Option<AwsCredential> {
         if let Some(name) = line.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
             profile = name.trim();
         } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
-            let value = value.trim().trim_matches(['"', '\'']);
+            let value = value.split_whitespace().next().unwrap_or_default();
+            let value = value.trim_matches(['"', '\'', '“', '”']);
             profiles.entry(profile).or_default().insert(name.trim().to_uppercase(), value);
         }
     }
@@ -61,7 +62,7 @@ mod tests {
     #[test]
     fn both_kinds_of_file_are_read() {
         let read = |text: &str| parse(text).map(|it| format!("{} {}", it.key_id, it.secret_key));
-        let lines = "aws_access_key_id = id\r\n# note\r\naws_secret_access_key=a/b=\r\n";
+        let lines = "aws_access_key_id = id # mine\r\n# note\r\naws_secret_access_key=a/b=\r\n";
         let other = "[other]\naws_access_key_id = no\naws_secret_access_key = no\n";
         for text in [
             lines,

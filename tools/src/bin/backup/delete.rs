@@ -6,14 +6,14 @@ use ballast_repository::{Backup, Catalog, Writer};
 use crate::cli::Delete;
 use crate::output::{Failure, Outcome, print};
 use crate::select::{Selector, Which};
-use crate::session::{Session, finish};
+use crate::session::{Purpose, Session};
 
 pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failure> {
     let (selector, name) = (&asked.backup, &asked.backup.name);
     if selector.which == Some(Which::Unfinished) {
-        let mut writer = session.writer(session.named(name).await?, false).await?;
+        let mut writer = session.writer(session.named(name).await?, Purpose::Change).await?;
         writer.discard_unfinished();
-        finish(writer).await?;
+        session.finish(writer).await?;
         print(&format!("Deleted what unfinished imports of {name} had left."))?;
         return Ok(Outcome::Whole);
     }
@@ -26,7 +26,7 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
     for number in &numbers {
         writer.delete(*number, asked.now)?;
     }
-    let catalog = finish(writer).await?;
+    let catalog = session.finish(writer).await?;
     let stays = catalog.backups.iter().any(|it| numbers.contains(&it.number));
     let rest = match (asked.now, stays) {
         (false, _) => "For a day, `ballast-backup undelete` can undo that.".to_owned(),
@@ -44,7 +44,7 @@ pub async fn undelete(session: &Session, selector: &Selector) -> Result<Outcome,
     for number in &numbers {
         writer.undelete(*number)?;
     }
-    finish(writer).await?;
+    session.finish(writer).await?;
     print(&format!("Brought back {}.", show(&selector.name, &numbers)))?;
     Ok(Outcome::Whole)
 }
@@ -57,10 +57,10 @@ async fn choose(
     is_meant: impl Fn(&Backup) -> bool,
 ) -> Result<(Writer, Vec<u32>), Failure> {
     let series = session.named(&selector.name).await?;
-    let (catalog, _) = session.catalog(series).await?;
+    let catalog = session.newest(series).await?.catalog;
     let chosen: Vec<_> = selector.several(&catalog, is_meant)?.into_iter().cloned().collect();
     drop(catalog);
-    let writer = session.writer(series, false).await?;
+    let writer = session.writer(series, Purpose::Change).await?;
     let is_listed = |it: &Backup| {
         writer.catalog().backups.iter().any(|other| other.finished_by == it.finished_by)
     };

@@ -17,10 +17,16 @@ use crate::session::Session;
 
 pub async fn run(session: &Session, asked: &Export) -> Result<Outcome, Failure> {
     let series = session.named(&asked.backup.name).await?;
-    let (catalog, outcome) = session.catalog(series).await?;
-    let backup = asked.backup.one(&catalog)?.clone();
-    let mut reader = Reader::new(&session.repository, series, &catalog, backup.number);
-    drop(catalog);
+    let newest = session.newest(series).await?;
+    let backup = asked.backup.one(&newest.catalog)?.clone();
+    let mut reader = Reader::new(&session.repository, series, &newest.catalog, backup.number);
+    // A lost catalog may have listed a later one.
+    let may_be_stale = asked.backup.which == Some(Which::Latest) && newest.lost().is_some();
+    drop(newest);
+    let folder = session.objects.folder.as_ref().filter(|_| asked.file.as_os_str() != "-");
+    if folder.is_some_and(|folder| folder.has(&asked.file)) {
+        return Err(Failure::at(&asked.file)("that is inside the repository: give another name"));
+    }
     let needed = ("key", session.key_file.as_path());
     let mut image = Image::create(&asked.file, backup.size, 0o600, asked.force, needed)?;
     let lost = match copy(&mut reader, &backup, &mut image, asked).await {
@@ -36,8 +42,6 @@ pub async fn run(session: &Session, asked: &Export) -> Result<Outcome, Failure> 
     if lost > 0 {
         warn(format!("{} of it are lost, and are zeroes in the image", show_size(lost)));
     }
-    // A lost catalog may have listed a later one.
-    let may_be_stale = asked.backup.which == Some(Which::Latest) && outcome == Outcome::Damaged;
     Ok(Outcome::damaged_if(lost > 0 || may_be_stale))
 }
 
@@ -65,7 +69,7 @@ async fn copy(
             Piece::Lost(_, loss) => {
                 return Err(Failure::Input(format!(
                     "{} lacks the bytes at {start}: {loss}. `ballast-backup verify {}` says which \
-                     backups are whole, and --skip-damaged writes zeroes in their place",
+                     backups are whole. With --skip-damaged, lost bytes become zeroes",
                     asked.backup, asked.backup.name
                 )));
             }

@@ -50,8 +50,16 @@ impl ImageSource {
         let is_input = path == Path::new("-");
         let shown = if is_input { Path::new("standard input") } else { path };
         let input = || io::stdin().as_fd().try_clone_to_owned().map(File::from);
+        if path.to_str().is_some_and(|it| it.starts_with("nbd") && it.contains("://")) {
+            return Err("a volume comes through a pipe: `nbdcopy URI - |`, and - with --size"
+                .to_owned()
+                .into());
+        }
         let mut file =
             if is_input { input() } else { File::open(path) }.map_err(Failure::at(shown))?;
+        // A write through a mapping changes the file's times only if its page was clean. Pipes and
+        // some file systems refuse this.
+        let _ = file.sync_data();
         let found = file.metadata().map_err(Failure::at(shown))?;
         let is_stream = !found.is_file() && !found.file_type().is_block_device();
         let own_size = (!is_stream).then(|| file.seek(SeekFrom::End(0))).transpose();

@@ -10,7 +10,7 @@ use crate::cli::{Format, Import};
 use crate::image_source::ImageSource;
 use crate::list;
 use crate::output::{Failure, Outcome, print, say, warn};
-use crate::session::{Machine, Session, finish};
+use crate::session::{Machine, Purpose, Session};
 
 pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> {
     let (repository, name) = (&session.repository, &asked.name);
@@ -21,13 +21,16 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
             format!("up to {NAME_BYTES_MAX} of a-z, A-Z, 0-9 and -_./, a letter or digit first");
         return Err(format!("{name:?} is no name for backups: use {rule}").into());
     }
+    if Uuid::try_parse(name).is_ok() {
+        return Err(format!("{name} would be taken for a series' id: give a name").into());
+    }
     // The claim ends other commands, so what can be refused is refused before it.
     let mut source = ImageSource::open(&asked.image, asked.size)?;
     if source.size > VOLUME_BYTES_MAX {
         return Err(Failure::at(&asked.image)(Error::TooLarge(source.size)));
     }
     let (series, time_ms) = (repository.series_of_images(name), Machine.now_ms());
-    let mut writer = session.writer(series, false).await?;
+    let mut writer = session.writer(series, Purpose::Add).await?;
     let catalog = writer.catalog();
     let last = catalog.backups.last().filter(|_| !asked.full);
     source.last = last.map(|it| (Reader::new(repository, series, catalog, it.number), it.blocks()));
@@ -44,13 +47,13 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     }
     let backup = back_up(&mut writer, &request, &mut source).await?;
     source.check_end()?;
-    if let Some((reader, _)) = &source.last {
-        writer.mark_damaged(&reader.damaged().keys().copied().collect());
-    }
+    let damaged =
+        source.last.take().map(|(reader, _)| reader.damaged().clone()).unwrap_or_default();
     drop(source);
-    let catalog = finish(writer).await?;
+    writer.mark_damaged(&damaged.keys().copied().collect());
+    let catalog = session.finish(writer).await?;
     print(&match asked.output {
-        Format::Json => format!("{:#}", list::record(series, &catalog, &backup)),
+        Format::Json => format!("{:#}", list::record(series, &catalog, &backup, "stored")),
         Format::Table => format!(
             "Made the backup {name}@{} of {}. It added {} to the repository.",
             backup.number,
@@ -58,14 +61,13 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
             show_size(backup.uploaded)
         ),
     })?;
-    let is_damaged = catalog.packs.iter().any(|it| it.is_damaged && it.is_in(backup.number - 1));
-    if is_damaged {
+    // This backup is whole, so a script must go on.
+    if let Some(damage) = damaged.values().next() {
         warn(format!(
-            "{name}@{} has damage: run `ballast-backup verify {name}`",
-            backup.number - 1
+            "the backup before it has losses, as {damage}: run `ballast-backup verify {name}`"
         ));
     }
-    Ok(Outcome::damaged_if(is_damaged))
+    Ok(Outcome::Whole)
 }
 
 /// The same for a file that has not changed, so that its import goes on after a kill. Nothing tells

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
@@ -13,22 +14,37 @@ use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
 use crate::cli::Key;
+use crate::folder::Folder;
 use crate::output::{Failure, Outcome, print};
-use crate::place::{Location, Place};
+use crate::place::{Location, Place, read_small, text_of};
 use crate::session::{Machine, Session};
-use crate::stores::{Objects, make_folder};
+use crate::stores::Objects;
+
+const KEEP_IT: &str = "Keep a copy of that file away from this machine: without a key, nobody can read these backups.";
 
 pub fn read(file: &Path) -> Result<Secret, Failure> {
-    match KeyText::read(file).map_err(|error| error.to_string())? {
-        KeyText::Plain(bytes) => Ok(Secret(bytes)),
-        KeyText::Vault(_) => Err(Failure::at(file)(
+    let bytes =
+        read_small(file).map_err(|error| match KeyText::parse(file.as_os_str().as_bytes()) {
+            Some(_) => "give the name of the key's file, not the key".to_owned().into(),
+            None => Failure::at(file)(error),
+        })?;
+    match KeyText::parse(&bytes).or_else(|| KeyText::parse(text_of(&bytes).as_bytes())) {
+        Some(KeyText::Plain(bytes)) => Ok(Secret(bytes)),
+        Some(KeyText::Vault(_)) => Err(Failure::at(file)(
             "Vault has encrypted it, and backups must be readable without Vault: give a plain key",
+        )),
+        None => Err(Failure::at(file)(
+            "it holds no key, which is 32 bytes in base64, in hex or as they are: use your copy of it",
         )),
     }
 }
 
 /// The key in the file, which is made if there is none. The text says what was done.
-fn read_or_make(file: &Path) -> Result<(Secret, String), Failure> {
+fn read_or_make(file: &Path, objects: &Objects) -> Result<(Secret, String), Failure> {
+    if objects.folder.as_ref().is_some_and(|folder| folder.has(file)) {
+        let problem = "whoever has the backups would have their key: put it elsewhere";
+        return Err(Failure::at(file)(problem));
+    }
     let key = Secret::draw(&Machine);
     let write = || {
         let mut new = File::options().write(true).create_new(true).mode(0o600).open(file)?;
@@ -48,23 +64,13 @@ fn read_or_make(file: &Path) -> Result<(Secret, String), Failure> {
 
 pub async fn init(place: &Place) -> Result<Outcome, Failure> {
     if let Location::Folder(folder) = place.location()? {
-        make_folder(&folder).map_err(Failure::at(&folder))?;
-        let real = |path: &Path| path.canonicalize().ok();
-        let (beside, top) = (real(&place.key_file.with_file_name(".")), real(&folder));
-        if beside.zip(top).is_some_and(|(beside, top)| beside.starts_with(top)) {
-            let problem = "whoever has the backups would have their key: put it elsewhere";
-            return Err(Failure::at(&place.key_file)(problem));
-        }
+        Folder(folder.clone()).make().map_err(Failure::at(&folder))?;
     }
     let objects = Rc::new(Objects::at(place)?);
     Repository::check_empty(&*objects).await?;
-    let (key, done) = read_or_make(&place.key_file)?;
+    let (key, done) = read_or_make(&place.key_file, &objects)?;
     let id = Repository::create(objects, Rc::new(Machine), key).await?.id();
-    print(&format!(
-        "Made the repository {id} at {}.\n{done}\nKeep a copy of that file away from this machine: \
-         without it, nobody can read these backups.",
-        place.url
-    ))?;
+    print(&format!("Made the repository {id} at {}.\n{done}\n{KEEP_IT}", place.url))?;
     Ok(Outcome::Whole)
 }
 
@@ -80,9 +86,9 @@ pub async fn run(session: &Session, asked: &Key) -> Result<Outcome, Failure> {
             }
         }
         Key::Add { file } => {
-            let (key, done) = read_or_make(file)?;
+            let (key, done) = read_or_make(file, &session.objects)?;
             repository.add_key(&key).await?;
-            print(&format!("{done} It opens the repository."))?;
+            print(&format!("{done} It opens the repository.\n{KEEP_IT}"))?;
         }
         Key::Remove { fingerprint } => {
             let key = Fingerprint::parse(&fingerprint.to_lowercase()).ok_or_else(|| {

@@ -1,7 +1,7 @@
 //! `list`: the backups, as the catalogs have them. Reads no pack.
 
 use ballast_block::show::show_size;
-use ballast_repository::{Backup, Catalog, SeriesId};
+use ballast_repository::{Backup, Catalog, Pack, SeriesId};
 use ballast_tools::table::table;
 use ballast_tools::time::show_time;
 use serde_json::{Value, json};
@@ -12,9 +12,11 @@ use crate::session::{Session, name_of};
 
 pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
     let (mut outcome, mut all) = (Outcome::Whole, Vec::new());
-    for series in session.series(asked.name.as_deref()).await? {
-        let (catalog, found) = session.catalog(series).await?;
-        outcome = outcome.max(found);
+    for series in session.series(asked.name.as_ref().map(|it| it.name.as_str())).await? {
+        let newest = session.newest(series).await?;
+        outcome = outcome.max(Outcome::damaged_if(newest.lost().is_some()));
+        let catalog = newest.catalog;
+        let damaged: Vec<&Pack> = catalog.packs.iter().filter(|pack| pack.is_damaged).collect();
         let name = name_of(series, &catalog);
         for backup in &catalog.backups {
             let row = [
@@ -22,9 +24,13 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
                 show_time(backup.time_ms),
                 show_size(backup.size),
                 show_size(backup.uploaded),
-                state(&catalog, backup).to_owned(),
+                state(backup, &damaged).to_owned(),
             ];
-            all.push((name.clone(), row, record(series, &catalog, backup)));
+            all.push((
+                name.clone(),
+                row,
+                record(series, &catalog, backup, state(backup, &damaged)),
+            ));
         }
         if catalog.unfinished.is_some() {
             say(&format!(
@@ -43,16 +49,16 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
 }
 
 /// By what writers have found so far.
-fn state(catalog: &Catalog, backup: &Backup) -> &'static str {
+fn state(backup: &Backup, damaged: &[&Pack]) -> &'static str {
     match backup {
         Backup { deleted_ms: Some(_), .. } => "deleted",
         Backup { unreadable: 1.., .. } => "incomplete",
-        _ if catalog.packs_of(backup.number).any(|pack| pack.is_damaged) => "suspect",
+        _ if damaged.iter().any(|pack| pack.is_in(backup.number)) => "suspect",
         _ => "stored",
     }
 }
 
-pub fn record(series: SeriesId, catalog: &Catalog, backup: &Backup) -> Value {
+pub fn record(series: SeriesId, catalog: &Catalog, backup: &Backup, state: &str) -> Value {
     json!({
         "name": catalog.name,
         "series": series.to_string(),
@@ -60,6 +66,6 @@ pub fn record(series: SeriesId, catalog: &Catalog, backup: &Backup) -> Value {
         "time_ms": backup.time_ms,
         "size_bytes": backup.size,
         "added_bytes": backup.uploaded,
-        "state": state(catalog, backup),
+        "state": state,
     })
 }

@@ -5,6 +5,7 @@ mod cli;
 mod credentials;
 mod delete;
 mod export;
+mod folder;
 mod image_source;
 mod import;
 mod keys;
@@ -13,6 +14,7 @@ mod output;
 mod place;
 mod select;
 mod session;
+mod store_errors;
 mod stores;
 
 use std::process::ExitCode;
@@ -20,7 +22,7 @@ use std::process::ExitCode;
 use ballast_tools::table::printable;
 use clap::Parser;
 
-use crate::cli::{Cli, Command};
+use crate::cli::{Cli, Command, Key};
 use crate::output::{Failure, Outcome, say};
 use crate::place::Place;
 use crate::session::Session;
@@ -54,6 +56,13 @@ fn main() -> ExitCode {
 }
 
 async fn run(place: &Place, command: &Command) -> Result<Outcome, Failure> {
+    let only_reads = matches!(
+        command,
+        Command::List(_) | Command::Export(_) | Command::Verify(_) | Command::Key(Key::List)
+    );
+    if place.read_only && !only_reads {
+        return Err(format!("{} is defined as read_only", place.url).into());
+    }
     let open = || Session::open(place);
     match command {
         Command::Init => keys::init(place).await,

@@ -13,7 +13,7 @@ use crate::cli::PlaceOptions;
 use crate::output::Failure;
 
 /// Bytes of a file of settings, credentials or certificates. A bundle of all public CAs fits.
-const TEXT_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A repository, and what it takes to reach and open it.
 #[derive(Debug, Default, Deserialize)]
@@ -66,7 +66,12 @@ impl Place {
         let text = read_text(file).map_err(|error| {
             refuse(format!("{error}: define the repository there, or give --url and --key-file"))
         })?;
-        let mut all = toml::from_str::<Defined>(&text).map_err(Failure::at(file))?.repositories;
+        // The parser's own text quotes the line, which may be a secret in the wrong file.
+        let defined = toml::from_str::<Defined>(&text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            refuse(format!("line {}: {}", before.matches('\n').count() + 1, error.message()))
+        });
+        let mut all = defined?.repositories;
         let names = all.keys().cloned().collect::<Vec<_>>().join(", ");
         let mut place = match (name, all.len()) {
             (_, 0) => Err("it has no section such as [repositories.offsite]".to_owned()),
@@ -113,19 +118,49 @@ impl Location {
     }
 }
 
-/// A small file, without the mark that some editors put first.
-pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
-    let mut text = Zeroizing::new(String::new());
-    File::open(path)?.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if text.len() as u64 > TEXT_BYTES_MAX {
-        return Err(io::Error::other(format!("it has more than {TEXT_BYTES_MAX} bytes")));
+/// The bytes of a small file.
+pub fn read_small(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    match bytes.len() as u64 > FILE_BYTES_MAX {
+        true => Err(io::Error::other(format!("it has more than {FILE_BYTES_MAX} bytes"))),
+        false => Ok(bytes),
     }
-    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
+}
+
+/// A small file as text.
+pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
+    Ok(text_of(&read_small(path)?))
+}
+
+/// UTF-8, or UTF-16 as Windows saves it.
+pub fn text_of(bytes: &[u8]) -> Zeroizing<String> {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit));
+        units.map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+    };
+    Zeroizing::new(match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_may_come_from_windows() {
+        for bytes in [
+            &b"a\xc3\xa4"[..],
+            b"\xef\xbb\xbfa\xc3\xa4",
+            b"\xff\xfea\0\xe4\0",
+            b"\xfe\xff\0a\0\xe4",
+        ] {
+            assert_eq!(*text_of(bytes), "aä");
+        }
+    }
 
     #[test]
     fn a_url_names_a_folder_or_a_prefix() {

@@ -4,11 +4,14 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ballast_repository::{Catalog, Claim, Newest, Repository, SeriesId, System, Terms, Writer};
+use ballast_repository::{
+    Catalog, Claim, Finished, Newest, Repository, SeriesId, System, Terms, Writer,
+};
 use uuid::Uuid;
 
+use crate::folder::Folder;
 use crate::keys;
-use crate::output::{Failure, Outcome, warn};
+use crate::output::{Failure, warn};
 use crate::place::Place;
 use crate::stores::Objects;
 
@@ -28,7 +31,7 @@ impl System for Machine {
 pub struct Session {
     pub repository: Repository,
     pub key_file: PathBuf,
-    objects: Rc<Objects>,
+    pub objects: Rc<Objects>,
 }
 
 impl Session {
@@ -43,9 +46,23 @@ impl Session {
         let all = self.repository.series().await?;
         let Some(name) = name else { return Ok(all.into_iter().collect()) };
         let named = Uuid::try_parse(name).ok().map(SeriesId).filter(|id| all.contains(id));
-        match named.unwrap_or_else(|| self.repository.series_of_images(name)) {
-            series if all.contains(&series) => Ok(vec![series]),
-            _ => Err(format!("no backup is called {name:?}: see `ballast-backup list`").into()),
+        let series = named.unwrap_or_else(|| self.repository.series_of_images(name));
+        if all.contains(&series) {
+            return Ok(vec![series]);
+        }
+        // A volume's series has its name only in its catalog.
+        let mut fitting = Vec::new();
+        for series in all {
+            let newest = self.repository.newest_catalog(series).await?;
+            fitting.extend((newest.id.is_some() && newest.catalog.name == name).then_some(series));
+        }
+        match &fitting[..] {
+            [] => Err(format!("no backup is called {name:?}: see `ballast-backup list`").into()),
+            [_] => Ok(fitting),
+            several => {
+                let ids = several.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+                Err(format!("several volumes were called {name:?}: give one of {ids}").into())
+            }
         }
     }
 
@@ -54,37 +71,57 @@ impl Session {
         Ok(self.series(Some(name)).await?[0])
     }
 
-    /// Its catalog. Warns if that is not the newest, and then the outcome is damage.
-    pub async fn catalog(&self, series: SeriesId) -> Result<(Catalog, Outcome), Failure> {
+    /// Its newest catalog that is whole. Warns if a newer one is lost.
+    pub async fn newest(&self, series: SeriesId) -> Result<Newest, Failure> {
         let newest = self.repository.newest_catalog(series).await?;
-        let outcome = warn_of_loss(&newest);
-        Ok((newest.catalog, outcome))
+        if let Some(damage) = newest.lost() {
+            let name = name_of(series, &newest.catalog);
+            warn(format!(
+                "{damage}, so newer backups of {name} may be lost: put it back, or go on without it \
+                 by `ballast-backup repair {name} --discard`"
+            ));
+        }
+        Ok(newest)
     }
 
     /// Ends every other command that changes this series.
-    pub async fn writer(&self, series: SeriesId, discards_lost: bool) -> Result<Writer, Failure> {
-        let terms = Terms { discards_lost, ..Terms::default() };
+    pub async fn writer(&self, series: SeriesId, purpose: Purpose) -> Result<Writer, Failure> {
+        match (&self.objects.folder, purpose) {
+            (Some(folder), Purpose::Add) => folder.keep_reserve(),
+            (Some(folder), _) => folder.use_reserve(),
+            (None, _) => {}
+        }
+        let committed = self.repository.committed_by_packs(series).await?;
+        let terms =
+            Terms { committed, discards_lost: purpose == Purpose::Discard, ..Terms::default() };
         let mut writer = Claim::put(&self.repository, series, terms).await?.open().await?;
-        self.objects.remove_drafts(series, writer.generation());
+        if let Some(folder) = &self.objects.folder {
+            folder.remove_drafts(series, writer.generation());
+        }
         writer.survey().await?;
         Ok(writer)
     }
+
+    /// Commits the writer's changes.
+    pub async fn finish(&self, writer: Writer) -> Result<Catalog, Failure> {
+        let Finished { catalog, not_freed } = writer.finish().await?;
+        if let Some(error) = not_freed {
+            warn(format!("some space is not freed yet: {error}"));
+        }
+        self.objects.folder.iter().for_each(Folder::keep_reserve);
+        Ok(catalog)
+    }
 }
 
-fn warn_of_loss(newest: &Newest) -> Outcome {
-    if let Some(damage) = newest.lost() {
-        warn(format!("{damage}, so backups that are newer than those shown may be lost"));
-    }
-    Outcome::damaged_if(newest.lost().is_some())
-}
-
-/// Commits the writer's changes.
-pub async fn finish(writer: Writer) -> Result<Catalog, Failure> {
-    let (catalog, left) = writer.finish().await?;
-    if let Some(error) = left {
-        warn(format!("some space is not freed yet: {error}"));
-    }
-    Ok(catalog)
+/// What a writer is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// A new backup.
+    Add,
+    /// Only the catalog changes, which must work in a full directory too.
+    Change,
+    /// Such a change, which gives up a lost catalog.
+    Discard,
 }
 
 /// What a series is called in messages.

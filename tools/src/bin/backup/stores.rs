@@ -1,19 +1,15 @@
 //! A directory or a prefix of a bucket as a repository's store. Each request is a task of its own,
 //! so it goes on while the caller computes.
 
-use std::fs;
-use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use ballast_repository::{
-    Error, Generation, Listed, Pending, Repository, SeriesId, Store, StoreError,
-};
+use ballast_repository::{Error, Listed, Part, Pending, Problem, Store, StoreError};
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
-use futures_util::{FutureExt, StreamExt, TryStreamExt, future};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
@@ -24,20 +20,26 @@ use object_store::{
 use url::Url;
 
 use crate::credentials;
-use crate::output::Failure;
+use crate::folder::Folder;
+use crate::output::{Failure, warn};
 use crate::place::{Location, Place, read_text};
+use crate::store_errors::{is_bad_sector, is_unanswered, words};
 
 /// For a whole request. A pack of 64 MiB then needs 75 kB/s.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(900);
 /// For the next bytes of an answer. It would also count an upload, so puts do without it.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// After so long, the user is told what a read waits for.
+const SLOW: Duration = Duration::from_secs(15);
 
 /// The objects of one repository.
 pub struct Objects {
     for_puts: Arc<dyn ObjectStore>,
     for_the_rest: Arc<dyn ObjectStore>,
-    folder: Option<PathBuf>,
-    is_read_only: bool,
+    /// If it is a directory.
+    pub folder: Option<Folder>,
+    /// If it is not, and not Amazon's.
+    server: Option<String>,
 }
 
 impl Objects {
@@ -48,11 +50,11 @@ impl Objects {
                 return Err(Error::NoRepository.into());
             }
             Location::Folder(folder) => {
-                fs::read_dir(&folder).map_err(Failure::at(&folder))?;
+                folder.read_dir().map_err(Failure::at(&folder))?;
                 let store =
                     LocalFileSystem::new_with_prefix(&folder).map_err(Failure::at(&folder))?;
                 let store: Arc<dyn ObjectStore> = Arc::new(store.with_fsync(true));
-                (store.clone(), store, Some(folder))
+                (store.clone(), store, Some(Folder(folder)))
             }
             Location::S3 { bucket, prefix } => {
                 let refuse = |error: object_store::Error| format!("{}: {error}", place.url);
@@ -65,22 +67,8 @@ impl Objects {
                 (build(options.clone())?, build(options.with_read_timeout(SILENCE_MAX))?, None)
             }
         };
-        Ok(Self { for_puts, for_the_rest, folder, is_read_only: place.read_only })
-    }
-
-    /// Removes the files that killed writers below this generation were putting. Lists do not show
-    /// them, so nothing else would.
-    pub fn remove_drafts(&self, series: SeriesId, below: Generation) {
-        let Some(top) = &self.folder else { return };
-        let folders = [series.packs(), series.catalogs()].map(|it| fs::read_dir(top.join(it)));
-        for file in folders.into_iter().flatten().flatten().flatten() {
-            let name = file.file_name().to_string_lossy().into_owned();
-            let draft = name.split_once('#').filter(|(_, count)| count.parse::<u32>().is_ok());
-            if draft.is_some_and(|(object, _)| object < below.to_string().as_str()) {
-                // It only takes space, and the next writer tries again.
-                let _ = fs::remove_file(file.path());
-            }
-        }
+        let server = place.endpoint.clone().filter(|_| folder.is_none());
+        Ok(Self { for_puts, for_the_rest, folder, server })
     }
 
     fn change(
@@ -90,18 +78,36 @@ impl Objects {
         request: impl Future<Output = object_store::Result<()>> + Send + 'static,
     ) -> Pending<()> {
         // Without this, a put would begin a new tree on the bare mount point.
-        let is_unmounted = name.starts_with("series/")
-            && self.folder.as_ref().is_some_and(|it| !it.join(Repository::LABEL).exists());
-        let problem = match (self.is_read_only, is_unmounted) {
-            (true, _) => "the repository is defined as read_only",
-            (_, true) => {
-                "the file `repository` is gone: check that the folder is mounted, and if it is, \
-                 run `ballast-backup repair`"
-            }
-            _ => return spawn(action, name, request),
-        };
-        let (name, problem) = (name.to_owned(), problem.to_owned());
-        future::err(StoreError { action, name, problem }).boxed_local()
+        if name.starts_with("series/") && self.folder.as_ref().is_some_and(|it| !it.has_label()) {
+            let problem = "the file `repository` is gone: check that the folder is mounted, and if \
+                           it is, run `ballast-backup repair`";
+            let (name, problem) = (name.to_owned(), problem.to_owned());
+            return future::err(StoreError { action, name, problem }).boxed_local();
+        }
+        self.spawn(action, name, request)
+    }
+
+    fn spawn<T: Send + 'static>(
+        &self,
+        action: &'static str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<T>> + Send + 'static,
+    ) -> Pending<T> {
+        let failed = self.failed(action, name);
+        tokio::spawn(request).map(|it| it.expect("no request panics").map_err(failed)).boxed_local()
+    }
+
+    fn failed<E: std::error::Error + 'static>(
+        &self,
+        action: &'static str,
+        name: &str,
+    ) -> impl Fn(E) -> StoreError + use<E> {
+        let (name, server) = (format!("{name:?}"), self.server.clone());
+        move |error| StoreError {
+            action,
+            name: name.clone(),
+            problem: words(&error, server.as_deref()),
+        }
     }
 }
 
@@ -140,45 +146,17 @@ fn s3(place: &Place, bucket: &str) -> Result<(AmazonS3Builder, ClientOptions), F
     Ok((builder, options))
 }
 
-/// Makes the last folder of the path, for a new repository. Its parent may be a mount point.
-pub fn make_folder(folder: &Path) -> io::Result<()> {
-    match fs::create_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        made => made.and_then(|()| fs::File::open(folder.join(".."))?.sync_all()),
+/// Every command begins with a read, so this tells of a store that hangs.
+async fn warn_if_slow<T>(request: impl Future<Output = T>) -> T {
+    static WARNED: Once = Once::new();
+    let mut request = pin!(request);
+    if let Ok(answer) = tokio::time::timeout(SLOW, &mut request).await {
+        return answer;
     }
-}
-
-fn spawn<T: Send + 'static>(
-    action: &'static str,
-    name: &str,
-    request: impl Future<Output = object_store::Result<T>> + Send + 'static,
-) -> Pending<T> {
-    let failed = failed(action, name);
-    tokio::spawn(request).map(|it| it.expect("no request panics").map_err(failed)).boxed_local()
-}
-
-fn failed(action: &'static str, name: &str) -> impl Fn(object_store::Error) -> StoreError + use<> {
-    let name = if name.is_empty() { "its objects" } else { name }.to_owned();
-    move |error| StoreError { action, name: name.clone(), problem: words(&error) }
-}
-
-/// What the server said, or else the first cause. The library's own text buries both.
-fn words(error: &(dyn std::error::Error + 'static)) -> String {
-    let text = error.to_string();
-    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    if let Some(code) = element("Code") {
-        return format!("the store says {code}: {}", element("Message").unwrap_or_default());
-    }
-    let cause =
-        std::iter::successors(Some(error), |it| it.source()).last().map(ToString::to_string);
-    let cause = cause.unwrap_or_default();
-    cause
-        .split_whitespace()
-        .flat_map(|word| word.chars().chain([' ']))
-        .take(400)
-        .collect::<String>()
-        .trim_end()
-        .to_owned()
+    WARNED.call_once(|| {
+        warn(format!("the store takes over {} s for a read; waiting", SLOW.as_secs()))
+    });
+    request.await
 }
 
 impl Store for Objects {
@@ -189,15 +167,17 @@ impl Store for Objects {
         })
     }
 
-    fn get(&self, name: &str, range: Range<u64>) -> Pending<Option<Bytes>> {
+    fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
         let (store, key) = (self.for_the_rest.clone(), Key::from(name));
-        spawn("read", name, async move {
-            match store.get_range(&key, range.clone()).await {
-                Ok(bytes) => Ok(Some(bytes)),
-                Err(object_store::Error::NotFound { .. }) => Ok(None),
+        self.spawn("read", name, async move {
+            match warn_if_slow(store.get_range(&key, range.clone())).await {
+                Ok(bytes) => Ok(Ok(bytes)),
+                Err(object_store::Error::NotFound { .. }) => Ok(Err(Problem::Missing)),
+                Err(error) if is_unanswered(&error) => Err(error),
+                Err(error) if is_bad_sector(&error) => Ok(Err(Problem::Unreadable)),
                 // Stores refuse a range that begins beyond the end, each in its own words.
                 Err(error) => match store.head(&key).await {
-                    Ok(found) if found.size <= range.start => Ok(Some(Bytes::new())),
+                    Ok(found) if found.size <= range.start => Ok(Ok(Bytes::new())),
                     _ => Err(error),
                 },
             }
@@ -205,6 +185,14 @@ impl Store for Objects {
     }
 
     fn list(&self, folder: &str) -> LocalBoxStream<'static, Result<Listed, StoreError>> {
+        if let Some(top) = &self.folder {
+            let listed =
+                future::ready(top.list(folder).map_err(self.failed("list the folder", folder)));
+            return listed
+                .map_ok(|all| stream::iter(all).map(Ok))
+                .try_flatten_stream()
+                .boxed_local();
+        }
         let prefix = format!("{folder}/");
         let listed = self.for_the_rest.list(Some(&Key::from(folder))).map_ok(move |found| {
             let name = found.location.as_ref();
@@ -215,12 +203,12 @@ impl Store for Objects {
         });
         // Some tools make an empty object for each folder.
         let objects = listed.try_filter(|it| future::ready(!it.name.is_empty()));
-        objects.map_err(failed("list", folder)).boxed_local()
+        objects.map_err(self.failed("list the folder", folder)).boxed_local()
     }
 
     fn folders(&self, folder: &str) -> Pending<Vec<String>> {
         let (store, key) = (self.for_the_rest.clone(), Key::from(folder));
-        spawn("list", folder, async move {
+        self.spawn("list the folder", folder, async move {
             let found = store.list_with_delimiter(Some(&key)).await?.common_prefixes;
             Ok(found.iter().filter_map(|it| Some(it.filename()?.to_owned())).collect())
         })

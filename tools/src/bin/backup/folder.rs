@@ -1,0 +1,91 @@
+//! What a directory needs beyond a store's requests: lists that miss no name, room to delete in,
+//! and the files of killed writers.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use ballast_repository::{Generation, Listed, Repository, SeriesId};
+
+/// A delete writes two catalogs before it frees anything, so this file keeps room for them.
+const RESERVE: &str = "reserve";
+/// Enough for two catalogs of 200,000 packs, in bytes.
+const RESERVE_BYTES: i64 = 8 << 20;
+
+/// The top of a repository in a file system.
+#[derive(Clone)]
+pub struct Folder(pub PathBuf);
+
+impl Folder {
+    /// Makes only the last part of the path: the one above may be a mount point.
+    pub fn make(&self) -> io::Result<()> {
+        match fs::create_dir(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(io::Error::other("the folder above it does not exist: make or mount that"))
+            }
+            made => made.and_then(|()| File::open(self.0.join(".."))?.sync_all()),
+        }
+    }
+
+    /// Whether a file with this path would lie inside it.
+    pub fn has(&self, file: &Path) -> bool {
+        let real = |path: &Path| path.canonicalize().ok();
+        let both = real(&file.with_file_name(".")).zip(real(&self.0));
+        both.is_some_and(|(beside, top)| beside.starts_with(top))
+    }
+
+    /// False on a bare mount point.
+    pub fn has_label(&self) -> bool {
+        self.0.join(Repository::LABEL).exists()
+    }
+
+    /// A file that is deleted meanwhile stays in the list. The library's list leaves it out, so a
+    /// writer that is paused within one could miss the claim that ended it.
+    pub fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+        let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        let entries = match fs::read_dir(self.0.join(folder)) {
+            Err(error) if is_gone(&error) => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut listed = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            let bytes = match fs::metadata(entry.path()) {
+                Err(error) if is_gone(&error) => 0,
+                found => found?.len(),
+            };
+            let name = entry.file_name().to_string_lossy().into_owned();
+            listed.extend((name != "lost+found").then_some(Listed { name, bytes }));
+        }
+        Ok(listed)
+    }
+
+    /// Removes the files that writers below this generation were putting.
+    pub fn remove_drafts(&self, series: SeriesId, below: Generation) {
+        let folders = [series.packs(), series.catalogs()].map(|it| fs::read_dir(self.0.join(it)));
+        for file in folders.into_iter().flatten().flatten().flatten() {
+            let name = file.file_name().to_string_lossy().into_owned();
+            let draft = name.split_once('#').filter(|(_, count)| count.parse::<u32>().is_ok());
+            if draft.is_some_and(|(object, _)| object < below.to_string().as_str()) {
+                // It only takes space, and the next writer tries again.
+                let _ = fs::remove_file(file.path());
+            }
+        }
+    }
+
+    /// Where that fails, backups go on without one.
+    pub fn keep_reserve(&self) {
+        if self.has_label()
+            && let Ok(file) = File::create_new(self.0.join(RESERVE))
+        {
+            nix::fcntl::posix_fallocate(&file, 0, RESERVE_BYTES)
+                .unwrap_or_else(|_| self.use_reserve());
+        }
+    }
+
+    pub fn use_reserve(&self) {
+        // There may be none.
+        let _ = fs::remove_file(self.0.join(RESERVE));
+    }
+}
