@@ -8,6 +8,7 @@
 #   benches/run.sh --counts [...]            system calls, allocations and waits per request
 #   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
 #   benches/run.sh --drain [...]             the hosts' 99th percentile in a drain
+#   benches/run.sh --backup [...]            speed and memory of ballast-backup
 #
 # `benches/run.sh --help` lists all options. Needs root for the peers' packages. Takes about
 # 9 works x 6 targets x 5 rounds x (seconds + 2), and some minutes more to set up: about
@@ -23,4 +24,5 @@ fi
 [[ " $* " != *" --counts "* ]] || exec python3 benches/counts.py "$@"
 [[ " $* " != *" --many"* ]] || exec python3 benches/volumes.py "$@"
 [[ " $* " != *" --drain "* ]] || exec python3 benches/drain.py "$@"
+[[ " $* " != *" --backup "* ]] || exec python3 benches/backup.py "$@"
 exec python3 benches/bench.py "$@"

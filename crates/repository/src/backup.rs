@@ -72,7 +72,7 @@ pub async fn back_up(
     source: &mut impl Source,
 ) -> Result<Backup, Error> {
     let Unfinished { since, position, .. } = begin(writer, request).await?;
-    // What a failed attempt has left may fill the store. And a first backup gives a series its name.
+    // What a failed attempt has left may fill the store, and a new series has no name yet.
     if writer.has_garbage() || writer.catalog.backups.is_empty() {
         writer.commit().await?;
     }

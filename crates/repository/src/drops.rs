@@ -21,8 +21,9 @@ pub(crate) fn choose(catalog: &mut Catalog, elapsed_ms: u64, shape: Shape) {
     // Frequent backups save up, or none could ever afford a pack.
     let most = earned.max(daily).max(shape.pack_blocks.into());
     catalog.upkeep.credit = catalog.upkeep.credit.saturating_add(earned).min(most);
+    let copied = drop_deep(catalog, shape.depth);
+    catalog.upkeep.credit = catalog.upkeep.credit.saturating_sub(copied);
     drop_half_empty(catalog);
-    drop_deep(catalog, shape.depth);
 }
 
 fn live(catalog: &mut Catalog) -> impl Iterator<Item = &mut Pack> {
@@ -83,9 +84,10 @@ fn drop_half_empty(catalog: &mut Catalog) {
     catalog.upkeep.credit = credit;
 }
 
-/// Where `depth` packs span one block, the quarter of them that shows least.
-fn drop_deep(catalog: &mut Catalog, depth: usize) {
-    let next = Some(catalog.next_number());
+/// Where `depth` packs span one block, the quarter of them that shows least, whatever the credit.
+/// Returns the blocks that this costs.
+fn drop_deep(catalog: &mut Catalog, depth: usize) -> u64 {
+    let (next, mut copied) = (Some(catalog.next_number()), 0);
     let mut packs: Vec<&mut Pack> = live(catalog).collect();
     packs.sort_by_key(|pack| pack.first);
     let mut spanning: Vec<&mut Pack> = Vec::new();
@@ -96,7 +98,9 @@ fn drop_deep(catalog: &mut Catalog, depth: usize) {
             spanning.sort_by_key(|pack| pack.shown);
             for pack in spanning.drain(..depth.div_ceil(4)) {
                 pack.dropped = next;
+                copied += u64::from(pack.shown);
             }
         }
     }
+    copied
 }

@@ -1,5 +1,5 @@
-//! A catalog as frames of protobuf: a head, then the backups and the packs. Decoding checks all that readers and
-//! writers rely on.
+//! A catalog as frames of protobuf: a head, then the backups and the packs. Decoding checks all
+//! that readers and writers rely on.
 
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{ClusterId, VolumeId};

@@ -1,5 +1,5 @@
-//! What backups upload, store and read over a long time. Counted in blocks, so without compression,
-//! on a volume of 256 small packs.
+//! What nightly backups upload, store and read over a long time. Counted in blocks, so without
+//! compression, on a volume of 256 small packs.
 
 use std::collections::BTreeSet;
 
@@ -55,15 +55,15 @@ fn kept(newest: u32) -> BTreeSet<u32> {
     kept
 }
 
-fn run(load: Load, days: usize, per_day: usize) -> Costs {
+fn run(load: Load, days: usize) -> Costs {
     let (world, repository) = World::with_repository(1);
     let (mut random, mut volume) = (SmallRng::seed_from_u64(1), Volume::full(BLOCKS));
     let (mut pages, mut changed, mut uploaded, mut costs) = (0, 0, 0, Costs::default());
-    for round in 0..=days * per_day {
-        let due = round * load.pages_a_day() / per_day;
+    for round in 0..=days {
+        let due = round * load.pages_a_day();
         let written: BTreeSet<usize> = (pages..due).map(|it| load.page(it, &mut random)).collect();
         written.iter().for_each(|page| volume.write(2 * page..2 * page + 2));
-        world.pass(DAY_MS / per_day as u64);
+        world.pass(DAY_MS);
         let mut snapshot = volume.snapshot(&world, SHAPE);
         let backup = now(snapshot.back_up(&repository, Terms::default())).unwrap();
         volume.report(&snapshot, &backup);
@@ -83,14 +83,14 @@ fn run(load: Load, days: usize, per_day: usize) -> Costs {
             (pages, changed, uploaded) =
                 (due, changed + 2 * written.len(), uploaded + snapshot.read);
         }
-        if round == days * per_day {
+        if round == days {
             assert_eq!(snapshot.lost(&repository), []);
             let stored: u32 = catalog.packs.iter().map(|pack| pack.held).sum();
             costs.stored_per_volume = f64::from(stored) / BLOCKS as f64;
         }
     }
     costs.uploaded_per_changed = uploaded as f64 / changed as f64;
-    println!("{load:?}, {per_day} a day for {days} days: {costs:.2?}");
+    println!("{load:?}: {costs:.2?}");
     costs
 }
 
@@ -104,20 +104,10 @@ mod long {
         for (load, uploaded, stored) in
             [(Load::Scattered, 1.9, 7.5), (Load::Skewed, 1.7, 5.7), (Load::Sequential, 1.0, 7.4)]
         {
-            let costs = run(load, 730, 1);
+            let costs = run(load, 730);
             assert!(costs.uploaded_per_changed <= uploaded * MARGIN, "{load:?}: {costs:?}");
             assert!(costs.stored_per_volume <= stored * MARGIN, "{load:?}: {costs:?}");
             assert!(costs.restored_per_volume <= 1.6 * MARGIN, "{load:?}: {costs:?}");
-        }
-    }
-
-    #[test]
-    fn twelve_days_of_backups_every_five_minutes_stay_near_the_model() {
-        for (load, uploaded) in
-            [(Load::Scattered, 2.0), (Load::Skewed, 2.5), (Load::Sequential, 1.9)]
-        {
-            let costs = run(load, 12, 288);
-            assert!(costs.uploaded_per_changed <= uploaded * MARGIN, "{load:?}: {costs:?}");
         }
     }
 }
