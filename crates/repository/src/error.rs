@@ -124,9 +124,9 @@ pub enum Error {
     )]
     NoCatalog(SeriesId),
     #[error(
-        "a newer ballast-backup has written these backups, and this one could harm them: use that"
+        "a newer ballast-backup has written series/{0}: use that program, or name other backups"
     )]
-    NewerCatalog,
+    NewerCatalog(SeriesId),
     #[error(
         "its folder `keys` is that of the repository {keys}, and its file `repository` that of \
          {label}: put the right one back"

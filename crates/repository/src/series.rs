@@ -20,7 +20,7 @@ pub struct Newest {
     pub id: Option<ObjectId>,
     /// The catalogs above it, highest first.
     pub damaged: Vec<(ObjectId, Damage)>,
-    /// The catalogs of a generation above it, which are known to have been written.
+    /// Catalogs above it, which are known to have been written.
     gone: Option<Damage>,
     /// Whether the next catalog of its writer was a copy of it.
     is_repeated: bool,
@@ -50,8 +50,8 @@ impl Repository {
         self.newest_among(series, &self.list_catalogs(series).await?, committed).await
     }
 
-    /// A generation that the highest catalog must have reached: that of a pack whose claim is gone.
-    /// Only the same or a higher writer deletes a claim, and only once it has committed.
+    /// A generation that has finished, or that a higher one has followed: that of a pack whose
+    /// claim is gone. Only the same or a higher writer deletes a claim, at its end.
     ///
     /// # Errors
     /// The store's.
@@ -91,7 +91,9 @@ impl Repository {
                 Err(damage) => newest.damaged.push((id, damage)),
             }
         }
-        let gone = committed.filter(|_| committed > newest.id.map(ObjectId::generation));
+        // A writer that has put packs ends with a catalog in which its backup is finished.
+        let found = newest.id.map(|id| (id.generation(), newest.catalog.unfinished.is_none()));
+        let gone = committed.filter(|generation| found < Some((*generation, true)));
         newest.gone = gone.map(|it| Problem::Missing.of(&format!("{}/{it}.*", series.catalogs())));
         Ok(newest)
     }
@@ -105,7 +107,7 @@ impl Repository {
         let object = self.store.get(&name, 0..CATALOG_BYTES_MAX).await?;
         let decoded = object.and_then(|it| Catalog::decode(open_all(self.secret(), &name, &it)?));
         decoded.map_err(|problem| match problem {
-            Problem::Newer => Error::NewerCatalog,
+            Problem::Newer => Error::NewerCatalog(series),
             _ => problem.of(&name).into(),
         })
     }

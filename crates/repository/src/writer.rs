@@ -41,7 +41,7 @@ impl Terms {
         match (newest.id, newest.lost()) {
             // It may be the key that is wrong, and going on would delete all packs.
             (None, Some(_)) => Err(Error::NoCatalog(series)),
-            _ if newest.catalog.needs_newer_writer => Err(Error::NewerCatalog),
+            _ if newest.catalog.needs_newer_writer => Err(Error::NewerCatalog(series)),
             (Some(_), _) if newest.catalog.owner != self.owner && !self.takes_over => {
                 Err(Error::OtherOwner(newest.catalog.owner))
             }

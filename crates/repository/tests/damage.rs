@@ -92,6 +92,15 @@ fn packs_tell_that_the_newest_catalogs_are_missing() {
 }
 
 #[test]
+fn a_backup_whose_last_catalogs_are_missing_is_not_taken_for_unfinished() {
+    let (world, repository) = World::with_repository(1);
+    Volume::full(20).back_up(&world, &repository);
+    world.names("/catalogs/").iter().rev().take(2).for_each(|name| world.remove(name));
+    let newest = now(repository.newest_catalog(SERIES)).unwrap();
+    assert!(newest.catalog.unfinished.is_some() && newest.lost().is_some());
+}
+
+#[test]
 fn an_object_in_the_place_of_another_is_damage() {
     let (world, repository) = World::with_repository(1);
     let snapshots = [Volume::full(16).back_up(&world, &repository).0];

@@ -58,6 +58,8 @@ fn a_bad_sector_is_damage_and_a_pack_that_is_put_back_is_whole() {
         ends(shell, &format!("{failing} ballast-backup verify"), 3, words);
     }
     shell.run("pack=$(ls repository/series/*/packs/* | tail -n 1) && mv $pack away");
+    // A loop of links stands for an inode that can't be read.
+    shell.run("ln -s $PWD/$pack $pack && ballast-backup export db@1 - | cmp - a && rm $pack");
     ends(shell, "ballast-backup repair; mv away $pack; ballast-backup list", 0, "suspect");
     ends(shell, "ballast-backup repair && ballast-backup list | grep suspect", 1, "2 of 2");
 }
@@ -114,6 +116,8 @@ fn a_full_store_refuses_a_backup_and_lets_an_old_one_be_deleted() {
         ballast-backup import db a && ballast-backup import db b
         ballast-backup import db c || echo refused
         cat /dev/zero >repository/filler || true
+        ballast-backup delete db@1
+        cat /dev/zero >>repository/filler || true
         ballast-backup delete db@1 --now
         rm repository/filler
         ballast-backup import db c && ballast-backup verify

@@ -40,21 +40,18 @@ impl Folder {
         self.0.join(Repository::LABEL).exists()
     }
 
-    /// A file that is deleted meanwhile stays in the list. The library's list leaves it out, so a
-    /// writer that is paused within one could miss the claim that ended it.
+    /// A file that is deleted meanwhile, or whose inode is damaged, stays in the list as an empty
+    /// one. The library's list leaves the first out, so a writer that is paused within one could
+    /// miss the claim that ended it.
     pub fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
-        let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         let entries = match fs::read_dir(self.0.join(folder)) {
-            Err(error) if is_gone(&error) => return Ok(Vec::new()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
         let mut listed = Vec::new();
         for entry in entries {
             let entry = entry?;
-            let bytes = match fs::metadata(entry.path()) {
-                Err(error) if is_gone(&error) => 0,
-                found => found?.len(),
-            };
+            let bytes = fs::metadata(entry.path()).map_or(0, |found| found.len());
             let name = entry.file_name().to_string_lossy().into_owned();
             listed.extend((name != "lost+found").then_some(Listed { name, bytes }));
         }
@@ -74,13 +71,13 @@ impl Folder {
         }
     }
 
-    /// Where that fails, backups go on without one.
+    /// As much of it as fits. Where that fails, backups go on without one.
     pub fn keep_reserve(&self) {
-        if self.has_label()
-            && let Ok(file) = File::create_new(self.0.join(RESERVE))
-        {
-            nix::fcntl::posix_fallocate(&file, 0, RESERVE_BYTES)
-                .unwrap_or_else(|_| self.use_reserve());
+        let open =
+            || File::options().write(true).create(true).truncate(false).open(self.0.join(RESERVE));
+        if let Some(Ok(file)) = self.has_label().then(open) {
+            let mut sizes = (0..10).map(|halvings| RESERVE_BYTES >> halvings);
+            sizes.any(|bytes| nix::fcntl::posix_fallocate(&file, 0, bytes).is_ok());
         }
     }
 

@@ -63,16 +63,24 @@ async fn run(place: &Place, command: &Command) -> Result<Outcome, Failure> {
     if place.read_only && !only_reads {
         return Err(format!("{} is defined as read_only", place.url).into());
     }
-    let open = || Session::open(place);
-    match command {
-        Command::Init => keys::init(place).await,
-        Command::Import(asked) => import::run(&open().await?, asked).await,
-        Command::List(asked) => list::run(&open().await?, asked).await,
-        Command::Export(asked) => export::run(&open().await?, asked).await,
-        Command::Verify(asked) => check::verify(&open().await?, asked).await,
-        Command::Repair(asked) => check::repair(&open().await?, asked).await,
-        Command::Delete(asked) => delete::delete(&open().await?, asked).await,
-        Command::Undelete { backup } => delete::undelete(&open().await?, backup).await,
-        Command::Key(asked) => keys::run(&open().await?, asked).await,
+    let session = match command {
+        Command::Init => return keys::init(place).await,
+        _ => &Session::open(place).await?,
+    };
+    let ended = match command {
+        Command::Init => unreachable!("it has ended"),
+        Command::Import(asked) => import::run(session, asked).await,
+        Command::List(asked) => list::run(session, asked).await,
+        Command::Export(asked) => export::run(session, asked).await,
+        Command::Verify(asked) => check::verify(session, asked).await,
+        Command::Repair(asked) => check::repair(session, asked).await,
+        Command::Delete(asked) => delete::delete(session, asked).await,
+        Command::Undelete { backup } => delete::undelete(session, backup).await,
+        Command::Key(asked) => keys::run(session, asked).await,
+    };
+    // Also after a failure, which may have come after the reserve was given up.
+    if let Some(folder) = session.objects.folder.as_ref().filter(|_| !only_reads) {
+        folder.keep_reserve();
     }
+    ended
 }

@@ -5,11 +5,10 @@ use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ballast_repository::{
-    Catalog, Claim, Finished, Newest, Repository, SeriesId, System, Terms, Writer,
+    Catalog, Claim, Error, Finished, Newest, Repository, SeriesId, System, Terms, Writer,
 };
 use uuid::Uuid;
 
-use crate::folder::Folder;
 use crate::keys;
 use crate::output::{Failure, warn};
 use crate::place::Place;
@@ -74,12 +73,14 @@ impl Session {
     /// Its newest catalog that is whole. Warns if a newer one is lost.
     pub async fn newest(&self, series: SeriesId) -> Result<Newest, Failure> {
         let newest = self.repository.newest_catalog(series).await?;
-        if let Some(damage) = newest.lost() {
-            let name = name_of(series, &newest.catalog);
-            warn(format!(
+        let name = name_of(series, &newest.catalog);
+        match (newest.id, newest.lost()) {
+            (None, Some(_)) => warn(Error::NoCatalog(series)),
+            (Some(_), Some(damage)) => warn(format!(
                 "{damage}, so newer backups of {name} may be lost: put it back, or go on without it \
                  by `ballast-backup repair {name} --discard`"
-            ));
+            )),
+            (_, None) => {}
         }
         Ok(newest)
     }
@@ -108,7 +109,6 @@ impl Session {
         if let Some(error) = not_freed {
             warn(format!("some space is not freed yet: {error}"));
         }
-        self.objects.folder.iter().for_each(Folder::keep_reserve);
         Ok(catalog)
     }
 }

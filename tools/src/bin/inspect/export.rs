@@ -173,8 +173,8 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
     let mut report = Report::new(&pool, copy, volume, snapshot);
     let written = write(copy, &ciphers, snapshot, volume, &mut image, &mut report).await;
     written
-        .and_then(|()| image.finish())
         .map_err(|error| format!("{}: {error}; what was written is not whole", path.display()))?;
+    image.finish().map_err(|error| format!("{}: {error}", path.display()))?;
     report.print(path, &asked.output);
     Ok(if report.is_complete() { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
 }
