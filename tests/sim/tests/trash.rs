@@ -69,6 +69,27 @@ fn time_that_was_counted_survives_a_restart_and_an_outage_does_not_count() {
 }
 
 #[test]
+fn time_in_which_nobody_can_restore_a_volume_does_not_count() {
+    let outages: [fn(&Scene); 3] = [
+        |scene| [2, 3].into_iter().for_each(|id| scene.machine(NodeId(id)).crash(Crash::Kill)),
+        |scene| scene.set_cut(&[(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)], true),
+        |scene| scene.nodes().into_iter().for_each(|id| scene.machine(id).stop()),
+    ];
+    for outage in outages {
+        play(0, sizes(3), None, async |scene| {
+            delete_for(&scene, 30).await;
+            scene.world.sleep_ms(2_000).await;
+            outage(&scene);
+            scene.world.sleep_ms(40_000).await;
+            scene.heal();
+            scene.world.sleep_ms(15_000).await;
+            assert!(seconds_left(&scene).is_some(), "it is purged early");
+            scene.until_within(40_000, "it is purged", || seconds_left(&scene).is_none()).await;
+        });
+    }
+}
+
+#[test]
 fn a_volume_in_the_trash_is_repaired_and_so_outlives_two_of_its_nodes() {
     let script = async |scene: Scene| {
         delete_for(&scene, 3_600).await;

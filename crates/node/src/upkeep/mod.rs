@@ -14,7 +14,7 @@ mod returns;
 mod trash;
 mod watch;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ballast_block::{Feature, ShardId, VolumeId};
@@ -49,7 +49,7 @@ pub struct Upkeep {
     readiness: Readiness,
     /// The volumes that the last plan wants verified, and then reduced to their goals.
     to_reduce: Cell<Vec<VolumeId>>,
-    trash_clock: trash::TrashClock,
+    trash_clock: RefCell<trash::TrashClock>,
 }
 
 impl Upkeep {

@@ -1,9 +1,8 @@
 //! Counts down the time of the volumes in the trash. The cluster group's leader commits it.
 //!
-//! A node counts only time that it has seen pass on its monotonic clock. So restarts keep a volume
-//! longer, and nothing keeps it shorter (hazard **early-purge**).
+//! A node counts only the seconds in which it runs, and in which a restore would work. So restarts
+//! and outages keep a volume longer, and nothing keeps it shorter (hazard **early-purge**).
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,7 +10,6 @@ use std::time::Duration;
 use ballast_block::VolumeId;
 use ballast_cluster::Command;
 use ballast_cluster::trash::{self, Elapsed, TrashCommand, Trashed};
-use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;
@@ -20,18 +18,26 @@ use crate::limits::TRASH_COUNTS_MAX;
 
 const ROUND: Duration = Duration::from_secs(1);
 
-/// The most seconds that pass before they are committed, and so that a restart loses.
+/// The most seconds that pass before they are committed. A restart or a new leader loses them.
 const COUNT_SECONDS: u64 = 600;
 
-/// When this node has first seen each `counted_at` that is in the trash.
+/// The time that this node has counted.
 #[derive(Default)]
-pub(super) struct TrashClock(RefCell<BTreeMap<u64, Instant>>);
+pub(super) struct TrashClock {
+    /// One for each round that has counted.
+    seconds: u64,
+    /// What `seconds` was when it first saw each `counted_at` that is in the trash.
+    since: BTreeMap<u64, u64>,
+    /// The term in which it leads the cluster group.
+    leading_term: Option<u64>,
+}
 
 impl Upkeep {
     pub(crate) async fn run_trash(self: Rc<Self>) {
         let mut recorder = Recorder::default();
         loop {
             self.env.sleep(ROUND).await;
+            tick(&self);
             let mut due = uncounted(&self);
             // Once one time is long, all go with it, so that many volumes share a command.
             let are_all_due = due.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
@@ -70,23 +76,35 @@ async fn commit(upkeep: &Upkeep, due: &[(Elapsed, u64)], recorder: &mut Recorder
     }
 }
 
+/// Counts a round, however long it took: the process may have been stopped.
+fn tick(upkeep: &Upkeep) {
+    let clock = &mut *upkeep.trash_clock.borrow_mut();
+    let leading_term = upkeep.cluster.group().and_then(|group| group.leading_term());
+    let is_working = match leading_term {
+        Some(_) => upkeep.leads_cluster(),
+        None => upkeep.admin.reaches_majority(),
+    };
+    clock.seconds = match upkeep.env.is_planted(PlantedBug::TrashExpiresByDate) {
+        true => upkeep.env.wall_ms() / 1_000,
+        false => clock.seconds + u64::from(is_working),
+    };
+    let mut known = std::mem::take(&mut clock.since);
+    // Links do not prove that the group worked. So what a follower has counted is only shown.
+    if std::mem::replace(&mut clock.leading_term, leading_term) != leading_term {
+        known.clear();
+    }
+    for (_, Trashed { counted_at, .. }) in trash::contents(&upkeep.cluster.state()) {
+        clock.since.insert(counted_at, known.get(&counted_at).copied().unwrap_or(clock.seconds));
+    }
+}
+
 /// Each volume's time that is not committed yet, and the seconds that it has left after that.
 fn uncounted(upkeep: &Upkeep) -> Vec<(Elapsed, u64)> {
-    let now = match upkeep.env.is_planted(PlantedBug::TrashExpiresByDate) {
-        true => Instant(upkeep.env.wall_ms().saturating_mul(1_000_000)),
-        false => upkeep.env.now(),
+    let (clock, state) = (upkeep.trash_clock.borrow(), upkeep.cluster.state());
+    let of = |volume, Trashed { counted_at, left_seconds, .. }| {
+        let seconds =
+            clock.since.get(&counted_at).map_or(0, |&it| clock.seconds.saturating_sub(it));
+        (Elapsed { volume, counted_at, seconds }, left_seconds.saturating_sub(seconds))
     };
-    let (known, mut all) = (upkeep.trash_clock.0.take(), Vec::new());
-    for (volume, Trashed { counted_at, left_seconds, .. }) in
-        trash::contents(&upkeep.cluster.state())
-    {
-        let since = known.get(&counted_at).copied().unwrap_or(now);
-        upkeep.trash_clock.0.borrow_mut().insert(counted_at, since);
-        let seconds = now.since(since).as_secs();
-        all.push((
-            Elapsed { volume: volume.id, counted_at, seconds },
-            left_seconds.saturating_sub(seconds),
-        ));
-    }
-    all
+    trash::contents(&state).map(|(volume, trashed)| of(volume.id, trashed)).collect()
 }
