@@ -38,6 +38,8 @@ impl ClusterState {
         for volume in self.volumes.values_mut() {
             // The volume's group may know a later lease revision than this copy does.
             volume.lease_revision += SKIPPED;
+            // The lost log may have cancelled it.
+            volume.end_goal_of_fewer();
         }
         if self.level.has(Feature::History) {
             self.doubt_snapshots();

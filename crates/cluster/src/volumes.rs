@@ -166,8 +166,7 @@ impl ClusterState {
             return Err(SnapshotRefusal::VolumeHasSnapshots { volume: volume.name.clone() }.into());
         }
         // Nobody could take it back, and what stays of the volume needs its replicas.
-        let volume = self.volumes.get_mut(&id).expect("it was found");
-        volume.goal.replicas.take_if(|count| *count < volume.replica_count);
+        self.volumes.get_mut(&id).expect("it was found").end_goal_of_fewer();
         if !trash::take(self, id) {
             self.destroy(id);
         }

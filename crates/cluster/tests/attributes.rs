@@ -1,15 +1,18 @@
 //! Modifications of volumes: all or nothing, and only what is named.
 
 use ballast_block::DiskClass::Nvme;
+use ballast_block::NodeId;
 use ballast_block::attributes::Attribute::{self, Burst, Iops};
 use ballast_block::attributes::Attributes;
 use ballast_cluster::attributes::{Claim, Modification, ModifyVolume, Profile};
+use ballast_cluster::changes::Wish;
 use ballast_cluster::disks::DiskChange;
 use ballast_cluster::trash::{Elapsed, TrashCommand};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CreateVolume, LeaseMode, RefusalCode, Source,
 };
 
+use crate::changes::{begin, cancel, nodes, take};
 use crate::common::snapshots::{
     checked, clone_of, delete_volume, form, ready_clone, ready_snapshot, refusal_of, volume,
     with_rewrites, with_volume,
@@ -67,6 +70,27 @@ fn no_part_of_a_refused_change_is_applied_and_a_clone_inherits_no_limit() {
         assert_eq!(refused(state.apply(asked)).code(), code, "{id} {replicas:?}");
         assert_eq!(state, before);
     }
+}
+
+#[test]
+fn a_recovery_ends_a_goal_of_fewer_replicas_because_it_may_have_lost_its_cancellation() {
+    for (goal, after) in [(1, None), (5, Some(5))] {
+        let mut state = with_rewrites(5);
+        modify(&mut state, 1, Modification { replicas: Some(goal), ..Default::default() });
+        checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
+        assert_eq!(volume(&state, 1).goal.replicas, after);
+    }
+}
+
+#[test]
+fn cancelling_a_move_ends_a_goal_for_the_number_too() {
+    let mut state = with_rewrites(4);
+    modify(&mut state, 1, Modification { replicas: Some(1), ..Default::default() });
+    let from = NodeId(*nodes(&state, 1).first().unwrap());
+    begin(&mut state, 1, Wish::Move { from, to: None });
+    assert!(volume(&state, 1).has_goal());
+    take(&mut state, |it| cancel(it, 1));
+    assert!(!volume(&state, 1).has_goal());
 }
 
 #[test]

@@ -97,6 +97,11 @@ impl Volume {
         self.goal != Goal::default()
     }
 
+    /// Gives up a goal that would drop replicas.
+    pub(crate) fn end_goal_of_fewer(&mut self) {
+        self.goal.replicas.take_if(|count| *count < self.replica_count);
+    }
+
     /// How many replicas it has once its goal is reached.
     pub fn replicas_wanted(&self) -> u32 {
         let coming = self.change().map(|it| it.replica_count);

@@ -16,7 +16,7 @@ use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 use super::clones::{carries_clones, clones_in_the_way, source_of};
 use super::plan::check_begin;
 use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Motive, Stage, Step};
-use crate::attributes::{Goal, goal_left};
+use crate::attributes::goal_left;
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume};
 use crate::state::{ClusterState, Outcome, Reply};
@@ -37,10 +37,11 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
             if cause == Cause::Asked && before.changes.widening && before.leaving().is_empty() {
                 return Err(ChangeRefusal::Widening { volume: before.name }.into());
             }
-            // Or the planner would begin again.
-            if cause == Cause::Asked && before.change().is_some_and(|it| it.motive == Motive::Goal)
-            {
-                volume_mut(state, id).goal = Goal::default();
+            // Or the planner would begin again, or change the number as soon as this has ended.
+            if cause == Cause::Asked {
+                let goal = &mut volume_mut(state, id).goal;
+                goal.replicas = None;
+                goal.moves_to_class &= before.change().is_none_or(|it| it.motive != Motive::Goal);
             }
             cancel(volume_mut(state, id), cause);
         }
