@@ -22,6 +22,7 @@ fn a_deleted_volume_comes_back_until_it_is_purged_or_its_time_is_over() {
     assert!(!shell.run("ballastctl volume list").contains("demo"));
     assert!(shell.run("ballastctl status").contains("the trash holds"));
     assert!(shell.follow(&mut Section::of("trash", "Restore a volume"), 2).contains("16 MiB"));
+    until_true("its event", 60, || shell.run("ballastctl events").contains("restore volume: demo"));
     shell.run(&io("read", "demo"));
 
     shell

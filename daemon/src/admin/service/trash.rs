@@ -40,11 +40,12 @@ pub(super) async fn restore(
     request: Request<api::RestoreVolumeRequest>,
 ) -> Result<api::RestoreVolumeResponse, Status> {
     let api::RestoreVolumeRequest { volume, name } = request.get_ref().clone();
-    let change = service.event(&request, "restore volume", format!("{volume} {name}").trim());
-    let name = Some(name).filter(|it| !it.is_empty());
+    let mut change = service.event(&request, "restore volume", format!("{volume} {name}").trim());
+    let (keeps_name, name) = (name.is_empty(), Some(name).filter(|it| !it.is_empty()));
     let restore =
         async move |node: Node| trash::restore(node.admin(), &volume, name).await.map_err(status);
     let restored = service.ask(restore).await.flatten();
+    restored.iter().filter(|_| keeps_name).for_each(|it| change.name(it));
     let volume = change.came_to(restored)?;
     Ok(api::RestoreVolumeResponse { volume: Some(service.shown(&volume).await?) })
 }
