@@ -83,14 +83,35 @@ fn a_recovery_ends_a_goal_of_fewer_replicas_because_it_may_have_lost_its_cancell
 }
 
 #[test]
-fn cancelling_a_move_ends_a_goal_for_the_number_too() {
-    let mut state = with_rewrites(4);
-    modify(&mut state, 1, Modification { replicas: Some(1), ..Default::default() });
-    let from = NodeId(*nodes(&state, 1).first().unwrap());
-    begin(&mut state, 1, Wish::Move { from, to: None });
-    assert!(volume(&state, 1).has_goal());
-    take(&mut state, |it| cancel(it, 1));
-    assert!(!volume(&state, 1).has_goal());
+fn cancelling_a_move_ends_a_goal_of_fewer_replicas_and_keeps_one_of_more() {
+    for (goal, after) in [(1, None), (5, Some(5))] {
+        let mut state = with_rewrites(5);
+        modify(&mut state, 1, Modification { replicas: Some(goal), ..Default::default() });
+        let from = NodeId(*nodes(&state, 1).first().unwrap());
+        begin(&mut state, 1, Wish::Move { from, to: None });
+        assert!(volume(&state, 1).has_goal());
+        take(&mut state, |it| cancel(it, 1));
+        assert_eq!(volume(&state, 1).goal.replicas, after);
+    }
+}
+
+#[test]
+fn a_goal_can_be_given_up_while_the_source_or_a_clone_has_the_same() {
+    for (goal, order) in [(1, [2, 1]), (5, [1, 2])] {
+        let mut state = with_rewrites(5);
+        let base = ready_snapshot(&mut state, 1, "base", 7);
+        ready_clone(&mut state, base, 2);
+        for count in [goal, 3] {
+            for id in order {
+                modify(
+                    &mut state,
+                    id,
+                    Modification { replicas: Some(count), ..Default::default() },
+                );
+                assert_eq!(volume(&state, id).has_goal(), count == goal);
+            }
+        }
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use ballast_block::{DiskClass, VolumeId};
 use thiserror::Error;
 
 pub use self::wire::Claim;
-use crate::changes::{ChangeRefusal, check_count, clones_of, source_of};
+use crate::changes::{ChangeRefusal, Motive, check_count, clones_of, source_of};
 use crate::disks::DiskRefusal;
 use crate::error::{Refusal, RefusalCode};
 use crate::health::handle;
@@ -102,6 +102,16 @@ impl Volume {
         self.goal.replicas.take_if(|count| *count < self.replica_count);
     }
 
+    /// Gives up what would make the planner begin the open change again, or drop replicas after it.
+    /// A goal of more replicas outlives an unrelated move: a claim's class may promise them.
+    pub(crate) fn end_goal_with_change(&mut self) {
+        match self.change() {
+            Some(it) if it.motive == Motive::Goal => self.goal = Goal::default(),
+            Some(it) if it.replica_count != self.replica_count => self.goal.replicas = None,
+            _ => self.end_goal_of_fewer(),
+        }
+    }
+
     /// How many replicas it has once its goal is reached.
     pub fn replicas_wanted(&self) -> u32 {
         let coming = self.change().map(|it| it.replica_count);
@@ -134,7 +144,10 @@ pub(crate) fn modify(state: &mut ClusterState, command: ModifyVolume) -> Result<
     if seen_revision < before.modified_at {
         return Err(AttributeRefusal::MovedOn(after.name).into());
     }
-    if (after.disks, after.replicas_wanted()) != (before.disks, before.replicas_wanted()) {
+    // Keeping the replicas that it has is never refused, whatever its source or its clones want.
+    let is_new_count =
+        after.goal.replicas.is_some() && after.replicas_wanted() != before.replicas_wanted();
+    if is_new_count || after.disks != before.disks {
         check_goal(state, before, &after)?;
     }
     if after.disks != before.disks {

@@ -37,11 +37,8 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
             if cause == Cause::Asked && before.changes.widening && before.leaving().is_empty() {
                 return Err(ChangeRefusal::Widening { volume: before.name }.into());
             }
-            // Or the planner would begin again, or change the number as soon as this has ended.
             if cause == Cause::Asked {
-                let goal = &mut volume_mut(state, id).goal;
-                goal.replicas = None;
-                goal.moves_to_class &= before.change().is_none_or(|it| it.motive != Motive::Goal);
+                volume_mut(state, id).end_goal_with_change();
             }
             cancel(volume_mut(state, id), cause);
         }
