@@ -9,7 +9,7 @@ use ballast_block::{Feature, GroupId, PoolId, ReplicaId, VolumeId};
 
 use crate::records::{Lease, PoolState, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
-use crate::{placement, roster, trash};
+use crate::{changes, placement, roster, trash};
 
 /// How many ids, epochs and revisions a recovery skips, because the lost tail of the log may have
 /// issued some. Far more than fit in the moments that the surviving copy lacks.
@@ -41,6 +41,7 @@ impl ClusterState {
             // The lost log may have cancelled it.
             volume.end_goal_of_fewer();
         }
+        changes::apply::cancel_reductions(self);
         if self.level.has(Feature::History) {
             self.doubt_snapshots();
         }

@@ -5,7 +5,7 @@ use ballast_block::NodeId;
 use ballast_block::attributes::Attribute::{self, Burst, Iops};
 use ballast_block::attributes::Attributes;
 use ballast_cluster::attributes::{Claim, Modification, ModifyVolume, Profile};
-use ballast_cluster::changes::Wish;
+use ballast_cluster::changes::{Cause, Motive, Step, Wish};
 use ballast_cluster::disks::DiskChange;
 use ballast_cluster::trash::{Elapsed, TrashCommand};
 use ballast_cluster::{
@@ -80,6 +80,35 @@ fn a_recovery_ends_a_goal_of_fewer_replicas_because_it_may_have_lost_its_cancell
         checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
         assert_eq!(volume(&state, 1).goal.replicas, after);
     }
+}
+
+#[test]
+fn a_recovery_cancels_a_change_to_fewer_replicas_too() {
+    for (count, cause) in [(1, Some(Cause::Recovered)), (5, None)] {
+        let mut state = with_rewrites(5);
+        begin(&mut state, 1, Wish::Count(count));
+        checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
+        assert_eq!(volume(&state, 1).changes.cancelled, cause);
+    }
+}
+
+#[test]
+fn the_clones_give_up_their_way_to_another_class_with_their_source() {
+    let mut state = with_rewrites(5);
+    let base = ready_snapshot(&mut state, 1, "base", 7);
+    ready_clone(&mut state, base, 2);
+    let first = *state.replica(volume(&state, 1).replicas[0]).unwrap();
+    let new = (1..=5).find(|node| !nodes(&state, 1).contains(node)).unwrap();
+    for node in (1..=5).filter(|&node| node != first.node.0) {
+        crate::disks::change(&mut state, node as u8, DiskChange::Class(Nvme));
+    }
+    modify(&mut state, 1, Modification { disks: Some(Some(Nvme)), ..Default::default() });
+    let add = vec![state.pools_on(NodeId(new)).next().unwrap().id];
+    let step = Step::Begin { add, drop: vec![first.id], bytes: 0, motive: Motive::Goal };
+    take(&mut state, |it| volume(it, 1).change_command(step.clone()));
+    assert!(volume(&state, 2).has_goal());
+    take(&mut state, |it| cancel(it, 1));
+    assert!(state.volumes().all(|it| !it.has_goal()));
 }
 
 #[test]

@@ -102,16 +102,6 @@ impl Volume {
         self.goal.replicas.take_if(|count| *count < self.replica_count);
     }
 
-    /// Gives up what would make the planner begin the open change again, or drop replicas after it.
-    /// A goal of more replicas outlives an unrelated move: a claim's class may promise them.
-    pub(crate) fn end_goal_with_change(&mut self) {
-        match self.change() {
-            Some(it) if it.motive == Motive::Goal => self.goal = Goal::default(),
-            Some(it) if it.replica_count != self.replica_count => self.goal.replicas = None,
-            _ => self.end_goal_of_fewer(),
-        }
-    }
-
     /// How many replicas it has once its goal is reached.
     pub fn replicas_wanted(&self) -> u32 {
         let coming = self.change().map(|it| it.replica_count);
@@ -197,6 +187,27 @@ fn pass_class_on(state: &mut ClusterState, source: VolumeId, disks: Option<DiskC
         state.volumes.insert(id, clone);
         pass_class_on(state, id, disks);
     }
+}
+
+/// Gives up what would make the planner begin the open change again, or drop replicas after it.
+/// A goal of more replicas outlives an unrelated move: a claim's class may promise them.
+pub(crate) fn end_goal_with_change(state: &mut ClusterState, id: VolumeId) {
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    match volume.change() {
+        Some(it) if it.motive == Motive::Goal => {
+            volume.goal.replicas = None;
+            end_goal_of_class(state, id);
+        }
+        Some(it) if it.replica_count != volume.replica_count => volume.goal.replicas = None,
+        _ => volume.end_goal_of_fewer(),
+    }
+}
+
+/// Also that of its clones, which can't move without it.
+fn end_goal_of_class(state: &mut ClusterState, id: VolumeId) {
+    state.volumes.get_mut(&id).expect("the caller found it").goal.moves_to_class = false;
+    let clones = Vec::from_iter(clones_of(state, &state.volumes[&id]).iter().map(|it| it.id));
+    clones.into_iter().for_each(|clone| end_goal_of_class(state, clone));
 }
 
 /// The volume's goal without the parts that are reached, and that no open change can undo.

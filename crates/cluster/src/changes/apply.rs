@@ -16,7 +16,7 @@ use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 use super::clones::{carries_clones, clones_in_the_way, source_of};
 use super::plan::check_begin;
 use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Motive, Stage, Step};
-use crate::attributes::goal_left;
+use crate::attributes::{end_goal_with_change, goal_left};
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume};
 use crate::state::{ClusterState, Outcome, Reply};
@@ -38,7 +38,7 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
                 return Err(ChangeRefusal::Widening { volume: before.name }.into());
             }
             if cause == Cause::Asked {
-                volume_mut(state, id).end_goal_with_change();
+                end_goal_with_change(state, id);
             }
             cancel(volume_mut(state, id), cause);
         }
@@ -295,6 +295,19 @@ pub(crate) fn delete_removed(state: &mut ClusterState, group_id: GroupId) {
             state.replicas.remove(&replica);
             volume_mut(state, id).changes.dropped.retain(|it| *it != replica);
         }
+    }
+}
+
+/// Cancels each change that would leave fewer replicas, for a recovery: the lost log may have.
+pub(crate) fn cancel_reductions(state: &mut ClusterState) {
+    let is_due = |volume: &&Volume| {
+        volume.change().is_some_and(|it| it.replica_count < volume.replica_count)
+            && check_cancel(state, volume).is_ok()
+    };
+    for id in Vec::from_iter(state.volumes().filter(is_due).map(|it| it.id)) {
+        let volume = volume_mut(state, id);
+        cancel(volume, Cause::Recovered);
+        volume.changes.revision += 1;
     }
 }
 

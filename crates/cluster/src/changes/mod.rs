@@ -120,6 +120,8 @@ pub enum Cause {
     NotNeeded,
     /// The planner has stopped waiting for the new replica's node.
     Silent,
+    /// It would have dropped replicas, and the cluster was recovered.
+    Recovered,
 }
 
 impl std::fmt::Display for Cause {
@@ -130,6 +132,7 @@ impl std::fmt::Display for Cause {
             Cause::NoSpace => "the new replica's pool had no space for it",
             Cause::NotNeeded => "it was not needed any more",
             Cause::Silent => "the new replica's node did not answer",
+            Cause::Recovered => "the cluster was recovered",
         })
     }
 }

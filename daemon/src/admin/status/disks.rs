@@ -81,7 +81,8 @@ fn misplaced(seen: &StatusReport, pool: &Pool) -> Option<String> {
     let (first, id, on) = (volumes.next()?, pool.id, seen.name_of(pool.node));
     Some(format!(
         "pool {id} of {on} has replicas that ask for another class of disks ({}), such as that of \
-         volume {} for {}: correct the class in that node's file, or move them",
+         volume {} for {}: correct the class in that node's file, or name the volume's again or \
+         another (`ballastctl volume set --disks`)",
         1 + volumes.count(),
         handle(first),
         first.disks?

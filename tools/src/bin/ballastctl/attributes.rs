@@ -145,17 +145,20 @@ impl Profile {
         ["data-loss", "inaccessible", "degraded"].into_iter().find(has)
     }
 
+    /// Its goal in words, if it has one.
+    pub fn goal_text(&self) -> Option<String> {
+        let Goal { replicas, moves_to_class } = self.goal?;
+        let class = moves_to_class.then(|| "all on its class of disks".to_owned());
+        joined(replicas.map(|count| format!("replicas: {count}")).into_iter().chain(class))
+    }
+
     /// The lines of `volume show`.
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let goal = self.goal.and_then(|it| {
-            let class = it.moves_to_class.then(|| "all on its class of disks".to_owned());
-            joined(it.replicas.map(|count| format!("replicas: {count}")).into_iter().chain(class))
-        });
         let fields = [
             ("Claim", self.claim.clone()),
             ("Attributes", joined(self.attributes.iter().map(|(name, it)| format!("{name}={it}")))),
             ("Limits", self.limits().map(|it| format!("{it} for each host"))),
-            ("Goal", goal.map(|it| it + " (`ballastctl plan`)")),
+            ("Goal", self.goal_text().map(|it| it + " (`ballastctl plan`)")),
             (
                 "Trash",
                 self.in_trash.then(|| "`ballastctl trash restore` brings it back".to_owned()),

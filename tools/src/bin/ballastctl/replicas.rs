@@ -225,12 +225,23 @@ pub async fn relocate(cli: &Cli, client: &Client, it: &Move) -> Result<String, F
             let after = follow(cli, client, &begun, it.wait).await?;
             if it.with_source && it.wait { get(cli, client, &it.volume).await? } else { after }
         }
-        None => {
-            let begun = ask(cli, client, &it.volume, Wish::Cancel(true), false).await?;
-            watch(cli, client, &begun.volume_id, it.wait).await?
-        }
+        None => cancel(cli, client, it).await?,
     };
     Ok(show_named(cli, client, &Changed(after)).await)
+}
+
+/// Says what has become of the volume's goal, which the answer does not show.
+async fn cancel(cli: &Cli, client: &Client, it: &Move) -> Result<VolumeDetail, Failure> {
+    let before = get(cli, client, &it.volume).await?.volume;
+    let begun = ask(cli, client, &it.volume, Wish::Cancel(true), false).await?;
+    let after = watch(cli, client, &begun.volume_id, it.wait).await?;
+    match (before.profile.goal_text(), after.volume.profile.goal_text()) {
+        (_, Some(goal)) => eprintln!("the volume keeps its goal ({goal}): see `ballastctl plan`"),
+        (Some(goal), None) => eprintln!("the volume's goal ({goal}) has ended"),
+        (None, None) if before.change.is_none() => eprintln!("there was nothing to cancel"),
+        (None, None) => {}
+    }
+    Ok(after)
 }
 
 async fn ask(
