@@ -60,6 +60,12 @@ pub enum Refusal {
     /// A negative page length.
     #[error("max_entries can't be {0}: use 0 for all")]
     EntriesInvalid(i32),
+    /// A negative length of messages.
+    #[error("max_results can't be {0}: use 0 to leave it to the driver")]
+    ResultsInvalid(i32),
+    /// An offset before a volume's start.
+    #[error("starting_offset can't be {0}: a volume begins at 0")]
+    OffsetNegative(i64),
     /// A path that is relative or contains `..`.
     #[error("{field} can't be {path:?}: use an absolute path")]
     PathInvalid {
@@ -322,6 +328,7 @@ impl Refusal {
             | Refusal::SnapshotParameterUnknown(_)
             | Refusal::ContextInvalid(_)
             | Refusal::EntriesInvalid(_)
+            | Refusal::ResultsInvalid(_)
             | Refusal::PathInvalid { .. }
             | Refusal::FlagInvalid(_)
             | Refusal::CapacityInvalid(_) => Code::InvalidArgument,
@@ -347,6 +354,7 @@ impl Refusal {
             | Refusal::DeviceStacked { .. }
             | Refusal::ClassUnread(_)
             | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
+            Refusal::OffsetNegative(_) => Code::OutOfRange,
             Refusal::TokenInvalid(_)
             | Refusal::CallRunning(_)
             | Refusal::SnapshotCallRunning(_) => Code::Aborted,

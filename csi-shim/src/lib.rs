@@ -17,6 +17,7 @@ pub mod identity;
 pub mod kubernetes;
 pub mod limits;
 pub mod locks;
+mod metadata;
 pub mod modes;
 pub mod names;
 pub mod node;

@@ -94,3 +94,9 @@ pub const UNKNOWN_PARAMETERS_MAX: usize = 24;
 
 /// How many characters of each name it shows, for the same reason.
 pub const UNKNOWN_NAME_CHARS_MAX: usize = 64;
+
+/// Extents in one message of the SnapshotMetadata service. It stays far below gRPC's 4 MiB.
+pub const METADATA_RESULTS_MAX: usize = 4096;
+
+/// Longest wait for one page of changed blocks, whichever nodes must be asked.
+pub const METADATA_PAGE_TIME: Duration = Duration::from_secs(60);

@@ -26,11 +26,13 @@ use crate::controller::{ControllerService, Hosts};
 use crate::identity::IdentityService;
 use crate::kubernetes::Kubernetes;
 use crate::limits::{LAST_CALLS, LAST_WORK};
+use crate::metadata::MetadataService;
 use crate::node::no_nbd::NoNbd;
 use crate::node::{Host, NodeService};
 use crate::v1::controller_server::ControllerServer;
 use crate::v1::identity_server::IdentityServer;
 use crate::v1::node_server::NodeServer;
+use crate::v1::snapshot_metadata_server::SnapshotMetadataServer;
 
 /// Why the process can't run.
 #[derive(Debug, Error)]
@@ -118,6 +120,7 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
         let service = ControllerService::new(cluster.clone(), hosts, cli.nbd_port);
         ControllerServer::new(service.with_kubernetes(kubernetes))
     });
+    let metadata = cli.mode.controller().then(|| MetadataService(cluster.clone()));
     let node = match node_id {
         Some(node_id) if cli.mode.node() => Some(node_service(&cli, node_id, cluster, own)?),
         _ => None,
@@ -127,6 +130,7 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
     let server = Server::builder()
         .add_service(IdentityServer::new(identity))
         .add_optional_service(controller)
+        .add_optional_service(metadata.map(SnapshotMetadataServer::new))
         .add_optional_service(node.map(NodeServer::new))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), async {
             // The sender is never dropped without sending.

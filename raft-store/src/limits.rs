@@ -313,3 +313,13 @@ pub const JOINED_BLOCKS_MAX: usize = 4 * JOINED_WRITES_MAX;
 /// What each block counts for in a resync's page of trims, in bytes: several times the record of a
 /// trim. Such a page has no data, so counting whole blocks would only cost round trips.
 pub const HOLE_RECORD_BYTES: usize = 256;
+
+/// MiB with changes in one page of changed blocks. At 128 runs each, it fits a peer frame.
+pub const CHANGED_RANGES_MAX: u32 = 256;
+
+/// Time after which such a page ends early: a slow disk must answer within a call's time-out.
+pub const CHANGED_PAGE_TIME: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// Blocks (16 GiB) that are searched for changes before the shard's other tasks run. That takes
+/// under a millisecond.
+pub const CHANGED_SEARCH_BLOCKS: u64 = 1 << 22;

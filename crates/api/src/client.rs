@@ -351,6 +351,8 @@ calls! {
     list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse;
     /// Deletes a snapshot. After a retry, `deleted` may be false although the first try did it.
     delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse;
+    /// One page of the extents that have changed between two snapshots.
+    list_changed_blocks(ListChangedBlocksRequest) -> ListChangedBlocksResponse;
     /// Lets a host read a snapshot.
     acquire_snapshot_lease(AcquireSnapshotLeaseRequest) -> AcquireSnapshotLeaseResponse;
     /// Ends a host's lease of a snapshot.

@@ -62,6 +62,8 @@ pub enum Feature {
     Attributes,
     /// Reads by followers under a lease for readers, and more such leases.
     ManyReaders,
+    /// Bookmarks of deleted snapshots, and lists of changed blocks.
+    ChangedBlocks,
 }
 
 impl Feature {
@@ -89,7 +91,8 @@ impl Feature {
             | Feature::Security
             | Feature::Encryption
             | Feature::Attributes
-            | Feature::ManyReaders => Level(6),
+            | Feature::ManyReaders
+            | Feature::ChangedBlocks => Level(6),
         }
     }
 }

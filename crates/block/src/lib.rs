@@ -5,6 +5,7 @@
 
 pub mod attributes;
 pub mod buffer;
+pub mod changed;
 pub mod checksum;
 pub mod class;
 pub mod command;

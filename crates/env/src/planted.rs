@@ -146,6 +146,12 @@ pub enum PlantedBug {
     ReadJoinsEarlierCall,
     /// A replica answers a reader although it has not applied the lease, or is being resynced.
     AnyReplicaAnswers,
+    /// A list of changed blocks leaves out those that were trimmed.
+    TrimsUnlisted,
+    /// Blocks that a map has lost pass as unchanged.
+    LostIsUnchanged,
+    /// Changes are listed since a snapshot that a recovery has had cut a second time.
+    SecondCutTrusted,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

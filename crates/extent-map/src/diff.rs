@@ -3,6 +3,8 @@
 //! A pin holds the map's snapshots, too. Its diff then has every version that the pinned sequence
 //! or one of those snapshots shows (hazard **resync-without-history**).
 
+use std::ops::Range;
+
 use ballast_block::{BlockRange, Sequence};
 
 use crate::ExtentMap;
@@ -53,11 +55,12 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
     }
 
-    /// The first block from `from` on whose MiB may have a write or trim after `since`. Reads no
-    /// page. What the map has lost looks unchanged.
-    pub fn next_changed(&self, from: u64, since: Sequence) -> Option<u64> {
-        let range = self.state.borrow().next_changed(range_of(from), since.0)?;
-        Some(from.max(u64::from(range) * RANGE_BLOCKS))
+    /// The first of `blocks` whose MiB may have a write or trim after `since`. Reads no page. What
+    /// the map has lost looks unchanged.
+    pub fn next_changed(&self, blocks: Range<u64>, since: Sequence) -> Option<u64> {
+        let end = u32::try_from(blocks.end.div_ceil(RANGE_BLOCKS)).unwrap_or(u32::MAX);
+        let range = self.state.borrow().next_changed(range_of(blocks.start)..end, since.0)?;
+        Some(blocks.start.max(u64::from(range) * RANGE_BLOCKS))
     }
 
     /// Returns the versions of a pin that are newer than `since`, starting at `from`, up to about
@@ -107,9 +110,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 pub(crate) type Step<Next> = Result<Option<(Next, Vec<DiffRun>)>, Vec<Missing>>;
 
 impl State {
-    /// The first range from `from` on that may have changed after `since`.
-    pub(crate) fn next_changed(&self, from: u32, since: u64) -> Option<u32> {
-        self.directory.present(from, u32::MAX).find(|&range| {
+    /// The first of `ranges` that may have changed after `since`.
+    pub(crate) fn next_changed(&self, ranges: Range<u32>, since: u64) -> Option<u32> {
+        self.directory.present(ranges.start, ranges.end).find(|&range| {
             self.directory.range(range).expect("present").newest > since
                 || self.directory.delta(range).is_some()
                 || self.wide.iter().any(|wide| wide.within(range).is_some())
@@ -126,7 +129,9 @@ impl State {
         most: usize,
         loaded: &Loaded,
     ) -> Step<u64> {
-        let Some(range) = self.next_changed(range_of(block), since) else { return Ok(None) };
+        let Some(range) = self.next_changed(range_of(block)..u32::MAX, since) else {
+            return Ok(None);
+        };
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
         let window = Window { range, first, last: u8::MAX };
         let mut best = vec![Best::NONE; 256 - usize::from(first)];

@@ -42,7 +42,7 @@ impl State {
     /// The next blocks from `block` on that may have versions above `since`. The window is as wide
     /// as has about `versions` of them, so that a range with a long history is read piece by piece.
     pub(crate) fn next_window(&self, block: u64, since: u64, versions: usize) -> Option<Window> {
-        let range = self.next_changed(range_of(block), since)?;
+        let range = self.next_changed(range_of(block)..u32::MAX, since)?;
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
         let slots = self.directory.range(range).expect("present").slots().iter();
         let chunks = slots.filter(|it| it.kind == PageKind::Chunk && may_have_newer(it, since));

@@ -74,6 +74,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Declares that every replica of the volume has all changes up to `sequence`. Tombstones up to
     /// it are then kept only where they hide a version, and diffs from an older sequence are
     /// refused.
+    ///
+    /// Lists of changed blocks need all tombstones after the oldest bookmark.
     pub fn expire_tombstones(&self, sequence: Sequence) {
         let state = &mut *self.state.borrow_mut();
         state.floor = state.floor.max(sequence.0);

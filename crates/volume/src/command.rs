@@ -5,6 +5,7 @@ use ballast_block::{AttachmentId, Epoch, Generation, NodeId, SnapshotId};
 use bytes::Bytes;
 use prost::Message;
 
+use crate::bookmarks::SetBookmarksV1;
 use crate::content::Content;
 use crate::keys::SetKeysV1;
 
@@ -90,6 +91,9 @@ pub struct SetSnapshotsV1 {
     /// `Feature::CutTimes`.
     #[prost(uint64, optional, tag = "6")]
     pub at_ms: Option<u64>,
+    /// Needs `Feature::ChangedBlocks`.
+    #[prost(message, optional, tag = "7")]
+    pub bookmarks: Option<SetBookmarksV1>,
 }
 
 impl SetSnapshotsV1 {

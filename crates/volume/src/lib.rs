@@ -7,6 +7,8 @@
 pub mod acks;
 mod admission;
 mod batching;
+pub mod bookmarks;
+pub mod changed;
 pub mod ciphers;
 pub mod command;
 pub mod content;

@@ -72,3 +72,6 @@ pub const DATA_KEYS_MAX: usize = 64;
 const _: () = assert!(
     (APPLIED_AHEAD_MAX + GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE) * 6 <= TRANSFER_BYTES_MAX * 7 / 8
 );
+
+/// Bookmarks of snapshots that users have deleted. A backup program needs only its last one.
+pub const BOOKMARKS_MAX: usize = 32;

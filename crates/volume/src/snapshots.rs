@@ -10,6 +10,7 @@ use ballast_block::{Sequence, SnapshotId};
 use ballast_raft_store::replica::SnapshotChange;
 use prost::Message;
 
+use crate::bookmarks::Bookmarks;
 use crate::command::{SetContentV1, SetSnapshotsV1};
 use crate::content::Content;
 
@@ -32,6 +33,7 @@ pub struct Snapshots {
     revision: u64,
     snapshots: BTreeMap<SnapshotId, Cut>,
     has_ended: bool,
+    bookmarks: Bookmarks,
 }
 
 /// The snapshots as stored in the volume's state.
@@ -43,6 +45,9 @@ pub(crate) struct SnapshotsV1 {
     snapshots: Vec<CutV1>,
     #[prost(bool, tag = "3")]
     has_ended: bool,
+    /// Since version 5 of the state.
+    #[prost(message, optional, tag = "4")]
+    bookmarks: Option<Bookmarks>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -80,6 +85,16 @@ impl Snapshots {
         self.snapshots.get(&id)
     }
 
+    /// The sequence since which the changes of a snapshot count, also of a deleted one.
+    pub fn sequence_of(&self, id: SnapshotId) -> Option<Sequence> {
+        self.bookmarks.sequence_of(id.as_bytes(), self.get(id).map(|cut| cut.sequence))
+    }
+
+    /// Whether it has the times of cuts, or bookmarks.
+    pub(crate) fn needs_version_5(&self) -> bool {
+        self.bookmarks != Bookmarks::default() || self.iter().any(|(_, cut)| cut.at_ms.is_some())
+    }
+
     /// All snapshots, by id.
     pub fn iter(&self) -> impl Iterator<Item = (SnapshotId, &Cut)> {
         self.snapshots.iter().map(|(&id, cut)| (id, cut))
@@ -104,6 +119,10 @@ impl Snapshots {
             delete.retain(|id| *id != target || command.end);
         }
         self.snapshots.extend(cut.iter().map(|&id| (id, now.clone())));
+        if let Some(bookmarks) = &command.bookmarks {
+            let present = |id: &[u8]| Some(self.snapshots.get(&id_of(id)?)?.sequence);
+            self.bookmarks.set(bookmarks, (&cut, &delete), present);
+        }
         delete.retain(|id| self.snapshots.remove(id).is_some());
         let ends = command.end && !std::mem::replace(&mut self.has_ended, true);
         Some(SnapshotChange { cut, delete, end: ends.then_some(Sequence(now.sequence.0 + 1)) })
@@ -120,7 +139,8 @@ impl Snapshots {
         };
         let (revision, has_ended) = (self.revision, self.has_ended);
         let snapshots = self.iter().map(stored).collect();
-        (revision > 0).then_some(SnapshotsV1 { revision, snapshots, has_ended })
+        let bookmarks = Some(self.bookmarks.clone()).filter(|it| *it != Bookmarks::default());
+        (revision > 0).then_some(SnapshotsV1 { revision, snapshots, has_ended, bookmarks })
     }
 
     pub(crate) fn from_state(state: &SnapshotsV1) -> Option<Self> {
@@ -131,6 +151,7 @@ impl Snapshots {
             Some((id_of(&stored.id)?, cut))
         };
         let snapshots = state.snapshots.iter().map(cut).collect::<Option<_>>()?;
-        Some(Self { revision: state.revision, snapshots, has_ended: state.has_ended })
+        let bookmarks = state.bookmarks.clone().unwrap_or_default();
+        Some(Self { revision: state.revision, snapshots, has_ended: state.has_ended, bookmarks })
     }
 }

@@ -30,8 +30,8 @@ use crate::rewrites::{OWN, Rewrite, Rewrites, RewritesV1};
 use crate::snapshots::{Cut, Snapshots, SnapshotsV1};
 use crate::writers::{WriterV1, Writers};
 
-/// A state with rewrites, keys or the times of cuts is written as version 5, one with snapshots
-/// as version 4, one that names a formatter as version 3, any other as version 2.
+/// A state with anything of feature level 6 is written as version 5, one with snapshots as version
+/// 4, one that names a formatter as version 3, any other as version 2.
 const STATE_VERSION: u32 = 5;
 
 /// The planted bugs that change what apply decides.
@@ -516,10 +516,10 @@ impl Machine for VolumeState {
 
     fn encode(&self) -> Bytes {
         let (snapshots, rewrites) = (self.snapshots.to_state(), self.rewrites.to_state());
-        let has_times = self.snapshots.iter().any(|(_, cut)| cut.at_ms.is_some());
+        let is_newest = self.snapshots.needs_version_5() || rewrites.is_some();
         let state = StateV1 {
             version: match (&snapshots, self.content.is_bound()) {
-                _ if has_times || rewrites.is_some() || !self.keys.is_empty() => STATE_VERSION,
+                _ if is_newest || !self.keys.is_empty() => STATE_VERSION,
                 (Some(_), _) => 4,
                 (None, true) => 3,
                 (None, false) => 2,

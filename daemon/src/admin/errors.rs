@@ -52,9 +52,10 @@ pub fn status(error: AdminError) -> Status {
         AdminError::NotTaken(LeaseError::VolumeUnknown(volume)) => {
             return volume_unknown(&volume.to_string());
         }
-        AdminError::SnapshotUnknown(_) | AdminError::PoolKept(Objection::PoolUnknown(_)) => {
-            Code::NotFound
-        }
+        AdminError::SinceIsNewer(_) => Code::InvalidArgument,
+        AdminError::SnapshotUnknown(_)
+        | AdminError::BookmarkUnknown { .. }
+        | AdminError::PoolKept(Objection::PoolUnknown(_)) => Code::NotFound,
         AdminError::StateFull { .. } | AdminError::TooManyDataKeys(_) => Code::ResourceExhausted,
         AdminError::NoQuorum(_)
         | AdminError::PoolKept(Objection::ShardUnseen(_))

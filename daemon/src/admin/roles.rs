@@ -58,6 +58,7 @@ const TABLE: [(&[Role], &[&str]); 6] = [
             "CreateVolume",
             "DeleteSnapshot",
             "FlattenVolume",
+            "ListChangedBlocks",
             "ModifyVolume",
             "ReleaseSnapshotLease",
             "ResizeVolume",

@@ -243,6 +243,16 @@ impl Admin for Service {
         change.came_to_if(deleted.await, |it| it.deleted).map(Response::new)
     }
 
+    async fn list_changed_blocks(
+        &self,
+        request: Request<api::ListChangedBlocksRequest>,
+    ) -> Result<Response<api::ListChangedBlocksResponse>, Status> {
+        let snapshot = request.get_ref().snapshot.clone();
+        let list = |node| snapshots::changed(node, request.into_inner());
+        let page = self.ask_near(move |state| Some(state.find_snapshot(&snapshot)?.0), list);
+        page.await.map(Response::new)
+    }
+
     async fn acquire_snapshot_lease(
         &self,
         request: Request<api::AcquireSnapshotLeaseRequest>,

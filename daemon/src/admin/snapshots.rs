@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_api::v1 as api;
+use ballast_block::changed::ChangedRun;
+use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Epoch, VolumeId};
 use ballast_node::admin::AdminError;
+use ballast_node::admin::changed_blocks::{self, Listed};
 use ballast_node::cluster::{ClusterState, Snapshot, Volume};
 use ballast_node::node::Node;
 use futures_util::future::join_all;
@@ -208,6 +211,38 @@ pub async fn delete(
     let state = admin.cluster_state();
     let stays = state.snapshot(id).map(|(_, snapshot)| snapshot);
     Ok(api::DeleteSnapshotResponse { deleted, clones: Clones::of(&state, stays.into_iter()).all() })
+}
+
+/// One page of a snapshot's changes. Quickest on its volume's shard.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn changed(
+    node: Node,
+    request: api::ListChangedBlocksRequest,
+) -> Result<api::ListChangedBlocksResponse, Status> {
+    let api::ListChangedBlocksRequest { snapshot, since, offset_bytes } = request;
+    let (older, from) = (Some(&*since).filter(|it| !it.is_empty()), offset_bytes / BLOCK_SIZE_U64);
+    let listed = changed_blocks::list(node.admin(), &snapshot, older, from).await;
+    let (Listed { snapshot, since }, page) = listed.map_err(status)?;
+    let Snapshot { id, name, size_bytes, .. } = snapshot;
+    if offset_bytes > size_bytes {
+        return Err(Status::out_of_range(format!(
+            "offset {offset_bytes} is beyond snapshot {name:?}, which has {size_bytes} bytes"
+        )));
+    }
+    let extent = |ChangedRun { blocks, is_data }| api::ChangedExtent {
+        offset_bytes: blocks.start * BLOCK_SIZE_U64,
+        length_bytes: (blocks.end - blocks.start) * BLOCK_SIZE_U64,
+        hole: !is_data,
+    };
+    Ok(api::ListChangedBlocksResponse {
+        extents: page.runs.into_iter().map(extent).collect(),
+        next_offset_bytes: page.end * BLOCK_SIZE_U64,
+        size_bytes,
+        snapshot_id: id.to_string(),
+        since_id: since.map(|id| id.to_string()).unwrap_or_default(),
+    })
 }
 
 /// Lets a host read a snapshot.

@@ -12,6 +12,7 @@
 mod applied;
 mod apply;
 mod base;
+mod changed;
 mod condition;
 pub(crate) mod core;
 mod doubt;
@@ -48,6 +49,7 @@ use ballast_extent_map::RunContent;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
+pub use changed::Changed;
 pub use condition::Condition;
 pub use find_lost::LostBlock;
 pub use hidden::{Hidden, HiddenV1};

@@ -96,7 +96,7 @@ fn next_changed(replica: &ReplicaInner, from: u64, since: Sequence) -> Option<u6
     let is_sure = replica.losses.is_empty()
         && replica.check_readable().is_ok()
         && replica.knows(0, 0).is_ok();
-    if is_sure { replica.map().next_changed(from, since) } else { Some(from) }
+    if is_sure { replica.map().next_changed(from..u64::MAX, since) } else { Some(from) }
 }
 
 /// The first block from `from` on that the snapshot at `since` may inherit and the head does not.
@@ -112,7 +112,7 @@ fn next_no_longer_inherited(replica: &ReplicaInner, from: u64, since: Sequence) 
 }
 
 /// The first block from `from` on for which the bases, as of `at`, may have data.
-fn next_in_base(replica: &ReplicaInner, at: Option<Sequence>, from: u64) -> Option<u64> {
+pub(super) fn next_in_base(replica: &ReplicaInner, at: Option<Sequence>, from: u64) -> Option<u64> {
     let end = replica.base_blocks_at(at);
     if from >= end {
         return None;

@@ -70,7 +70,7 @@ const ATTACH: Floors = &[
 const DRIVER: Floors = &[
     &["main"],
     &["serve"],
-    &["cli", "controller", "identity", "node"],
+    &["cli", "controller", "identity", "metadata", "node"],
     &["parameters", "replay"],
     &["answer", "context", "health", "locks", "modes", "size"],
     &["error", "names"],

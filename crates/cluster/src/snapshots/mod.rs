@@ -271,7 +271,11 @@ impl Snapshot {
         }
     }
 
-    fn check_ready(&self) -> Result<(), SnapshotRefusal> {
+    /// Refuses unless it is cut, and not lost.
+    ///
+    /// # Errors
+    /// [`SnapshotRefusal`].
+    pub fn check_ready(&self) -> Result<(), SnapshotRefusal> {
         let name = self.name.clone();
         match self.phase {
             SnapshotPhase::Ready => Ok(()),

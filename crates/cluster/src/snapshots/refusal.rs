@@ -24,6 +24,9 @@ pub enum SnapshotRefusal {
         if *is_deleted { "an earlier, deleted" } else { "another" }
     )]
     NameTaken { name: String, volume: String, is_deleted: bool },
+    /// See the message.
+    #[error("snapshots {one:?} and {other:?} are of different volumes: compare two of one volume")]
+    Unrelated { one: String, other: String },
     /// A collision of random ids.
     #[error("snapshot id {snapshot} is in use: ask again")]
     IdTaken { snapshot: SnapshotId },
@@ -166,7 +169,9 @@ pub enum SnapshotRefusal {
 impl SnapshotRefusal {
     pub(crate) fn code(&self) -> RefusalCode {
         match self {
-            Self::NameInvalid { .. } | Self::CloneTooWide { .. } => RefusalCode::InvalidArgument,
+            Self::NameInvalid { .. } | Self::Unrelated { .. } | Self::CloneTooWide { .. } => {
+                RefusalCode::InvalidArgument
+            }
             Self::Unknown { .. } => RefusalCode::NotFound,
             Self::NameTaken { .. } | Self::SourceDiffers { .. } => RefusalCode::AlreadyExists,
             Self::IdTaken { .. } | Self::RollbacksMovedOn { .. } | Self::ReadersMovedOn { .. } => {

@@ -1,6 +1,6 @@
 //! Why an administrator's request was not carried out.
 
-use ballast_block::{KeyId, Level, NodeId};
+use ballast_block::{KeyId, Level, NodeId, SnapshotId};
 use ballast_cluster::health::{Objection, Shortfall};
 use ballast_cluster::{InTheWay, Refusal};
 use thiserror::Error;
@@ -34,6 +34,20 @@ pub enum AdminError {
          volume's nodes, then ask again"
     )]
     SnapshotNotReady(String),
+    /// A volume has neither that snapshot nor its bookmark.
+    #[error(
+        "volume {volume:?} does not know what has changed since snapshot {since}: that is another \
+         volume's, was deleted too long ago, or was taken around a recovery; copy everything"
+    )]
+    BookmarkUnknown {
+        /// The volume.
+        volume: String,
+        /// The older snapshot.
+        since: SnapshotId,
+    },
+    /// Changes were asked for since a later snapshot.
+    #[error("snapshot {0} is the newer of the two: changes are listed since the older one")]
+    SinceIsNewer(SnapshotId),
     /// The clone was asked for, and begins with what its source holds when that is cut.
     #[error(
         "clone {0:?} is asked for, but its source has no quorum of replicas and is not cut yet, so \

@@ -2,6 +2,7 @@
 //! gRPC.
 
 pub mod attributes;
+pub mod changed_blocks;
 mod error;
 pub mod keys;
 mod leasing;

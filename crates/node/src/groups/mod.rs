@@ -9,6 +9,7 @@ mod attach;
 mod attach_messages;
 mod birth;
 mod catch_up;
+pub(crate) mod changed_blocks;
 mod changes;
 mod content;
 mod doubt;

@@ -17,6 +17,7 @@ use ballast_cluster::{
 };
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
+use ballast_volume::bookmarks::SetBookmarksV1;
 use ballast_volume::command::{RewriteV1, SetSnapshotsV1, VolumeCommand};
 use ballast_volume::content::Content;
 use ballast_volume::snapshots::Cut;
@@ -208,6 +209,7 @@ fn open_snapshots(groups: &Groups, volume: &Volume, level: Level) -> SetSnapshot
     }
     let mut command = SetSnapshotsV1::new(volume.snapshot_revision, &cut, &delete, volume.headless);
     command.at_ms = level.has(Feature::CutTimes).then(|| groups.env.wall_ms());
+    command.bookmarks = level.has(Feature::ChangedBlocks).then(|| bookmarks(groups, volume));
     command.rewrite = match (volume.rewrites.rolling_back(), volume.rewrites.flatten) {
         (Some(it), _) => {
             let back_to = Some(it.to.as_bytes().into());
@@ -219,6 +221,14 @@ fn open_snapshots(groups: &Groups, volume: &Volume, level: Level) -> SetSnapshot
         (None, None) => None,
     };
     command
+}
+
+fn bookmarks(groups: &Groups, volume: &Volume) -> SetBookmarksV1 {
+    let of_users = volume.snapshots.open().filter(|it| it.listing == Listing::Deleted);
+    let of_users = Vec::from_iter(of_users.map(|it| it.id));
+    let may_cut_again =
+        volume.has_snapshots_in_doubt() && !groups.env.is_planted(PlantedBug::SecondCutTrusted);
+    SetBookmarksV1::new(&of_users, &[], may_cut_again)
 }
 
 /// How the group's snapshots differ from `volume`; `None` unless both are of one revision. Only

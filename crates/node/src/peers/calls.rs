@@ -129,6 +129,8 @@ pub enum Tag {
     StatePart = 37,
     /// The counters of the receiver's volumes: see `crates/node/src/admin/load.rs`.
     Load = 38,
+    /// A page of the blocks that have changed between two snapshots.
+    ChangedBlocks = 39,
 }
 
 impl Tag {
@@ -169,6 +171,7 @@ impl Tag {
             HasLost,
             StatePart,
             Load,
+            ChangedBlocks,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

@@ -43,6 +43,7 @@ impl<'a> Named<'a> {
             Command::Snapshot(
                 S::Show { snapshot } | S::Verify { snapshot } | S::Attach { snapshot, .. },
             ) => Some(Self::Snapshot(snapshot)),
+            Command::Snapshot(S::Diff(it)) => Some(Self::Snapshot(&it.snapshot)),
             _ => None,
         }
     }

@@ -12,6 +12,7 @@ mod cli;
 mod confirm;
 mod connect;
 mod create;
+mod diff;
 mod explain;
 mod find;
 mod history;

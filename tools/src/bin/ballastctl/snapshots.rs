@@ -46,6 +46,8 @@ pub enum SnapshotCommand {
         /// Name or id
         snapshot: String,
     },
+    /// List what has changed since an older snapshot
+    Diff(crate::diff::Diff),
     /// Delete a snapshot, for good; its clones stay, and one that is gone is no failure
     Delete {
         /// Name or id
@@ -124,6 +126,7 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
             let answer = client.create_snapshot(request).await?;
             Ok(show(cli, &Created { snapshot: given(answer.snapshot)?, existed: answer.existed }))
         }
+        SnapshotCommand::Diff(it) => crate::diff::run(cli, client, it).await,
         SnapshotCommand::List { volume, all: with_deleted } => {
             let request = v1::ListSnapshotsRequest {
                 volume: volume.clone().unwrap_or_default(),
