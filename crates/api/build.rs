@@ -4,9 +4,9 @@ use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
-    let files = protox::compile(["ballast/v1/admin.proto"], ["proto"])?;
+    let files = protox::compile(["ballast/v1/backups.proto"], ["proto"])?;
     // Ordered maps keep labels sorted in tables and JSON.
-    let builder = tonic_prost_build::configure().btree_map(".");
+    let builder = tonic_prost_build::configure().btree_map(".").bytes(".ballast.v1.WorkerMessage");
     // A server that lacks a call answers UNIMPLEMENTED, as a node of an earlier version does.
     builder.generate_default_stubs(true).compile_fds(files)?;
     Ok(())

@@ -218,6 +218,9 @@ pub struct DevArguments {
     /// Start nodes that died again.
     #[arg(long)]
     pub respawn: bool,
+    /// Start no backup worker. It has the repository `local`, in the cluster's folder.
+    #[arg(long)]
+    pub no_backups: bool,
     /// Level of the nodes' logs.
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     pub log_level: String,

@@ -37,6 +37,10 @@ pub const LOG_LINES_PER_MINUTE: u32 = 4;
 /// A request to the administration interface, in bytes: the largest holds a few names.
 pub const ADMIN_REQUEST_BYTES_MAX: usize = 64 << 10;
 
+/// A backup worker's request, in bytes: 2 MiB of blocks or of a list of backups, with room to
+/// spare.
+pub const WORKER_REQUEST_BYTES_MAX: usize = 3 << 20;
+
 /// Head of an HTTP request for metrics or health, in bytes: scrapers send a few hundred.
 pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
 

@@ -28,7 +28,8 @@ impl Cluster {
     }
 
     fn dev(scratch: &Scratch, data: &str, more: &[&str]) -> Running {
-        let arguments = [&["dev", "--data", data, "--pool-size", "512MiB"], more].concat();
+        let arguments =
+            [&["dev", "--data", data, "--pool-size", "512MiB", "--no-backups"], more].concat();
         let mut running = Running::start(&scratch.0.join("dev.log"), &arguments);
         running.wait_printed(UP);
         running

@@ -300,6 +300,51 @@ tests:
               summary: "Pool 0 of n1 is nearly full"
               description: "Once it is full, writes that add blocks wait, and fail for some NBD clients. Delete volumes or snapshots, or run fstrim."
               runbook: "docs/guide/trouble.md#pool-nearly-full-ballastpoolnearlyfull"
+  - name: all nodes tell of the same trouble with backups
+    interval: 1m
+    input_series:
+      - {series: 'ballast_backups_overdue{job="a", instance="n1", shard="0"}', values: '0 1x9'}
+      - {series: 'ballast_backups_overdue{job="a", instance="n2", shard="0"}', values: '0 1x9'}
+      - {series: 'ballast_backups_damaged{job="a", instance="n1", shard="0"}', values: '0 1x9'}
+      - {series: 'ballast_restore_tests_failed{job="a", instance="n1", shard="0"}', values: '0 1x9'}
+      - {series: 'ballast_schedules_failing{job="a", instance="n1", shard="0"}', values: '0 1x9'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: BallastBackupOverdue}
+      - eval_time: 7m
+        alertname: BallastBackupOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "Volumes lack the backup that a schedule should have made"
+              description: "Run ballastctl status, which names the volumes and says what to do."
+              runbook: "docs/guide/trouble.md#backup-overdue-job-waits-ballastbackupoverdue"
+      - {eval_time: 5m, alertname: BallastBackupDamaged}
+      - eval_time: 7m
+        alertname: BallastBackupDamaged
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "Backups may not be whole"
+              description: "Run ballastctl status, which names the volumes and says what to do."
+              runbook: "docs/guide/trouble.md#backup-damaged-ballastbackupdamaged"
+      - {eval_time: 5m, alertname: BallastRestoreTestFailed}
+      - eval_time: 7m
+        alertname: BallastRestoreTestFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "A restore test has failed"
+              description: "Run ballastctl status, which names the volumes and says what to do."
+              runbook: "docs/guide/trouble.md#restore-test-failed-ballastrestoretestfailed"
+      - {eval_time: 5m, alertname: BallastScheduleFailing}
+      - eval_time: 7m
+        alertname: BallastScheduleFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "A schedule has left a volume out"
+              description: "Run ballastctl status, which names the volumes and says what to do."
+              runbook: "docs/guide/trouble.md#schedule-failing-ballastschedulefailing"
   - name: a disk is marked as failing
     interval: 1m
     input_series:

@@ -165,6 +165,38 @@ groups:
           summary: "Pool {{ $labels.shard }} of {{ $labels.instance }} was not scrubbed within its period"
           description: "Its disk is too slow or too busy for volumes.scrub_days, or part of a map is unreadable. See the node's log."
           runbook: "docs/guide/trouble.md#ballastpoolnotscrubbed"
+      - alert: BallastBackupOverdue
+        expr: max by (job) (ballast_backups_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volumes lack the backup that a schedule should have made"
+          description: "Run ballastctl status, which names the volumes and says what to do."
+          runbook: "docs/guide/trouble.md#backup-overdue-job-waits-ballastbackupoverdue"
+      - alert: BallastBackupDamaged
+        expr: max by (job) (ballast_backups_damaged) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups may not be whole"
+          description: "Run ballastctl status, which names the volumes and says what to do."
+          runbook: "docs/guide/trouble.md#backup-damaged-ballastbackupdamaged"
+      - alert: BallastRestoreTestFailed
+        expr: max by (job) (ballast_restore_tests_failed) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A restore test has failed"
+          description: "Run ballastctl status, which names the volumes and says what to do."
+          runbook: "docs/guide/trouble.md#restore-test-failed-ballastrestoretestfailed"
+      - alert: BallastScheduleFailing
+        expr: max by (job) (ballast_schedules_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A schedule has left a volume out"
+          description: "Run ballastctl status, which names the volumes and says what to do."
+          runbook: "docs/guide/trouble.md#schedule-failing-ballastschedulefailing"
       - alert: BallastDiskFailing
         expr: ballast_pool_disk_failing == 1
         labels: {severity: warning}

@@ -10,7 +10,7 @@ use ballast_block::{BLOCK_SIZE, BlockRange, Level, Sequence};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::replica::{
-    DiffChange, DiffCursor, Pin, ReadError, Resync, ResyncBase, ResyncError,
+    Changed, DiffChange, DiffCursor, Pin, ReadError, Resync, ResyncBase, ResyncError,
 };
 use ballast_raft_store::stream::StreamId;
 use ballast_raft_store::types::Entry;
@@ -137,6 +137,34 @@ impl Pair {
                     Err(error) => panic!("{error}"),
                 }
             }
+        }
+        self.check_changes().await;
+    }
+
+    /// An older snapshot and the changes since it must give the newer, and so must all its data.
+    async fn check_changes(&self) {
+        let replica = self.follower.replica();
+        let mut all = Vec::from_iter(replica.snapshots().into_iter().map(|(id, at)| (at, id)));
+        all.sort_unstable();
+        let olders = all.iter().copied().map(Some);
+        for (older, &(_, snapshot)) in [None].into_iter().chain(olders).zip(&all) {
+            let (right, since) = (&self.expected.ever[&snapshot], older.map(|it| it.0));
+            let mut built =
+                older.map_or(vec![0; right.len()], |it| self.expected.ever[&it.1].clone());
+            let mut block = 0;
+            while block < BLOCKS {
+                let page = match (Changed { snapshot, since }).page(replica, block..BLOCKS).await {
+                    Err(ReadError::NoSnapshot { .. } | ReadError::MapLost(_)) => return,
+                    page => page.unwrap(),
+                };
+                for run in page.runs {
+                    for at in run.blocks.map(|it| it as usize) {
+                        built[at] = if run.is_data { right[at] } else { 0 };
+                    }
+                }
+                block = page.end;
+            }
+            assert_eq!(&built, right, "{snapshot} since {since:?}");
         }
     }
 

@@ -22,7 +22,7 @@ slices_for() {
         deploy/prometheus/*) echo simulator sources ;;
         deploy/*) echo sources "${of_kubernetes[@]}" ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
-        crates/repository/*) echo simulator fuzz processes ;;
+        crates/repository/* | crates/worker/*) echo simulator fuzz processes ;;
         tools/src/bin/backup/* | tests/e2e/*backup*) echo processes ;;
         crates/secure/*) echo simulator seeds fuzz processes guest ;;
         crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;

@@ -2,19 +2,27 @@
 
 /// Columns padded to their widest cell, two spaces between them; no line ends in a space.
 pub fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
-    let rows: Vec<[String; N]> =
-        rows.iter().map(|row| std::array::from_fn(|column| printable(&row[column]))).collect();
-    let mut widths = header.map(width);
-    for row in &rows {
-        for (widest, cell) in widths.iter_mut().zip(row) {
-            *widest = width(cell).max(*widest);
-        }
-    }
-    let mut text = line(&header.map(str::to_owned), &widths);
-    for row in &rows {
-        text.push_str(&line(row, &widths));
-    }
-    text
+    some_columns(header, rows, |_| true)
+}
+
+/// The same, with only the columns whose headers are chosen.
+pub fn some_columns<const N: usize>(
+    header: [&str; N],
+    rows: &[[String; N]],
+    is_shown: impl Fn(&str) -> bool,
+) -> String {
+    let shown = |row: &[String; N]| {
+        Vec::from_iter(
+            row.iter()
+                .zip(header)
+                .filter(|(_, name)| is_shown(name))
+                .map(|(cell, _)| printable(cell)),
+        )
+    };
+    let lines = Vec::from_iter([&header.map(str::to_owned)].into_iter().chain(rows).map(shown));
+    let widest = |column: usize| lines.iter().map(|cells| width(&cells[column])).max().unwrap_or(0);
+    let widths = Vec::from_iter((0..lines[0].len()).map(widest));
+    lines.iter().map(|cells| line(cells, &widths)).collect()
 }
 
 /// One `name: value` per line, the values in one column.
@@ -30,7 +38,7 @@ pub fn fields(fields: &[(&str, String)]) -> String {
     text
 }
 
-fn line<const N: usize>(cells: &[String; N], widths: &[usize; N]) -> String {
+fn line(cells: &[String], widths: &[usize]) -> String {
     let mut text = String::new();
     for (cell, widest) in cells.iter().zip(widths) {
         text.push_str(cell);

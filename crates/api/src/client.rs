@@ -13,6 +13,7 @@ use tonic::metadata::BinaryMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use crate::calls::Stub;
 use crate::endpoints::{EndpointError, Endpoints, Node};
 use crate::v1::admin_client::AdminClient;
 use crate::{probe, v1};
@@ -190,6 +191,7 @@ impl Client {
         let (is_clone, disks) = (request.source.is_some(), request.disks.clone());
         let is_encrypted = !request.encryption_key.is_empty();
         let asked = ballast_block::attributes::parse_all(&request.attributes);
+        let schedules = request.schedules.clone();
         let has_attributes = asked.is_ok_and(|all| all.values().any(Option::is_some));
         let method = move |mut admin: AdminClient<Channel>, request| async move {
             if is_encrypted {
@@ -208,6 +210,9 @@ impl Client {
             Some(it) if has_attributes && it.attributes.is_empty() => {
                 (&it.name, "without attributes, because the node is too old to know them")
             }
+            Some(it) if !schedules.is_empty() && it.backups.is_none() && !answer.existed => {
+                (&it.name, "without schedules, because the node is too old to know them")
+            }
             _ => return Ok(answer),
         };
         Err(Status::failed_precondition(format!(
@@ -221,18 +226,30 @@ impl Client {
     /// # Errors
     /// As the other calls.
     pub async fn create_cluster(&self) -> Result<v1::CreateClusterResponse, Status> {
-        let endpoints = Arc::new(self.endpoints.first().map_err(unusable)?);
-        let first = Self { endpoints, asked_first: Arc::default(), ..self.clone() };
+        let first = self.with_endpoints(self.endpoints.only(None))?;
         let method = |mut admin: AdminClient<Channel>, request| async move {
             admin.create_cluster(request).await
         };
         first.call(v1::CreateClusterRequest {}, method).await
     }
 
-    async fn call<Q, A, F>(
+    /// A client that asks only one of [`Self::endpoints`], over the same connection.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if that is no longer listed.
+    pub fn only(&self, endpoint: &str) -> Result<Self, Status> {
+        self.with_endpoints(self.endpoints.only(Some(endpoint)))
+    }
+
+    fn with_endpoints(&self, endpoints: Result<Endpoints, EndpointError>) -> Result<Self, Status> {
+        let endpoints = Arc::new(endpoints.map_err(unusable)?);
+        Ok(Self { endpoints, asked_first: Arc::default(), ..self.clone() })
+    }
+
+    pub(crate) async fn call<S: Stub, Q, A, F>(
         &self,
         request: Q,
-        method: impl Fn(AdminClient<Channel>, Request<Q>) -> F,
+        method: impl Fn(S, Request<Q>) -> F,
     ) -> Result<A, Status>
     where
         Q: Clone,
@@ -255,7 +272,7 @@ impl Client {
             if let Some(reason) = &self.reason {
                 request.metadata_mut().insert_bin(REASON_KEY, reason.clone());
             }
-            match self.in_time(method(node.admin.clone(), request)).await {
+            match self.in_time(method(S::over(node.channel.clone()), request)).await {
                 Err(status) if is_no_answer(&status) => {
                     // It may have used up the deadline, and would do so in every call.
                     self.asked_first.store((index + 1) % nodes.len(), Ordering::Relaxed);
@@ -297,136 +314,6 @@ impl Client {
         let answer = tokio::time::timeout_at(end.into(), asked).await;
         answer.unwrap_or_else(|_| Err(Status::deadline_exceeded(NO_ANSWER)))
     }
-}
-
-macro_rules! calls {
-    ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident;)*) => {
-        /// The service's calls. Each tries the nodes in turn.
-        ///
-        /// # Errors
-        /// The status that a node returned, or `UNAVAILABLE` with each node's failure if none
-        /// answered. In that case the outcome is unknown, and a retry is safe.
-        impl Client {
-            $($(#[$doc])*
-            pub async fn $name(&self, request: v1::$request) -> Result<v1::$response, Status> {
-                let method = |mut admin: AdminClient<Channel>, request| async move {
-                    admin.$name(request).await
-                };
-                self.call(request, method).await
-            })*
-        }
-    };
-}
-
-calls! {
-    /// One volume with its replicas.
-    get_volume(GetVolumeRequest) -> GetVolumeResponse;
-    /// One page of volumes.
-    list_volumes(ListVolumesRequest) -> ListVolumesResponse;
-    /// Deletes a volume. After a retry, `deleted` may be false although the first try did it.
-    delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse;
-    /// Changes a volume's attributes, its number of replicas and its class of disks.
-    modify_volume(ModifyVolumeRequest) -> ModifyVolumeResponse;
-    /// One page of the trash.
-    list_trash(ListVolumesRequest) -> ListTrashResponse;
-    /// Brings a volume back from the trash.
-    restore_volume(RestoreVolumeRequest) -> RestoreVolumeResponse;
-    /// Deletes a volume in the trash for good.
-    purge_volume(DeleteVolumeRequest) -> DeleteVolumeResponse;
-    /// Sets the least time for which the trash keeps a volume.
-    set_keep_deleted(SetKeepDeletedRequest) -> SetKeepDeletedResponse;
-    /// Grows a volume.
-    resize_volume(ResizeVolumeRequest) -> ResizeVolumeResponse;
-    /// Begins to roll a volume back to one of its snapshots.
-    rollback_volume(RollbackVolumeRequest) -> RollbackVolumeResponse;
-    /// Begins to flatten a clone.
-    flatten_volume(FlattenVolumeRequest) -> FlattenVolumeResponse;
-    /// Begins or cancels a change of a volume's replicas.
-    change_replicas(ChangeReplicasRequest) -> ChangeReplicasResponse;
-    /// Takes a snapshot, or returns the one of that name and volume. It is ready.
-    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;
-    /// One snapshot.
-    get_snapshot(GetSnapshotRequest) -> GetSnapshotResponse;
-    /// One page of snapshots.
-    list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse;
-    /// Deletes a snapshot. After a retry, `deleted` may be false although the first try did it.
-    delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse;
-    /// One page of the extents that have changed between two snapshots.
-    list_changed_blocks(ListChangedBlocksRequest) -> ListChangedBlocksResponse;
-    /// Lets a host read a snapshot.
-    acquire_snapshot_lease(AcquireSnapshotLeaseRequest) -> AcquireSnapshotLeaseResponse;
-    /// Ends a host's lease of a snapshot.
-    release_snapshot_lease(ReleaseSnapshotLeaseRequest) -> ReleaseSnapshotLeaseResponse;
-    /// Lets a host use a volume.
-    acquire_lease(AcquireLeaseRequest) -> AcquireLeaseResponse;
-    /// Ends a host's lease. After a retry, `released` may be false although the first try did it.
-    release_lease(ReleaseLeaseRequest) -> ReleaseLeaseResponse;
-    /// Leases of a volume, of a host, or all.
-    list_leases(ListLeasesRequest) -> ListLeasesResponse;
-    /// Reads or sets the record of what a volume holds.
-    set_volume_content(SetVolumeContentRequest) -> SetVolumeContentResponse;
-    /// Moves a volume's leader.
-    move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
-    /// Reads and compares a piece of a volume on all its replicas.
-    verify_volume(VerifyVolumeRequest) -> VerifyVolumeResponse;
-    /// The same for a snapshot.
-    verify_snapshot(VerifySnapshotRequest) -> VerifyVolumeResponse;
-    /// Replicas of a volume, on a node, or all.
-    list_replicas(ListReplicasRequest) -> ListReplicasResponse;
-    /// All nodes.
-    list_nodes(ListNodesRequest) -> ListNodesResponse;
-    /// One node with its pools.
-    get_node(GetNodeRequest) -> GetNodeResponse;
-    /// Keeps new replicas off a node, or allows them again.
-    cordon_node(CordonNodeRequest) -> CordonNodeResponse;
-    /// Whether nodes may stop now.
-    check_stop(CheckStopRequest) -> CheckStopResponse;
-    /// Grants or ends permission to stop nodes.
-    set_maintenance(SetMaintenanceRequest) -> SetMaintenanceResponse;
-    /// Has the planner move all replicas off a node, until it is cordoned or uncordoned.
-    drain_node(DrainNodeRequest) -> DrainNodeResponse;
-    /// Has the planner move all replicas off a pool, or ends that.
-    retire_pool(RetirePoolRequest) -> RetirePoolResponse;
-    /// The moves of replicas that are under way or planned.
-    get_plan(GetPlanRequest) -> GetPlanResponse;
-    /// Keeps the planner from beginning moves, or lets it again.
-    pause_planner(PausePlannerRequest) -> PausePlannerResponse;
-    /// The cluster's recent events.
-    list_events(ListEventsRequest) -> ListEventsResponse;
-    /// Marks the reasons of one code as muted for a time. The health stays as it is.
-    mute_status(MuteStatusRequest) -> MuteStatusResponse;
-    /// The answering node's settings, reports, metrics and last log lines.
-    get_diagnostics(GetDiagnosticsRequest) -> GetDiagnosticsResponse;
-    /// The counters of all volumes that are in use.
-    get_load(GetLoadRequest) -> GetLoadResponse;
-    /// Begins to remove a node.
-    remove_node(RemoveNodeRequest) -> RemoveNodeResponse;
-    /// Pools of a node, or all.
-    list_pools(ListPoolsRequest) -> ListPoolsResponse;
-    /// Abandons a pool, so that a new one can replace it.
-    replace_pool(ReplacePoolRequest) -> ReplacePoolResponse;
-    /// The cluster's feature level; raises it when asked to.
-    cluster_level(ClusterLevelRequest) -> ClusterLevelResponse;
-    /// Where TLS is required, and who is revoked.
-    get_security(GetSecurityRequest) -> GetSecurityResponse;
-    /// Requires TLS for some traffic, or ends that.
-    require_tls(RequireTlsRequest) -> RequireTlsResponse;
-    /// The secrets of a lease, for NVMe without TLS.
-    reveal_lease_secrets(RevealLeaseSecretsRequest) -> RevealLeaseSecretsResponse;
-    /// Bars an identity.
-    revoke(RevokeRequest) -> RevokeResponse;
-    /// Lets the new certificates of a revoked identity count.
-    readmit(ReadmitRequest) -> ReadmitResponse;
-    /// The wrapping keys.
-    list_keys(ListKeysRequest) -> ListKeysResponse;
-    /// Notes that a copy of a key is kept.
-    confirm_key(ConfirmKeyRequest) -> ConfirmKeyResponse;
-    /// Has some of a key's volumes use its newest version.
-    rewrap_key(RewrapKeyRequest) -> RewrapKeyResponse;
-    /// Begins to write a volume anew under a new data key.
-    rekey_volume(RekeyVolumeRequest) -> RekeyVolumeResponse;
-    /// The health of the first node that answers.
-    health(HealthRequest) -> HealthResponse;
 }
 
 /// Whoever writes the file may be about to correct it.

@@ -12,7 +12,6 @@ use thiserror::Error;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::connector::Connector;
-use crate::v1::admin_client::AdminClient;
 
 /// How long one node may take to accept a connection: a node that is up does so in milliseconds,
 /// and the next node is waiting to be asked.
@@ -30,7 +29,7 @@ const DEFAULT_PORT: u16 = 7431;
 
 /// Largest accepted response, in bytes: the leases of a hundred thousand volumes. Volume lists are
 /// paged.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Largest file of endpoints, in bytes: twice what a hundred nodes with the longest names need.
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -71,7 +70,7 @@ pub(crate) struct Node {
     pub(crate) url: String,
     /// `HOST:PORT`, if it is asked in plain text there.
     pub(crate) address: Option<String>,
-    pub(crate) admin: AdminClient<Channel>,
+    pub(crate) channel: Channel,
 }
 
 impl Endpoints {
@@ -113,9 +112,11 @@ impl Endpoints {
         Ok(known.clone())
     }
 
-    /// Only the node that is listed first.
-    pub(crate) fn first(&self) -> Result<Self, EndpointError> {
-        let node = self.nodes()?.swap_remove(0);
+    /// Only the node with that endpoint, or else the one that is listed first.
+    pub(crate) fn only(&self, endpoint: Option<&str>) -> Result<Self, EndpointError> {
+        let node =
+            self.nodes()?.into_iter().find(|it| endpoint.is_none_or(|named| named == it.endpoint));
+        let node = node.ok_or_else(|| EndpointError::NoneListed(self.given.join(",")))?;
         let own = self.own.clone();
         Ok(Self { given: vec![node.endpoint.clone()], own, known: Mutex::new(vec![node]) })
     }
@@ -185,8 +186,7 @@ impl Node {
             }
             (None, None) => (url, endpoint.connect_lazy(), Some(address)),
         };
-        let admin = AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        Ok(Self { endpoint: written.to_owned(), url, address, admin })
+        Ok(Self { endpoint: written.to_owned(), url, address, channel })
     }
 }
 

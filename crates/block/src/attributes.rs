@@ -166,7 +166,7 @@ impl Attribute {
 }
 
 /// Seconds of `0`, `24h` or `1h30m`. Any other bare number could be hours as well as seconds.
-fn parse_time(text: &str) -> Option<u64> {
+pub fn parse_time(text: &str) -> Option<u64> {
     let part = |text: &str| {
         let (number, scale) =
             TIME_UNITS.iter().find_map(|(unit, scale)| Some((text.strip_suffix(unit)?, scale)))?;

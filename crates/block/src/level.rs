@@ -64,6 +64,8 @@ pub enum Feature {
     ManyReaders,
     /// Bookmarks of deleted snapshots, and lists of changed blocks.
     ChangedBlocks,
+    /// Repositories, jobs and schedules, and volumes that are being restored.
+    Backups,
 }
 
 impl Feature {
@@ -92,7 +94,8 @@ impl Feature {
             | Feature::Encryption
             | Feature::Attributes
             | Feature::ManyReaders
-            | Feature::ChangedBlocks => Level(6),
+            | Feature::ChangedBlocks
+            | Feature::Backups => Level(6),
         }
     }
 }

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use crate::attributes::Goal;
 use crate::attributes::wire::ProfileRecord;
+use crate::backups;
 use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
 use crate::disks::wire::{DiskRecord, class, class_number};
@@ -104,6 +105,9 @@ pub enum StateProblem {
     /// pools.
     #[error("a clone and its base disagree")]
     BaseMismatch,
+    /// A restore has no volume or the reverse, or a job's number was not given out.
+    #[error("a job and its volume disagree")]
+    JobMismatch,
 }
 
 impl From<UnknownNumber> for StateProblem {
@@ -153,6 +157,7 @@ impl ClusterState {
             notices: NoticesRecord::of(&self.notices),
             is_planner_paused: self.is_planner_paused,
             keep_deleted_seconds: self.keep_deleted_seconds,
+            backups: self.backups.record(),
             security: RulesRecord::of(&self.security),
             keys: self.keys.values().map(KeyRecord::from).collect(),
         }
@@ -194,6 +199,7 @@ impl ClusterState {
         state.keep_deleted_seconds = record.keep_deleted_seconds;
         *state.security = record.security.unwrap_or_default().try_into()?;
         *state.keys = record.keys.into_iter().map(KeyRecord::by_name).collect();
+        state.backups = record.backups.unwrap_or_default().try_into()?;
         for node in record.nodes {
             let node = Node::try_from(node)?;
             once(state.nodes.insert(node.id, node))?;
@@ -248,6 +254,7 @@ impl ClusterState {
             return Err(StateProblem::ReplicaMismatch);
         }
         self.volumes.values().try_for_each(|volume| self.check_volume(volume))?;
+        backups::check(self)?;
         self.check_snapshots()
     }
 
@@ -426,6 +433,7 @@ impl From<&Volume> for VolumeRecord {
             moves_to_class: volume.goal.moves_to_class,
             modified_at: volume.modified_at,
             trashed: volume.trashed,
+            backups: volume.backups.clone(),
         };
         record.set_phase(volume.phase.into());
         record
@@ -470,6 +478,7 @@ impl TryFrom<VolumeRecord> for Volume {
             goal: Goal { replicas: record.goal_replicas, moves_to_class: record.moves_to_class },
             modified_at: record.modified_at,
             trashed: record.trashed,
+            backups: record.backups,
         })
     }
 }

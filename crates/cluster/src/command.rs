@@ -10,6 +10,7 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::attributes::{ModifyVolume, Profile};
+use crate::backups::{BackupCommand, RestoreVolume};
 use crate::changes::ChangeReplicas;
 use crate::disks::DiskChange;
 use crate::keys::KeyCommand;
@@ -203,6 +204,10 @@ pub enum Command {
     ModifyVolume(ModifyVolume),
     /// Restores or purges volumes in the trash, or sets their time.
     Trash(TrashCommand),
+    /// Changes a repository, a job or a schedule.
+    Backup(Box<BackupCommand>),
+    /// Creates a volume, and the job that fills it from a backup. Returns the volume.
+    RestoreVolume(Box<RestoreVolume>),
 }
 
 /// See [`Command::RegisterNode`].
@@ -377,6 +382,8 @@ impl Command {
             Command::Key(_) => "change-keys",
             Command::ModifyVolume(_) => "modify-volume",
             Command::Trash(_) => "change-trash",
+            Command::Backup(_) => "change-backups",
+            Command::RestoreVolume(_) => "restore-volume",
         }
     }
 
@@ -415,6 +422,9 @@ impl Command {
             | Command::CreateVolume(CreateVolume { disks: Some(_), .. })
             | Command::CloneVolume(CloneVolume { disks: Some(_), .. }) => {
                 Feature::Disks.since().reader_version()
+            }
+            Command::Backup(_) | Command::RestoreVolume(_) => {
+                Feature::Backups.since().reader_version()
             }
             Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
             Command::Security(_) => Feature::Security.since().reader_version(),
@@ -459,5 +469,11 @@ impl Command {
 impl std::fmt::Display for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+impl From<BackupCommand> for Command {
+    fn from(command: BackupCommand) -> Self {
+        Self::Backup(Box::new(command))
     }
 }

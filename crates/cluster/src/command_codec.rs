@@ -7,6 +7,8 @@ use ballast_block::{
 };
 
 use crate::attributes::wire::ProfileRecord;
+use crate::backups::BackupCommand;
+use crate::backups::command::BackupRecord;
 use crate::codec::StateProblem;
 use crate::command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, RegisterNode,
@@ -56,10 +58,7 @@ impl From<&Command> for CommandKind {
                 CommandKind::RaiseLevel(wire::RaiseLevel { to: to.0, starts })
             }
             Command::Recover { generation, lost } => recover_kind(generation, &lost),
-            Command::ReplicasLeft { group_id, members } => {
-                let members = members.iter().map(|replica| replica.0).collect();
-                CommandKind::ReplicasLeft(wire::ReplicasLeft { group_id: group_id.0, members })
-            }
+            Command::ReplicasLeft { group_id, members } => replicas_left_kind(group_id, &members),
             Command::CreateSnapshot(it) => CommandKind::CreateSnapshot(it.into()),
             Command::DeleteSnapshot { snapshot, force } => delete_snapshot_kind(snapshot, force),
             Command::SnapshotsApplied(it) => CommandKind::SnapshotsApplied(it.into()),
@@ -84,9 +83,20 @@ impl From<&Command> for CommandKind {
             Command::Key(it) => CommandKind::Key(it.into()),
             Command::ModifyVolume(it) => CommandKind::ModifyVolume(it.into()),
             Command::Trash(it) => CommandKind::Trash(it.into()),
+            Command::Backup(it) => backup_kind(*it),
+            Command::RestoreVolume(it) => CommandKind::RestoreVolume(Box::new((*it).into())),
             Command::Disk(pool, change) => CommandKind::Disk(DiskCommand::of(pool, change)),
         }
     }
+}
+
+fn backup_kind(command: BackupCommand) -> CommandKind {
+    CommandKind::Backup(Box::new(BackupRecord { command: Some(command) }))
+}
+
+fn replicas_left_kind(group_id: GroupId, members: &BTreeSet<ReplicaId>) -> CommandKind {
+    let members = members.iter().map(|replica| replica.0).collect();
+    CommandKind::ReplicasLeft(wire::ReplicasLeft { group_id: group_id.0, members })
 }
 
 fn recover_kind(generation: u64, lost: &BTreeSet<PoolId>) -> CommandKind {
@@ -196,6 +206,8 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::Key(it) => Command::Key(it.try_into()?),
             CommandKind::ModifyVolume(it) => Command::ModifyVolume(it.try_into()?),
             CommandKind::Trash(it) => Command::Trash(it.try_into()?),
+            CommandKind::Backup(it) => BackupCommand::try_from(*it)?.into(),
+            CommandKind::RestoreVolume(it) => Command::RestoreVolume(Box::new((*it).try_into()?)),
             CommandKind::Disk(it) => it.parts().map(|(pool, it)| Command::Disk(pool, it))?,
         })
     }

@@ -12,6 +12,7 @@ use ballast_block::{BLOCK_SIZE, GroupId, Level, NodeId, PoolId, ReplicaId, Shard
 use thiserror::Error;
 
 use crate::attributes::AttributeRefusal;
+use crate::backups::BackupRefusal;
 use crate::changes::ChangeRefusal;
 use crate::disks::DiskRefusal;
 use crate::keys::KeyRefusal;
@@ -305,6 +306,9 @@ pub enum Refusal {
     /// See [`TrashRefusal`].
     #[error(transparent)]
     Trash(#[from] TrashRefusal),
+    /// See [`BackupRefusal`].
+    #[error(transparent)]
+    Backup(#[from] BackupRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -370,6 +374,7 @@ impl Refusal {
             Refusal::Key(refusal) => refusal.code(),
             Refusal::Attribute(refusal) => refusal.code(),
             Refusal::Trash(refusal) => refusal.code(),
+            Refusal::Backup(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

@@ -12,6 +12,7 @@
 
 mod abandon;
 pub mod attributes;
+pub mod backups;
 mod boots;
 pub mod changes;
 mod codec;

@@ -104,3 +104,40 @@ pub const SLOW_WRITE_MICROS: u64 = 20_000;
 /// How many times as long as its partners' a slow disk's writes take. Models of one class differ by
 /// less.
 pub const SLOW_DISK_FACTOR: u64 = 5;
+
+/// Repositories that the cluster knows. A volume's record may have a series in each.
+pub const REPOSITORIES_MAX: usize = 16;
+
+/// Open jobs of one series. Each backup among them holds a snapshot.
+pub const SERIES_JOBS_MAX: usize = 16;
+
+/// Jobs that stay listed after their end: enough for whoever waits for one to see how it ended.
+pub const ENDED_JOBS_MAX: usize = 128;
+
+/// Length of a job's problem and of its note, in bytes: a store's error with a remedy.
+pub const JOB_TEXT_BYTES_MAX: usize = 480;
+
+/// Use of a pool, in percent of its capacity, at which jobs give up their snapshots. It is above
+/// [`SNAPSHOT_POOL_PERCENT_MAX`] because those soon go, and a full pool is when a backup matters.
+pub const JOB_POOL_PERCENT_MAX: u64 = 90;
+
+/// Blocks in one read or write of a worker: 2 MiB, which a node holds for each call.
+pub const JOB_CALL_BLOCKS_MAX: u64 = 512;
+
+/// Schedules of a cluster. Each change of the state compares them.
+pub const SCHEDULES_MAX: usize = 256;
+
+/// Schedules that one volume names.
+pub const VOLUME_SCHEDULES_MAX: usize = 8;
+
+/// Length of a schedule's name, in bytes. A snapshot's name has it, a volume's and a time.
+pub const SCHEDULE_NAME_BYTES_MAX: usize = 24;
+
+/// Length of a schedule's times, in bytes: a list of every minute fits.
+pub const CRON_BYTES_MAX: usize = 256;
+
+/// Backups of a volume that one schedule keeps. A series has 5,000, with those deleted lately.
+pub const KEEP_MAX: u32 = 3000;
+
+/// Snapshots of a volume that one schedule keeps: half of [`VOLUME_SNAPSHOTS_MAX`].
+pub const SCHEDULED_SNAPSHOTS_MAX: u32 = 512;

@@ -197,7 +197,7 @@ impl ClusterState {
         }
         let changed = (pool.space, pool.state) != (space, state);
         (pool.space, pool.state) = (space, state);
-        Ok(Outcome::done(changed))
+        Ok(Outcome::done(crate::backups::jobs::make_room(self, id) || changed))
     }
 
     /// Marks a pool and its replicas as lost. Replicas that awaited removal count as removed, since
@@ -227,6 +227,7 @@ impl ClusterState {
         }
         note_lost_pool(self);
         outdate_checks(self);
+        crate::backups::restores::note_lost_pool(self);
         true
     }
 

@@ -9,6 +9,7 @@ use ballast_block::{
 };
 
 use crate::attributes::{Goal, Profile};
+use crate::backups::VolumeBackups;
 use crate::changes::Changes;
 use crate::disks::Disk;
 use crate::keys::Encryption;
@@ -200,6 +201,8 @@ pub struct Volume {
     pub modified_at: u64,
     /// Present while it is in the trash. It is then in phase `Ready`, and not headless.
     pub trashed: Option<Trashed>,
+    /// Present once it is backed up, and if it is from a backup.
+    pub backups: Option<Box<VolumeBackups>>,
 }
 
 impl Volume {
@@ -214,9 +217,13 @@ impl Volume {
     }
 
     /// Its phase as users see it: a clone is not ready before it has all the replicas that were
-    /// asked for.
+    /// asked for, nor a volume before its restore has ended.
     pub fn phase_for_users(&self) -> VolumePhase {
-        if self.changes.widening { VolumePhase::Creating } else { self.phase }
+        if self.changes.widening || self.is_restoring() {
+            VolumePhase::Creating
+        } else {
+            self.phase
+        }
     }
 
     /// Whether hosts have it, and none of them may write.

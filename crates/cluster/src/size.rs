@@ -24,7 +24,8 @@ const REWRITES_BYTES: usize = 256;
 const CHANGES_BYTES: usize = 128;
 /// With the goal.
 const ATTRIBUTES_BYTES: usize = 144;
-const CLAIM_BYTES: usize = 8;
+/// Around a record or a string whose length is known.
+const FRAME_BYTES: usize = 8;
 const TRASHED_BYTES: usize = 40;
 /// With its name, and so is the next.
 const KEY_BYTES: usize = 96;
@@ -60,6 +61,7 @@ impl ClusterState {
         STATE_BYTES
             + self.notices.length_at_most()
             + self.security.length_at_most()
+            + self.backups.length_at_most()
             + self.keys.len() * KEY_BYTES
             + self.nodes().map(node_bytes).sum::<usize>()
             + self.removed.len() * NODE_ID_BYTES
@@ -88,11 +90,16 @@ fn volume_bytes(volume: &Volume) -> usize {
         + leases.sum::<usize>()
         + parts
         + encryption
+        + volume.backups.as_ref().map_or(0, |it| FRAME_BYTES + it.encoded_len())
         + profile_bytes(volume)
 }
 
 fn profile_bytes(volume: &Volume) -> usize {
     let is_set = volume.modified_at > 0 || !volume.profile.attributes.is_empty();
-    let claim = volume.profile.claim.as_ref().map_or(0, |it| CLAIM_BYTES + it.encoded_len());
-    usize::from(is_set) * ATTRIBUTES_BYTES + claim + volume.trashed.map_or(0, |_| TRASHED_BYTES)
+    let claim = volume.profile.claim.as_ref().map_or(0, |it| FRAME_BYTES + it.encoded_len());
+    let schedules: usize = volume.profile.schedules.iter().map(|it| FRAME_BYTES + it.len()).sum();
+    usize::from(is_set) * ATTRIBUTES_BYTES
+        + claim
+        + schedules
+        + volume.trashed.map_or(0, |_| TRASHED_BYTES)
 }

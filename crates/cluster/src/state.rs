@@ -7,6 +7,7 @@ use ballast_block::{
     VolumeId,
 };
 
+use crate::backups::{self, Backups};
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::keys::Keys;
@@ -46,6 +47,7 @@ pub struct ClusterState {
     pub(crate) keep_deleted_seconds: u64,
     pub(crate) security: Shared<Rules>,
     pub(crate) keys: Shared<Keys>,
+    pub(crate) backups: Backups,
     pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: ReplicaTable,
@@ -137,6 +139,7 @@ impl ClusterState {
             keep_deleted_seconds: 0,
             security: Shared::default(),
             keys: Shared::default(),
+            backups: Backups::default(),
             pools: Shared::default(),
             volumes: SharedMap::default(),
             replicas: ReplicaTable::default(),
@@ -195,6 +198,8 @@ impl ClusterState {
             Command::Key(it) => keys::apply(self, it),
             Command::ModifyVolume(it) => attributes::modify(self, it),
             Command::Trash(it) => trash::apply(self, it),
+            Command::Backup(it) => backups::apply(self, *it),
+            Command::RestoreVolume(it) => backups::restores::begin(self, *it),
             Command::Notice(it) => Ok(Outcome::done(self.notices.apply(it))),
         };
         match outcome {
@@ -268,6 +273,11 @@ impl ClusterState {
     /// The wrapping keys in use.
     pub fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    /// Its repositories, jobs and schedules.
+    pub fn backups(&self) -> &Backups {
+        &self.backups
     }
 
     /// Whether the planner is to begin no move.

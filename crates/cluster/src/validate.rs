@@ -33,7 +33,7 @@ pub fn check_snapshot_name(name: &str) -> Result<(), Refusal> {
     }
 }
 
-fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX && is_dns_label(name) && Uuid::try_parse(name).is_err()
 }
 

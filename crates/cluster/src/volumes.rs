@@ -14,18 +14,20 @@ use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::{Ancestry, Rewrites, SnapshotRefusal, Snapshots, Start, check_source};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_size};
-use crate::{placement, trash};
+use crate::{backups, placement, trash};
 
 impl ClusterState {
     pub(crate) fn create_volume(&mut self, command: CreateVolume) -> Result<Outcome, Refusal> {
         check_create_volume(&command)?;
         if let Some(volume) = self.volume_by_name(&command.name) {
             check_source(volume, None)?;
+            backups::check_same(volume, None)?;
             keys::check_same(volume, command.key.as_deref())?;
             attributes::check_same(volume, &command.profile)?;
             return existing_volume(volume, command.size_bytes, command.replicas, command.disks);
         }
         keys::check_known(self, command.key.as_deref())?;
+        backups::schedules::check_names(&command.name, &command.profile.schedules)?;
         self.check_id_is_free(command.volume)?;
         let (shard, places) = placement::choose(self, &command)?;
         let volume = self.add_volume(command, shard, places, None);
@@ -84,6 +86,7 @@ impl ClusterState {
             goal: Goal::default(),
             modified_at: 0,
             trashed: None,
+            backups: None,
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);
@@ -154,6 +157,9 @@ impl ClusterState {
     }
 
     pub(crate) fn delete_volume(&mut self, id: VolumeId) -> Result<Outcome, Refusal> {
+        if backups::restores::cancel(self, id)? {
+            return Ok(Outcome::done(true));
+        }
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.is_live()) else {
             return Ok(Outcome::done(false));
         };

@@ -10,6 +10,8 @@ use prost::{Message, Oneof};
 
 pub use self::numbers::*;
 use crate::attributes::wire::{ModifyRecord, ProfileRecord};
+use crate::backups::command::{BackupRecord, RestoreRecord};
+use crate::backups::{BackupsRecord, VolumeBackups};
 use crate::changes::wire::{ChangeCommand, ChangesRecord};
 use crate::disks::wire::{DiskCommand, DiskRecord};
 use crate::keys::wire::{EncryptionRecord, KeyCommandRecord, KeyRecord};
@@ -27,7 +29,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -102,6 +104,10 @@ pub enum CommandKind {
     ModifyVolume(ModifyRecord),
     #[prost(message, tag = "49")]
     Trash(TrashRecord),
+    #[prost(message, tag = "50")]
+    Backup(Box<BackupRecord>),
+    #[prost(message, tag = "51")]
+    RestoreVolume(Box<RestoreRecord>),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -335,6 +341,8 @@ pub struct StateRecord {
     pub keys: Vec<KeyRecord>,
     #[prost(uint64, tag = "18")]
     pub keep_deleted_seconds: u64,
+    #[prost(message, optional, tag = "19")]
+    pub backups: Option<BackupsRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -458,6 +466,8 @@ pub struct VolumeRecord {
     pub modified_at: u64,
     #[prost(message, optional, tag = "29")]
     pub trashed: Option<Trashed>,
+    #[prost(message, optional, boxed, tag = "30")]
+    pub backups: Option<Box<VolumeBackups>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

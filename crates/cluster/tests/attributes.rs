@@ -164,7 +164,7 @@ fn attributes_v11() {
         Claim { namespace, name, storage_class, access_modes, block: true, fs_type, mount_options };
     let values = [100, 2, 16 << 20, 1 << 20, 3, 4, 5].map(Some);
     let attributes = Attributes::from(&Attribute::ALL.into_iter().zip(values).collect());
-    let profile = Profile { attributes, claim: Some(Box::new(claim)) };
+    let profile = Profile { attributes, claim: Some(Box::new(claim)), ..Profile::default() };
     let Command::CreateVolume(plain) = create("new", 2, 1) else { unreachable!() };
     let (volume, deleted_at) = (volume_id(1), 7);
     let commands = vec![

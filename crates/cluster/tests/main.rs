@@ -4,6 +4,7 @@
 
 mod any_pool;
 mod attributes;
+mod backups;
 mod changes;
 mod clones;
 mod common;

@@ -152,6 +152,10 @@ pub enum PlantedBug {
     LostIsUnchanged,
     /// Changes are listed since a snapshot that a recovery has had cut a second time.
     SecondCutTrusted,
+    /// A restore ends well although its volume was recovered meanwhile.
+    RecoveredRestoreEnds,
+    /// A schedule fires once for each time that it has missed.
+    MissedTimesAllFire,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

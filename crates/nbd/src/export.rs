@@ -282,8 +282,8 @@ pub enum OpenExportError {
     /// The volume is being rolled back to a snapshot.
     #[error("it is being rolled back to a snapshot; try again when that is done")]
     RollingBack,
-    /// The volume does not have all its replicas yet.
-    #[error("it is still being copied to its replicas; try again when it is ready")]
+    /// The volume does not have all its replicas, or all of its backup, yet.
+    #[error("it is still being copied to its replicas, or restored; try again when it is ready")]
     BeingCopied,
     /// This node can't serve the volume; others may.
     #[error("{why}; use another node")]

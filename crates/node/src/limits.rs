@@ -213,3 +213,12 @@ pub const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;
 
 /// Volumes in the trash whose time one cluster command counts: about 32 KiB.
 pub const TRASH_COUNTS_MAX: usize = 1000;
+
+/// Users' questions that wait for a backup worker at one node. Each makes it read a repository.
+pub const QUESTIONS_MAX: usize = 64;
+
+/// Backup workers that one node remembers.
+pub const WORKERS_MAX: usize = 256;
+
+/// Old snapshots that one round of a second deletes, and idle series that it has checked.
+pub const BACKUP_UPKEEP_COMMANDS_MAX: usize = 32;

@@ -173,7 +173,7 @@ impl Node {
         if cluster.member().is_some() {
             self.spawn(admin.clone().run_cluster_level());
             self.spawn(upkeep.clone().run_events());
-            self.spawn(upkeep.clone().run_trash());
+            self.spawn(upkeep.clone().run_clock());
             self.spawn(upkeep.clone().run_reductions());
             self.spawn(crate::admin::security::run_rules(admin.clone()));
         }

@@ -22,7 +22,7 @@ use crate::cluster_group::inquiries;
 use crate::groups::{
     AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SnapshotBytesAskV1,
     TakeLeadV1, answer_forgotten, answer_log_end, answer_sleep, changed_blocks, lost_everywhere,
-    rewrite_cost, serve_append_stream,
+    restored, rewrite_cost, serve_append_stream,
 };
 use crate::hosts::{OpenPathsV1, PortalAskV1};
 use crate::modules::Modules;
@@ -284,6 +284,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
             call.try_answer(async |SnapshotBytesAskV1 {}| groups.snapshot_bytes_here(id)).await
         }
         Tag::ChangedBlocks => call.answer(|it| changed_blocks::answer(groups, id, it)).await,
+        Tag::Restored => call.answer(|it| restored::answer(groups, id, it)).await,
         Tag::RewriteCost => call.answer(|it| rewrite_cost::answer(groups, id, it)).await,
         Tag::Forgotten => call.try_answer(async |it| answer_forgotten(&group()?, it).await).await,
         Tag::LogEnd => call.try_answer(async |it| answer_log_end(&group()?, it).await).await,

@@ -11,7 +11,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use uuid::Uuid;
 
-use crate::catalog::{Backup, Catalog, Pack, Unfinished};
+use crate::catalog::{Backup, Catalog, Origin, Pack, Unfinished};
 use crate::drops;
 use crate::error::Error;
 use crate::index::Kind;
@@ -39,6 +39,8 @@ pub struct Request {
     pub since: Option<Generation>,
     /// How to cut the packs.
     pub shape: Shape,
+    /// What the catalog is to say of its volume.
+    pub origin: Option<Origin>,
 }
 
 /// The changes from some block on, up to `end`.
@@ -54,6 +56,13 @@ pub struct Changes {
 /// changes are asked for only from the end of the last ones on.
 #[allow(async_fn_in_trait, reason = "a backup runs on one thread")]
 pub trait Source {
+    /// How many blocks it wants to hear of before they are read. With any, changes are asked for
+    /// ahead of the reads.
+    const AHEAD: u64 = 0;
+
+    /// Tells it that these blocks will be read, after those that it was told of before.
+    fn expect(&mut self, _blocks: Range<u64>) {}
+
     /// The next changes since [`Request::since`].
     async fn changes(&mut self, from: u64) -> Result<Changes, Error>;
 
@@ -78,10 +87,10 @@ pub async fn back_up(
     }
     let mut wanted = Wanted::new(writer, since);
     let mut upload = Upload::new(writer, request.shape);
-    let (mut block, blocks) = (position, request.size.div_ceil(BLOCK_SIZE_U64));
-    while block < blocks {
-        let (end, reason) = wanted.at(block, source).await?;
-        let end = end.min(blocks);
+    let mut plan = Plan::of(position..request.size.div_ceil(BLOCK_SIZE_U64));
+    while let Some((Range { start: mut block, end }, reason)) =
+        plan.next(&mut wanted, source).await?
+    {
         while block < end && reason != Reason::None {
             let piece = source.read(block..end).await?;
             assert!((1..=end - block).contains(&piece.blocks()), "the source gave another range");
@@ -89,8 +98,7 @@ pub async fn back_up(
             block += piece.blocks();
             upload.commit_if_due(block).await?;
         }
-        block = end;
-        upload.commit_if_due(block).await?;
+        upload.commit_if_due(end).await?;
     }
     upload.flush().await?;
     writer.mark_damaged(&wanted.damaged);
@@ -157,6 +165,8 @@ fn end(writer: &mut Writer, request: &Request) -> Backup {
         uploaded: added.map(|pack| u64::from(pack.bytes)).sum(),
         unreadable: catalog.unfinished.take().expect("it was begun").unreadable,
         deleted_ms: None,
+        origin: request.origin.clone(),
+        is_doubted: false,
     };
     (catalog.last_number, catalog.upkeep.is_distrusted) = (number, false);
     catalog.backups.push(backup.clone());
@@ -175,6 +185,44 @@ enum Reason {
     New,
     /// This pack has them right, and is dropped.
     Dropped(Pack),
+}
+
+/// The next blocks with their reasons, as far ahead as the source wants to know them.
+struct Plan {
+    steps: VecDeque<(Range<u64>, Reason)>,
+    /// How many of their blocks are to be read.
+    to_read: u64,
+    rest: Range<u64>,
+}
+
+impl Plan {
+    fn of(rest: Range<u64>) -> Self {
+        Self { steps: VecDeque::new(), to_read: 0, rest }
+    }
+
+    async fn next<S: Source>(
+        &mut self,
+        wanted: &mut Wanted,
+        source: &mut S,
+    ) -> Result<Option<(Range<u64>, Reason)>, Error> {
+        while !self.rest.is_empty()
+            && (self.steps.is_empty() || self.to_read.max(self.steps.len() as u64 / 2) < S::AHEAD)
+        {
+            let (end, reason) = wanted.at(self.rest.start, source).await?;
+            let blocks = self.rest.start..end.min(self.rest.end);
+            if reason != Reason::None {
+                self.to_read += blocks.end - blocks.start;
+                source.expect(blocks.clone());
+            }
+            self.rest.start = blocks.end;
+            self.steps.push_back((blocks, reason));
+        }
+        let step = self.steps.pop_front();
+        if let Some((blocks, _)) = step.as_ref().filter(|(_, reason)| *reason != Reason::None) {
+            self.to_read -= blocks.end - blocks.start;
+        }
+        Ok(step)
+    }
 }
 
 /// Which blocks a backup copies.

@@ -42,6 +42,40 @@ pub struct Backup {
     pub unreadable: u64,
     /// When it was deleted. It stays hidden for a day.
     pub deleted_ms: Option<u64>,
+    /// `None` for an imported image.
+    pub origin: Option<Origin>,
+    /// A check has found that a backup which builds on it differed from its snapshot.
+    pub is_doubted: bool,
+}
+
+/// What a cluster says of the volume that it backs up.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// The job that made the backup.
+    pub job: Uuid,
+    /// The snapshot that it read.
+    pub snapshot: Uuid,
+    /// The type of its file system; empty for a raw device, and `None` if no use was declared.
+    pub content: Option<String>,
+    /// Whether the volume was encrypted.
+    pub is_encrypted: bool,
+    /// The schedule that deletes the backup in time; else empty.
+    pub schedule: String,
+}
+
+/// What writers have found of a backup so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Nothing speaks against it.
+    Stored,
+    /// It has a damaged pack, which may hold none of its blocks.
+    Suspect,
+    /// See [`Backup::is_doubted`].
+    Doubted,
+    /// See [`Backup::unreadable`].
+    Incomplete,
+    /// See [`Backup::deleted_ms`].
+    Deleted,
 }
 
 /// A backup that is being made. It has the number after the newest.
@@ -95,6 +129,17 @@ pub(crate) struct Upkeep {
     pub(crate) changed: u64,
     /// A catalog was lost, so its writer may yet delete packs that this one lists.
     pub(crate) is_distrusted: bool,
+    pub(crate) checks: Option<Checks>,
+}
+
+/// Where the checks go on. Each has done what was due up to its time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Checks {
+    pub(crate) packs_ms: u64,
+    /// The next pack, by the backup that added it and its first block.
+    pub(crate) pack: (u32, u64),
+    pub(crate) blocks_ms: u64,
+    pub(crate) block: u64,
 }
 
 /// All backups of a series.
@@ -140,6 +185,21 @@ impl Catalog {
     /// The packs of the backup with this number.
     pub fn packs_of(&self, backup: u32) -> impl Iterator<Item = &Pack> {
         self.packs.iter().filter(move |pack| pack.is_in(backup))
+    }
+
+    /// The backups with their states, oldest first.
+    pub fn states(&self) -> impl DoubleEndedIterator<Item = (&Backup, State)> {
+        let damaged = Vec::from_iter(self.packs.iter().filter(|pack| pack.is_damaged));
+        self.backups.iter().map(move |backup| {
+            let state = match backup {
+                Backup { deleted_ms: Some(_), .. } => State::Deleted,
+                Backup { is_doubted: true, .. } => State::Doubted,
+                Backup { unreadable: 1.., .. } => State::Incomplete,
+                _ if damaged.iter().any(|pack| pack.is_in(backup.number)) => State::Suspect,
+                _ => State::Stored,
+            };
+            (backup, state)
+        })
     }
 
     /// Some packs of a backup, and the newer ones that may hide their blocks. A merge of these
@@ -199,6 +259,18 @@ impl Catalog {
             !first.is_some_and(|number| pack.is_in(*number))
         };
         self.packs.extract_if(.., is_unused).map(|pack| pack.id).collect()
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Stored => "stored",
+            Self::Suspect => "suspect",
+            Self::Doubted => "doubted",
+            Self::Incomplete => "incomplete",
+            Self::Deleted => "deleted",
+        })
     }
 }
 

@@ -8,6 +8,7 @@
 
 mod backup;
 mod catalog;
+pub mod checks;
 mod drops;
 mod error;
 mod index;
@@ -28,7 +29,7 @@ mod wire;
 mod writer;
 
 pub use backup::{Changes, Request, Source, back_up};
-pub use catalog::{Backup, Catalog, Owner, Pack, Unfinished};
+pub use catalog::{Backup, Catalog, Origin, Owner, Pack, State, Unfinished};
 pub use error::{Damage, Error, Problem, StoreError};
 pub use index::Index;
 pub use keys::Fingerprint;

@@ -44,6 +44,35 @@ impl Piece {
             Self::Hole(blocks) | Self::Lost(blocks, _) => *blocks,
         }
     }
+
+    /// Takes so many of its first blocks away, which may leave it with none.
+    pub fn split_to(&mut self, count: u64) -> Self {
+        match self {
+            Self::Data(bytes) => Self::Data(bytes.split_to(count as usize * BLOCK_SIZE)),
+            Self::Hole(blocks) => {
+                *blocks -= count;
+                Self::Hole(count)
+            }
+            Self::Lost(blocks, loss) => {
+                *blocks -= count;
+                Self::Lost(count, loss.clone())
+            }
+        }
+    }
+
+    /// The first block that is known to differ from that of a piece of the same length.
+    pub fn first_difference(&self, other: &Self) -> Option<u64> {
+        let nth = match (self, other) {
+            (Self::Data(one), Self::Data(other)) => {
+                one.chunks(BLOCK_SIZE).zip(other.chunks(BLOCK_SIZE)).position(|(a, b)| a != b)
+            }
+            (Self::Data(bytes), Self::Hole(_)) | (Self::Hole(_), Self::Data(bytes)) => {
+                bytes.chunks(BLOCK_SIZE).position(|block| block != [0; BLOCK_SIZE])
+            }
+            _ => None,
+        };
+        nth.map(|nth| nth as u64)
+    }
 }
 
 impl fmt::Display for Loss {

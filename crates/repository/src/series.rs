@@ -50,6 +50,14 @@ impl Repository {
         self.newest_among(series, &self.list_catalogs(series).await?, committed).await
     }
 
+    /// The same without listing the packs, so it does not notice if whole catalogs are gone.
+    ///
+    /// # Errors
+    /// As [`Self::newest_catalog`].
+    pub async fn newest_listed(&self, series: SeriesId) -> Result<Newest, Error> {
+        self.newest_among(series, &self.list_catalogs(series).await?, None).await
+    }
+
     /// A generation that has finished, or that a higher one has followed: that of a pack whose
     /// claim is gone. Only the same or a higher writer deletes a claim, at its end.
     ///

@@ -78,7 +78,7 @@ pub async fn verify(
     Ok(report)
 }
 
-async fn read_pack(
+pub(crate) async fn read_pack(
     repository: &Repository,
     series: SeriesId,
     pack: &Pack,

@@ -6,7 +6,7 @@ use ballast_block::{ClusterId, VolumeId};
 use prost::Message;
 use uuid::Uuid;
 
-use crate::catalog::{Backup, Catalog, Owner, Pack, Unfinished, Upkeep};
+use crate::catalog::{Backup, Catalog, Checks, Origin, Owner, Pack, Unfinished, Upkeep};
 use crate::error::Problem;
 use crate::limits::{
     BACKUPS_MAX, BACKUPS_PER_FRAME, BLOCKS_MAX, NAME_BYTES_MAX, PACK_BLOCKS_MAX, PACKS_MAX,
@@ -17,7 +17,7 @@ use crate::sealed::{HEADER_BYTES, SEALED_BYTES_MAX};
 
 /// Which fields this version knows. A version that adds one raises this, and in each catalog that
 /// has the field, the level that writers need, and if readers can't do without it, theirs.
-const LEVEL: u32 = 0;
+const LEVEL: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
 struct HeadV1 {
@@ -51,6 +51,22 @@ struct HeadV1 {
     reader_level: u32,
     #[prost(uint32, tag = "15")]
     writer_level: u32,
+    #[prost(message, optional, tag = "16")]
+    checks: Option<ChecksV1>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ChecksV1 {
+    #[prost(uint64, tag = "1")]
+    packs_ms: u64,
+    #[prost(uint32, tag = "2")]
+    pack_added: u32,
+    #[prost(uint64, tag = "3")]
+    pack_first: u64,
+    #[prost(uint64, tag = "4")]
+    blocks_ms: u64,
+    #[prost(uint64, tag = "5")]
+    block: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -71,6 +87,24 @@ struct BackupV1 {
     unreadable: u64,
     #[prost(uint64, optional, tag = "8")]
     deleted_ms: Option<u64>,
+    #[prost(message, optional, tag = "9")]
+    origin: Option<OriginV1>,
+    #[prost(bool, tag = "10")]
+    is_doubted: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct OriginV1 {
+    #[prost(bytes = "vec", tag = "1")]
+    job: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    snapshot: Vec<u8>,
+    #[prost(string, optional, tag = "3")]
+    content: Option<String>,
+    #[prost(bool, tag = "4")]
+    is_encrypted: bool,
+    #[prost(string, tag = "5")]
+    schedule: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -129,7 +163,9 @@ impl Catalog {
             Owner::Images => Default::default(),
             Owner::Volume(cluster, volume) => (cluster.as_bytes().into(), volume.as_bytes().into()),
         };
-        let Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted } = self.upkeep;
+        let Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted, checks } = self.upkeep;
+        let has_doubt = self.backups.iter().any(|it| it.is_doubted);
+        let has_origin = self.backups.iter().any(|it| it.origin.is_some());
         let head = HeadV1 {
             name: self.name.clone(),
             cluster,
@@ -144,8 +180,9 @@ impl Catalog {
             credit,
             changed,
             is_distrusted,
-            reader_level: LEVEL,
-            writer_level: LEVEL,
+            reader_level: has_doubt.into(),
+            writer_level: (has_doubt || has_origin || checks.is_some()).into(),
+            checks: checks.map(ChecksV1::from),
         };
         let backups = self.backups.chunks(BACKUPS_PER_FRAME).map(|it| RecordsV1 {
             backups: it.iter().map(BackupV1::of).collect(),
@@ -175,7 +212,7 @@ impl Catalog {
         while (catalog.backups.len(), catalog.packs.len()) != (backups, packs) {
             let frame: RecordsV1 = message(&frames.next().ok_or(Problem::Truncated)??)?;
             for backup in frame.backups {
-                catalog.backups.push(backup.to_backup()?);
+                catalog.backups.push(backup.into_backup()?);
             }
             for pack in frame.packs {
                 catalog.packs.push(pack.into_pack()?);
@@ -219,6 +256,7 @@ impl HeadV1 {
     fn into_catalog(self) -> Result<Catalog, Problem> {
         let Self { surveyed_ms, uncounted, credit, changed, is_distrusted, .. } = self;
         require(self.name.len() <= NAME_BYTES_MAX, "its name is too long")?;
+        let checks = self.checks.map(Checks::from);
         let owner = match self.cluster.is_empty() {
             true => Owner::Images,
             false => Owner::Volume(ClusterId(uuid(&self.cluster)?), VolumeId(uuid(&self.volume)?)),
@@ -230,16 +268,27 @@ impl HeadV1 {
             backups: Vec::new(),
             unfinished: self.unfinished.as_ref().map(UnfinishedV1::to_unfinished).transpose()?,
             packs: Vec::new(),
-            upkeep: Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted },
+            upkeep: Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted, checks },
             needs_newer_writer: self.writer_level > LEVEL,
         })
     }
 }
 
+impl From<Checks> for ChecksV1 {
+    fn from(Checks { packs_ms, pack: (pack_added, pack_first), blocks_ms, block }: Checks) -> Self {
+        Self { packs_ms, pack_added, pack_first, blocks_ms, block }
+    }
+}
+
+impl From<ChecksV1> for Checks {
+    fn from(ChecksV1 { packs_ms, pack_added, pack_first, blocks_ms, block }: ChecksV1) -> Self {
+        Self { packs_ms, pack: (pack_added, pack_first), blocks_ms, block }
+    }
+}
+
 impl BackupV1 {
     fn of(backup: &Backup) -> Self {
-        let Backup { number, finished_by, time_ms, size, uploaded, unreadable, deleted_ms } =
-            *backup;
+        let Backup { number, finished_by, time_ms, size, uploaded, unreadable, .. } = *backup;
         Self {
             number,
             generation: finished_by.number,
@@ -248,15 +297,39 @@ impl BackupV1 {
             size,
             uploaded,
             unreadable,
-            deleted_ms,
+            deleted_ms: backup.deleted_ms,
+            origin: backup.origin.clone().map(OriginV1::of),
+            is_doubted: backup.is_doubted,
         }
     }
 
-    fn to_backup(&self) -> Result<Backup, Problem> {
-        let Self { number, time_ms, size, uploaded, unreadable, deleted_ms, .. } = *self;
+    fn into_backup(self) -> Result<Backup, Problem> {
+        let Self { number, time_ms, size, uploaded, unreadable, deleted_ms, is_doubted, .. } = self;
         require(size <= VOLUME_BYTES_MAX && unreadable <= BLOCKS_MAX, "a backup is too large")?;
-        let finished_by = Generation { number: self.generation, id: self.generation_id };
-        Ok(Backup { number, finished_by, time_ms, size, uploaded, unreadable, deleted_ms })
+        Ok(Backup {
+            number,
+            finished_by: Generation { number: self.generation, id: self.generation_id },
+            time_ms,
+            size,
+            uploaded,
+            unreadable,
+            deleted_ms,
+            origin: self.origin.map(OriginV1::into_origin).transpose()?,
+            is_doubted,
+        })
+    }
+}
+
+impl OriginV1 {
+    fn of(Origin { job, snapshot, content, is_encrypted, schedule }: Origin) -> Self {
+        Self { job: job.into(), snapshot: snapshot.into(), content, is_encrypted, schedule }
+    }
+
+    fn into_origin(self) -> Result<Origin, Problem> {
+        let Self { job, snapshot, content, is_encrypted, schedule } = self;
+        let longest = schedule.len().max(content.as_ref().map_or(0, String::len));
+        require(longest <= NAME_BYTES_MAX, "a backup has a name that is too long")?;
+        Ok(Origin { job: uuid(&job)?, snapshot: uuid(&snapshot)?, content, is_encrypted, schedule })
     }
 }
 
@@ -317,7 +390,7 @@ mod tests {
             Catalog::decode([Ok(head)].into_iter()).map(|(it, _)| it.needs_newer_writer)
         };
         assert_eq!(
-            [decode(0, 0), decode(0, 1), decode(1, 1)],
+            [decode(1, 1), decode(0, 2), decode(2, 2)],
             [Ok(false), Ok(true), Err(Problem::Newer)]
         );
     }

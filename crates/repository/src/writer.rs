@@ -27,6 +27,8 @@ use crate::store::random;
 pub struct Terms {
     /// Whom it works for.
     pub owner: Owner,
+    /// Whether it works for whoever owns the series, in place of that one.
+    pub is_guest: bool,
     /// Whether the series becomes that owner's if it is another's.
     pub takes_over: bool,
     /// A generation that is known to have committed: from the cluster's record, or
@@ -42,7 +44,9 @@ impl Terms {
             // It may be the key that is wrong, and going on would delete all packs.
             (None, Some(_)) => Err(Error::NoCatalog(series)),
             _ if newest.catalog.needs_newer_writer => Err(Error::NewerCatalog(series)),
-            (Some(_), _) if newest.catalog.owner != self.owner && !self.takes_over => {
+            (Some(_), _)
+                if newest.catalog.owner != self.owner && !self.takes_over && !self.is_guest =>
+            {
                 Err(Error::OtherOwner(newest.catalog.owner))
             }
             (_, Some(damage)) if !self.discards_lost => Err(Error::CatalogLost(damage.clone())),
@@ -104,11 +108,13 @@ impl Claim {
             return Err(refusal);
         }
         let has_lost_one = seen.lost().is_some();
+        let owner =
+            if terms.is_guest && seen.id.is_some() { seen.catalog.owner } else { terms.owner };
         let mut writer = Writer {
             repository,
             series,
             generation,
-            catalog: Catalog { owner: terms.owner, ..seen.catalog },
+            catalog: Catalog { owner, ..seen.catalog },
             catalogs_put: 0,
             packs_named: 0,
             garbage: BTreeSet::new(),
@@ -215,6 +221,12 @@ impl Writer {
         for pack in self.catalog.packs.iter_mut().filter(|pack| packs.contains(&pack.id)) {
             pack.is_damaged = false;
         }
+    }
+
+    /// Marks all backups as doubted, and makes the next one copy everything.
+    pub fn mark_doubted(&mut self) {
+        self.catalog.backups.iter_mut().for_each(|it| it.is_doubted = true);
+        self.catalog.upkeep.is_distrusted = true;
     }
 
     /// Has these catalogs deleted at the end.

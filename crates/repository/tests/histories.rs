@@ -138,7 +138,8 @@ impl History {
         let committed = known.borrow().volumes[site].last.map(|(generation, _)| generation);
         let takes_over = site == self.active;
         let discards_lost = self.loses_catalogs;
-        let mut terms = Terms { owner: owner(site), takes_over, committed, discards_lost };
+        let mut terms =
+            Terms { owner: owner(site), takes_over, committed, discards_lost, is_guest: false };
         let lists_packs = self.random.random_bool(0.3);
         let job = self.random.random_bool(0.8).then(|| self.job(site));
         let random = SmallRng::seed_from_u64(self.random.random());

@@ -87,6 +87,7 @@ impl Volume {
     pub fn snapshot(&self, world: &World, shape: Shape) -> Snapshot {
         world.pass(1);
         let request = Request {
+            origin: None,
             job: Uuid::from_u128(world.now_ms().into()),
             name: "db".to_owned(),
             time_ms: world.now_ms(),

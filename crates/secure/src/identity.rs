@@ -22,12 +22,14 @@ pub enum Role {
     Node,
     /// Uses the volumes that are leased to its name.
     Host,
+    /// Does backup jobs: it reads their snapshots, and fills the volumes that are restored.
+    Backup,
 }
 
 impl Role {
     /// All of them.
-    pub const ALL: [Self; 5] =
-        [Self::Admin, Self::Reader, Self::Controller, Self::Node, Self::Host];
+    pub const ALL: [Self; 6] =
+        [Self::Admin, Self::Reader, Self::Controller, Self::Node, Self::Host, Self::Backup];
 
     /// Its name in certificates and on command lines.
     pub fn name(self) -> &'static str {
@@ -37,6 +39,7 @@ impl Role {
             Self::Controller => "controller",
             Self::Node => "node",
             Self::Host => "host",
+            Self::Backup => "backup",
         }
     }
 
@@ -69,7 +72,7 @@ pub enum IdentityError {
     #[error("{0:?} is no identity: write ROLE/NAME, as in host/web-1")]
     Form(String),
     /// See the message.
-    #[error("{0:?} is no role: use admin, reader, controller, node or host")]
+    #[error("{0:?} is no role: use admin, reader, controller, node, host or backup")]
     Role(String),
     /// See the message.
     #[error("{0:?} is no name: use 1 to {HOST_NAME_BYTES_MAX} letters, digits, '.', '-' and '_'")]

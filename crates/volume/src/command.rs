@@ -188,6 +188,10 @@ pub struct SetContentCommandV1 {
     /// force and allows writes.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
+    /// The lease's holder has filled the volume from a backup with this content. Since feature
+    /// level 6.
+    #[prost(bool, tag = "3")]
+    pub ends_restore: bool,
 }
 
 /// Why apply refused a control command. A refused command changes nothing.

@@ -6,6 +6,8 @@
 //! Step 7 of a write. Before: `crates/volume/src/machine.rs`. After:
 //! `raft-store/src/replica/apply.rs`.
 
+mod birth;
+
 use std::ops::Range;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
@@ -18,6 +20,8 @@ use ballast_raft_store::types::{ApplyReply, Rejection};
 use bytes::Bytes;
 use prost::Message;
 
+use self::birth::Birth;
+pub use self::birth::FoundingV1;
 use crate::command::{
     AttachV1, ControlReply, DetachV1, EndRewriteV1, Refusal, ResizeV1, SetContentCommandV1,
     SetContentV1, SetLeasesV1, SetSnapshotsV1, VolumeCommand, VolumeCommandV1, Writer,
@@ -68,38 +72,14 @@ struct StateV1 {
     rewrites: Option<RewritesV1>,
     #[prost(message, optional, tag = "11")]
     keys: Option<Keys>,
+    #[prost(bool, tag = "12")]
+    is_restored: bool,
 }
 
 /// The keys in an encoded state, and its sequence.
 pub(crate) fn keys_in(state: &[u8]) -> Option<(Keys, Sequence)> {
     let state = StateV1::decode(state).ok()?;
     Some((state.keys.unwrap_or_default(), Sequence(state.sequence)))
-}
-
-/// The state that a volume is created with, kept in each replica's descriptor.
-#[derive(Clone, PartialEq, Message)]
-pub struct FoundingV1 {
-    /// The volume's name, so that a disk is self-describing.
-    #[prost(string, tag = "1")]
-    pub name: String,
-    /// The volume's size at creation, in bytes.
-    #[prost(uint64, tag = "2")]
-    pub size: u64,
-    /// For a clone, what its base holds.
-    #[prost(message, optional, tag = "3")]
-    pub content: Option<SetContentV1>,
-    /// It takes no write before it has a data key.
-    #[prost(bool, tag = "4")]
-    pub is_encrypted: bool,
-}
-
-/// What a volume is before its first entry.
-#[derive(Clone)]
-struct Birth {
-    size: u64,
-    sequence: Sequence,
-    content: ContentRecord,
-    is_encrypted: bool,
 }
 
 /// A volume's replicated state.
@@ -114,6 +94,7 @@ pub struct VolumeState {
     snapshots: Snapshots,
     rewrites: Rewrites,
     keys: Keys,
+    is_restored: bool,
     /// One of [`PLANTED`], in the simulator.
     pub(crate) planted: Option<PlantedBug>,
 }
@@ -121,13 +102,7 @@ pub struct VolumeState {
 impl VolumeState {
     /// The state at creation of a volume that has no base.
     pub fn new(founding: &FoundingV1) -> Self {
-        let (sequence, content) = (Sequence(0), ContentRecord::default());
-        Self::born(Birth {
-            size: founding.size,
-            sequence,
-            content,
-            is_encrypted: founding.is_encrypted,
-        })
+        Self::born(Birth::new(founding))
     }
 
     /// The founding in a replica's descriptor, and the state at creation.
@@ -137,13 +112,7 @@ impl VolumeState {
     pub fn of(descriptor: &ReplicaDescriptor) -> Result<(FoundingV1, Self), DecodeStateError> {
         let founding = FoundingV1::decode(descriptor.bytes.clone())
             .map_err(|error| DecodeStateError(error.to_string()))?;
-        let mut birth = Self::new(&founding).birth;
-        birth.sequence = descriptor.first_sequence();
-        if let Some(told) = founding.content.as_ref().filter(|_| descriptor.base.is_some()) {
-            let content =
-                Content::from_kind(told.kind, &told.fs_type).ok_or_else(unknown_content)?;
-            birth.content = ContentRecord::inherited(content);
-        }
+        let birth = Birth::of(&founding, descriptor).ok_or_else(unknown_content)?;
         Ok((founding, Self::born(birth)))
     }
 
@@ -158,6 +127,7 @@ impl VolumeState {
             snapshots: Snapshots::default(),
             rewrites: Rewrites::default(),
             keys: Keys::default(),
+            is_restored: false,
             planted: None,
             birth,
         }
@@ -229,6 +199,11 @@ impl VolumeState {
     /// What the volume holds, and whether anything was ever written to it.
     pub fn content(&self) -> (&Content, bool) {
         (self.content.content(), self.is_written())
+    }
+
+    /// Whether it was filled from a backup, up to the last block.
+    pub fn is_restored(&self) -> bool {
+        self.is_restored
     }
 
     /// The rejection that a request is certain to get if it is proposed: it is a duplicate, or its
@@ -307,10 +282,11 @@ impl VolumeState {
                 self.set_leases(&leases);
                 self.reply(Ok(()))
             }
-            VolumeCommand::SetContent(SetContentCommandV1 { content, epoch }) => {
+            VolumeCommand::SetContent(SetContentCommandV1 { content, epoch, ends_restore }) => {
                 let SetContentV1 { kind, fs_type } = content?;
                 let content = Content::from_kind(kind, &fs_type)?;
-                let outcome = self.set_content(content, Author::under(Epoch::new(epoch)));
+                let outcome =
+                    self.set_content(content, Author::under(Epoch::new(epoch)), ends_restore);
                 self.reply(outcome)
             }
         };
@@ -446,9 +422,18 @@ impl VolumeState {
     }
 
     /// A former holder is refused: its successor may have overwritten what it reports.
-    fn set_content(&mut self, content: Content, by: Author) -> Result<(), Refusal> {
+    fn set_content(
+        &mut self,
+        content: Content,
+        by: Author,
+        ends_restore: bool,
+    ) -> Result<(), Refusal> {
         if by != Author::Administrator && !self.leases.lets_write(by.lease()) {
             return Err(Refusal::NotLeased);
+        }
+        if ends_restore {
+            (self.content, self.is_restored) = (ContentRecord::inherited(content), true);
+            return Ok(());
         }
         let written = self.is_written();
         self.content.set(content, by, written).then_some(()).ok_or(Refusal::ContentConflict)
@@ -519,7 +504,7 @@ impl Machine for VolumeState {
         let is_newest = self.snapshots.needs_version_5() || rewrites.is_some();
         let state = StateV1 {
             version: match (&snapshots, self.content.is_bound()) {
-                _ if is_newest || !self.keys.is_empty() => STATE_VERSION,
+                _ if is_newest || !self.keys.is_empty() || self.is_restored => STATE_VERSION,
                 (Some(_), _) => 4,
                 (None, true) => 3,
                 (None, false) => 2,
@@ -533,6 +518,7 @@ impl Machine for VolumeState {
             snapshots,
             rewrites,
             keys: Some(self.keys.clone()).filter(|keys| !keys.is_empty()),
+            is_restored: self.is_restored,
         };
         state.encode_to_vec().into()
     }
@@ -569,6 +555,7 @@ impl Machine for VolumeState {
         self.leases = state.leases.as_ref().map(LeaseTable::from_state).unwrap_or_default();
         self.content = content;
         self.keys = state.keys.unwrap_or_default();
+        self.is_restored = state.is_restored;
         Ok(())
     }
 

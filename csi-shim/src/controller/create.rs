@@ -48,6 +48,7 @@ impl ControllerService {
                     encryption_key: parameters.key.clone().unwrap_or_default(),
                     source: source.map(Source::into_api),
                     attributes: attributes::to_text(&parameters.attributes),
+                    schedules: parameters.schedules.clone(),
                     claim: claim(request, &restriction.class, &parameters, &uses),
                 };
                 let create = |client: Client| {

@@ -30,6 +30,7 @@ const DISKS: &str = "disks";
 const PLACEMENT: &str = "placement";
 const ENCRYPTED: &str = "encrypted";
 const ENCRYPTION_KEY: &str = "encryptionKey";
+const SCHEDULES: &str = "schedules";
 
 /// The key of the claim's name.
 pub const CLAIM_NAME: &str = "csi.storage.k8s.io/pvc/name";
@@ -72,6 +73,8 @@ pub struct Parameters {
     pub fs_type: String,
     /// Its limits, and its time in the trash.
     pub attributes: AttributeChanges,
+    /// The schedules that it joins. The cluster checks their names.
+    pub schedules: Vec<String>,
 }
 
 /// The parameters that can change later. What a class does not name stays as it is.
@@ -92,7 +95,8 @@ fn mutable_names() -> Vec<&'static str> {
 
 /// The names that a StorageClass may have.
 fn all_names() -> Vec<&'static str> {
-    let fixed = [PLACEMENT, ENCRYPTED, ENCRYPTION_KEY, FS_TYPE, Attribute::KeepDeleted.name()];
+    let fixed =
+        [PLACEMENT, ENCRYPTED, ENCRYPTION_KEY, FS_TYPE, Attribute::KeepDeleted.name(), SCHEDULES];
     [mutable_names(), fixed.to_vec()].concat()
 }
 
@@ -169,6 +173,7 @@ impl Parameters {
             Some("local") => Placement::Local,
             Some(other) => return invalid(PLACEMENT, other, "spread or local"),
         };
+        let schedules = given.get(SCHEDULES).into_iter().flat_map(|it| it.split([',', ' ']));
         let fixed = Parameters {
             replicas: DEFAULT_REPLICAS,
             placement,
@@ -176,6 +181,7 @@ impl Parameters {
             key: key_of(given)?,
             fs_type: fs_type_of(given)?,
             attributes: AttributeChanges::new(),
+            schedules: schedules.filter(|it| !it.is_empty()).map(str::to_owned).collect(),
         };
         Ok(fixed.with(Mutable::among(given)?))
     }

@@ -3,6 +3,7 @@
 use std::task::{Context, Poll};
 
 use ballast_node::admin::AdminError;
+use ballast_node::admin::backups::BackupError;
 use ballast_node::cluster::RefusalCode;
 use ballast_node::cluster::health::{Objection, Overcommitted};
 use ballast_node::groups::LeaseError;
@@ -47,6 +48,7 @@ pub fn status(error: AdminError) -> Status {
             RefusalCode::Aborted => Code::Aborted,
             RefusalCode::OutOfRange => Code::OutOfRange,
         },
+        AdminError::Backup(error) => of_backup(error),
         AdminError::VolumeUnknown(volume) => return volume_unknown(volume),
         AdminError::NodeUnknown(node) => return node_unknown(&node.to_string()),
         AdminError::NotTaken(LeaseError::VolumeUnknown(volume)) => {
@@ -79,6 +81,24 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::NotTaken(LeaseError::NotLeased { .. }) => Code::FailedPrecondition,
     };
     Status::new(code, error.to_string())
+}
+
+fn of_backup(error: &BackupError) -> Code {
+    match error {
+        BackupError::NameIncomplete | BackupError::Garbled => Code::InvalidArgument,
+        BackupError::Unknown(_) => Code::NotFound,
+        // A worker gives its job up for good on this code.
+        BackupError::TooSmall { .. } | BackupError::OlderThanLast => Code::OutOfRange,
+        BackupError::TooManyQuestions => Code::ResourceExhausted,
+        BackupError::WhichRepository(_)
+        | BackupError::NoAnswer(_)
+        | BackupError::Store(..)
+        | BackupError::Foreign(_) => Code::FailedPrecondition,
+        BackupError::NoWorker(_)
+        | BackupError::NotCut { .. }
+        | BackupError::NotHeard
+        | BackupError::Io(..) => Code::Unavailable,
+    }
 }
 
 /// Shortens every error of a service. Errors repeat what was asked for, and a client drops an

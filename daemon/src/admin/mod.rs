@@ -10,6 +10,7 @@ mod connections;
 mod diagnostics;
 mod errors;
 mod in_sync;
+mod jobs;
 mod leases;
 mod load;
 mod nodes;
@@ -30,6 +31,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::v1::admin_server::AdminServer;
+use ballast_api::v1::backups_server::BackupsServer;
+use ballast_api::v1::workers_server::WorkersServer;
 use tokio::net::UnixListener;
 
 pub use access::Access;
@@ -40,7 +43,9 @@ pub use in_sync::check_in_sync;
 use service::Service;
 
 use crate::gate::Gate;
-use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX, SILENCE_SECONDS_MAX};
+use crate::limits::{
+    ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX, SILENCE_SECONDS_MAX, WORKER_REQUEST_BYTES_MAX,
+};
 
 /// The request timeout: longer than any of the node's own timeouts.
 const REQUEST_MAX: Duration = Duration::from_secs(45);
@@ -76,6 +81,10 @@ pub async fn serve(
     }
     let service = Arc::new(Service::new(access, diagnostics));
     tokio::spawn(watch_status(service.clone()));
+    let backups =
+        BackupsServer::from_arc(service.clone()).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
+    let workers = WorkersServer::from_arc(service.clone())
+        .max_decoding_message_size(WORKER_REQUEST_BYTES_MAX);
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
     let incoming = futures_util::stream::poll_fn(move |context| {
         accepted.poll_recv(context).map(|next| next.map(Ok::<_, Infallible>))
@@ -85,6 +94,8 @@ pub async fn serve(
         .timeout(REQUEST_MAX)
         .http2_keepalive_interval(Some(Duration::from_secs(SILENCE_SECONDS_MAX / 3)))
         .add_service(errors::Brief(roles::Guarded(service)))
+        .add_service(errors::Brief(roles::Guarded(backups)))
+        .add_service(errors::Brief(roles::Guarded(workers)))
         .serve_with_incoming(incoming)
         .await;
     if let Err(error) = served {

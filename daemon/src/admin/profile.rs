@@ -1,9 +1,13 @@
-//! A volume's attributes, its goal and its claim, to and from the administration interface's types.
+//! A volume's attributes, goal, claim and backups, to and from the administration interface's
+//! types.
+
+use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
 use ballast_block::attributes::{self, AttributeError, Attributes, Rate};
-use ballast_node::cluster::Volume;
 use ballast_node::cluster::attributes::{Claim, Goal, Modification, Profile};
+use ballast_node::cluster::backups::Series;
+use ballast_node::cluster::{ClusterState, Volume};
 use tonic::Status;
 
 pub fn invalid(error: AttributeError) -> Status {
@@ -19,7 +23,11 @@ pub fn asked(request: &api::CreateVolumeRequest) -> Result<Profile, Status> {
         let mount_options = it.mount_options;
         Claim { namespace, name, storage_class, access_modes, block, fs_type, mount_options }
     });
-    Ok(Profile { attributes, claim: claim.map(Box::new) })
+    Ok(Profile {
+        attributes,
+        claim: claim.map(Box::new),
+        schedules: request.schedules.iter().cloned().collect(),
+    })
 }
 
 pub fn modification(request: &api::ModifyVolumeRequest) -> Result<Modification, AttributeError> {
@@ -48,4 +56,35 @@ pub fn shown(volume: &Volume) -> api::Volume {
         in_trash: volume.trashed.is_some(),
         ..Default::default()
     }
+}
+
+/// What the cluster knows of a volume's backups; `None` if that is nothing.
+pub fn backups(state: &ClusterState, volume: &Volume) -> Option<api::VolumeBackups> {
+    let for_all =
+        state.backups().schedules().values().filter(|it| it.is_for_all).map(|it| &it.name);
+    let schedules = BTreeSet::from_iter(volume.profile.schedules.iter().chain(for_all));
+    let series = |it: &Series| api::BackupSeries {
+        repository: it.repository.clone(),
+        id: it.id.uuid().to_string(),
+        good_ms: it.found.good_ms,
+        damaged: it.found.damaged,
+        problem: it.problem.clone(),
+        test: it.test.clone().map(|it| api::RestoreTest {
+            at_ms: it.at_ms,
+            seconds: it.seconds,
+            problem: it.problem,
+        }),
+    };
+    let backups = api::VolumeBackups {
+        series: volume.series().iter().map(series).collect(),
+        schedules: schedules.into_iter().cloned().collect(),
+        restored_from: volume
+            .backups
+            .as_ref()
+            .map(|it| it.restored_from.clone())
+            .unwrap_or_default(),
+        restored_number: volume.backups.as_ref().map_or(0, |it| it.restored_number),
+        restoring_job: volume.backups.as_ref().and_then(|it| it.restoring),
+    };
+    (backups != Default::default() || !state.backups().repositories().is_empty()).then_some(backups)
 }

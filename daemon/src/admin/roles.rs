@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use ballast_node::cluster::security::Traffic;
 use ballast_node::security::Denial;
-use ballast_secure::Role::{self, Admin, Controller, Host, Node, Reader};
+use ballast_secure::Role::{self, Admin, Backup, Controller, Host, Node, Reader};
 use futures_util::future::{Either, Ready, ready};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -21,7 +21,7 @@ use crate::process::wall_ms;
 /// For probes: it needs no certificate, and tells nothing of volumes.
 const OPEN: &str = "Health";
 
-const TABLE: [(&[Role], &[&str]); 6] = [
+const TABLE: [(&[Role], &[&str]); 7] = [
     (
         &[Reader, Node, Controller, Host, Admin],
         &["ClusterLevel", "GetStatus", "GetVolume", "ListNodes"],
@@ -31,16 +31,21 @@ const TABLE: [(&[Role], &[&str]); 6] = [
         &[
             "CheckStop",
             "GetDiagnostics",
+            "GetJob",
             "GetLoad",
             "GetNode",
             "GetPlan",
             "GetSecurity",
             "GetSnapshot",
+            "ListBackups",
             "ListEvents",
+            "ListJobs",
             "ListKeys",
             "ListLeases",
             "ListPools",
             "ListReplicas",
+            "ListRepositories",
+            "ListSchedules",
             "ListSnapshots",
             "ListTrash",
             "ListVolumes",
@@ -52,26 +57,33 @@ const TABLE: [(&[Role], &[&str]); 6] = [
         &[
             "AcquireSnapshotLease",
             "ChangeReplicas",
+            "CreateBackup",
             "CreateCluster",
             "CreateEncryptedVolume",
             "CreateSnapshot",
             "CreateVolume",
+            "DeleteBackups",
             "DeleteSnapshot",
             "FlattenVolume",
             "ListChangedBlocks",
             "ModifyVolume",
             "ReleaseSnapshotLease",
             "ResizeVolume",
+            "RestoreBackup",
             "RollbackVolume",
         ],
     ),
+    (&[Backup, Admin], &["Work"]),
     (&[Host, Admin], &["RevealLeaseSecrets", "SetVolumeContent"]),
     (
         &[Admin],
         &[
+            "CancelJob",
             "ConfirmKey",
             "CordonNode",
+            "DeleteSchedule",
             "DrainNode",
+            "ForgetRepository",
             "MoveLeader",
             "MuteStatus",
             "PausePlanner",
@@ -85,8 +97,12 @@ const TABLE: [(&[Role], &[&str]); 6] = [
             "RetirePool",
             "Revoke",
             "RewrapKey",
+            "RunSchedule",
             "SetKeepDeleted",
             "SetMaintenance",
+            "SetSchedule",
+            "UndeleteBackups",
+            "VerifyBackups",
             "VerifySnapshot",
             "VerifyVolume",
         ],
@@ -147,7 +163,10 @@ mod tests {
 
     #[test]
     fn every_method_has_one_row_and_one_without_is_refused() {
-        let proto = include_str!("../../../crates/api/proto/ballast/v1/admin.proto");
+        let proto = concat!(
+            include_str!("../../../crates/api/proto/ballast/v1/admin.proto"),
+            include_str!("../../../crates/api/proto/ballast/v1/backups.proto")
+        );
         let calls = proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next());
         let mut calls = Vec::from_iter(calls);
         let mut rows = Vec::from_iter(TABLE.iter().flat_map(|it| it.1).copied().chain([OPEN]));

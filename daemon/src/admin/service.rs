@@ -1,6 +1,7 @@
 //! Implements the generated `Admin` service trait.
 
 mod asking;
+mod backups;
 mod hosts;
 mod keys;
 mod lasting;
@@ -8,6 +9,7 @@ mod leasing;
 mod moves;
 mod notices;
 mod one_volume;
+mod restore;
 mod security;
 mod stops;
 mod trash;

@@ -188,6 +188,7 @@ impl StatusReport {
             change_cancelled: volume.changes.cancelled.map(|it| it.to_string()).unwrap_or_default(),
             disks: volume.disks.map(|it| it.to_string()).unwrap_or_default(),
             encryption: self.encryption(volume),
+            backups: profile::backups(&self.state, volume),
             ..profile::shown(volume)
         }
     }

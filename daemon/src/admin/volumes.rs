@@ -22,7 +22,7 @@ use super::status::with_conditions;
 use super::status_report::{StatusReport, count};
 
 /// Replicas of a volume when the request names no number.
-const REPLICAS_DEFAULT: u32 = 3;
+pub const REPLICAS_DEFAULT: u32 = 3;
 /// The most volumes, and the most leases, in one page of a list. Keeps a reply well under 4 MiB,
 /// the message limit of most clients.
 const PAGE_MAX: usize = 1000;
@@ -48,15 +48,10 @@ pub async fn create(
     let (admin, name, source) = (node.admin(), &request.name, source(&request)?);
     let size_bytes = Some(request.size_bytes).filter(|&bytes| bytes != 0);
     let replicas = Some(request.replicas).filter(|&count| count != 0);
-    let disks = (!request.disks.is_empty()).then(|| request.disks.parse::<DiskClass>()).transpose();
-    let disks = disks.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let preferred = surely(&node, |state| preferred(state, &request.preferred_nodes)).await?;
-    let key = Some(request.encryption_key.clone()).filter(|it| !it.is_empty());
-    let mut profile = profile::asked(&request)?;
+    let mut placing = placing(&node, &request).await?;
     if let Some(limits) = limits_of_copy(&admin.cluster_state(), name, source.as_ref()) {
-        profile.attributes = limits;
+        placing.profile.attributes = limits;
     }
-    let placing = Placing { preferred, disks, key, profile };
     let may = |state: &ClusterState| {
         let default = match &source {
             None => (0, REPLICAS_DEFAULT),
@@ -84,6 +79,15 @@ pub async fn create(
         Err(AdminError::NotReady(name)) => admin.find_volume(&name).map_err(status),
         Err(error) => Err(status(error)),
     }
+}
+
+/// Where and how a new volume is to be stored.
+pub async fn placing(node: &Node, request: &api::CreateVolumeRequest) -> Result<Placing, Status> {
+    let disks = (!request.disks.is_empty()).then(|| request.disks.parse::<DiskClass>()).transpose();
+    let disks = disks.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let preferred = surely(node, |state| preferred(state, &request.preferred_nodes)).await?;
+    let key = Some(request.encryption_key.clone()).filter(|it| !it.is_empty());
+    Ok(Placing { preferred, disks, key, profile: profile::asked(request)? })
 }
 
 /// A new replay copy is read in its source's place, so it gets that one's limits.

@@ -6,7 +6,7 @@ use super::folder::{Description, Folder};
 use crate::shell::quoted;
 
 /// How to use the cluster.
-pub fn text(folder: &Folder, description: &Description) -> String {
+pub fn text(folder: &Folder, description: &Description, has_worker: bool) -> String {
     let program = std::env::current_exe().unwrap_or_else(|_| "ballastd".into());
     let near = |name: &str| {
         let beside = program.parent().unwrap_or(Path::new("")).join(name);
@@ -46,6 +46,12 @@ pub fn text(folder: &Folder, description: &Description) -> String {
                  {ballastctl} --endpoint {grpc} volume create copy --from-snapshot first\n",
                 volume.name
             ));
+            text.extend(has_worker.then(|| {
+                format!(
+                    "  {ballastctl} --endpoint {grpc} backup create --volume {} --wait\n",
+                    volume.name
+                )
+            }));
         }
     }
     let last = description.nodes.last().map_or(1, |node| node.id);

@@ -11,6 +11,7 @@ mod keys;
 pub mod node;
 mod ports;
 mod supervise;
+mod worker;
 
 use std::str::FromStr;
 
@@ -102,6 +103,7 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
         respawn: arguments.respawn,
         log_level: arguments.log_level.clone(),
         is_new,
+        worker: worker::program().filter(|_| !arguments.no_backups),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

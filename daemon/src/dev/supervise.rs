@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use super::folder::{Description, Folder, VolumeDescription};
-use super::{WantedVolume, client, guide};
+use super::{WantedVolume, client, guide, worker};
 use crate::error::DaemonError;
 use crate::run::EndSignals;
 use crate::size::Size;
@@ -46,6 +46,8 @@ pub struct Plan {
     pub log_level: String,
     /// Whether this is the cluster's first start.
     pub is_new: bool,
+    /// The program of the backup worker, if one is to run.
+    pub worker: Option<PathBuf>,
 }
 
 enum Event {
@@ -71,12 +73,16 @@ impl Plan {
                 )));
             }
         }
-        let mut children = BTreeMap::new();
+        let (mut children, mut worker) = (BTreeMap::new(), None);
         let started = async {
             for node in &description.nodes {
                 children.insert(node.id, self.spawn(node.id)?);
             }
-            self.bring_up(&description, &mut children).await
+            self.bring_up(&description, &mut children).await?;
+            if let Some(program) = &self.worker {
+                worker = Some(worker::start(program, &self.folder, &description).await?);
+            }
+            Ok(())
         };
         let outcome = tokio::select! {
             biased;
@@ -85,12 +91,17 @@ impl Plan {
         };
         let outcome = match outcome {
             Ok(true) => {
-                print!("{}", guide::text(&self.folder, &self.folder.read()?));
+                print!("{}", guide::text(&self.folder, &self.folder.read()?, worker.is_some()));
                 self.watch(&mut children, &mut signals).await
             }
             Ok(false) => Ok(()),
             Err(error) => Err(error),
         };
+        // First, so that it can give its jobs back.
+        if let Some(worker) = &mut worker {
+            worker.id().into_iter().for_each(ask_to_stop);
+            let _ended = worker.wait().await;
+        }
         eprintln!("ballastd: stopping {} nodes", description.nodes.len());
         let stopped = self.stop(&mut children, &mut signals).await;
         outcome.and(stopped)

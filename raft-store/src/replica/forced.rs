@@ -32,6 +32,11 @@ fn forced_term(last: u64, decision: u32, nth: usize) -> u64 {
     last + (steps << STEP_BITS) + ((nth as u64) << ENTRY_BITS)
 }
 
+/// Whether a group with this term has ever been recovered, which may have lost committed entries.
+pub fn is_after_recovery(term: u64) -> bool {
+    term >> STEP_BITS > 0
+}
+
 impl Replica {
     /// Appends the entries that a recovery decided on, under a vote for this replica, and returns
     /// the last one once it is durable. Clears any suspicion, because promises to the lost members

@@ -33,11 +33,13 @@ pub struct Options {
     pub volume_mib: u64,
     /// Extra arguments for `ballastd dev`.
     pub more: Vec<String>,
+    /// Whether `ballastd dev` starts its backup worker.
+    pub has_worker: bool,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { nodes: 3, volume_mib: 128, more: Vec::new() }
+        Options { nodes: 3, volume_mib: 128, more: Vec::new(), has_worker: false }
     }
 }
 
@@ -373,6 +375,8 @@ fn print_end(name: &str, log: &str) {
 }
 
 fn start_dev(scratch: &Scratch, options: &Options, program: &Path) -> Running {
+    // Older versions have no worker, and do not know the flag.
+    let has_no_worker = !options.has_worker && program == scratch::program("ballastd");
     let program = program.display().to_string();
     let (data, nodes) = (scratch.file("data"), options.nodes.to_string());
     let volume = format!("demo={}MiB", options.volume_mib);
@@ -381,6 +385,7 @@ fn start_dev(scratch: &Scratch, options: &Options, program: &Path) -> Running {
     if !options.more.iter().any(|word| word == "--pool-size") {
         command.extend(["--pool-size", POOL_SIZE]);
     }
+    command.extend(has_no_worker.then_some("--no-backups"));
     command.extend(options.more.iter().map(String::as_str));
     Running::start(&scratch.path().join("dev.log"), &command, false)
 }

@@ -29,7 +29,7 @@ fn a_class_changes_what_it_names_and_a_refused_one_nothing() {
                 &["noatime"],
             )],
             parameters: map(
-                "iops=100 burst=2 csi.storage.k8s.io/pvc/name=no csi.storage.k8s.io/pvc/namespace=shop",
+                "iops=100 burst=2 schedules=hourly,nightly csi.storage.k8s.io/pvc/name=no csi.storage.k8s.io/pvc/namespace=shop",
             ),
             mutable_parameters: map(mutable),
             ..Default::default()
@@ -60,6 +60,7 @@ fn a_class_changes_what_it_names_and_a_refused_one_nothing() {
             "{class}"
         );
     }
+    assert_eq!(ask("show")["volume"]["backups"]["schedules"], json!(["hourly", "nightly"]));
     until_true("three replicas", 60, || ask("show")["volume"]["replicas"] == 3);
     assert_eq!(
         ask("show")["volume"]["attributes"],

@@ -10,7 +10,7 @@ use ballast_e2e::wait::until_true;
 #[test]
 fn freed_space_is_discarded_on_the_device_and_live_data_is_kept() {
     let more = vec!["--pool-size".into(), "512MiB".into()];
-    let options = Options { nodes: 1, volume_mib: 160, more };
+    let options = Options { nodes: 1, volume_mib: 160, more, ..Options::default() };
     let mut cluster = Cluster::with("discard", &options);
     assert_eq!(cluster.interrupt(), 0, "{}", cluster.log());
     let (pool, file) = (cluster.scratch.file("data/node-1/pool"), cluster.scratch.file("disk"));

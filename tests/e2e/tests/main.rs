@@ -15,6 +15,7 @@ mod csi_attributes;
 mod csi_driver;
 mod csi_health;
 mod csi_kills;
+mod csi_metadata;
 mod csi_modes;
 mod csi_snapshots;
 mod damage;

@@ -115,7 +115,10 @@ fn refusal(output: &Output, words: &str) -> String {
 
 fn start(test: &str, nodes: u32) -> (Cluster, Host) {
     let more = vec!["--pool-size".into(), "512MiB".into()];
-    let cluster = Cluster::with(&format!("map-{test}"), &Options { nodes, volume_mib: 128, more });
+    let cluster = Cluster::with(
+        &format!("map-{test}"),
+        &Options { nodes, volume_mib: 128, more, ..Options::default() },
+    );
     let host = Host::new(test, &cluster);
     (cluster, host)
 }

@@ -13,7 +13,8 @@ use crate::snapshots::{assert_refused, ctl, json};
 /// Five nodes, with a volume `db` on the first three.
 fn start(test: &str) -> Cluster {
     let more = vec!["--pool-size".into(), "384MiB".into()];
-    let cluster = Cluster::with(test, &Options { nodes: 5, volume_mib: 16, more });
+    let cluster =
+        Cluster::with(test, &Options { nodes: 5, volume_mib: 16, more, ..Options::default() });
     ctl(&cluster, "volume delete demo --yes");
     ctl(&cluster, "volume create db --size 16MiB --prefer 1,2,3 --wait");
     cluster.wait_known("db");

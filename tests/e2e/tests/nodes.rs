@@ -503,7 +503,10 @@ mod long {
     fn a_development_cluster_has_any_number_of_nodes() {
         for nodes in [2, 7] {
             let more = vec!["--pool-size".into(), "128MiB".into()];
-            let cluster = Cluster::with("any-number", &Options { nodes, volume_mib: 8, more });
+            let cluster = Cluster::with(
+                "any-number",
+                &Options { nodes, volume_mib: 8, more, ..Options::default() },
+            );
             run("qemu-io", &["-f", "raw", "-c", "write -P 7 0 1M", &cluster.uri(nodes)]);
             run("qemu-io", &["-f", "raw", "-c", "read -P 7 0 1M", &cluster.uri(1)]);
         }

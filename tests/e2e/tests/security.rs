@@ -137,7 +137,7 @@ fn a_cluster_migrates_under_load_and_goes_back() {
 }
 
 /// The status of a call by curl. It has no message, so one that is let in fails for that.
-fn call(plain: &Plain, folder: Option<&str>, method: &str) -> Code {
+fn call(plain: &Plain, folder: Option<&str>, service: &str, method: &str) -> Code {
     let port = plain.ports(1).grpc;
     let way = match folder.map(|it| plain.scratch.file(it)) {
         Some(it) => format!("--cacert {it}/ca.pem --cert {it}/cert.pem --key {it}/key.pem https"),
@@ -145,7 +145,7 @@ fn call(plain: &Plain, folder: Option<&str>, method: &str) -> Code {
     };
     let line = format!(
         "-s --noproxy * -D - -o /dev/null -H content-type:application/grpc -X POST \
-         {way}://127.0.0.1:{port}/ballast.v1.Admin/{method}"
+         {way}://127.0.0.1:{port}/ballast.v1.{service}/{method}"
     );
     let said = output("curl", &Vec::from_iter(line.split(' ')));
     let code =
@@ -153,17 +153,34 @@ fn call(plain: &Plain, folder: Option<&str>, method: &str) -> Code {
     Code::from_i32(code.unwrap_or_else(|| panic!("{method}: {said:?}")) as i32)
 }
 
+/// Each call of the proto files, with its service.
+fn methods() -> Vec<(String, String)> {
+    let folder = ballast_e2e::repository().join("crates/api/proto/ballast/v1");
+    let protos =
+        ["admin.proto", "backups.proto"].map(|it| fs::read_to_string(folder.join(it)).unwrap());
+    let (mut service, mut all) = ("", Vec::new());
+    for line in protos.iter().flat_map(|it| it.lines()) {
+        service = line.strip_prefix("service ").map_or(service, |it| it.trim_end_matches(" {"));
+        let method = line.strip_prefix("  rpc ").and_then(|it| it.split('(').next());
+        all.extend(method.map(|it| (service.to_owned(), it.to_owned())));
+    }
+    all
+}
+
 #[test]
 fn every_method_is_tried_with_every_role_and_without_a_certificate() {
     let (plain, mut shell) = secured("tls-roles", 1);
-    ["reader", "controller"].iter().for_each(|role| issue(&mut shell, role, role));
-    let proto = ballast_e2e::repository().join("crates/api/proto/ballast/v1/admin.proto");
-    let (proto, mut refusals) = (fs::read_to_string(proto).unwrap(), 0);
-    for method in proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next()) {
+    ["reader", "controller", "backup"].iter().for_each(|role| issue(&mut shell, role, role));
+    let mut refusals = 0;
+    for (service, method) in methods().iter().map(|(service, method)| (&**service, &**method)) {
         let begins = |words: &str| words.split(' ').any(|word| method.starts_with(word));
-        let reads = begins("Get List CheckStop ClusterLevel Health");
-        let controls =
-            begins("Create Clone Delete Resize Rollback Flatten Change Modify Acquire Release");
+        // Which blocks hold data is a look into the volume.
+        let reads =
+            begins("Get List CheckStop ClusterLevel Health") && method != "ListChangedBlocks";
+        let controls = method != "DeleteSchedule"
+            && begins(
+                "Create Clone Delete Resize Rollback Flatten Change Modify Acquire Release List RestoreBackup",
+            );
         let hosts = "GetStatus GetVolume ListNodes ClusterLevel Health SetVolumeContent Reveal \
             CloneVolume DeleteVolume AcquireLease ReleaseLease";
         for (folder, may) in [
@@ -172,11 +189,12 @@ fn every_method_is_tried_with_every_role_and_without_a_certificate() {
             (Some("reader"), reads),
             (Some("host-1"), reads),
             (Some("web-1"), begins(hosts)),
+            (Some("backup"), begins("Work Health")),
             (None, method == "Health"),
         ] {
             let refusal =
                 if folder.is_some() { Code::PermissionDenied } else { Code::Unauthenticated };
-            let code = call(&plain, folder, method);
+            let code = call(&plain, folder, service, method);
             assert!(
                 (code != refusal) == may && code != Code::Unimplemented,
                 "{folder:?} {method}: {code:?}"
@@ -193,6 +211,7 @@ fn every_method_is_tried_with_every_role_and_without_a_certificate() {
         "snapshot delete s --force --yes",
         "cluster level --raise",
         "volume set db --keep-deleted 0",
+        "backup delete offsite/db@1 --now",
     ] {
         let said = shell.run_failing(&format!("ballastctl --tls-dir controller {forced}"));
         assert!(said.contains("needs the role admin"), "{forced}: {said}");

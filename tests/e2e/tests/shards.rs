@@ -29,7 +29,8 @@ fn start(test: &str, nodes: u32, pools: u32) -> (Cluster, BTreeMap<u64, String>)
     let pools_text = pools.to_string();
     let more = ["--pools", &pools_text, "--pool-size", POOL_SIZE];
     let more = more.iter().map(|word| word.to_string()).collect();
-    let cluster = Cluster::with(test, &Options { nodes, volume_mib: 128, more });
+    let cluster =
+        Cluster::with(test, &Options { nodes, volume_mib: 128, more, ..Options::default() });
     let replicas = nodes.to_string();
     for number in 0..2 * pools {
         if volumes(&cluster, 1).len() as u32 == pools {

@@ -11,7 +11,7 @@ use ballast_e2e::wait;
 /// Small pools, so that they fill quickly.
 fn small_pools(volume_mib: u64, pool_mib: u64) -> Options {
     let more = vec!["--pool-size".into(), format!("{pool_mib}MiB")];
-    Options { nodes: 3, volume_mib, more }
+    Options { nodes: 3, volume_mib, more, ..Options::default() }
 }
 
 /// Runs of 8 MiB that are more than a pool holds, and more than a full pool may still take.

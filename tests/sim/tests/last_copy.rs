@@ -22,7 +22,7 @@ const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
-fn only_copy() -> Sizes {
+pub fn only_copy() -> Sizes {
     Sizes { nodes: 1, replicas: 1, ..sizes() }
 }
 
@@ -31,7 +31,7 @@ fn page(number: u64) -> BlockRange {
 }
 
 /// Writes the blocks of four pages of the map.
-async fn written(scene: &Scene) -> ScriptHost {
+pub async fn written(scene: &Scene) -> ScriptHost {
     let writer = scene.host();
     writer.attach(N1).await;
     write_blocks(&writer, 0..1024).await;
@@ -40,7 +40,7 @@ async fn written(scene: &Scene) -> ScriptHost {
 }
 
 /// Merges a node's maps, and writes them.
-async fn save(scene: &Scene, id: NodeId) {
+pub async fn save(scene: &Scene, id: NodeId) {
     let saved = scene.ask(id, |node| async move {
         node.pool().quiesce_maps().await.expect("its pages are whole");
         node.pool().checkpoint().await.expect("a checkpoint is made");
@@ -49,7 +49,7 @@ async fn save(scene: &Scene, id: NodeId) {
 }
 
 /// Kills a node, and flips a bit in each of its pages of that kind whose number is `wanted`.
-fn damage(scene: &Scene, id: NodeId, kind: PageKind, wanted: impl Fn(u32) -> bool) {
+pub fn damage(scene: &Scene, id: NodeId, kind: PageKind, wanted: impl Fn(u32) -> bool) {
     scene.machine(id).crash(Crash::Kill);
     let (disk, pool) = (scene.world.disk(id), Path::new(POOL));
     let mut pages = pages_of(&disk, pool);
@@ -59,7 +59,7 @@ fn damage(scene: &Scene, id: NodeId, kind: PageKind, wanted: impl Fn(u32) -> boo
 }
 
 /// Has a node's replica read each page by itself, so that it meets all damage.
-async fn meet_damage(scene: &Scene, id: NodeId) {
+pub async fn meet_damage(scene: &Scene, id: NodeId) {
     scene.until("it runs", || scene.ballast.member(id, 0).is_some()).await;
     let replica = scene.member(id).group().replica().clone();
     let read = scene.ask(id, |_| async move {

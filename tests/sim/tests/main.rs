@@ -5,6 +5,8 @@
 mod any_pool;
 mod asleep;
 mod away;
+mod backups;
+mod changes;
 mod claims;
 mod clones;
 mod conformance;

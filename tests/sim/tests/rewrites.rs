@@ -33,12 +33,12 @@ async fn until_volume(scene: &Scene, what: &str, holds: impl Fn(&Volume) -> bool
     until_all(scene, what, |state| state.volume(id).is_some_and(&holds)).await;
 }
 
-async fn until_rolled_back(scene: &Scene, count: u64) {
+pub async fn until_rolled_back(scene: &Scene, count: u64) {
     let is_done = |it: &Volume| it.rewrites.rollbacks() == count && it.rewrites.open().is_none();
     until_volume(scene, "the rollback ends", is_done).await;
 }
 
-async fn until_flattened(scene: &Scene) {
+pub async fn until_flattened(scene: &Scene) {
     until_volume(scene, "the flatten ends", |it| it.rewrites.flattened.is_some()).await;
 }
 

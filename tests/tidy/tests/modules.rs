@@ -43,7 +43,7 @@ const STORE: Floors = &[
 
 const ADMIN: Floors = &[
     &["connections", "roles", "service"],
-    &["diagnostics", "in_sync", "load", "nodes", "pools", "snapshots"],
+    &["diagnostics", "in_sync", "jobs", "load", "nodes", "pools", "snapshots"],
     &["leases", "replicas", "verify", "volumes"],
     &["status"],
     &["status_report"],

@@ -5,6 +5,8 @@
 
 pub(crate) mod wire;
 
+use std::collections::BTreeSet;
+
 use ballast_block::attributes::{AttributeChanges, Attributes, Limits};
 use ballast_block::{DiskClass, VolumeId};
 use thiserror::Error;
@@ -25,6 +27,8 @@ pub struct Profile {
     pub attributes: Attributes,
     /// The Kubernetes claim that it was made for.
     pub claim: Option<Box<Claim>>,
+    /// The names of its schedules, which need not exist.
+    pub schedules: BTreeSet<String>,
 }
 
 /// What the planner has yet to bring about for a volume.

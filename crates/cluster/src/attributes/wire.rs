@@ -46,6 +46,8 @@ pub struct ProfileRecord {
     attributes: BTreeMap<i32, u64>,
     #[prost(message, optional, boxed, tag = "2")]
     claim: Option<Box<Claim>>,
+    #[prost(string, repeated, tag = "3")]
+    schedules: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -84,6 +86,7 @@ impl ProfileRecord {
         (*profile != Profile::default()).then(|| Self {
             attributes: numbers(profile.attributes.changes()),
             claim: profile.claim.clone(),
+            schedules: profile.schedules.iter().cloned().collect(),
         })
     }
 }
@@ -92,8 +95,9 @@ impl TryFrom<Option<ProfileRecord>> for Profile {
     type Error = StateProblem;
 
     fn try_from(record: Option<ProfileRecord>) -> Result<Self, StateProblem> {
-        let ProfileRecord { attributes, claim } = record.unwrap_or_default();
-        Ok(Self { attributes: Attributes::from(&changes(attributes)?), claim })
+        let ProfileRecord { attributes, claim, schedules } = record.unwrap_or_default();
+        let attributes = Attributes::from(&changes(attributes)?);
+        Ok(Self { attributes, claim, schedules: schedules.into_iter().collect() })
     }
 }
 

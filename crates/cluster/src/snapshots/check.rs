@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ballast_block::SnapshotId;
 
 use super::{Snapshot, SnapshotPhase};
+use crate::backups::Job;
 use crate::codec::StateProblem;
 use crate::leases::check_host;
 use crate::limits::READERS_MAX;
@@ -14,11 +15,11 @@ use crate::state::ClusterState;
 impl ClusterState {
     /// How many clones hold each snapshot.
     fn holds(&self) -> BTreeMap<SnapshotId, u32> {
-        let mut holds = BTreeMap::new();
-        for held in self.volumes().filter_map(Volume::held) {
-            *holds.entry(held).or_default() += 1;
-        }
-        holds
+        counted(self.volumes().filter_map(Volume::held))
+    }
+
+    fn read_by_jobs(&self) -> BTreeMap<SnapshotId, u32> {
+        counted(self.backups.open().filter_map(Job::snapshot))
     }
 
     /// Derives what the encoded state leaves out.
@@ -35,11 +36,15 @@ impl ClusterState {
             let (_, snapshot) = self.snapshot(id).ok_or(StateProblem::BaseMismatch)?;
             self.put_snapshot(Snapshot { clones, ..snapshot.clone() });
         }
+        for (id, jobs) in self.read_by_jobs() {
+            let (_, snapshot) = self.snapshot(id).ok_or(StateProblem::JobMismatch)?;
+            self.put_snapshot(Snapshot { jobs, ..snapshot.clone() });
+        }
         Ok(())
     }
 
     pub(crate) fn check_snapshots(&self) -> Result<(), StateProblem> {
-        let holds = self.holds();
+        let (holds, jobs) = (self.holds(), self.read_by_jobs());
         let (mut all, mut listed) = (0, 0);
         for (volume, snapshot) in self.snapshots() {
             let by_name = self.snapshot_names.get(snapshot.name.as_str());
@@ -50,6 +55,9 @@ impl ClusterState {
             }
             if snapshot.clones != holds.get(&snapshot.id).copied().unwrap_or(0) {
                 return Err(StateProblem::BaseMismatch);
+            }
+            if snapshot.jobs != jobs.get(&snapshot.id).copied().unwrap_or(0) {
+                return Err(StateProblem::JobMismatch);
             }
             if !self.are_readers_sound(snapshot) {
                 return Err(StateProblem::LeaseMismatch);
@@ -99,11 +107,16 @@ impl ClusterState {
     }
 }
 
+fn counted(ids: impl Iterator<Item = SnapshotId>) -> BTreeMap<SnapshotId, u32> {
+    let mut counts = BTreeMap::new();
+    ids.for_each(|id| *counts.entry(id).or_default() += 1);
+    counts
+}
+
 fn is_sound(volume: &Volume, snapshot: &Snapshot) -> bool {
-    let is_needed = snapshot.is_listed() || snapshot.clones > 0;
     snapshot.volume == volume.id
         && snapshot.revision <= volume.snapshot_revision
-        && is_needed == (snapshot.phase != SnapshotPhase::Deleting)
+        && snapshot.is_needed() == (snapshot.phase != SnapshotPhase::Deleting)
 }
 
 fn has_sound_snapshots(volume: &Volume) -> bool {

@@ -22,7 +22,7 @@ use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_name};
 use crate::volumes::existing_volume;
-use crate::{attributes, keys, placement};
+use crate::{attributes, backups, keys, placement};
 
 /// The sequence of a volume with a base until its first write or trim.
 const AS_BORN: Sequence = Sequence(1);
@@ -52,6 +52,7 @@ impl ClusterState {
             return Err(SnapshotRefusal::CloneTooWide { name, asked, source_replicas }.into());
         }
         keys::check_known(self, create.key.as_deref())?;
+        backups::schedules::check_names(&create.name, &create.profile.schedules)?;
         self.check_id_is_free(create.volume)?;
         let start = start_from(parent, &snapshot);
         let depth = match &start {

@@ -77,11 +77,12 @@ impl From<&Snapshot> for wire::SnapshotRecord {
             leases: it.leases.iter().map(reader).collect(),
             revision: it.revision,
             released_at: it.released_at,
+            schedule: it.schedule.clone(),
         }
     }
 }
 
-/// A snapshot of `volume`, without the count of its clones.
+/// A snapshot of `volume`, without the counts of its clones and jobs.
 fn snapshot(volume: VolumeId, it: wire::SnapshotRecord) -> Result<Snapshot, StateProblem> {
     let lease = |wire::ReaderRecord { host, epoch, acquired_at_ms }| {
         let epoch = Epoch::new(epoch).ok_or(StateProblem::LeaseMismatch);
@@ -99,6 +100,8 @@ fn snapshot(volume: VolumeId, it: wire::SnapshotRecord) -> Result<Snapshot, Stat
         content: content(it.content),
         data_bytes: it.data_bytes,
         clones: 0,
+        jobs: 0,
+        schedule: it.schedule,
         leases: it.leases.into_iter().map(lease).collect::<Result<_, _>>()?,
         revision: it.revision,
         released_at: it.released_at,

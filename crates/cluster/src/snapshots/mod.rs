@@ -59,7 +59,7 @@ impl ClusterState {
         self.snapshot_by_name(name_or_id).or_else(by_id)
     }
 
-    fn listed(&self, id: SnapshotId) -> Result<(&Volume, &Snapshot), SnapshotRefusal> {
+    pub(crate) fn listed(&self, id: SnapshotId) -> Result<(&Volume, &Snapshot), SnapshotRefusal> {
         let found = self.snapshot(id).filter(|(_, snapshot)| snapshot.is_listed());
         found.ok_or(SnapshotRefusal::Unknown { snapshot: id })
     }
@@ -85,6 +85,7 @@ impl ClusterState {
     pub(crate) fn usable(&self, id: VolumeId) -> Result<&Volume, Refusal> {
         let volume = self.volume(id).filter(|volume| !volume.is_deleted());
         let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
+        volume.check_not_restoring()?;
         let name = || volume.name.clone();
         match volume.phase {
             VolumePhase::Creating => Err(Refusal::VolumeNotReady { name: name() }),
@@ -107,7 +108,7 @@ impl ClusterState {
     }
 
     /// The record of a new hidden snapshot, if the volume may have one. Changes nothing.
-    fn draft_snapshot(
+    pub(crate) fn draft_snapshot(
         &self,
         id: VolumeId,
         random: SnapshotId,
@@ -134,7 +135,7 @@ impl ClusterState {
     }
 
     /// Stores a record that the volume's group must act on, under the next snapshot revision.
-    fn ask_group(&mut self, snapshot: Snapshot) {
+    pub(crate) fn ask_group(&mut self, snapshot: Snapshot) {
         let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
         volume.snapshot_revision += 1;
         let revision = volume.snapshot_revision;
@@ -142,7 +143,7 @@ impl ClusterState {
     }
 
     /// Adds or replaces a record, and keeps the indexes in step.
-    fn put_snapshot(&mut self, snapshot: Snapshot) {
+    pub(crate) fn put_snapshot(&mut self, snapshot: Snapshot) {
         let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
         let before = volume.snapshots.put(snapshot.clone());
         if before.is_none() {
@@ -176,7 +177,7 @@ impl ClusterState {
         }
         let deleted =
             Snapshot { listing: Listing::Deleted, leases: Vec::new(), ..snapshot.clone() };
-        if deleted.clones > 0 {
+        if deleted.is_needed() {
             // The group has nothing to do yet, but every deletion has a revision.
             self.volumes.get_mut(&deleted.volume).expect("it was found").snapshot_revision += 1;
         }
@@ -184,9 +185,9 @@ impl ClusterState {
         Ok(Outcome::done(true))
     }
 
-    /// Stores a changed record, and begins its deletion if neither a user nor a clone needs it.
-    fn keep_if_needed(&mut self, snapshot: Snapshot) {
-        if snapshot.is_listed() || snapshot.clones > 0 {
+    /// Stores a changed record, and begins its deletion if nothing needs it.
+    pub(crate) fn keep_if_needed(&mut self, snapshot: Snapshot) {
+        if snapshot.is_needed() {
             return self.put_snapshot(snapshot);
         }
         let volume = snapshot.volume;
@@ -265,6 +266,8 @@ impl Snapshot {
             content: SnapshotContent::Blank,
             data_bytes: 0,
             clones: 0,
+            jobs: 0,
+            schedule: String::new(),
             leases: Vec::new(),
             revision: volume.snapshot_revision + 1,
             released_at: 0,

@@ -32,6 +32,10 @@ pub struct Snapshot {
     pub data_bytes: u64,
     /// The volumes that rest on it or wait for its cut. Derived from their ancestries.
     pub clones: u32,
+    /// The open jobs that read it. Derived from those.
+    pub jobs: u32,
+    /// The schedule that made it, and deletes it in time; else empty.
+    pub schedule: String,
     /// Its readers' leases, sorted by host.
     pub leases: Vec<SnapshotLease>,
     /// The volume's snapshot revision that asked for its cut or, once it is being deleted, for its
@@ -45,6 +49,11 @@ impl Snapshot {
     /// Whether users see it.
     pub fn is_listed(&self) -> bool {
         self.listing == Listing::Listed
+    }
+
+    /// Whether a user, a clone or a job needs it.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.is_listed() || self.clones > 0 || self.jobs > 0
     }
 
     /// Whether hosts may read it.
@@ -80,12 +89,12 @@ pub enum SnapshotPhase {
     Lost,
 }
 
-/// Whether users see a snapshot. One that they don't see stays only as long as it has clones.
+/// Whether users see a snapshot. One that they don't see stays only for its clones and jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listing {
     /// It has a name, and stays until it is deleted.
     Listed,
-    /// It was taken to clone a volume.
+    /// It was taken to clone a volume, or to back it up.
     Hidden,
     /// Its user has deleted it, and its name is free.
     Deleted,

@@ -16,7 +16,8 @@ impl ClusterState {
             report;
         let Some(volume) = self.volumes.get_mut(&id) else { return Outcome::done(false) };
         let is_current = (volume.snapshots_reported..=volume.snapshot_revision).contains(&revision);
-        if volume.phase != VolumePhase::Ready || !is_current {
+        // A restore that is in doubt may yet remove its volume. The leader then reports again.
+        if volume.phase != VolumePhase::Ready || !is_current || volume.is_restoring() {
             return Outcome::done(false);
         }
         let was_in_doubt = volume.has_snapshots_in_doubt();
@@ -98,6 +99,7 @@ impl ClusterState {
                 let lost = Snapshot { phase, leases, ..record.clone() };
                 self.put_snapshot(lost.clone());
                 self.start_clones_of(&lost);
+                crate::backups::jobs::note_lost(self, snapshot);
             }
         }
         true

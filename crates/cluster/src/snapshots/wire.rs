@@ -234,6 +234,8 @@ pub struct SnapshotRecord {
     pub revision: u64,
     #[prost(uint64, tag = "12")]
     pub released_at: u64,
+    #[prost(string, tag = "13")]
+    pub schedule: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -30,7 +30,7 @@ pub(super) async fn need(admin: &Admin) -> Result<(), AdminError> {
 
 /// The part of a new volume's profile that can be stored. Its claim is no reason to refuse it.
 pub(super) async fn storable(admin: &Admin, mut profile: Profile) -> Result<Profile, AdminError> {
-    if !profile.attributes.is_empty() {
+    if !profile.attributes.is_empty() || !profile.schedules.is_empty() {
         need(admin).await?;
     }
     profile

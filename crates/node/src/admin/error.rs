@@ -5,6 +5,7 @@ use ballast_cluster::health::{Objection, Shortfall};
 use ballast_cluster::{InTheWay, Refusal};
 use thiserror::Error;
 
+use super::backups::BackupError;
 use crate::groups::LeaseError;
 
 /// Why an administrator's request was not carried out.
@@ -13,6 +14,9 @@ pub enum AdminError {
     /// The cluster refused it.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// See [`BackupError`].
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     /// The nodes' reports speak against abandoning a pool. Nothing was proposed.
     #[error(transparent)]
     PoolKept(#[from] Objection),

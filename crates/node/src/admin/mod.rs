@@ -2,6 +2,7 @@
 //! gRPC.
 
 pub mod attributes;
+pub mod backups;
 pub mod changed_blocks;
 mod error;
 pub mod keys;
@@ -90,6 +91,7 @@ pub struct Admin {
     stands_in: Option<Rc<StartNodeError>>,
     disk: Cell<DiskNow>,
     state_room: state_room::StateRoom,
+    desk: backups::Desk,
     watch: RefCell<Option<WatchV1>>,
     /// Held while a rekey begins, so that the next one counts its space.
     rekey_turn: tokio::sync::Mutex<()>,
@@ -127,6 +129,7 @@ impl Admin {
             stands_in: context.stands_in.clone(),
             disk: Cell::default(),
             state_room: Default::default(),
+            desk: Default::default(),
             watch: RefCell::default(),
             recovery: context.recovery.clone(),
             stopping: context.stopping.clone(),

@@ -267,7 +267,7 @@ impl Admin {
 
     /// Waits until the cluster's state is `such`, which takes a report of the volume's leader, for
     /// at most `limit`. Returns whether it is.
-    async fn until_snapshots(
+    pub(super) async fn until_snapshots(
         &self,
         volume: VolumeId,
         limit: Duration,

@@ -164,6 +164,7 @@ async fn propose(
     let command = SetContentCommandV1 {
         content: Some(SetContentV1::of(&content)),
         epoch: Epoch::encode(lease),
+        ends_restore: false,
     };
     let applied = member.control(VolumeCommand::SetContent(command)).await?;
     let (refused, ever_written) = (applied.refusal().is_some(), applied.ever_written);

@@ -30,6 +30,7 @@ mod reconcile;
 mod renewal;
 mod report;
 mod report_messages;
+pub(crate) mod restored;
 pub(crate) mod rewrite_cost;
 mod rota;
 mod snapshot_bytes;

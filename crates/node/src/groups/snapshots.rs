@@ -228,7 +228,9 @@ fn bookmarks(groups: &Groups, volume: &Volume) -> SetBookmarksV1 {
     let of_users = Vec::from_iter(of_users.map(|it| it.id));
     let may_cut_again =
         volume.has_snapshots_in_doubt() && !groups.env.is_planted(PlantedBug::SecondCutTrusted);
-    SetBookmarksV1::new(&of_users, &[], may_cut_again)
+    let lasts = volume.series().iter().filter_map(|it| it.last);
+    let of_backups = Vec::from_iter(lasts.map(|it| it.snapshot.snapshot()));
+    SetBookmarksV1::new(&of_users, &of_backups, may_cut_again)
 }
 
 /// How the group's snapshots differ from `volume`; `None` unless both are of one revision. Only

@@ -7,6 +7,7 @@
 //! (guarantee **linearizable**). This is step 2 of a write.
 
 mod commands;
+pub(super) mod job;
 mod reader;
 mod snapshot;
 mod standby;

@@ -45,6 +45,7 @@ use crate::peers::links::Links;
 use crate::peers::wire::Frame;
 use crate::shards::ShardChannels;
 
+pub(crate) use self::client::job::JobClient;
 pub use self::meters::BUCKET_BOUNDS_US;
 use self::meters::Meters;
 pub(crate) use self::meters::{KINDS, Times};

@@ -211,8 +211,8 @@ impl Exports<'_> {
         }
         self.check_shard(&volume)?;
         // Another node may have called it ready a moment ago.
-        let is_copied =
-            |it: &ClusterState| it.volume(volume.id).is_none_or(|it| !it.changes.widening);
+        let is_filled = |it: &Volume| !it.changes.widening && !it.is_restoring();
+        let is_copied = |it: &ClusterState| it.volume(volume.id).is_none_or(is_filled);
         if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_copied).await {
             return Err(OpenExportError::BeingCopied);
         }

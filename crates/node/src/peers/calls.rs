@@ -131,6 +131,8 @@ pub enum Tag {
     Load = 38,
     /// A page of the blocks that have changed between two snapshots.
     ChangedBlocks = 39,
+    /// Declares that a restore has filled a volume, or asks whether one has.
+    Restored = 40,
 }
 
 impl Tag {
@@ -172,6 +174,7 @@ impl Tag {
             StatePart,
             Load,
             ChangedBlocks,
+            Restored,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

@@ -3,6 +3,7 @@
 //! Owns what it has seen of its peers over time, and whether it has caught up since its start. No
 //! guarantee rests on it: it only moves leaders, and proposes what an administrator could.
 
+mod backups;
 mod disk;
 mod events;
 mod leaders;
@@ -16,6 +17,7 @@ mod watch;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_block::{Feature, ShardId, VolumeId};
 use ballast_cluster::planner::Patience;
@@ -81,6 +83,16 @@ impl Upkeep {
     /// How long this node's planner waits before it moves replicas unasked.
     pub fn patience(&self) -> Patience {
         self.config.patience
+    }
+
+    /// Does what is due as time passes, once a second. For shard 0.
+    pub(crate) async fn run_clock(self: Rc<Self>) {
+        let (mut recorder, mut rounds) = Default::default();
+        loop {
+            self.env.sleep(Duration::from_secs(1)).await;
+            trash::round(&self, &mut recorder).await;
+            backups::round(&self, &mut rounds).await;
+        }
     }
 
     fn may_act(&self) -> bool {

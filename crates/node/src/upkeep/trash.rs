@@ -4,8 +4,6 @@
 //! and outages keep a volume longer, and nothing keeps it shorter (hazard **early-purge**).
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
-use std::time::Duration;
 
 use ballast_block::VolumeId;
 use ballast_cluster::Command;
@@ -15,8 +13,6 @@ use ballast_env::planted::PlantedBug;
 use super::Upkeep;
 use super::events::Recorder;
 use crate::limits::TRASH_COUNTS_MAX;
-
-const ROUND: Duration = Duration::from_secs(1);
 
 /// The most seconds that pass before they are committed. A restart or a new leader loses them.
 const COUNT_SECONDS: u64 = 600;
@@ -33,26 +29,22 @@ pub(super) struct TrashClock {
 }
 
 impl Upkeep {
-    pub(crate) async fn run_trash(self: Rc<Self>) {
-        let mut recorder = Recorder::default();
-        loop {
-            self.env.sleep(ROUND).await;
-            tick(&self);
-            let mut due = uncounted(&self);
-            // Once one time is long, all go with it, so that many volumes share a command.
-            let are_all_due = due.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
-            due.retain(|&(_, left)| are_all_due || left == 0);
-            for some in
-                due.chunks(TRASH_COUNTS_MAX).filter(|_| self.may_act() && self.leads_cluster())
-            {
-                commit(&self, some, &mut recorder).await;
-            }
-        }
-    }
-
     /// How many seconds each volume in the trash has left. Ask shard 0.
     pub fn trash_seconds_left(&self) -> BTreeMap<VolumeId, u64> {
         uncounted(self).into_iter().map(|(it, left)| (it.volume, left)).collect()
+    }
+}
+
+/// Counts one second.
+pub(super) async fn round(upkeep: &Upkeep, recorder: &mut Recorder) {
+    tick(upkeep);
+    let mut due = uncounted(upkeep);
+    // Once one time is long, all go with it, so that many volumes share a command.
+    let are_all_due = due.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
+    due.retain(|&(_, left)| are_all_due || left == 0);
+    for some in due.chunks(TRASH_COUNTS_MAX).filter(|_| upkeep.may_act() && upkeep.leads_cluster())
+    {
+        commit(upkeep, some, recorder).await;
     }
 }
 

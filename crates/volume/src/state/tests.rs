@@ -1,5 +1,7 @@
 //! What apply decides on each command, and the state's stored form.
 
+mod restored;
+
 use ballast_block::{AlignedBuf, SnapshotId, VolumeId};
 use ballast_raft_store::pool::Base;
 
@@ -40,6 +42,10 @@ fn write_under(state: &mut VolumeState, who: (u64, u64, u64), request: u64) -> D
 
 fn is_written(decision: Decision) -> bool {
     matches!(decision, Decision::Write { .. })
+}
+
+fn told(content: Option<SetContentV1>, epoch: u64) -> SetContentCommandV1 {
+    SetContentCommandV1 { content, epoch, ends_restore: false }
 }
 
 fn control(state: &mut VolumeState, command: VolumeCommand) -> ControlReply {
@@ -187,7 +193,7 @@ fn the_record_decides_on_formatting() {
     let mut state = fresh();
     let ask = |state: &mut VolumeState, kind, fs_type: &str| {
         let content = Some(SetContentV1 { kind, fs_type: fs_type.to_owned() });
-        control(state, VolumeCommand::SetContent(SetContentCommandV1 { content, epoch: 0 }))
+        control(state, VolumeCommand::SetContent(told(content, 0)))
     };
     assert!(ask(&mut state, 2, "xfs").refusal().is_none());
     assert!(ask(&mut state, 2, "ext4").refusal().is_none(), "nobody has used it");
@@ -218,7 +224,7 @@ fn a_former_holder_can_not_set_the_content() {
     let mut state = fresh();
     let set = |state: &mut VolumeState, epoch, kind| {
         let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-        let said = SetContentCommandV1 { content, epoch };
+        let said = told(content, epoch);
         let reply = control(state, VolumeCommand::SetContent(said));
 
         (reply.refusal(), reply.content.kind)
@@ -242,8 +248,7 @@ fn a_former_holder_can_not_set_the_content() {
 fn a_write_under_another_lease_ends_formatting() {
     let set = |state: &mut VolumeState, epoch, kind| {
         let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-        let reply =
-            control(state, VolumeCommand::SetContent(SetContentCommandV1 { content, epoch }));
+        let reply = control(state, VolumeCommand::SetContent(told(content, epoch)));
         (reply.refusal(), reply.content.kind)
     };
     let begun = || {
@@ -285,7 +290,7 @@ fn states_of_each_version_stay_as_they_are() {
     attach_under(&mut state, 7, 0, 5);
     assert_eq!(include_str!("../golden/state-v2.txt").trim(), hex(&state.encode()));
     let content = Some(SetContentV1 { kind: 2, fs_type: "ext4".into() });
-    let said = SetContentCommandV1 { content, epoch: 5 };
+    let said = told(content, 5);
     control(&mut state, VolumeCommand::SetContent(said));
     assert!(is_written(write_under(&mut state, (7, 1, 5), 1)));
     assert_eq!(include_str!("../golden/state-v3.txt").trim(), hex(&state.encode()));
@@ -302,7 +307,7 @@ fn a_state_of_an_unknown_version_is_refused() {
 #[test]
 fn an_unknown_command_or_content_halts_and_changes_nothing() {
     let content = Some(SetContentV1 { kind: 99, fs_type: String::new() });
-    let unknown_content = VolumeCommand::SetContent(SetContentCommandV1 { content, epoch: 0 });
+    let unknown_content = VolumeCommand::SetContent(told(content, 0));
     let empty_field_15 = Bytes::from_static(&[15 << 3 | 2, 0]);
     for command in [empty_field_15, unknown_content.to_log()] {
         let mut state = fresh();
@@ -382,7 +387,7 @@ fn a_clone_is_born_written_with_its_content_and_is_never_formatted() {
         let (_, mut state) = VolumeState::of(&descriptor).unwrap();
         state.restore(&[]).unwrap();
         assert_eq!(state.content(), (&born.0, born.1));
-        let formats = state.set_content(Content::Formatting(ext4()), Author::Administrator);
+        let formats = state.set_content(Content::Formatting(ext4()), Author::Administrator, false);
         assert_eq!(formats.is_ok(), base.is_none(), "{held:?}");
     }
 }

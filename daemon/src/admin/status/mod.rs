@@ -1,5 +1,6 @@
 //! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
+mod backups;
 mod conditions;
 mod disks;
 pub mod keys;
@@ -71,6 +72,7 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
         keys::all(status_report, &mut reasons);
         snapshots::all(status_report, &mut reasons);
         volumes::all(status_report, &mut reasons);
+        backups::all(status_report, &mut reasons);
     }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
     let worst = reasons.first().map(|reason| reason.severity);
@@ -89,6 +91,7 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
             notes::all(status_report),
             security::notes(status_report),
             keys::notes(status_report),
+            backups::notes(status_report),
         ]
         .concat(),
     }

@@ -4,6 +4,7 @@ mod faults;
 mod format;
 mod guide;
 mod images;
+mod jobs;
 mod s3;
 
 use ballast_e2e::guide::Shell;

@@ -61,7 +61,8 @@ impl Used {
 #[test]
 fn a_database_keeps_running_while_another_volume_fills_the_pool() {
     let more = vec!["--pool-size".into(), "2GiB".into()];
-    let cluster = Cluster::with("brim", &Options { nodes: 3, volume_mib: 512, more });
+    let cluster =
+        Cluster::with("brim", &Options { nodes: 3, volume_mib: 512, more, ..Options::default() });
     for (name, size) in [("xfs", "4GiB"), ("ext4", "512MiB")] {
         cluster.ballastctl(1, &["volume", "create", name, "--size", size, "--wait"]);
         cluster.wait_in_sync(name);

@@ -231,7 +231,8 @@ fn a_raw_volume_has_statistics_by_any_of_its_paths() {
 #[test]
 fn a_check_that_fails_without_space_names_the_pools() {
     let more = vec!["--pool-size".into(), "160MiB".into()];
-    let csi = Csi::with("csi-no-room", &Options { nodes: 3, volume_mib: 4, more });
+    let csi =
+        Csi::with("csi-no-room", &Options { nodes: 3, volume_mib: 4, more, ..Options::default() });
     let used = csi.create("big", 256, with_flags("ext4", &[]));
     csi.stage(&used).expect("it is staged");
     csi.unstage(&used).expect("it is unstaged");

@@ -23,7 +23,8 @@ fn read(cluster: &Cluster, node: u32, volume: &str, pattern: u8, at: &str) {
 #[test]
 fn five_replicas_survive_the_loss_of_two_nodes() {
     let more = vec!["--pool-size".into(), "384MiB".into()];
-    let mut cluster = Cluster::with("five", &Options { nodes: 5, volume_mib: 64, more });
+    let mut cluster =
+        Cluster::with("five", &Options { nodes: 5, volume_mib: 64, more, ..Options::default() });
     for replicas in ["1", "3", "5"] {
         let name = format!("of{replicas}");
         let create = ["volume", "create", &name, "--size", "64MiB", "--replicas", replicas];
@@ -60,7 +61,10 @@ fn five_replicas_survive_the_loss_of_two_nodes() {
 #[test]
 fn placement_skips_down_nodes_and_pool_replacement_needs_a_majority() {
     let more = vec!["--pool-size".into(), "384MiB".into()];
-    let mut cluster = Cluster::with("five-down", &Options { nodes: 5, volume_mib: 64, more });
+    let mut cluster = Cluster::with(
+        "five-down",
+        &Options { nodes: 5, volume_mib: 64, more, ..Options::default() },
+    );
     let mut holders: Vec<u32> = cluster.replicas("demo").iter().map(|one| one.node).collect();
     holders.sort_unstable();
     let [first, second, kept] = holders[..] else { panic!("three replicas: {holders:?}") };

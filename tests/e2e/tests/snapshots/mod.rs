@@ -16,7 +16,7 @@ const POOL_SIZE: &str = "512MiB";
 /// A cluster with small pools, and `demo` of that size.
 pub fn start(test: &str, nodes: u32, volume_mib: u64) -> Cluster {
     let more = vec!["--pool-size".into(), POOL_SIZE.into()];
-    Cluster::with(test, &Options { nodes, volume_mib, more })
+    Cluster::with(test, &Options { nodes, volume_mib, more, ..Options::default() })
 }
 
 /// Runs `ballastctl` at node 1.

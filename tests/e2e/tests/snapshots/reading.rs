@@ -146,7 +146,10 @@ mod long {
     #[test]
     fn snapshots_and_their_space_are_shown_on_every_shard_and_node() {
         let more = ["--pool-size", "256MiB", "--pools", "2"].map(str::to_owned).to_vec();
-        let cluster = Cluster::with("snapshot-shards", &Options { nodes: 3, volume_mib: 4, more });
+        let cluster = Cluster::with(
+            "snapshot-shards",
+            &Options { nodes: 3, volume_mib: 4, more, ..Options::default() },
+        );
         // Node 1, which is asked, has no replica of it.
         let created =
             json(&cluster, "volume create far --size 16MiB --replicas 1 --prefer 2 --wait");

@@ -6,12 +6,12 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::show::show_size;
 use ballast_repository::{Catalog, Damage, Newest, Report, SeriesId};
 use ballast_tools::table::table;
+use ballast_worker::select::{Which, name_of};
 use serde_json::{Value, json};
 
 use crate::cli::{Format, Repair, Verify};
 use crate::output::{Failure, Outcome, print, warn};
-use crate::select::Which;
-use crate::session::{Purpose, Session, name_of};
+use crate::session::{Purpose, Session, WORDS};
 
 /// What was found in the whole repository.
 #[derive(Default)]
@@ -73,7 +73,7 @@ pub async fn verify(session: &Session, asked: &Verify) -> Result<Outcome, Failur
     for series in session.series(selector.map(|it| it.name.as_str())).await? {
         let newest = session.newest(series).await?;
         let one = selector.filter(|it| !matches!(it.which, None | Some(Which::All)));
-        let only = one.map(|it| it.one(&newest.catalog)).transpose()?.map(|it| it.number);
+        let only = one.map(|it| it.one(&newest.catalog, WORDS)).transpose()?.map(|it| it.number);
         let report = ballast_repository::verify(repository, series, &newest, only).await?;
         findings.add(series, &newest.catalog, only, &report);
     }

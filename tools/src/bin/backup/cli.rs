@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use ballast_block::size::parse_configured_size;
+use ballast_worker::select::Selector;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::select::Selector;
-
-/// Makes, reads and checks a repository of backups, in a directory or on S3. Needs no cluster.
+/// Does a cluster's backup jobs. Without a cluster it makes, reads and checks a repository of
+/// backups, in a directory or on S3.
 ///
 /// Ends with 0 if all is well, 3 if it did its work and found damage, and 1 if it could not.
 #[derive(Debug, Parser)]
@@ -16,6 +16,7 @@ use crate::select::Selector;
     version = ballast_version::VERSION,
     after_help = "Examples:\n  \
         ballast-backup init --url file:///mnt/backups/prod --key-file prod.key\n  \
+        ballast-backup run --cluster 10.0.0.1,10.0.0.2,10.0.0.3\n  \
         ballast-backup import db db.raw\n  \
         ballast-backup list db\n  \
         ballast-backup export db@latest db.raw\n  \
@@ -62,6 +63,33 @@ pub struct PlaceOptions {
 pub enum Command {
     /// Makes a repository in an empty folder or prefix, and its key file if there is none
     Init,
+    Run(Run),
+    #[command(flatten)]
+    Use(Use),
+}
+
+/// Does the backup and restore jobs of a cluster, for all repositories of the file, until it is
+/// stopped
+#[derive(Debug, Args)]
+pub struct Run {
+    /// The cluster's nodes, as ballastctl's --endpoint takes them. Give all
+    #[arg(long, env = "BALLAST_ENDPOINT", value_name = "URL[,URL...]", value_delimiter = ',')]
+    #[arg(default_value = "http://127.0.0.1:7431")]
+    pub cluster: Vec<String>,
+    /// The folder of a certificate with the role backup, if the cluster has TLS
+    #[arg(long, env = "BALLAST_TLS_DIR", value_name = "DIR")]
+    pub tls_dir: Option<PathBuf>,
+    /// What the cluster calls this worker [default: the machine's name]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// The process that started this one: its end ends this one too
+    #[arg(long, value_name = "PID", hide = true)]
+    pub supervisor: Option<i32>,
+}
+
+/// The commands that open one repository.
+#[derive(Debug, Subcommand)]
+pub enum Use {
     Import(Import),
     List(List),
     #[command(alias = "restore")]
@@ -77,6 +105,12 @@ pub enum Command {
     /// Lists, adds and removes the keys that open the repository
     #[command(subcommand)]
     Key(Key),
+}
+
+impl Use {
+    pub fn only_reads(&self) -> bool {
+        matches!(self, Self::List(_) | Self::Export(_) | Self::Verify(_) | Self::Key(Key::List))
+    }
 }
 
 /// Backs an image up. It is compared with the last backup of that name, and only the blocks that

@@ -2,11 +2,11 @@
 
 use ballast_block::show::show_size;
 use ballast_repository::{Backup, Catalog, Writer};
+use ballast_worker::select::{Selector, Which};
 
 use crate::cli::Delete;
 use crate::output::{Failure, Outcome, print};
-use crate::select::{Selector, Which};
-use crate::session::{Purpose, Session};
+use crate::session::{Purpose, Session, WORDS};
 
 pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failure> {
     let (selector, name) = (&asked.backup, &asked.backup.name);
@@ -31,7 +31,7 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
     let rest = match (asked.now, stays) {
         (false, _) => "For a day, `ballast-backup undelete` can undo that.".to_owned(),
         (true, true) => {
-            "The next import builds on it, so its space is freed after that.".to_owned()
+            "The next backup builds on it, so its space is freed after that.".to_owned()
         }
         (true, false) => format!("That freed {}.", show_size(before - stored(&catalog))),
     };
@@ -58,7 +58,8 @@ async fn choose(
 ) -> Result<(Writer, Vec<u32>), Failure> {
     let series = session.named(&selector.name).await?;
     let catalog = session.newest(series).await?.catalog;
-    let chosen: Vec<_> = selector.several(&catalog, is_meant)?.into_iter().cloned().collect();
+    let chosen: Vec<_> =
+        selector.several(&catalog, WORDS, is_meant)?.into_iter().cloned().collect();
     drop(catalog);
     let writer = session.writer(series, Purpose::Change).await?;
     let is_listed = |it: &Backup| {

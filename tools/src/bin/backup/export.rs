@@ -9,16 +9,16 @@ use ballast_block::show::show_size;
 use ballast_repository::{Backup, Loss, Piece, Reader};
 use ballast_tools::image::Image;
 use ballast_tools::time::show_time;
+use ballast_worker::select::Which;
 
 use crate::cli::Export;
 use crate::output::{Failure, Outcome, Progress, say, warn};
-use crate::select::Which;
-use crate::session::Session;
+use crate::session::{Session, WORDS};
 
 pub async fn run(session: &Session, asked: &Export) -> Result<Outcome, Failure> {
     let series = session.named(&asked.backup.name).await?;
     let newest = session.newest(series).await?;
-    let backup = asked.backup.one(&newest.catalog)?.clone();
+    let backup = asked.backup.one(&newest.catalog, WORDS)?.clone();
     let mut reader = Reader::new(&session.repository, series, &newest.catalog, backup.number);
     // A lost catalog may have listed a later one.
     let may_be_stale = asked.backup.which == Some(Which::Latest) && newest.lost().is_some();
@@ -42,7 +42,10 @@ pub async fn run(session: &Session, asked: &Export) -> Result<Outcome, Failure> 
     if lost > 0 {
         warn(format!("{} of it are lost, and are zeroes in the image", show_size(lost)));
     }
-    Ok(Outcome::damaged_if(lost > 0 || may_be_stale))
+    if backup.is_doubted {
+        warn("a check has found that this backup may differ from what the volume held");
+    }
+    Ok(Outcome::damaged_if(lost > 0 || may_be_stale || backup.is_doubted))
 }
 
 /// Returns the bytes that are lost.

@@ -3,7 +3,7 @@
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::show::show_size;
 use ballast_repository::limits::NAME_BYTES_MAX;
-use ballast_repository::{Error, Reader, Request, Shape, System, back_up};
+use ballast_repository::{Error, Reader, Request, Shape, State, System, back_up};
 use uuid::Uuid;
 
 use crate::cli::{Format, Import};
@@ -41,6 +41,7 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
         size: source.size,
         since: last.map(|it| it.finished_by),
         shape: Shape::default(),
+        origin: None,
     };
     if catalog.unfinished.as_ref().is_some_and(|it| it.job == request.job && it.position > 0) {
         say("An import of this file was interrupted. What it has stored is used if it still fits.");
@@ -53,7 +54,7 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     writer.mark_damaged(&damaged.keys().copied().collect());
     let catalog = session.finish(writer).await?;
     print(&match asked.output {
-        Format::Json => format!("{:#}", list::record(series, &catalog, &backup, "stored")),
+        Format::Json => format!("{:#}", list::record(series, &catalog, &backup, State::Stored)),
         Format::Table => format!(
             "Made the backup {name}@{} of {}. It added {} to the repository.",
             backup.number,

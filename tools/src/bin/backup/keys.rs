@@ -26,6 +26,9 @@ pub fn read(file: &Path) -> Result<Secret, Failure> {
     let bytes =
         read_small(file).map_err(|error| match KeyText::parse(file.as_os_str().as_bytes()) {
             Some(_) => "give the name of the key's file, not the key".to_owned().into(),
+            None if error.kind() == io::ErrorKind::NotFound => Failure::at(file)(format!(
+                "{error}: put the key there, or make a repository with `ballast-backup init`"
+            )),
             None => Failure::at(file)(error),
         })?;
     match KeyText::parse(&bytes).or_else(|| KeyText::parse(text_of(&bytes).as_bytes())) {

@@ -1,45 +1,52 @@
 //! `list`: the backups, as the catalogs have them. Reads no pack.
 
 use ballast_block::show::show_size;
-use ballast_repository::{Backup, Catalog, Pack, SeriesId};
+use ballast_repository::{Backup, Catalog, SeriesId, State};
 use ballast_tools::table::table;
 use ballast_tools::time::show_time;
+use ballast_worker::select::name_of;
 use serde_json::{Value, json};
 
 use crate::cli::{Format, List};
 use crate::output::{Failure, Outcome, print, say};
-use crate::session::{Session, name_of};
+use crate::session::Session;
 
 pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
-    let (mut outcome, mut all) = (Outcome::Whole, Vec::new());
+    let (mut outcome, mut all, mut names) = (Outcome::Whole, Vec::new(), Vec::new());
     for series in session.series(asked.name.as_ref().map(|it| it.name.as_str())).await? {
         let newest = session.newest(series).await?;
         outcome = outcome.max(Outcome::damaged_if(newest.lost().is_some()));
         let catalog = newest.catalog;
-        let damaged: Vec<&Pack> = catalog.packs.iter().filter(|pack| pack.is_damaged).collect();
         let name = name_of(series, &catalog);
-        for backup in &catalog.backups {
+        names.extend(catalog.backups.first().map(|_| name.clone()));
+        for (backup, state) in catalog.states() {
             let row = [
                 format!("{name}@{}", backup.number),
                 show_time(backup.time_ms),
                 show_size(backup.size),
                 show_size(backup.uploaded),
-                state(backup, &damaged).to_owned(),
+                state.to_string(),
             ];
-            all.push((
-                name.clone(),
-                row,
-                record(series, &catalog, backup, state(backup, &damaged)),
-            ));
+            all.push((name.clone(), row, record(series, &catalog, backup, state)));
         }
         if catalog.unfinished.is_some() {
             say(&format!(
-                "An import of {name} is running, or has failed. The next one, or `ballast-backup \
+                "A backup of {name} is running, or has failed. The next one, or `ballast-backup \
                  delete {name}@unfinished`, frees what a failed one has left."
             ));
         }
     }
     all.sort_by(|one, other| one.0.cmp(&other.0));
+    // The first column must name the backup.
+    for (name, row, record) in all.iter_mut() {
+        if names.iter().filter(|it| *it == name).count() > 1 {
+            row[0] = format!(
+                "{}@{} ({name})",
+                record["series"].as_str().unwrap_or_default(),
+                record["number"]
+            );
+        }
+    }
     let (rows, records): (Vec<_>, Vec<_>) = all.into_iter().map(|(_, row, it)| (row, it)).unzip();
     print(&match asked.output {
         Format::Json => format!("{:#}", json!({ "backups": records })),
@@ -48,17 +55,7 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
     Ok(outcome)
 }
 
-/// By what writers have found so far.
-fn state(backup: &Backup, damaged: &[&Pack]) -> &'static str {
-    match backup {
-        Backup { deleted_ms: Some(_), .. } => "deleted",
-        Backup { unreadable: 1.., .. } => "incomplete",
-        _ if damaged.iter().any(|pack| pack.is_in(backup.number)) => "suspect",
-        _ => "stored",
-    }
-}
-
-pub fn record(series: SeriesId, catalog: &Catalog, backup: &Backup, state: &str) -> Value {
+pub fn record(series: SeriesId, catalog: &Catalog, backup: &Backup, state: State) -> Value {
     json!({
         "name": catalog.name,
         "series": series.to_string(),
@@ -66,6 +63,6 @@ pub fn record(series: SeriesId, catalog: &Catalog, backup: &Backup, state: &str)
         "time_ms": backup.time_ms,
         "size_bytes": backup.size,
         "added_bytes": backup.uploaded,
-        "state": state,
+        "state": state.to_string(),
     })
 }

@@ -1,4 +1,5 @@
-//! `ballast-backup`: makes, reads and checks a repository of backups. Needs no cluster.
+//! `ballast-backup`: does a cluster's backup jobs. Without a cluster it makes, reads and checks a
+//! repository.
 
 mod check;
 mod cli;
@@ -12,7 +13,7 @@ mod keys;
 mod list;
 mod output;
 mod place;
-mod select;
+mod run;
 mod session;
 mod store_errors;
 mod stores;
@@ -22,7 +23,7 @@ use std::process::ExitCode;
 use ballast_tools::table::printable;
 use clap::Parser;
 
-use crate::cli::{Cli, Command, Key};
+use crate::cli::{Cli, Command, Use};
 use crate::output::{Failure, Outcome, say};
 use crate::place::Place;
 use crate::session::Session;
@@ -33,15 +34,15 @@ const DAMAGED: u8 = 3;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     // Requests go on there while this thread compresses, or waits for an image.
+    let threads = if matches!(cli.command, Command::Run(_)) { 2 } else { 1 };
     let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let runtime = runtime.expect("the process can start a thread");
-    let ended = Place::of(&cli.place).and_then(|place| {
-        runtime.block_on(run(&place, &cli.command)).map_err(|failure| match failure {
-            Failure::Repository(error) => format!("{}: {error}", place.url).into(),
-            other => other,
-        })
-    });
+    let ended = match &cli.command {
+        Command::Run(asked) => run::run(&runtime, &cli.place, asked),
+        Command::Init => at_place(&runtime, &cli, keys::init),
+        Command::Use(command) => at_place(&runtime, &cli, async |place| run(place, command).await),
+    };
     // A request to a store that hangs must not keep the process.
     runtime.shutdown_background();
     match ended {
@@ -55,31 +56,32 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(place: &Place, command: &Command) -> Result<Outcome, Failure> {
-    let only_reads = matches!(
-        command,
-        Command::List(_) | Command::Export(_) | Command::Verify(_) | Command::Key(Key::List)
-    );
-    if place.read_only && !only_reads {
+fn at_place(
+    runtime: &tokio::runtime::Runtime,
+    cli: &Cli,
+    command: impl AsyncFnOnce(&Place) -> Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
+    let place = Place::of(&cli.place)?;
+    if place.read_only && !matches!(&cli.command, Command::Use(it) if it.only_reads()) {
         return Err(format!("{} is defined as read_only", place.url).into());
     }
-    let session = match command {
-        Command::Init => return keys::init(place).await,
-        _ => &Session::open(place).await?,
-    };
+    runtime.block_on(command(&place)).map_err(|failure| failure.at_url(&place.url))
+}
+
+async fn run(place: &Place, command: &Use) -> Result<Outcome, Failure> {
+    let session = &Session::open(place).await?;
     let ended = match command {
-        Command::Init => unreachable!("it has ended"),
-        Command::Import(asked) => import::run(session, asked).await,
-        Command::List(asked) => list::run(session, asked).await,
-        Command::Export(asked) => export::run(session, asked).await,
-        Command::Verify(asked) => check::verify(session, asked).await,
-        Command::Repair(asked) => check::repair(session, asked).await,
-        Command::Delete(asked) => delete::delete(session, asked).await,
-        Command::Undelete { backup } => delete::undelete(session, backup).await,
-        Command::Key(asked) => keys::run(session, asked).await,
+        Use::Import(asked) => import::run(session, asked).await,
+        Use::List(asked) => list::run(session, asked).await,
+        Use::Export(asked) => export::run(session, asked).await,
+        Use::Verify(asked) => check::verify(session, asked).await,
+        Use::Repair(asked) => check::repair(session, asked).await,
+        Use::Delete(asked) => delete::delete(session, asked).await,
+        Use::Undelete { backup } => delete::undelete(session, backup).await,
+        Use::Key(asked) => keys::run(session, asked).await,
     };
     // Also after a failure, which may have come after the reserve was given up.
-    if let Some(folder) = session.objects.folder.as_ref().filter(|_| !only_reads) {
+    if let Some(folder) = session.objects.folder.as_ref().filter(|_| !command.only_reads()) {
         folder.keep_reserve();
     }
     ended

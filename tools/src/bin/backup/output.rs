@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use ballast_block::show::show_size;
 use ballast_repository::Error;
 use ballast_tools::table::printable;
+use ballast_worker::select::SelectError;
 
 /// How a command that did its work has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +39,22 @@ impl Failure {
     /// For `map_err`.
     pub fn at<E: Display>(path: &Path) -> impl Fn(E) -> Self {
         move |error| Self::Input(format!("{}: {error}", path.display()))
+    }
+
+    pub fn at_url(self, url: &str) -> Self {
+        match self {
+            Self::Repository(error) => Self::Input(format!("{url}: {error}")),
+            other => other,
+        }
+    }
+}
+
+impl From<SelectError> for Failure {
+    fn from(error: SelectError) -> Self {
+        match error {
+            SelectError::Unknown(text) => Self::Input(text),
+            SelectError::Repository(error) => error.into(),
+        }
     }
 }
 

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use ballast_block::attributes::parse_time;
+use ballast_block::size::parse_size;
 use serde::Deserialize;
 use url::Url;
 use zeroize::Zeroizing;
@@ -14,6 +17,12 @@ use crate::output::Failure;
 
 /// Bytes of a file of settings, credentials or certificates. A bundle of all public CAs fits.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The time in which all backups are checked once, unless the file says otherwise.
+const CHECK_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
+
+/// The lowest rate, in bytes a second. At less, one read would take half a minute.
+const RATE_MIN: u64 = 64 << 10;
 
 /// A repository, and what it takes to reach and open it.
 #[derive(Debug, Default, Deserialize)]
@@ -27,6 +36,10 @@ pub struct Place {
     pub ca_file: Option<PathBuf>,
     #[serde(default)]
     pub read_only: bool,
+    /// For the worker: the bytes of volumes that all its jobs move in a second.
+    rate: Option<String>,
+    /// For the worker: the time in which all backups are checked once, or "off".
+    check: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -61,31 +74,88 @@ impl Place {
         })
     }
 
-    fn defined(file: &Path, name: Option<&str>) -> Result<Self, Failure> {
+    /// All repositories of the file by their names, or the one that the options name.
+    pub fn all(options: &PlaceOptions) -> Result<BTreeMap<String, Self>, Failure> {
+        let PlaceOptions {
+            config,
+            repository,
+            url,
+            key_file,
+            endpoint,
+            region,
+            credentials_file,
+            ca_file,
+        } = options;
+        let paths = [key_file, credentials_file, ca_file].map(Option::is_some);
+        if paths.into_iter().chain([url, endpoint, region].map(Option::is_some)).any(|it| it) {
+            let text = "the worker takes its repositories from a file, which gives them their names: \
+                        see --config. The cluster's nodes are given by --cluster";
+            return Err(text.to_owned().into());
+        }
+        match repository {
+            Some(name) => Ok([(name.clone(), Self::defined(config, Some(name))?)].into()),
+            None => Self::all_in(config, "define the repositories there, or give --config"),
+        }
+    }
+
+    fn all_in(file: &Path, remedy: &str) -> Result<BTreeMap<String, Self>, Failure> {
         let refuse = |problem: String| Failure::at(file)(problem);
-        let text = read_text(file).map_err(|error| {
-            refuse(format!("{error}: define the repository there, or give --url and --key-file"))
-        })?;
+        let text = read_text(file).map_err(|error| refuse(format!("{error}: {remedy}")))?;
         // The parser's own text quotes the line, which may be a secret in the wrong file.
         let defined = toml::from_str::<Defined>(&text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             refuse(format!("line {}: {}", before.matches('\n').count() + 1, error.message()))
         });
-        let mut all = defined?.repositories;
+        let (mut all, folder) = (defined?.repositories, file.with_file_name(""));
+        for place in all.values_mut() {
+            let paths = [
+                Some(&mut place.key_file),
+                place.credentials_file.as_mut(),
+                place.ca_file.as_mut(),
+            ];
+            paths.into_iter().flatten().for_each(|path| *path = folder.join(&*path));
+            if let Some(path) = place.url.strip_prefix("./") {
+                let path = std::path::absolute(folder.join(path)).map_err(Failure::at(file))?;
+                place.url = path.to_string_lossy().into_owned();
+            }
+        }
+        match all.is_empty() {
+            true => Err(refuse("it has no section such as [repositories.offsite]".to_owned())),
+            false => Ok(all),
+        }
+    }
+
+    fn defined(file: &Path, name: Option<&str>) -> Result<Self, Failure> {
+        let mut all =
+            Self::all_in(file, "define the repository there, or give --url and --key-file")?;
         let names = all.keys().cloned().collect::<Vec<_>>().join(", ");
-        let mut place = match (name, all.len()) {
-            (_, 0) => Err("it has no section such as [repositories.offsite]".to_owned()),
+        match (name, all.len()) {
             (Some(name), _) => all.remove(name).ok_or(format!("it has {names}, but no {name:?}")),
             (None, 1) => Ok(all.into_values().next().expect("it has one")),
             (None, _) => Err(format!("it has {names}: choose one with --repository")),
         }
-        .map_err(refuse)?;
-        let paths =
-            [Some(&mut place.key_file), place.credentials_file.as_mut(), place.ca_file.as_mut()];
-        for path in paths.into_iter().flatten() {
-            *path = file.with_file_name("").join(&*path);
+        .map_err(Failure::at(file))
+    }
+
+    pub fn rate(&self) -> Result<Option<u64>, Failure> {
+        let parse = |text: &String| {
+            let bytes = parse_size(text.trim_end_matches("/s")).ok().filter(|it| *it >= RATE_MIN);
+            bytes.ok_or_else(|| {
+                format!("rate {text:?}: write such as \"200MiB\", at least 64KiB").into()
+            })
+        };
+        self.rate.as_ref().map(parse).transpose()
+    }
+
+    pub fn check(&self) -> Result<Option<Duration>, Failure> {
+        match self.check.as_deref() {
+            None => Ok(Some(CHECK_DEFAULT)),
+            Some("off") => Ok(None),
+            Some(text) => match parse_time(text).filter(|it| (1..=u32::MAX.into()).contains(it)) {
+                Some(seconds) => Ok(Some(Duration::from_secs(seconds))),
+                None => Err(format!("check {text:?}: write such as \"30d\", or \"off\"").into()),
+            },
         }
-        Ok(place)
     }
 
     pub fn location(&self) -> Result<Location, Failure> {

@@ -7,12 +7,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use ballast_repository::{
     Catalog, Claim, Error, Finished, Newest, Repository, SeriesId, System, Terms, Writer,
 };
-use uuid::Uuid;
+use ballast_worker::select::{self, Words, name_of};
 
 use crate::keys;
 use crate::output::{Failure, warn};
 use crate::place::Place;
 use crate::stores::Objects;
+
+pub const WORDS: Words<'static> = Words { program: "ballast-backup", repository: None };
 
 /// This machine's clock and random numbers.
 pub struct Machine;
@@ -40,34 +42,17 @@ impl Session {
         Ok(Self { repository, key_file: place.key_file.clone(), objects })
     }
 
-    /// The series with this name or id, or all.
+    /// The series with this id, those with this name, or all.
     pub async fn series(&self, name: Option<&str>) -> Result<Vec<SeriesId>, Failure> {
-        let all = self.repository.series().await?;
-        let Some(name) = name else { return Ok(all.into_iter().collect()) };
-        let named = Uuid::try_parse(name).ok().map(SeriesId).filter(|id| all.contains(id));
-        let series = named.unwrap_or_else(|| self.repository.series_of_images(name));
-        if all.contains(&series) {
-            return Ok(vec![series]);
-        }
-        // A volume's series has its name only in its catalog.
-        let mut fitting = Vec::new();
-        for series in all {
-            let newest = self.repository.newest_catalog(series).await?;
-            fitting.extend((newest.id.is_some() && newest.catalog.name == name).then_some(series));
-        }
-        match &fitting[..] {
-            [] => Err(format!("no backup is called {name:?}: see `ballast-backup list`").into()),
-            [_] => Ok(fitting),
-            several => {
-                let ids = several.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                Err(format!("several volumes were called {name:?}: give one of {ids}").into())
-            }
+        match name {
+            Some(name) => Ok(select::all_series(&self.repository, name, WORDS).await?),
+            None => Ok(self.repository.series().await?.into_iter().collect()),
         }
     }
 
     /// The one series with this name or id.
     pub async fn named(&self, name: &str) -> Result<SeriesId, Failure> {
-        Ok(self.series(Some(name)).await?[0])
+        Ok(select::one_series(&self.repository, name, WORDS).await?)
     }
 
     /// Its newest catalog that is whole. Warns if a newer one is lost.
@@ -93,8 +78,8 @@ impl Session {
             (None, _) => {}
         }
         let committed = self.repository.committed_by_packs(series).await?;
-        let terms =
-            Terms { committed, discards_lost: purpose == Purpose::Discard, ..Terms::default() };
+        let (is_guest, discards_lost) = (purpose != Purpose::Add, purpose == Purpose::Discard);
+        let terms = Terms { committed, is_guest, discards_lost, ..Terms::default() };
         let mut writer = Claim::put(&self.repository, series, terms).await?.open().await?;
         if let Some(folder) = &self.objects.folder {
             folder.remove_drafts(series, writer.generation());
@@ -122,9 +107,4 @@ pub enum Purpose {
     Change,
     /// Such a change, which gives up a lost catalog.
     Discard,
-}
-
-/// What a series is called in messages.
-pub fn name_of(series: SeriesId, catalog: &Catalog) -> String {
-    if catalog.name.is_empty() { series.to_string() } else { catalog.name.clone() }
 }

@@ -36,7 +36,7 @@ pub struct InitCa {
     after_help = "Example:\n  ballastctl cluster issue node node-a --address 10.0.0.1 --ca ca --out node-a"
 )]
 pub struct Issue {
-    /// node, host, admin, reader or controller
+    /// node, host, admin, reader, controller or backup
     role: Role,
     /// The node's name, the host's as in its leases, or that of a person or program
     name: String,

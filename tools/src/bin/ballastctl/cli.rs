@@ -24,6 +24,7 @@ Examples:
   ballastctl snapshot create db-monday --volume db
   ballastctl volume create db-again --from-snapshot db-monday
   ballastctl volume rollback db --to db-monday
+  ballastctl backup create --volume db --wait
   ballastctl volume delete db --yes
 
 Exit codes: 0 done, 1 refused or no answer, 2 wrong usage; `status --exit-code` has more.";
@@ -91,6 +92,15 @@ pub enum Command {
     /// Take, list, show and delete snapshots of volumes, and let hosts read them
     #[command(subcommand)]
     Snapshot(crate::snapshots::SnapshotCommand),
+    /// Make, list, check and delete backups
+    #[command(subcommand)]
+    Backup(crate::backups::BackupCommand),
+    /// Follow and cancel backups and restores
+    #[command(subcommand)]
+    Job(crate::jobs::JobCommand),
+    /// Take snapshots and make backups at set times
+    #[command(subcommand)]
+    Schedule(crate::schedules::ScheduleCommand),
     /// List deleted volumes that are still kept, restore and purge them
     #[command(subcommand)]
     Trash(crate::trash::TrashCommand),
@@ -205,7 +215,7 @@ pub enum ClusterCommand {
 /// `ballastctl volume ...`
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// Create a volume, empty or as a clone; the same command again is no change
+    /// Create a volume, empty, as a clone or from a backup; the same command again is no change
     #[command(after_help = CREATE_HELP)]
     Create(CreateVolume),
     /// List all volumes
@@ -398,7 +408,7 @@ pub struct CreateVolume {
         long,
         value_parser = parse_size,
         allow_hyphen_values = true,
-        required_unless_present_any = ["from_snapshot", "from_volume"]
+        required_unless_present_any = ["from_snapshot", "from_volume", "from_backup"]
     )]
     pub size: Option<u64>,
     /// Number of copies, on different nodes: 1, 3 or 5 [default: 3; a clone has as many as its
@@ -411,6 +421,11 @@ pub struct CreateVolume {
     /// Start with what this volume holds now, by name or id
     #[arg(long, value_name = "VOLUME")]
     pub from_volume: Option<String>,
+    #[command(flatten)]
+    pub restore: Box<crate::backups::Restore>,
+    /// Schedules that it joins
+    #[arg(long, value_name = "NAME[,NAME...]", value_delimiter = ',')]
+    pub schedule: Vec<String>,
     /// Nodes, by name or number, that are to have a copy if there is space there
     #[arg(long, value_name = "NODE[,NODE...]", value_delimiter = ',')]
     pub prefer: Vec<String>,

@@ -66,7 +66,7 @@ pub async fn volume(
     Ok(Created { volume: settled(client, ready).await.into(), existed })
 }
 
-fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
+pub fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
     let CreateVolume { name, size, replicas, prefer, from_snapshot, from_volume, .. } = create;
     let source = from_snapshot.clone().map(Source::Snapshot);
     let source = source.or_else(|| from_volume.clone().map(Source::Volume));
@@ -75,7 +75,7 @@ fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
         let message = format!("0 replicas for volume {name:?} are not valid: use 1, 3 or 5");
         return Err(Status::invalid_argument(message));
     }
-    if *size == Some(0) && source.is_some() {
+    if *size == Some(0) && (source.is_some() || create.restore.from_backup.is_some()) {
         return Err(Status::invalid_argument(format!(
             "a size of 0 for volume {name:?} is not valid: leave --size out for its source's size"
         )));
@@ -90,6 +90,7 @@ fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
         disks: create.disks.map(|it| it.to_string()).unwrap_or_default(),
         attributes: create.attributes.given(),
         claim: None,
+        schedules: create.schedule.clone(),
         source: source.map(|source| v1::VolumeSource { source: Some(source) }),
     })
 }

@@ -28,6 +28,11 @@ impl<'a> Named<'a> {
                 let volume = it.from_volume.as_deref().map(Self::Volume);
                 volume.or(it.from_snapshot.as_deref().map(Self::Snapshot))
             }
+            Command::Backup(crate::backups::BackupCommand::Create(it)) => it
+                .volume
+                .as_deref()
+                .map(Self::Volume)
+                .or(it.snapshot.as_deref().map(Self::Snapshot)),
             Command::Volume(V::Flatten(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Rekey(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Set(it)) => Some(Self::Volume(&it.volume)),

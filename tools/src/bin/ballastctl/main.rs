@@ -6,6 +6,7 @@
 
 mod amounts;
 mod attributes;
+mod backups;
 mod bundle;
 mod certificates;
 mod cli;
@@ -16,6 +17,7 @@ mod diff;
 mod explain;
 mod find;
 mod history;
+mod jobs;
 mod keys;
 mod kinds;
 mod leases;
@@ -31,6 +33,7 @@ mod render;
 mod replicas;
 mod rewrites;
 mod run;
+mod schedules;
 mod security;
 mod snapshots;
 mod stops;
@@ -78,6 +81,7 @@ fn print(answer: &str) -> ExitCode {
 
 fn fail(failure: &Failure) -> ExitCode {
     if let Failure::NotWell { answer, .. }
+    | Failure::Damaged { answer, .. }
     | Failure::Needed(answer)
     | Failure::Degraded(answer)
     | Failure::Unavailable(answer) = failure

@@ -47,6 +47,9 @@ pub struct Volume {
     pub disks: Option<String>,
     /// `null` if it is plain.
     pub encryption: Option<Encryption>,
+    /// Left out while the cluster knows no repository, and the volume has no schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<crate::backups::OfVolume>,
     #[serde(flatten)]
     pub profile: Profile,
 }
@@ -333,6 +336,7 @@ impl From<v1::Volume> for Volume {
             flattening: it.flattening,
             encryption: it.encryption.map(Encryption::from),
             disks: known(it.disks),
+            backups: it.backups.map(Into::into),
             progress: it.progress.map(Progress::from),
             change: it.change.map(Change::from),
             change_cancelled: known(it.change_cancelled),

@@ -11,7 +11,7 @@ use crate::record::{
     Created, Deleted, LeaderMoved, Level, NodeDetail, Nodes, OneVolume, Pool, PoolReplaced, Pools,
     Reason, Replica, Status, Volume, VolumeDetail, Volumes, Writer,
 };
-use ballast_tools::table::{fields, table};
+use ballast_tools::table::{fields, some_columns, table};
 use ballast_tools::time::show_time;
 
 /// Up to this many reasons of one kind are listed individually.
@@ -87,6 +87,7 @@ impl Answer for Volumes {
                 or_dash(
                     it.source.as_ref().and_then(|it| it.snapshot.as_ref().or(it.volume.as_ref())),
                 ),
+                or_dash(it.backups.as_ref().map(|it| it.last())),
             ]
         };
         let header = [
@@ -102,16 +103,18 @@ impl Answer for Volumes {
             "HELD",
             "SHARED",
             "SOURCE",
+            "LAST BACKUP",
         ];
         let mut rows: Vec<_> = self.volumes.iter().map(row).collect();
         rows.sort_by_cached_key(|[name, ..]| natural_key(name));
-        if self.volumes.iter().any(|it| has_history(it) || it.source.is_some()) {
-            return table(header, &rows);
-        }
-        // The last four columns would say nothing.
-        let rows: Vec<_> = rows.into_iter().map(|[row @ .., _, _, _, _]| row).collect();
-        let [header @ .., _, _, _, _] = header;
-        table(header, &rows)
+        let has_history = self.volumes.iter().any(|it| has_history(it) || it.source.is_some());
+        let has_backups = self.volumes.iter().any(|it| it.backups.is_some());
+        // The others would say nothing.
+        some_columns(header, &rows, |name| match name {
+            "SNAPSHOTS" | "HELD" | "SHARED" | "SOURCE" => has_history,
+            "LAST BACKUP" => has_backups,
+            _ => true,
+        })
     }
 }
 
@@ -379,6 +382,7 @@ fn volume_fields(volume: &Volume) -> String {
     shown.extend(crate::rewrites::fields_of(volume));
     shown.extend(crate::replicas::field_of(volume));
     shown.extend(volume.profile.fields());
+    shown.extend(volume.backups.iter().flat_map(|it| it.fields()));
     fields(&shown)
 }
 

@@ -324,7 +324,11 @@ impl Progress {
 /// A volume's phase in a list. One that is being rolled back is ready, but can't be used.
 pub fn phase_of(volume: &Volume) -> &'static str {
     let is_running = volume.rollback.as_ref().is_some_and(|last| last.phase == "running");
-    if is_running { "rolling-back" } else { volume.phase }
+    match volume.backups.as_ref().and_then(|it| it.restoring_job) {
+        Some(_) => "restoring",
+        None if is_running => "rolling-back",
+        None => volume.phase,
+    }
 }
 
 /// The lines of `volume show` about rollbacks and flattening.

@@ -17,8 +17,8 @@ use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
 use crate::trash::{self, TrashCommand};
 use crate::{
-    bundle, certificates, create, explain, find, history, keys, leases, manifest, names, notices,
-    plan, record, replicas, rewrites, security, top, verify,
+    backups, bundle, certificates, create, explain, find, history, jobs, keys, leases, manifest,
+    names, notices, plan, record, replicas, rewrites, schedules, security, top, verify,
 };
 
 /// Why a command failed.
@@ -87,6 +87,17 @@ pub enum Failure {
     /// A rollback or a flatten was not confirmed, or has not ended.
     #[error(transparent)]
     Rewrite(#[from] rewrites::RewriteFailure),
+    /// A job has failed, or does not go on.
+    #[error(transparent)]
+    Job(#[from] jobs::JobFailure),
+    /// A job has done its work, and found or passed on damage.
+    #[error("{problem}")]
+    Damaged {
+        /// The job or the volume, printed like a normal result.
+        answer: String,
+        /// What is damaged.
+        problem: String,
+    },
     /// A key's file can't be used, or a rotation is not over.
     #[error(transparent)]
     Key(#[from] keys::KeyFailure),
@@ -169,7 +180,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// 2 for wrong usage, 3 for degraded, 4 for unavailable, else 1.
+    /// 2 for wrong usage, 3 for degraded or damaged, 4 for unavailable, else 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Endpoint(_)
@@ -181,7 +192,7 @@ impl Failure {
             | Failure::NobodyToAskForNode(_)
             | Failure::NobodyToAskForPool(_)
             | Failure::NobodyToAskForForce(_) => 2,
-            Failure::Degraded(_) => 3,
+            Failure::Degraded(_) | Failure::Damaged { .. } => 3,
             Failure::Unavailable(_) => 4,
             _ => 1,
         }
@@ -235,6 +246,9 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
     match &cli.command {
         Command::Volume(command) => volume(cli, client, deadline, command).await,
         Command::Snapshot(command) => snapshots::run(cli, client, command).await,
+        Command::Backup(command) => backups::run(cli, client, command).await,
+        Command::Job(command) => jobs::run(cli, client, command).await,
+        Command::Schedule(command) => schedules::run(cli, client, command).await,
         Command::Trash(command) => trash::run(cli, client, command).await,
         Command::Lease(command) => leases::lease(cli, client, command).await,
         Command::Node(command) => nodes::run(cli, client, command).await,
@@ -316,6 +330,10 @@ async fn volume(
 ) -> Result<String, Failure> {
     match command {
         VolumeCommand::Create(it) => {
+            schedules::warn_of_missing(client, &it.schedule).await;
+            if let Some(backup) = &it.restore.from_backup {
+                return backups::restore(cli, client, it, backup).await;
+            }
             let created = create::volume(client, it, cli.timeout, deadline).await?;
             Ok(show_named(cli, client, &created).await)
         }

@@ -57,7 +57,7 @@ impl VolumeClient {
         }
     }
 
-    async fn execute(&self, command: IoCommand) -> Result<IoReply, IoError> {
+    pub(super) async fn execute(&self, command: IoCommand) -> Result<IoReply, IoError> {
         let writes = !matches!(
             command,
             IoCommand::Read { .. } | IoCommand::Flush | IoCommand::BlockStatus { .. }

@@ -6,9 +6,10 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_block::{Epoch, IoError, NodeShard, SnapshotId};
-use ballast_cluster::{Snapshot, Volume, readers};
+use ballast_cluster::{Snapshot, SnapshotPhase, Volume, readers};
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
 use super::VolumeClient;
@@ -22,7 +23,12 @@ pub(super) struct OpenSnapshot {
     /// The other node that answered last, or that is to be asked first. An attempt at a silent
     /// node takes seconds.
     answered: Cell<Option<NodeShard>>,
+    /// A job reads it, so it may be hidden.
+    pub(super) is_for_job: bool,
 }
+
+/// Longest that a job's read is retried. Its worker asks again, and can say what it waits for.
+const JOB_READ_MAX: Duration = Duration::from_secs(15);
 
 impl VolumeClient {
     /// Opens a snapshot of `volume` under its lease `epoch`. Asks no other node.
@@ -39,7 +45,8 @@ impl VolumeClient {
         let first =
             readers::replica_for(&hosts.cluster.state(), volume, Some(hosts.config.node), rank);
         let mut client = Self::new(hosts, volume, true, epoch);
-        client.snapshot = Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(first) });
+        client.snapshot =
+            Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(first), is_for_job: false });
         client.size = snapshot.size_bytes;
         client
     }
@@ -68,7 +75,7 @@ impl VolumeClient {
         let start = self.hosts.env.now();
         let mut backoff = Backoff::new();
         loop {
-            self.may_read(snapshot.id)?;
+            self.may_read(snapshot)?;
             let mut failed = None;
             for target in self.replica_places(snapshot) {
                 match self.query_at(target, snapshot, query).await {
@@ -81,14 +88,19 @@ impl VolumeClient {
                 return Err(error);
             }
             self.may_retry(start)?;
+            if snapshot.is_for_job && self.hosts.env.now().since(start) > JOB_READ_MAX {
+                return Err(IoError::TimedOut);
+            }
             self.hosts.env.sleep(backoff.pause()).await;
         }
     }
 
     /// Fails once the snapshot is deleted or the lease has ended. Both errors end the session.
-    fn may_read(&self, id: SnapshotId) -> Result<(), IoError> {
+    fn may_read(&self, open: &OpenSnapshot) -> Result<(), IoError> {
         let state = self.hosts.cluster.state();
-        let ready = state.snapshot(id).filter(|(_, it)| it.is_readable());
+        let ready = state.snapshot(open.id).filter(|(_, it)| {
+            it.is_readable() || (open.is_for_job && it.phase == SnapshotPhase::Ready)
+        });
         let (_, snapshot) = ready.ok_or(IoError::ShuttingDown)?;
         match self.epoch {
             Some(epoch) if snapshot.lease_of_epoch(epoch).is_none() => Err(IoError::Fenced),
@@ -96,11 +108,16 @@ impl VolumeClient {
         }
     }
 
-    /// The shards with a replica: this one first, then the one that answered last.
+    /// The shards with a replica: this one first, then the one that answered last. A job leaves the
+    /// leader's disk to the hosts, if it can.
     fn replica_places(&self, snapshot: &OpenSnapshot) -> Vec<NodeShard> {
         let (own, state) = (self.hosts.groups.place(), self.hosts.cluster.state());
         let mut all = Vec::from_iter(state.replicas_of(self.group_id).map(|it| state.place_of(it)));
         all.sort_by_key(|&it| (it != own, Some(it) != snapshot.answered.get(), it));
+        if snapshot.is_for_job {
+            let leader = self.hosts.groups.leader_candidates(self.group_id).believed;
+            all.sort_by_key(|&it| (it != own && !self.hosts.links.is_up(it), Some(it) == leader));
+        }
         all
     }
 

@@ -5,28 +5,132 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use ballast_repository::limits::DAY_MS;
-use ballast_repository::{Backup, Catalog};
+use ballast_repository::{Backup, Catalog, Error, Repository, SeriesId};
 use chrono::{DateTime, NaiveDate, NaiveDateTime};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use thiserror::Error;
+use uuid::Uuid;
 
-use crate::output::Failure;
+use crate::limits::CATALOGS_AT_ONCE;
+
+/// Why a word names no backups.
+#[derive(Debug, Error)]
+pub enum SelectError {
+    /// It fits none, or too many. The text has the remedy.
+    #[error("{0}")]
+    Unknown(String),
+    /// The repository can't be read.
+    #[error(transparent)]
+    Repository(#[from] Error),
+}
+
+/// How the user's commands are written, for remedies.
+#[derive(Clone, Copy, Debug)]
+pub struct Words<'a> {
+    /// What comes before `list` and `undelete`.
+    pub program: &'a str,
+    /// What comes before a name, with a slash.
+    pub repository: Option<&'a str>,
+}
+
+impl Words<'_> {
+    fn whole(&self, name: &str) -> String {
+        self.repository.map_or_else(|| name.to_owned(), |it| format!("{it}/{name}"))
+    }
+}
 
 /// `NAME`, or `NAME@WHICH`.
 #[derive(Clone, Debug)]
 pub struct Selector {
+    /// Of a volume or an image, or a series' id.
     pub name: String,
+    /// What follows the `@`.
     pub which: Option<Which>,
     text: String,
 }
 
+/// Some backups of a series.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Which {
     /// The newest that is not deleted.
     Latest,
+    /// All of them.
     All,
+    /// What a failed one has left.
     Unfinished,
+    /// The one with this number.
     Number(u32),
     /// Within the day, minute or second that was written, in milliseconds since 1970.
     Time(Range<i64>),
+}
+
+/// What a series is called in messages.
+pub fn name_of(series: SeriesId, catalog: &Catalog) -> String {
+    if catalog.name.is_empty() { series.to_string() } else { catalog.name.clone() }
+}
+
+/// The series with this id, or all with this name. At least one.
+///
+/// # Errors
+/// [`SelectError`].
+pub async fn all_series(
+    repository: &Repository,
+    name: &str,
+    words: Words<'_>,
+) -> Result<Vec<SeriesId>, SelectError> {
+    let all = repository.series().await?;
+    if let Some(id) = Uuid::try_parse(name).ok().map(SeriesId).filter(|id| all.contains(id)) {
+        return Ok(vec![id]);
+    }
+    // A volume's series has its name only in its catalog. An image's is found without one.
+    let of_images = repository.series_of_images(name);
+    let fits = async |id| {
+        if id == of_images {
+            return Ok(Some((id, true)));
+        }
+        let catalog = match repository.newest_listed(id).await {
+            // That must not keep all other backups from being found.
+            Err(Error::NewerCatalog(_)) => return Ok(None),
+            newest => newest?.catalog,
+        };
+        Ok::<_, Error>((catalog.name == name).then_some((id, !catalog.backups.is_empty())))
+    };
+    let found: Vec<_> =
+        stream::iter(all).map(fits).buffered(CATALOGS_AT_ONCE).try_collect().await?;
+    let found = Vec::from_iter(found.into_iter().flatten());
+    // A series stays when its backups are gone, and must not make the name ambiguous for ever.
+    let has_backups = found.iter().any(|(_, has_backups)| *has_backups);
+    match Vec::from_iter(found.iter().filter(|it| it.1 == has_backups).map(|it| it.0)) {
+        ids if ids.is_empty() => {
+            let list = format!("{} list {}", words.program, words.repository.unwrap_or_default());
+            Err(SelectError::Unknown(format!(
+                "no backup is called {name:?}: see `{}`",
+                list.trim_end()
+            )))
+        }
+        ids => Ok(ids),
+    }
+}
+
+/// The one series with this name or id.
+///
+/// # Errors
+/// [`SelectError`].
+pub async fn one_series(
+    repository: &Repository,
+    name: &str,
+    words: Words<'_>,
+) -> Result<SeriesId, SelectError> {
+    match &all_series(repository, name, words).await?[..] {
+        [one] => Ok(*one),
+        several => Err(SelectError::Unknown(format!(
+            "several volumes were called {name:?}, which `{} list {}` tells apart: in place of the \
+             name, give one of {}",
+            words.program,
+            words.whole(name),
+            Vec::from_iter(several.iter().map(ToString::to_string)).join(", ")
+        ))),
+    }
 }
 
 impl FromStr for Selector {
@@ -69,11 +173,15 @@ fn period(text: &str) -> Option<Range<i64>> {
 
 impl Selector {
     /// Those that it names among the backups that `is_meant` allows, oldest first. At least one.
+    ///
+    /// # Errors
+    /// [`SelectError::Unknown`].
     pub fn several<'a>(
         &self,
         catalog: &'a Catalog,
+        words: Words<'_>,
         is_meant: impl Fn(&Backup) -> bool,
-    ) -> Result<Vec<&'a Backup>, Failure> {
+    ) -> Result<Vec<&'a Backup>, SelectError> {
         let latest = catalog.backups.iter().rfind(|it| it.deleted_ms.is_none());
         let is_named = |backup: &&Backup| match &self.which {
             None | Some(Which::Unfinished) => false,
@@ -84,7 +192,7 @@ impl Selector {
         };
         let (named, others): (Vec<_>, Vec<_>) =
             catalog.backups.iter().filter(is_named).partition(|it| is_meant(it));
-        let name = &self.name;
+        let (name, program) = (words.whole(&self.name), words.program);
         let problem = match (&named[..], &others[..]) {
             _ if self.which.is_none() => {
                 format!("say which backup, as in {name}@latest or {name}@1")
@@ -97,20 +205,32 @@ impl Selector {
             ),
             ([], [.., other]) if other.deleted_ms.is_none() => format!("{self} is not deleted"),
             ([], [.., other]) => format!(
-                "{self} is deleted: `ballast-backup undelete {name}@{}` brings it back",
+                "{self} is deleted: `{program} undelete {name}@{}` brings it back",
                 other.number
             ),
-            ([], []) => format!("there is no backup {self}: see `ballast-backup list {name}`"),
+            ([], []) => format!("there is no backup {self}: see `{program} list {name}`"),
             _ => return Ok(named),
         };
-        Err(problem.into())
+        Err(SelectError::Unknown(problem))
     }
 
     /// The one that it names, which is not deleted.
-    pub fn one<'a>(&self, catalog: &'a Catalog) -> Result<&'a Backup, Failure> {
-        match self.several(catalog, |it| it.deleted_ms.is_none())?[..] {
+    ///
+    /// # Errors
+    /// [`SelectError::Unknown`].
+    pub fn one<'a>(
+        &self,
+        catalog: &'a Catalog,
+        words: Words<'_>,
+    ) -> Result<&'a Backup, SelectError> {
+        match self.several(catalog, words, |it| it.deleted_ms.is_none())?[..] {
             [backup] => Ok(backup),
-            _ => Err(format!("{self} names several: say which, as in {}@latest", self.name).into()),
+            _ => {
+                let name = words.whole(&self.name);
+                Err(SelectError::Unknown(format!(
+                    "{self} names several: say which, as in {name}@latest"
+                )))
+            }
         }
     }
 }

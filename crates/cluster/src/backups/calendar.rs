@@ -1,0 +1,179 @@
+//! When a schedule is due, and which of its results it keeps. Times are milliseconds since 1970.
+//!
+//! Apply uses only [`stamp`]: two versions may have different tables of time zones.
+
+use std::fmt;
+use std::str::FromStr;
+
+use chrono::{DateTime, Datelike, Timelike};
+use chrono_tz::Tz;
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+
+use super::{BackupRefusal, Keep, shortened};
+use crate::limits::{CRON_BYTES_MAX, KEEP_MAX};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// A backup may take two of its schedule's periods before it is overdue, but no longer than this.
+const GRACE_MS_MAX: u64 = 6 * HOUR_MS;
+
+/// A clock that is further behind what was done is taken to have been corrected. Up to here it is
+/// waited for, so that no time fires twice.
+const CLOCKS_APART_MS_MAX: u64 = 25 * HOUR_MS;
+
+/// The times of a schedule.
+#[derive(Clone, Debug)]
+pub struct Calendar {
+    cron: Cron,
+    zone: Tz,
+}
+
+/// What the clock asks of a schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Due {
+    /// Nothing before that time.
+    Later(u64),
+    /// One run, however many times were missed.
+    Now,
+    /// The clock was wrong by days: count from now, without a run.
+    Rewind,
+}
+
+impl Calendar {
+    /// From the five fields of a crontab, and a name such as Europe/Rome.
+    ///
+    /// # Errors
+    /// [`BackupRefusal`].
+    pub fn new(cron: &str, zone: &str) -> Result<Self, BackupRefusal> {
+        let invalid =
+            |problem: String| BackupRefusal::CronInvalid { cron: shortened(cron), problem };
+        if cron.len() > CRON_BYTES_MAX {
+            return Err(invalid(format!("it has more than {CRON_BYTES_MAX} bytes")));
+        }
+        // As Vixie's cron: `30 2,14 * * *` runs once on the nights on which the clocks change.
+        let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
+        let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build();
+        let parsed = parser.parse(cron).map_err(|error| invalid(error.to_string()))?;
+        let zone = zone.parse().map_err(|_| BackupRefusal::ZoneUnknown(shortened(zone)))?;
+        let calendar = Self { cron: parsed, zone };
+        calendar.after(0).ok_or_else(|| invalid("no day has such a time".to_owned()))?;
+        Ok(calendar)
+    }
+
+    /// Its first time after that one.
+    pub fn after(&self, time_ms: u64) -> Option<u64> {
+        let next = self.cron.find_next_occurrence(&local(self.zone, time_ms)?, false).ok()?;
+        next.timestamp_millis().try_into().ok()
+    }
+
+    fn upto(&self, time_ms: u64) -> Option<u64> {
+        let last = self.cron.find_previous_occurrence(&local(self.zone, time_ms)?, true).ok()?;
+        last.timestamp_millis().try_into().ok()
+    }
+
+    /// For a schedule whose times up to `done_ms` are done.
+    pub fn due(&self, done_ms: u64, now_ms: u64) -> Due {
+        match self.after(done_ms).unwrap_or(u64::MAX) {
+            _ if done_ms > now_ms.saturating_add(CLOCKS_APART_MS_MAX) => Due::Rewind,
+            next_ms if next_ms <= now_ms => Due::Now,
+            next_ms => Due::Later(next_ms),
+        }
+    }
+
+    /// Its last time whose backup should be finished by now.
+    pub fn expected(&self, now_ms: u64) -> Option<u64> {
+        let last = self.upto(now_ms)?;
+        let period_ms = self.after(last)?.saturating_sub(last);
+        self.upto(now_ms.checked_sub(GRACE_MS_MAX.min(2 * period_ms))?)
+    }
+}
+
+/// Whether a cut is of the run at `due_ms` or a later one. Another node's clock may have dated it.
+pub(super) fn is_since(cut_ms: u64, due_ms: u64, now_ms: u64) -> bool {
+    const SKEW_MS: u64 = 30_000;
+    (due_ms.saturating_sub(SKEW_MS)..=now_ms.saturating_add(CLOCKS_APART_MS_MAX)).contains(&cut_ms)
+}
+
+/// To the second, as cron counts.
+fn local(zone: Tz, time_ms: u64) -> Option<DateTime<Tz>> {
+    Some(DateTime::from_timestamp((time_ms / 1000) as i64, 0)?.with_timezone(&zone))
+}
+
+/// `YYYYMMDD-HHMM`, in UTC.
+pub(super) fn stamp(time_ms: u64) -> String {
+    let it = DateTime::from_timestamp((time_ms / 1000) as i64, 0).unwrap_or_default();
+    format!("{:04}{:02}{:02}-{:02}{:02}", it.year(), it.month(), it.day(), it.hour(), it.minute())
+}
+
+/// Gives two times the same number if they are in one period.
+type Period = fn(usize, DateTime<Tz>) -> i64;
+
+impl Keep {
+    fn rules(&mut self) -> [(&'static str, &mut u32, Period); 6] {
+        [
+            ("last", &mut self.last, |nth, _| nth as i64),
+            ("hourly", &mut self.hourly, |_, it| {
+                it.timestamp() - i64::from(it.minute() * 60 + it.second())
+            }),
+            ("daily", &mut self.daily, |_, it| it.num_days_from_ce().into()),
+            ("weekly", &mut self.weekly, |_, it| {
+                i64::from(it.num_days_from_ce() - 1).div_euclid(7)
+            }),
+            ("monthly", &mut self.monthly, |_, it| {
+                i64::from(it.year()) * 12 + i64::from(it.month())
+            }),
+            ("yearly", &mut self.yearly, |_, it| it.year().into()),
+        ]
+    }
+
+    /// How many it keeps at most.
+    pub fn most(mut self) -> u32 {
+        self.rules().into_iter().map(|(_, count, _)| *count).fold(0, u32::saturating_add)
+    }
+
+    /// The places in `times_ms` of those that it does not keep. They are in the order in which they
+    /// were made, and only that order counts: no age deletes anything, so neither does a wrong
+    /// clock or a long failure.
+    pub fn expired(mut self, zone: &str, times_ms: &[u64]) -> Vec<usize> {
+        let Ok(zone) = zone.parse::<Tz>() else { return Vec::new() };
+        let mut is_kept = vec![false; times_ms.len()];
+        is_kept.last_mut().into_iter().for_each(|newest| *newest = true);
+        for (_, left, period_of) in self.rules() {
+            let mut later = None;
+            for (nth, &time_ms) in times_ms.iter().enumerate().rev() {
+                let period = Some(local(zone, time_ms).map(|time| period_of(nth, time)));
+                if *left > 0 && std::mem::replace(&mut later, period) != period {
+                    (is_kept[nth], *left) = (true, *left - 1);
+                }
+            }
+        }
+        (0..times_ms.len()).filter(|nth| !is_kept[*nth]).collect()
+    }
+}
+
+impl FromStr for Keep {
+    type Err = BackupRefusal;
+
+    /// Such as `daily=7,weekly=4`.
+    fn from_str(text: &str) -> Result<Self, BackupRefusal> {
+        let (mut keep, invalid) = (Self::default(), || BackupRefusal::KeepInvalid(shortened(text)));
+        for part in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+            let (name, number) = part.split_once('=').ok_or_else(invalid)?;
+            let rule = keep.rules().into_iter().find(|it| it.0.eq_ignore_ascii_case(name.trim()));
+            let (_, count, _) = rule.filter(|it| *it.1 == 0).ok_or_else(invalid)?;
+            *count = number.trim().parse().map_err(|_| invalid())?;
+        }
+        (1..=KEEP_MAX).contains(&keep.most()).then_some(keep).ok_or_else(invalid)
+    }
+}
+
+impl fmt::Display for Keep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut keep = *self;
+        let set = keep.rules().into_iter().filter(|it| *it.1 > 0);
+        f.write_str(
+            &Vec::from_iter(set.map(|(name, count, _)| format!("{name}={count}"))).join(","),
+        )
+    }
+}

@@ -1,0 +1,265 @@
+//! The life of a job: it is asked for, taken under an epoch, reported on, and ended.
+//!
+//! A worker's word counts only under the job's newest epoch. An open job keeps its snapshot. What
+//! is special about restores is in `restores.rs`.
+
+use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
+
+use super::{
+    Ask, BackupRefusal, BackupWork, Edit, End, Finish, Holder, Id, Job, Last, Outcome, Progress,
+    Report, Series, Take, Work, restores, shortened,
+};
+use crate::error::Refusal;
+use crate::limits::{ENDED_JOBS_MAX, JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
+use crate::records::{Pool, PoolState, Volume};
+use crate::snapshots::Snapshot;
+use crate::state::ClusterState;
+
+pub(super) fn nodes(numbers: &[u32]) -> Vec<NodeId> {
+    numbers.iter().copied().map(NodeId).collect()
+}
+
+pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Refusal> {
+    let Ask { mut job, absent, begins_anew } = ask;
+    if state.backups.job_of_request(job.id).is_some() {
+        return Ok(false);
+    }
+    state.backups.repository(&job.repository)?;
+    if let Work::Backup(_) = job.what() {
+        let volume = volume_to_back_up(state, &job)?;
+        job = of_volume(job, volume);
+        job.series = if begins_anew { job.id } else { job.series };
+    }
+    let is_beside = |it: &&Job| (&it.repository, it.series) == (&job.repository, job.series);
+    if state.backups.open().filter(is_beside).count() >= SERIES_JOBS_MAX {
+        return Err(BackupRefusal::TooManyJobs { name: job.name }.into());
+    }
+    let restore = state.backups.open().filter(is_beside).find(|it| it.restore().is_some());
+    match (job.what(), restore) {
+        (Work::Restore(_), _) => unreachable!("a restore comes with its volume"),
+        (Work::Edit(it), Some(restore)) if it.edit() != Edit::Undelete => {
+            return Err(BackupRefusal::BeingRestored { job: restore.number }.into());
+        }
+        (Work::Backup(BackupWork { snapshot: None, .. }), _) => {
+            cut(state, &mut job, &nodes(&absent))?;
+        }
+        _ => {}
+    }
+    add(state, job);
+    Ok(true)
+}
+
+fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volume, Refusal> {
+    let Some(snapshot) = job.snapshot() else {
+        return state.usable(job.volume.unwrap_or_default().volume());
+    };
+    let (volume, snapshot) = state.listed(snapshot)?;
+    snapshot.check_ready()?;
+    Ok(volume)
+}
+
+/// Makes it a job for the volume's series. Its first has the volume's own id.
+pub(super) fn of_volume(job: Job, volume: &Volume) -> Job {
+    let known = volume.series().iter().find(|it| it.repository == job.repository);
+    let series = known.map_or(volume.id.0.into(), |it| it.id);
+    Job { series, volume: Some(volume.id.0.into()), name: volume.name.clone(), ..job }
+}
+
+/// Asks for the hidden snapshot of a backup, which the caller must hold before the command ends.
+fn cut(state: &mut ClusterState, job: &mut Job, absent: &[NodeId]) -> Result<(), Refusal> {
+    let id = job.volume.expect("a backup has a volume").volume();
+    let snapshot = state.draft_snapshot(id, job.id.snapshot(), job.asked_ms)?;
+    let volume = &state.volumes[&id];
+    let pools = state.replicas_of(volume.group_id).map(|it| &state.pools[&it.pool]);
+    if let Some(pool) = pools.filter(|it| !absent.contains(&it.node)).find(|it| is_too_full(it)) {
+        let (volume, pool, node) = (volume.name.clone(), pool.id, pool.node);
+        return Err(BackupRefusal::PoolTooFull { volume, pool, node }.into());
+    }
+    if let Some(Work::Backup(work)) = &mut job.work {
+        work.snapshot = Some(snapshot.id.0.into());
+    }
+    state.ask_group(snapshot);
+    Ok(())
+}
+
+fn is_too_full(pool: &Pool) -> bool {
+    let percent = u128::from(pool.space.used_bytes) * 100;
+    let most = u128::from(pool.space.capacity_bytes) * u128::from(JOB_POOL_PERCENT_MAX);
+    pool.state != PoolState::Lost && percent >= most
+}
+
+/// Opens a job, and returns its number.
+pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
+    state.backups.last_job += 1;
+    let number = state.backups.last_job;
+    job.snapshot().into_iter().for_each(|snapshot| hold(state, snapshot));
+    if let (Work::Backup(_), Some(volume)) = (job.what(), job.volume) {
+        let volume = state.volumes.get_mut(&volume.volume()).expect("the caller found it");
+        let all = &mut volume.backups.get_or_insert_default().series;
+        if !all.iter().any(|it| (&it.repository, it.id) == (&job.repository, job.series)) {
+            all.retain(|it| it.repository != job.repository);
+            let (repository, id, visited_ms) = (job.repository.clone(), job.series, job.asked_ms);
+            all.push(Series { repository, id, visited_ms, ..Series::default() });
+        }
+    }
+    state.backups.open.insert(number, Job { number, ..job });
+    number
+}
+
+fn hold(state: &mut ClusterState, id: SnapshotId) {
+    let (_, snapshot) = state.snapshot(id).expect("the caller found it");
+    state.put_snapshot(Snapshot { jobs: snapshot.jobs + 1, ..snapshot.clone() });
+}
+
+pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
+    let is_meant = |job: &&Job| (job.number, job.heard_at) == (take.job, take.heard_at);
+    let Some(mut job) = super::due(state).find(is_meant).cloned() else { return false };
+    let epoch = state.revision + 1;
+    if let Work::Backup(BackupWork { snapshot: None, .. }) = job.what() {
+        if let Err(refusal) = cut(state, &mut job, &nodes(&take.absent)) {
+            fail(state, job.number, &refusal.to_string());
+            return true;
+        }
+        hold(state, job.snapshot().expect("it was just cut"));
+    }
+    if job.restore().is_some() {
+        restores::lease(state, &job, take.at_ms);
+    }
+    (job.holder, job.heard_at) = (Some(Holder { epoch, ..take.holder }), Some(epoch));
+    job.begun_ms.get_or_insert(take.at_ms);
+    state.backups.open.insert(job.number, job);
+    true
+}
+
+pub(super) fn report(state: &mut ClusterState, report: Report) -> bool {
+    let Report { job, epoch, progress, gives_up } = report;
+    let Some(job) = state.backups.open.get_mut(&job).filter(|it| it.is_held_under(epoch)) else {
+        return false;
+    };
+    // A worker that waits for the store again has not shown that the problem is over.
+    if progress.position > job.progress.position {
+        job.problem.clear();
+    }
+    (job.progress, job.heard_at) = (bounded(progress), Some(state.revision + 1));
+    if let Some(problem) = gives_up {
+        job.heard_at.take_if(|_| problem.is_empty());
+        (job.holder, job.problem) = (None, shortened(&problem));
+    }
+    true
+}
+
+fn bounded(progress: Progress) -> Progress {
+    Progress { note: shortened(&progress.note), ..progress }
+}
+
+pub(super) fn finish(state: &mut ClusterState, finish: Finish) -> Result<bool, Refusal> {
+    let is_meant = |job: &&Job| finish.epoch.is_none_or(|epoch| job.is_held_under(epoch));
+    let Some(job) = state.backups.open.get(&finish.job).filter(is_meant) else { return Ok(false) };
+    if finish.end.outcome() == Outcome::Cancelled && job.restore().is_some_and(|it| it.is_in_doubt)
+    {
+        return Err(BackupRefusal::InDoubt { job: job.number }.into());
+    }
+    end(state, finish);
+    Ok(true)
+}
+
+pub(crate) fn fail(state: &mut ClusterState, job: u64, problem: &str) {
+    let end = End { outcome: Outcome::Failed.into(), ..End::default() };
+    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
+}
+
+/// Ends the open jobs that are `such`, and returns whether there were any.
+pub(super) fn fail_all(
+    state: &mut ClusterState,
+    problem: &str,
+    such: impl Fn(&ClusterState, &Job) -> bool,
+) -> bool {
+    let numbers =
+        Vec::from_iter(state.backups.open().filter(|it| such(state, it)).map(|it| it.number));
+    numbers.iter().for_each(|&job| fail(state, job, problem));
+    !numbers.is_empty()
+}
+
+pub(super) fn end(state: &mut ClusterState, finish: Finish) {
+    let mut job = state.backups.open.remove(&finish.job).expect("the caller found it");
+    job.progress = finish.progress.clone().map_or(job.progress, bounded);
+    (job.end, job.problem) = (Some(finish.end), shortened(&finish.problem));
+    if job.restore().is_some() {
+        restores::end(state, &job);
+        finish.check.into_iter().for_each(|work| restores::have_checked(state, &job, work));
+    } else if let Some(series) = series_of(state, job.volume.map(Id::volume), &job) {
+        note_end(series, &job, &finish);
+        restores::test_if_due(state, &job, &nodes(&finish.absent));
+    }
+    // Last: the entry that deletes the snapshot must find that the series needs its bookmark.
+    if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
+        state.keep_if_needed(Snapshot { jobs: snapshot.jobs - 1, ..snapshot.clone() });
+    }
+    if let Some(Work::Edit(work)) = &mut job.work {
+        // Thousands of them in each ended job would fill the state.
+        work.backups = Vec::new();
+    }
+    let ended = &mut *state.backups.ended;
+    ended.push(job);
+    ended.drain(..ended.len().saturating_sub(ENDED_JOBS_MAX));
+}
+
+/// That volume's record of the job's series, if it has one.
+pub(super) fn series_of<'a>(
+    state: &'a mut ClusterState,
+    volume: Option<VolumeId>,
+    job: &Job,
+) -> Option<&'a mut Series> {
+    let all = &mut state.volumes.get_mut(&volume?)?.backups.as_mut()?.series;
+    all.iter_mut().find(|it| (&it.repository, it.id) == (&job.repository, job.series))
+}
+
+fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
+    series.found = finish.found.unwrap_or(series.found);
+    series.visited_ms = finish.end.at_ms.unwrap_or(series.visited_ms);
+    let Work::Backup(work) = job.what() else { return };
+    if finish.end.outcome() != Outcome::Cancelled {
+        series.problem.clone_from(&job.problem);
+    }
+    if let Some((backup, snapshot)) = finish.end.backup.zip(work.snapshot) {
+        series.last = Some(Last { backup, snapshot });
+    }
+}
+
+/// Ends the jobs that take space on a pool which is nearly full. Returns whether there were any.
+pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
+    let Some(Pool { node, .. }) = state.pool(pool).filter(|it| is_too_full(it)) else {
+        return false;
+    };
+    let problem = format!(
+        "pool {pool} of node {} has become {JOB_POOL_PERCENT_MAX}% full, so the job gave up the \
+         space that it held: free some",
+        node.0
+    );
+    fail_all(state, &problem, |state, job| {
+        let held = job.snapshot().and_then(|id| state.snapshot(id));
+        let of_snapshot = held.filter(|(_, it)| !it.is_listed() && it.clones == 0).map(|it| it.0);
+        let scratch = job.restore().and_then(|it| it.tested_by).and(job.volume);
+        let mut volumes =
+            of_snapshot.into_iter().chain(scratch.and_then(|it| state.volume(it.volume())));
+        volumes.any(|volume| state.replicas_of(volume.group_id).any(|it| it.pool == pool))
+    })
+}
+
+/// Ends the jobs that need a snapshot which its volume no longer has.
+pub(crate) fn note_lost(state: &mut ClusterState, snapshot: SnapshotId) {
+    fail_all(state, "a recovery has lost its snapshot", |_, job| job.snapshot() == Some(snapshot));
+}
+
+/// Ends the open jobs, because the lost log may have. A restore may have given its volume to hosts
+/// there, so it is neither repeated nor undone.
+pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
+    let is_kept = |job: &Job| job.restore().is_some_and(|it| it.tested_by.is_none());
+    fail_all(state, "the cluster was recovered: ask again", |_, job| !is_kept(job));
+    for number in Vec::from_iter(state.backups.open.keys().copied()) {
+        restores::doubt(state, number);
+    }
+    if !state.backups.repositories.is_empty() {
+        state.backups.last_job += skipped;
+    }
+}

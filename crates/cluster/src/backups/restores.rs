@@ -1,0 +1,240 @@
+//! Restores: a new volume that only its job may write, until that has ended.
+//!
+//! A restore that fails takes its volume with it, so no host ever gets half of a backup. A restore
+//! test fills a scratch volume, which goes in any case.
+
+use ballast_block::{Epoch, NodeId, VolumeId};
+
+use super::{
+    BackupRefusal, CheckWork, Content, Edit, End, Finish, Job, Outcome, RestoreTest, RestoreWork,
+    VolumeBackups, Work, jobs, schedules,
+};
+use crate::attributes::Profile;
+use crate::command::CreateVolume;
+use crate::error::Refusal;
+use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
+use crate::records::{Lease, LeaseMode, Replica, ReplicaState, Volume, VolumePhase};
+use crate::snapshots::SnapshotRefusal;
+use crate::state::{self, ClusterState, Reply};
+use crate::{placement, validate};
+
+/// The host of a restore's lease.
+const HOST: &str = "backup-worker";
+
+/// See [`crate::Command::RestoreVolume`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreVolume {
+    /// The new volume.
+    pub create: CreateVolume,
+    /// A restore. Apply fills in the volume.
+    pub job: Job,
+    /// The backup as it was asked for, to recognise a repeated request.
+    pub asked: String,
+}
+
+pub(crate) fn begin(
+    state: &mut ClusterState,
+    command: RestoreVolume,
+) -> Result<state::Outcome, Refusal> {
+    let RestoreVolume { create, job, asked } = command;
+    if let Some(volume) = state.volume_by_name(&create.name) {
+        check_same(volume, Some(&asked))?;
+        return Ok(state::Outcome { reply: Reply::Volume(volume.clone()), changed: false });
+    }
+    // A late repetition must not make the volume again after its job has failed.
+    if let Some(earlier) = state.backups.job_of_request(job.id) {
+        let (job, problem) = (earlier.number, earlier.problem.clone());
+        return Err(BackupRefusal::RestoreEnded { job, problem }.into());
+    }
+    state.backups.repository(&job.repository)?;
+    let backup = job.restore().expect("decoding has checked it").backup;
+    let deletes_it = |it: &&Job| matches!(it.what(), Work::Edit(it) if it.edit() != Edit::Undelete && it.backups.contains(&backup));
+    if let Some(deletion) = state.backups.open().find(deletes_it) {
+        return Err(BackupRefusal::BeingDeleted { job: deletion.number }.into());
+    }
+    let (id, name) = (create.volume, create.name.clone());
+    state.create_volume(create)?;
+    let number = jobs::add(state, Job { volume: Some(id.0.into()), name, ..job });
+    let volume = state.volumes.get_mut(&id).expect("it was made");
+    let backups = VolumeBackups {
+        series: Vec::new(),
+        restoring: Some(number),
+        restored_from: asked,
+        restored_number: backup.number,
+    };
+    volume.backups = Some(Box::new(backups));
+    Ok(state::Outcome { reply: Reply::Volume(volume.clone()), changed: true })
+}
+
+/// Refuses unless an existing volume was made from that backup, or from none.
+///
+/// # Errors
+/// [`SnapshotRefusal::SourceDiffers`].
+pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), SnapshotRefusal> {
+    let from = volume.backups.as_ref().map(|it| &*it.restored_from).filter(|it| !it.is_empty());
+    if from == asked {
+        return Ok(());
+    }
+    let made = from.map_or("it is from no backup".to_owned(), |it| format!("it is from {it}"));
+    Err(SnapshotRefusal::SourceDiffers { name: volume.name.clone(), made })
+}
+
+/// Whether the job is a restore that a worker may have.
+pub(super) fn can_begin(state: &ClusterState, job: &Job) -> bool {
+    let volume = || state.volume(job.volume?.volume());
+    job.restore().is_some_and(|it| !it.is_in_doubt)
+        && volume().is_some_and(|it| it.phase == VolumePhase::Ready)
+}
+
+fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
+    let volume = job.volume.and_then(|id| state.volumes.get_mut(&id.volume()));
+    volume.expect("a restore's volume stays until it has ended")
+}
+
+/// Fences the job's earlier workers.
+pub(super) fn lease(state: &mut ClusterState, job: &Job, acquired_at_ms: u64) {
+    let epoch = Epoch::new(state.revision + 1).expect("one was added");
+    let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
+    let volume = volume_of(state, job);
+    volume.leases = vec![Lease { host, mode, read_only: false, epoch, acquired_at_ms, reason }];
+    volume.last_epoch = Some(epoch);
+    volume.lease_revision += 1;
+}
+
+fn release(volume: &mut Volume) {
+    volume.lease_revision += u64::from(volume.leases.pop().is_some());
+}
+
+pub(super) fn doubt(state: &mut ClusterState, number: u64) {
+    let job = state.backups.open.get_mut(&number).expect("the caller found it");
+    if let Some(Work::Restore(work)) = &mut job.work {
+        (work.is_in_doubt, job.holder) = (true, None);
+    }
+    let job = job.clone();
+    release(volume_of(state, &job));
+}
+
+/// Gives the volume of a job that has ended to its users, or removes it.
+pub(super) fn end(state: &mut ClusterState, job: &Job) {
+    let (end, volume) = (job.end.expect("it has ended"), volume_of(state, job));
+    release(volume);
+    volume.backups.as_mut().expect("it was restoring").restoring = None;
+    let (id, tested_by) = (volume.id, job.restore().and_then(|it| it.tested_by));
+    if tested_by.is_some() || !matches!(end.outcome(), Outcome::Done | Outcome::Damaged) {
+        state.begin_removal(id);
+    }
+    let source = tested_by.and_then(|it| state.snapshot(it.snapshot())).map(|(it, _)| it.id);
+    // Only a worker's verdict says anything of the backup, and only that has a time.
+    if let Some(at_ms) = end.at_ms.filter(|_| end.outcome() != Outcome::Cancelled)
+        && let Some(series) = jobs::series_of(state, source, job)
+    {
+        let seconds = at_ms.saturating_sub(job.begun_ms.unwrap_or(at_ms)) / 1000;
+        series.test = Some(RestoreTest { at_ms, seconds, problem: job.problem.clone() });
+    }
+}
+
+/// A restore writes no catalog. So if the series is this cluster's, a check marks what it has
+/// found, and the next backup does not build on that.
+pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckWork) {
+    let is_its =
+        |repository: &String, series| (repository, series) == (&restore.repository, restore.series);
+    let work = Some(Work::Check(work));
+    if state.backups.open().any(|it| is_its(&it.repository, it.series) && it.work == work) {
+        return;
+    }
+    let owner =
+        state.volumes().find(|it| it.series().iter().any(|it| is_its(&it.repository, it.id)));
+    let (id, repository) = (schedules::derive(restore.id, "check"), restore.repository.clone());
+    let asked_ms = restore.end.and_then(|it| it.at_ms).unwrap_or(restore.asked_ms);
+    if let Some(job) = owner
+        .map(|it| jobs::of_volume(Job { id, repository, work, asked_ms, ..Job::default() }, it))
+    {
+        jobs::add(state, job);
+    }
+}
+
+/// Ends the restore of a volume that its user deletes, which removes it. `false` if it has none.
+pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool, Refusal> {
+    let Some(job) = state.volume(volume).and_then(|it| it.backups.as_ref()?.restoring) else {
+        return Ok(false);
+    };
+    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
+    let problem = "its volume was deleted".to_owned();
+    jobs::finish(state, Finish { job, end, problem, ..Finish::default() })
+}
+
+/// Ends the restores whose volumes have no replica left, and so will never have a leader.
+pub(crate) fn note_lost_pool(state: &mut ClusterState) {
+    jobs::fail_all(state, "the pools of its volume are lost", |state, job| {
+        let volume = job.restore().and(job.volume).and_then(|it| state.volume(it.volume()));
+        let is_lost =
+            |it: &Replica| !matches!(it.state, ReplicaState::Creating | ReplicaState::Ready);
+        volume.is_some_and(|it| state.replicas_of(it.group_id).all(is_lost))
+    });
+}
+
+/// Follows a schedule's backup with a restore test, if the last one is old enough or has failed.
+pub(super) fn test_if_due(state: &mut ClusterState, backup: &Job, absent: &[NodeId]) {
+    let Some((at_ms, test)) = due_test(state, backup) else { return };
+    let begun = scratch_for(state, test, absent).and_then(|command| begin(state, command));
+    let source = backup.volume.map(super::Id::volume);
+    if let (Err(refusal), Some(series)) = (begun, jobs::series_of(state, source, backup)) {
+        let problem = super::shortened(&format!("no scratch volume could be made: {refusal}"));
+        series.test = Some(RestoreTest { at_ms, seconds: 0, problem });
+    }
+}
+
+fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
+    let (Work::Backup(work), end) = (backup.what(), backup.end?) else { return None };
+    let period_ms = state.backups.schedules.get(&work.schedule)?.test_seconds? * 1000;
+    let (volume, snapshot) = state.snapshot(backup.snapshot()?)?;
+    let last = volume.backups.as_ref()?.series_in(&backup.repository)?.test.as_ref();
+    let at_ms = end.at_ms.filter(|_| end.outcome() == Outcome::Done)?;
+    let is_recent =
+        |it: &RestoreTest| it.problem.is_empty() && it.at_ms.abs_diff(at_ms) < period_ms;
+    let is_running = |it: &Job| it.series == backup.series && it.restore().is_some();
+    if last.is_some_and(is_recent) || state.backups.open().any(is_running) {
+        return None;
+    }
+    let work = RestoreWork {
+        backup: end.backup?,
+        content: Content::of(&snapshot.content),
+        tested_by: work.snapshot,
+        ..RestoreWork::default()
+    };
+    let (id, repository) = (schedules::derive(backup.id, "test"), backup.repository.clone());
+    let (work, series) = (Some(Work::Restore(work)), backup.series);
+    Some((at_ms, Job { id, repository, series, work, asked_ms: at_ms, ..Job::default() }))
+}
+
+/// A volume of one replica, on a pool that it would not fill.
+fn scratch_for(
+    state: &ClusterState,
+    job: Job,
+    absent: &[NodeId],
+) -> Result<RestoreVolume, Refusal> {
+    let (source, snapshot) = job.snapshot().and_then(|id| state.snapshot(id)).expect("it is held");
+    let create = CreateVolume {
+        volume: job.id.volume(),
+        name: format!("restore-test-{}", &job.id.uuid().simple().to_string()[..12]),
+        size_bytes: snapshot.size_bytes,
+        replicas: 1,
+        created_at_ms: job.asked_ms,
+        preferred: Vec::new(),
+        absent: absent.to_vec(),
+        disks: None,
+        key: source.encryption.as_ref().map(|it| it.key.clone()),
+        profile: Profile::default(),
+    };
+    validate::check_create_volume(&create)?;
+    for (_, pool) in placement::choose(state, &create)?.1 {
+        let space = state.pools[&pool].space;
+        if space.used_bytes + snapshot.data_bytes
+            > space.capacity_bytes / 100 * SNAPSHOT_POOL_PERCENT_MAX
+        {
+            return Err(BackupRefusal::NoRoomToTest { bytes: snapshot.data_bytes }.into());
+        }
+    }
+    let asked = format!("{}/{}", job.repository, source.name);
+    Ok(RestoreVolume { create, job, asked })
+}

@@ -1,0 +1,122 @@
+//! A worker's calls about blocks. A job reads only its own snapshot, and writes only its own
+//! volume.
+
+use std::time::Duration;
+
+use ballast_block::changed::ChangedPage;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{Epoch, IoError};
+use ballast_cluster::backups::protocol::{Answer, Blocks, Changes, Page, Read, Write};
+use ballast_cluster::backups::{Job, Last};
+use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
+use ballast_cluster::{ClusterState, Snapshot, SnapshotPhase, Volume};
+
+use super::BackupError;
+use crate::admin::{Admin, AdminError, changed_blocks};
+use crate::hosts::JobClient;
+
+/// Longest wait until this node has heard what the worker was told by another.
+const HEARD_MAX: Duration = Duration::from_secs(3);
+
+pub(super) fn over() -> Answer {
+    Answer { is_over: true, ..Answer::default() }
+}
+
+/// The job, if it is that worker's as far as this node knows.
+pub(super) async fn held(admin: &Admin, job: u64, epoch: u64) -> Result<Option<Job>, AdminError> {
+    let find = |state: &ClusterState| {
+        state.backups().job(job).filter(|it| it.is_held_under(epoch)).cloned()
+    };
+    let is_heard = |state: &ClusterState| {
+        let snapshot = find(state).and_then(|it| it.snapshot()).and_then(|id| state.snapshot(id));
+        state.revision() >= epoch
+            && snapshot.is_none_or(|(_, it)| it.phase != SnapshotPhase::Cutting)
+    };
+    match admin.cluster.until(&admin.env, HEARD_MAX, is_heard).await {
+        true => Ok(find(&admin.cluster_state())),
+        false => Err(BackupError::NotHeard.into()),
+    }
+}
+
+/// The last backup of the job's series, if that is still its volume's series.
+pub(super) fn last_of(state: &ClusterState, job: &Job) -> Option<Last> {
+    let all = state.volume(job.volume?.volume())?.series();
+    all.iter().find(|it| (&it.repository, it.id) == (&job.repository, job.series))?.last
+}
+
+fn snapshot_of(admin: &Admin, job: &Job) -> Result<(Volume, Snapshot), BackupError> {
+    let state = admin.cluster_state();
+    let found = job.snapshot().and_then(|id| state.snapshot(id)).ok_or(BackupError::Garbled)?;
+    Ok((found.0.clone(), found.1.clone()))
+}
+
+/// The volume that the job fills, and its lease.
+fn volume_of(admin: &Admin, job: &Job, epoch: u64) -> Result<(Volume, Epoch), BackupError> {
+    let volume = job
+        .restore()
+        .and(job.volume)
+        .and_then(|it| admin.cluster_state().volume(it.volume()).cloned());
+    volume.zip(Epoch::new(epoch)).ok_or(BackupError::Garbled)
+}
+
+fn runs_of(page: &Page, size_bytes: u64) -> Result<ChangedPage, BackupError> {
+    let count =
+        |it: &ChangedPage| it.runs.iter().map(|run| run.blocks.end - run.blocks.start).sum::<u64>();
+    let runs = page.unpack(0).filter(|it| it.end <= size_bytes / BLOCK_SIZE_U64);
+    runs.filter(|it| count(it) <= JOB_CALL_BLOCKS_MAX).ok_or(BackupError::Garbled)
+}
+
+pub(super) async fn changes(admin: &Admin, ask: Changes) -> Result<Answer, AdminError> {
+    let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (_, snapshot) = snapshot_of(admin, &job)?;
+    let since = last_of(&admin.cluster_state(), &job).filter(|_| ask.since_last);
+    if ask.since_last && since.is_none() {
+        return Ok(Answer::default());
+    }
+    let since = since.map(|it| it.snapshot.snapshot());
+    match changed_blocks::page_of(admin, &snapshot, since, ask.from).await {
+        Ok(page) => Ok(Answer { changes: Some(Page::of(&page, ask.from)), ..Answer::default() }),
+        Err(AdminError::BookmarkUnknown { .. }) => Ok(Answer::default()),
+        Err(AdminError::SinceIsNewer(_)) => Err(BackupError::OlderThanLast.into()),
+        Err(error) => Err(error),
+    }
+}
+
+/// For a restore test it gives no data, and compares that with the scratch volume's.
+pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError> {
+    let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (volume, snapshot) = snapshot_of(admin, &job)?;
+    let runs = runs_of(&ask.blocks, snapshot.size_bytes)?;
+    let failed = |volume: &Volume, error| BackupError::Io(volume.name.clone(), "read", error);
+    let read = JobClient::of_snapshot(&admin.hosts, &volume, &snapshot).read(&runs).await;
+    let read = read.map_err(|error| failed(&volume, error))?;
+    if job.restore().is_none() {
+        return Ok(Answer {
+            blocks: Some(Blocks::new(&read.runs, read.data.into())),
+            ..Answer::default()
+        });
+    }
+    let (scratch, epoch) = volume_of(admin, &job, ask.epoch)?;
+    let restored = async {
+        JobClient::of_volume(&admin.hosts, &scratch, epoch, true).await?.read(&read.runs).await
+    };
+    let restored = restored.await.map_err(|error| failed(&scratch, error))?;
+    let mut restored = restored.blocks();
+    let differs = read.blocks().find(|right| restored.next() != Some(*right)).map(|it| it.0);
+    Ok(Answer { blocks: Some(Blocks { differs, ..Blocks::default() }), ..Answer::default() })
+}
+
+pub(super) async fn write(admin: &Admin, ask: Write) -> Result<Answer, AdminError> {
+    let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (volume, epoch) = volume_of(admin, &job, ask.epoch)?;
+    runs_of(&ask.blocks.runs, volume.size_bytes)?;
+    let data = |runs: Vec<(_, Option<_>)>| {
+        runs.into_iter().map(|(blocks, it)| Some((blocks, it?))).collect()
+    };
+    let runs = ask.blocks.unpack().and_then(data).ok_or(BackupError::Garbled)?;
+    let written = async {
+        JobClient::of_volume(&admin.hosts, &volume, epoch, false).await?.write(runs).await
+    };
+    written.await.map_err(|error: IoError| BackupError::Io(volume.name, "written", error))?;
+    Ok(Answer::default())
+}

@@ -1,0 +1,30 @@
+//! The metrics of backups. They come from the cluster's state, so they need no worker.
+
+use ballast_cluster::backups::schedules;
+use metrics::gauge;
+
+use crate::admin::Admin;
+
+pub(in crate::admin) const GAUGES: [(&str, &str); 5] = [
+    ("ballast_backups_overdue", "Volumes that lack a backup which a schedule should have made."),
+    ("ballast_backups_damaged", "Backups of this cluster's volumes that may not be whole."),
+    ("ballast_restore_tests_failed", "Volumes whose last restore test has failed."),
+    ("ballast_schedules_failing", "Schedules whose last run has left a volume out."),
+    ("ballast_backup_jobs", "Backup, restore and other jobs that have not ended."),
+];
+
+pub(in crate::admin) fn collect(admin: &Admin) {
+    let state = admin.cluster_state();
+    let series = || state.volumes().filter(|it| it.is_live()).flat_map(|it| it.series());
+    let failing = state.backups().schedules().values().filter(|it| !it.problem.is_empty());
+    let counts = [
+        schedules::overdue(&state, admin.env.wall_ms()).len(),
+        series().map(|it| it.found.damaged as usize).sum(),
+        series().filter(|it| it.test.as_ref().is_some_and(|it| !it.problem.is_empty())).count(),
+        failing.count(),
+        state.backups().open().count(),
+    ];
+    for ((name, _), count) in GAUGES.into_iter().zip(counts) {
+        gauge!(name).set(count as f64);
+    }
+}

@@ -1,0 +1,193 @@
+//! Answers a worker's calls: gives it jobs, and passes its word on to the cluster's log.
+
+use std::time::Duration;
+
+use ballast_block::Epoch;
+use ballast_cluster::backups::protocol::{Answer, Assignment, Call, Cut, Offer, Register};
+use ballast_cluster::backups::{
+    self, BackupCommand, Content, Finish, Holder, Job, Outcome, Report, Repository, Take, Work,
+};
+use ballast_cluster::limits::{JOB_TEXT_BYTES_MAX, REPOSITORIES_MAX};
+use ballast_cluster::{ClusterState, Volume};
+use ballast_volume::content::Content as VolumeContent;
+
+use super::desk::WAIT_MAX;
+use super::{BackupError, absent, blocks, need, until_cut};
+use crate::admin::{Admin, AdminError};
+use crate::groups::restored;
+
+/// How often a waiting worker's call looks whether a job has been silent for long enough.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Longest wait for a restored volume's group to hear that its job's lease has ended.
+const RELEASED_MAX: Duration = Duration::from_secs(3);
+
+/// Answers a call. One for which [`Call::job`] has a number may be made on any shard. It must run
+/// to its end.
+///
+/// # Errors
+/// [`AdminError`].
+pub async fn answer(admin: &Admin, call: Call) -> Result<Answer, AdminError> {
+    let fits = |worker: &str, repositories: &[String]| {
+        let names = repositories.iter().map(String::as_str).chain([worker]);
+        repositories.len() <= REPOSITORIES_MAX
+            && names.map(str::len).max() <= Some(JOB_TEXT_BYTES_MAX / 4)
+    };
+    match call {
+        Call::Register(it) => register(admin, it).await,
+        Call::Offer(it) if fits(&it.worker, &it.repositories) => offer(admin, it).await,
+        Call::Listen(it) if fits(&it.worker, &it.repositories) => {
+            Ok(Answer { questions: admin.desk.listen(&admin.env, it).await, ..Answer::default() })
+        }
+        Call::Offer(_) | Call::Listen(_) => Err(BackupError::Garbled.into()),
+        Call::Tell(it) => {
+            admin.desk.tell(it);
+            Ok(Answer::default())
+        }
+        Call::Report(it) => report(admin, it).await,
+        Call::Finish(it) => finish(admin, it).await,
+        Call::Changes(it) => blocks::changes(admin, it).await,
+        Call::Read(it) => blocks::read(admin, it).await,
+        Call::Write(it) => blocks::write(admin, it).await,
+    }
+}
+
+async fn register(admin: &Admin, Register { name, id }: Register) -> Result<Answer, AdminError> {
+    if let Some(id) = id {
+        need(admin).await?;
+        admin.decide(BackupCommand::Register(Repository { name: name.clone(), id }).into()).await?;
+    }
+    Ok(Answer {
+        yes: admin.cluster_state().backups().repository(&name).is_ok(),
+        ..Answer::default()
+    })
+}
+
+async fn offer(admin: &Admin, offer: Offer) -> Result<Answer, AdminError> {
+    let first_free = |state: &ClusterState| {
+        let free = admin.desk.free(admin.env.now(), backups::due(state));
+        let may_do = |it: &&Job| it.can_be_read_only() || !offer.read_only.contains(&it.repository);
+        let job =
+            free.into_iter().filter(may_do).find(|it| offer.repositories.contains(&it.repository));
+        job.map(|it| (it.number, it.heard_at))
+    };
+    if !offer.takes {
+        let end = admin.env.now().after(WAIT_MAX);
+        while admin.env.now() < end {
+            if admin.cluster.until(&admin.env, LOOK_EVERY, |it| first_free(it).is_some()).await {
+                return Ok(Answer { yes: true, ..Answer::default() });
+            }
+        }
+        // A node that is cut off would keep the worker waiting for ever.
+        return admin.reaches_majority().then(Answer::default).ok_or(BackupError::NotHeard.into());
+    }
+    let Some((number, heard_at)) = first_free(&admin.cluster_state()) else {
+        return Ok(Answer::default());
+    };
+    let holder = Holder { worker: offer.worker, epoch: 0, ticket: admin.env.random_u64() };
+    let (ticket, at_ms) = (holder.ticket, admin.env.wall_ms());
+    admin
+        .decide(
+            BackupCommand::Take(Take {
+                job: number,
+                heard_at,
+                holder,
+                at_ms,
+                absent: absent(admin),
+            })
+            .into(),
+        )
+        .await?;
+    let is_own =
+        |job: &Job| job.end.is_none() && job.holder.as_ref().is_some_and(|it| it.ticket == ticket);
+    let Some(job) = admin.cluster_state().backups().job(number).cloned().filter(is_own) else {
+        return Ok(Answer::default());
+    };
+    if !until_cut(admin, &job).await {
+        // It is due again once it is cut.
+        let (epoch, gives_up) = (job.holder.map_or(0, |it| it.epoch), Some(String::new()));
+        report(admin, Report { job: number, epoch, progress: job.progress, gives_up }).await?;
+        return Ok(Answer::default());
+    }
+    Ok(Answer {
+        assignment: assignment(&admin.cluster_state(), job).map(Box::new),
+        ..Answer::default()
+    })
+}
+
+/// `None` if the job has ended meanwhile.
+fn assignment(state: &ClusterState, job: Job) -> Option<Assignment> {
+    let backups = state.backups();
+    backups.job(job.number).filter(|it| it.end.is_none())?;
+    let cut = job.snapshot().and_then(|id| state.snapshot(id)).map(|(volume, snapshot)| Cut {
+        size_bytes: snapshot.size_bytes,
+        time_ms: snapshot.created_at_ms,
+        content: Content::of(&snapshot.content),
+        is_encrypted: volume.encryption.is_some(),
+    });
+    let schedule = match job.what() {
+        Work::Backup(work) => backups.schedules().get(&work.schedule),
+        _ => None,
+    };
+    // A schedule of that name may be another by now.
+    let schedule = schedule.filter(|it| it.repository.as_ref() == Some(&job.repository));
+    Some(Assignment {
+        repository: backups.repository(&job.repository).ok()?,
+        cluster: state.cluster().0.into(),
+        last: blocks::last_of(state, &job).map(|it| it.backup),
+        cut,
+        keep: schedule.map(|it| it.keep),
+        zone: schedule.map(|it| it.zone.clone()).unwrap_or_default(),
+        in_use: backups
+            .open()
+            .filter(|it| it.series == job.series)
+            .filter_map(|it| Some(it.restore()?.backup))
+            .collect(),
+        job,
+    })
+}
+
+async fn report(admin: &Admin, report: Report) -> Result<Answer, AdminError> {
+    let Report { job, epoch, .. } = report;
+    admin.decide(BackupCommand::Report(report).into()).await?;
+    let is_held =
+        admin.cluster_state().backups().job(job).is_some_and(|it| it.is_held_under(epoch));
+    Ok(Answer { is_over: !is_held, ..Answer::default() })
+}
+
+async fn finish(admin: &Admin, mut finish: Finish) -> Result<Answer, AdminError> {
+    let epoch = finish.epoch.and_then(Epoch::new).ok_or(BackupError::Garbled)?;
+    let Some(job) = blocks::held(admin, finish.job, epoch.get()).await? else {
+        return Ok(blocks::over());
+    };
+    let is_good = matches!(finish.end.outcome(), Outcome::Done | Outcome::Damaged);
+    let work = job.restore().filter(|_| is_good);
+    let volume = admin.cluster_state().volume(job.volume.unwrap_or_default().volume()).cloned();
+    if let Some((work, volume)) = work.zip(volume.as_ref())
+        && !restored::declare(&admin.groups, volume, content(work.content.clone()), epoch).await?
+    {
+        finish.end.set_outcome(Outcome::Failed);
+        finish.problem =
+            "its volume was recovered, which may have lost blocks: restore again".to_owned();
+    }
+    (finish.end.at_ms, finish.absent) = (Some(admin.env.wall_ms()), absent(admin));
+    admin.decide(BackupCommand::Finish(finish).into()).await?;
+    if let Some(volume) = volume.filter(|_| work.is_some_and(|it| it.tested_by.is_none())) {
+        release(admin, &volume).await;
+    }
+    Ok(Answer::default())
+}
+
+/// Only saves the first host a wait: its attachment would do the same.
+async fn release(admin: &Admin, volume: &Volume) {
+    let Some(volume) = admin.cluster_state().volume(volume.id).cloned() else { return };
+    ballast_env::clock::timeout(&admin.env, RELEASED_MAX, admin.take_over(&volume)).await;
+}
+
+fn content(content: Option<Content>) -> VolumeContent {
+    match content {
+        None => VolumeContent::Blank,
+        Some(Content { fs_type: None }) => VolumeContent::Raw,
+        Some(Content { fs_type: Some(fs_type) }) => VolumeContent::Filesystem(fs_type),
+    }
+}

@@ -1,0 +1,140 @@
+//! What the cluster group's leader does about backups as time passes: it runs schedules, deletes
+//! their old snapshots, has idle series checked, and ends the restores that a recovery left in
+//! doubt.
+//!
+//! Each is a command that names what it has seen, so a new leader repeats nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ballast_block::VolumeId;
+use ballast_cluster::backups::calendar::Due;
+use ballast_cluster::backups::{
+    Ask, BackupCommand, CheckWork, End, Finish, Job, Outcome, Work, schedules,
+};
+use ballast_cluster::{Command, Volume};
+use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
+
+use super::Upkeep;
+use crate::admin::backups;
+use crate::groups::restored;
+use crate::limits::BACKUP_UPKEEP_COMMANDS_MAX;
+
+/// A series without a job for so long gets one, which checks it and frees deleted backups. It is
+/// over a day, so that a nightly backup comes first.
+const IDLE_MS: u64 = 25 * 3_600_000;
+
+/// Rounds between two looks for those.
+const IDLE_ROUNDS: u64 = 60;
+
+/// Longest wait for a volume's leader. The next round asks again.
+const LEADER_MAX: Duration = Duration::from_secs(2);
+
+/// What one round leaves for the next.
+#[derive(Default)]
+pub(super) struct Rounds {
+    count: u64,
+    /// The revision of the state in which no snapshot had expired.
+    tidy_at: Option<u64>,
+}
+
+pub(super) async fn round(upkeep: &Upkeep, rounds: &mut Rounds) {
+    let is_unused = *upkeep.cluster.state().backups() == Default::default();
+    if is_unused || !upkeep.may_act() || !upkeep.leads_cluster() {
+        return;
+    }
+    rounds.count += 1;
+    run_schedules(upkeep).await;
+    let mut commands = expired_snapshots(upkeep, rounds);
+    if rounds.count.is_multiple_of(IDLE_ROUNDS) {
+        commands.extend(idle_series(upkeep));
+    }
+    commands.extend(settled_doubt(upkeep, rounds.count).await);
+    for command in commands {
+        if upkeep.cluster.propose(&command).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn run_schedules(upkeep: &Upkeep) {
+    let all = Vec::from_iter(upkeep.cluster.state().backups().schedules().values().cloned());
+    for schedule in all {
+        let now_ms = upkeep.env.wall_ms();
+        let (done_ms, at_ms) = match schedule.calendar().map(|it| it.due(schedule.done_ms, now_ms))
+        {
+            // Only the time that was due is done, so each that was missed fires too.
+            Some(Due::Now) if upkeep.env.is_planted(PlantedBug::MissedTimesAllFire) => {
+                let due_ms = schedule.calendar().and_then(|it| it.after(schedule.done_ms));
+                (due_ms.unwrap_or(now_ms), Some(now_ms))
+            }
+            Some(Due::Now) => (now_ms, Some(now_ms)),
+            Some(Due::Rewind) => (now_ms, None),
+            Some(Due::Later(_)) | None => continue,
+        };
+        if backups::schedules::run(&upkeep.admin, &schedule, done_ms, at_ms).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn expired_snapshots(upkeep: &Upkeep, rounds: &mut Rounds) -> Vec<Command> {
+    let state = upkeep.cluster.state();
+    let has_some = state.backups().schedules().values().any(|it| it.repository.is_none());
+    if !has_some || rounds.tidy_at == Some(state.revision()) {
+        return Vec::new();
+    }
+    let volumes = state.volumes().filter(|it| it.is_live() && !it.snapshots.is_empty());
+    let expired =
+        volumes.flat_map(|it| schedules::expired(&state, it)).take(BACKUP_UPKEEP_COMMANDS_MAX);
+    let commands =
+        Vec::from_iter(expired.map(|snapshot| Command::DeleteSnapshot { snapshot, force: false }));
+    rounds.tidy_at = commands.is_empty().then(|| state.revision());
+    commands
+}
+
+fn idle_series(upkeep: &Upkeep) -> Vec<Command> {
+    let (state, now_ms) = (upkeep.cluster.state(), upkeep.env.wall_ms());
+    let busy = BTreeSet::from_iter(state.backups().open().map(|it| (&it.repository, it.series)));
+    let all = state.volumes().flat_map(|volume| volume.series().iter().map(move |it| (volume, it)));
+    let idle = all.filter(|(_, it)| {
+        it.last.is_some()
+            && it.visited_ms.abs_diff(now_ms) >= IDLE_MS
+            && !busy.contains(&(&it.repository, it.id))
+    });
+    let check = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| Job {
+        id: VolumeId::from_random(upkeep.env.random_16()).0.into(),
+        repository: series.repository.clone(),
+        series: series.id,
+        volume: Some(volume.id.0.into()),
+        name: volume.name.clone(),
+        work: Some(Work::Check(CheckWork { is_whole: false, doubts: false })),
+        asked_ms: now_ms,
+        ..Job::default()
+    });
+    check.map(|job| BackupCommand::Ask(Ask { job, ..Ask::default() }).into()).collect()
+}
+
+/// Ends one restore that is in doubt, as its volume's log says. They take turns.
+async fn settled_doubt(upkeep: &Upkeep, turn: u64) -> Option<Command> {
+    let (job, volume): (Job, Volume) = {
+        let state = upkeep.cluster.state();
+        let is_in_doubt = |job: &&Job| job.restore().is_some_and(|it| it.is_in_doubt);
+        let all = Vec::from_iter(state.backups().open().filter(is_in_doubt));
+        let job = all[(turn as usize).checked_rem(all.len())?];
+        (job.clone(), state.volume(job.volume?.volume())?.clone())
+    };
+    let asked = timeout(&upkeep.env, LEADER_MAX, restored::is_declared(&upkeep.groups, &volume));
+    let (outcome, problem) = match asked.await?.ok()? {
+        false => (Outcome::Failed, "the cluster was recovered before it had ended: restore again"),
+        true if job.restore().is_some_and(|it| it.skips_damaged) => (
+            Outcome::Damaged,
+            "the cluster was recovered, and no longer knows which blocks were lost",
+        ),
+        true => (Outcome::Done, ""),
+    };
+    let end = End { outcome: outcome.into(), at_ms: Some(upkeep.env.wall_ms()), backup: None };
+    let finish = Finish { job: job.number, end, problem: problem.to_owned(), ..Finish::default() };
+    Some(BackupCommand::Finish(finish).into())
+}

@@ -1,0 +1,201 @@
+//! One worker's attempt at one job: its calls, its progress, and its claim of the series.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_cluster::backups::protocol::{Answer, Assignment, Call};
+use ballast_cluster::backups::{
+    BackupId, Edit, End, Finish, Found, Job, Outcome, Progress, Report, Work,
+};
+use ballast_repository::{
+    Backup, Catalog, Claim, Finished, Generation, Owner, Repository, SeriesId, State, Terms, Writer,
+};
+
+use crate::error::Stop;
+use crate::limits::{PAUSE, UNANSWERED_MAX};
+use crate::worker::Worker;
+use crate::world::{Place, Purpose, Settings};
+
+pub(crate) struct Attempt<'a> {
+    worker: &'a Worker,
+    pub(crate) assignment: Assignment,
+    pub(crate) progress: RefCell<Progress>,
+    /// The time, and the position and the copied blocks then, from which rates are counted.
+    begun: Cell<(Duration, u64, u64)>,
+}
+
+impl<'a> Attempt<'a> {
+    pub(crate) fn new(worker: &'a Worker, assignment: Assignment) -> Self {
+        let progress = assignment.job.progress.clone();
+        let begun = Cell::new((worker.machine.elapsed(), progress.position, progress.copied));
+        Self { worker, assignment, progress: RefCell::new(progress), begun }
+    }
+
+    pub(crate) fn job(&self) -> &Job {
+        &self.assignment.job
+    }
+
+    /// The job's number, and the epoch under which it is this worker's.
+    pub(crate) fn hold(&self) -> (u64, u64) {
+        (self.job().number, self.job().holder.as_ref().map_or(0, |it| it.epoch))
+    }
+
+    pub(crate) fn series(&self) -> SeriesId {
+        SeriesId(self.job().series.uuid())
+    }
+
+    fn place(&self) -> Option<&dyn Place> {
+        self.worker.places.get(&self.job().repository).map(|it| &**it)
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        self.place().map(Place::settings).unwrap_or_default()
+    }
+
+    pub(crate) fn log(&self, text: &str) {
+        let Job { number, repository, name, .. } = self.job();
+        let kind = match self.job().what() {
+            Work::Backup(_) => "backup",
+            Work::Restore(_) => "restore",
+            Work::Edit(it) if it.edit() == Edit::Undelete => "undelete",
+            Work::Edit(_) => "delete",
+            Work::Check(it) if it.is_whole => "verify",
+            Work::Check(_) => "check",
+        };
+        self.worker.machine.log(&format!("job {number} ({kind} of {name}, {repository}) {text}"));
+    }
+
+    /// Waits for the turn of so many bytes.
+    pub(crate) async fn pace(&self, bytes: u64) {
+        if let Some(delay) = self.place().map(|it| it.delay(bytes)).filter(|it| !it.is_zero()) {
+            self.worker.machine.sleep(delay).await;
+        }
+    }
+
+    /// Makes a call about the job, which begins at once and is repeated while no node answers.
+    pub(crate) fn call(&self, call: Call) -> impl Future<Output = Result<Answer, Stop>> + use<'a> {
+        let Worker { link, machine, .. } = self.worker;
+        let (mut pending, mut since) = (link.call(None, call.clone()), None);
+        async move {
+            loop {
+                match pending.await {
+                    Ok(Answer { is_over: true, .. }) => return Err(Stop::Over),
+                    Err(crate::CallError::Unanswered(_))
+                        if machine.elapsed()
+                            < *since.get_or_insert(machine.elapsed()) + UNANSWERED_MAX => {}
+                    answer => return Ok(answer?),
+                }
+                machine.sleep(PAUSE).await;
+                pending = link.call(None, call.clone());
+            }
+        }
+    }
+
+    /// Counts from that block on.
+    pub(crate) fn begin_at(&self, position: u64, blocks: u64) {
+        let progress = &mut *self.progress.borrow_mut();
+        progress.copied = if position == 0 { 0 } else { progress.copied };
+        (progress.position, progress.blocks) = (position, blocks);
+        self.begun.set((self.worker.machine.elapsed(), position, progress.copied));
+    }
+
+    fn progress_now(&self) -> Progress {
+        let (progress, (begun, position, copied)) =
+            (self.progress.borrow().clone(), self.begun.get());
+        let seconds = (self.worker.machine.elapsed() - begun).as_secs_f64().max(0.001);
+        let (done, left) = (
+            progress.position.saturating_sub(position),
+            progress.blocks.saturating_sub(progress.position),
+        );
+        Progress {
+            bytes_per_second: (((progress.copied - copied) * BLOCK_SIZE_U64) as f64 / seconds)
+                as u64,
+            seconds_left: (done > 0).then(|| (seconds * left as f64 / done as f64) as u64),
+            ..progress
+        }
+    }
+
+    pub(crate) fn report(&self, gives_up: Option<String>) -> Call {
+        let (job, epoch) = self.hold();
+        Call::Report(Report { job, epoch, progress: self.progress_now(), gives_up })
+    }
+
+    /// If the cluster does not hear it, it takes the silence for the same.
+    pub(crate) async fn give_up(&self, problem: String) {
+        let _unheard = self.worker.link.call(None, self.report(Some(problem))).await;
+    }
+
+    pub(crate) fn end(&self, outcome: Outcome, problem: String) -> Finish {
+        let ((job, epoch), end) = (self.hold(), End { outcome: outcome.into(), ..End::default() });
+        let progress = Some(Progress { seconds_left: None, ..self.progress_now() });
+        Finish { job, epoch: Some(epoch), end, problem, progress, ..Finish::default() }
+    }
+
+    pub(crate) async fn open(&self, purpose: Purpose) -> Result<Repository, Stop> {
+        let name = &self.job().repository;
+        if purpose != Purpose::Read && self.settings().is_read_only {
+            return Err(Stop::Later(format!(
+                "{name} is read_only for the worker {}",
+                self.worker.name
+            )));
+        }
+        self.worker
+            .open(name, self.assignment.repository.uuid(), purpose)
+            .await
+            .map_err(Stop::Later)
+    }
+
+    /// Ends every other writer of the series, if the job is still this worker's.
+    pub(crate) async fn writer(
+        &self,
+        repository: &Repository,
+        purpose: Purpose,
+    ) -> Result<Writer, Stop> {
+        let (series, is_guest) = (self.series(), purpose != Purpose::Add);
+        let volume = self.job().volume.unwrap_or_default().volume();
+        let committed = match self.assignment.last {
+            Some(last) => Some(generation(last)),
+            None => repository.committed_by_packs(series).await?,
+        };
+        let owner = Owner::Volume(self.assignment.cluster.cluster(), volume);
+        let claim = Claim::put(
+            repository,
+            series,
+            Terms { owner, is_guest, committed, ..Terms::default() },
+        );
+        let claim = claim.await?;
+        // A worker that was paused before its claim has the highest generation all the same.
+        self.call(self.report(None)).await?;
+        let writer = claim.open().await?;
+        self.place().inspect(|it| it.tidy(series, writer.generation()));
+        Ok(writer)
+    }
+
+    /// Commits the writer's changes, and returns what the cluster is to know of the series.
+    pub(crate) async fn commit(&self, writer: Writer) -> Result<Found, Stop> {
+        let Finished { catalog, not_freed } = writer.finish().await?;
+        if let Some(error) = not_freed {
+            self.log(&format!("has not freed all space: {error}"));
+        }
+        let good = catalog.states().rfind(|(_, state)| *state == State::Stored);
+        let damaged =
+            catalog.states().filter(|(_, it)| !matches!(it, State::Stored | State::Deleted));
+        Ok(Found {
+            good_ms: good.map(|(backup, _)| backup.time_ms),
+            damaged: damaged.count() as u32,
+        })
+    }
+}
+
+pub(crate) fn generation(id: BackupId) -> Generation {
+    Generation { number: id.generation, id: id.generation_id }
+}
+
+pub(crate) fn id_of(Backup { number, finished_by, .. }: &Backup) -> BackupId {
+    BackupId { number: *number, generation: finished_by.number, generation_id: finished_by.id }
+}
+
+pub(crate) fn find(catalog: &Catalog, id: BackupId) -> Option<&Backup> {
+    catalog.backups.iter().find(|it| id_of(it) == id)
+}

@@ -1,0 +1,160 @@
+//! A backup job: check, copy, compare, retention, commit.
+//!
+//! The cluster hears of a backup only once its catalog is committed.
+
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::show::show_size;
+use ballast_cluster::backups::protocol::{Assignment, Cut};
+use ballast_cluster::backups::{BackupWork, Finish, Keep, Outcome};
+use ballast_repository::checks::{self, Compared};
+use ballast_repository::{Backup, Origin, Request, State, Writer, back_up};
+
+use crate::attempt::{Attempt, find, generation, id_of};
+use crate::edit::check_a_little;
+use crate::error::Stop;
+use crate::limits::PACKS_LISTED_MAX;
+use crate::source::{self, Snapshot};
+use crate::world::Purpose;
+
+pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Finish, Stop> {
+    let cut = attempt.assignment.cut.as_ref().ok_or_else(source::garbled)?;
+    let mut writer = attempt.writer(&attempt.open(Purpose::Add).await?, Purpose::Add).await?;
+    let request = request(attempt, work, cut);
+    let is_own = |it: &&Backup| it.deleted_ms.is_none() && it.origin == request.origin;
+    // The last worker may have committed it, and ended before it could say so.
+    let backup = match writer.catalog().backups.last().filter(is_own) {
+        Some(backup) => backup.clone(),
+        None => make(attempt, &mut writer, request).await?,
+    };
+    let is_whole = writer.catalog().states().any(|it| it == (&backup, State::Stored));
+    if let Some(keep) = attempt.assignment.keep.filter(|_| is_whole) {
+        for number in expired(&writer, &attempt.assignment, &work.schedule, keep) {
+            writer.delete(number, false)?;
+        }
+    }
+    let found = attempt.commit(writer).await?;
+    {
+        let progress = &mut *attempt.progress.borrow_mut();
+        (progress.position, progress.blocks) = (backup.blocks(), backup.blocks());
+        progress.lost = backup.unreadable;
+    }
+    let mut finish = match backup.unreadable {
+        _ if is_whole => attempt.end(Outcome::Done, String::new()),
+        0 => {
+            attempt.end(Outcome::Damaged, "it has a pack that is damaged: back up again".to_owned())
+        }
+        blocks => {
+            let size = show_size(blocks * BLOCK_SIZE_U64);
+            let problem = format!(
+                "it is incomplete, because no replica that answers can read {size} of the volume: \
+                 see `ballastctl volume verify`"
+            );
+            attempt.end(Outcome::Damaged, problem)
+        }
+    };
+    (finish.end.backup, finish.found) = (Some(id_of(&backup)), Some(found));
+    Ok(finish)
+}
+
+fn request(attempt: &Attempt<'_>, work: &BackupWork, cut: &Cut) -> Request {
+    let job = attempt.job();
+    let origin = Origin {
+        job: job.id.uuid(),
+        snapshot: work.snapshot.unwrap_or_default().uuid(),
+        content: cut.content.clone().map(|it| it.fs_type.unwrap_or_default()),
+        is_encrypted: cut.is_encrypted,
+        schedule: work.schedule.clone(),
+    };
+    Request {
+        job: origin.job,
+        name: job.name.clone(),
+        time_ms: cut.time_ms,
+        size: cut.size_bytes,
+        since: None,
+        shape: attempt.settings().shape,
+        origin: Some(origin),
+    }
+}
+
+async fn make(
+    attempt: &Attempt<'_>,
+    writer: &mut Writer,
+    request: Request,
+) -> Result<Backup, Stop> {
+    let is_first = writer.catalog().backups.is_empty();
+    // Retention must not give an old backup up for one that lacks a pack.
+    if attempt.assignment.keep.is_some() || writer.catalog().packs.len() < PACKS_LISTED_MAX {
+        writer.survey().await?;
+    }
+    // A series that this job has begun to add to was checked then.
+    if writer.catalog().unfinished.as_ref().is_none_or(|it| it.job != request.job) {
+        check_a_little(attempt, writer).await?;
+    }
+    let backup = copy(attempt, writer, request.clone()).await?;
+    let Some(period) = attempt.settings().check.filter(|_| !is_first) else { return Ok(backup) };
+    let mut snapshot = Snapshot::new(attempt, false);
+    let compared = checks::compare(writer, &backup, period.as_millis() as u64, &mut snapshot).await;
+    let note = match compared.map_err(|error| snapshot.explain(error))? {
+        Compared::Same => return Ok(backup),
+        Compared::Damaged(damage) => format!("{damage}, so its blocks are copied again"),
+        Compared::Differs(block) => format!(
+            "the backups differed from the volume at byte {}, which is a bug in Ballast: please \
+             report it. Everything is copied again, and the older backups are marked as doubted",
+            block * BLOCK_SIZE_U64
+        ),
+    };
+    drop(snapshot);
+    attempt.log(&format!("has found that {note}"));
+    attempt.progress.borrow_mut().note = note;
+    writer.delete(backup.number, true)?;
+    copy(attempt, writer, request).await
+}
+
+async fn copy(
+    attempt: &Attempt<'_>,
+    writer: &mut Writer,
+    mut request: Request,
+) -> Result<Backup, Stop> {
+    let (catalog, mut snapshot) = (writer.catalog(), Snapshot::new(attempt, true));
+    let last = attempt.assignment.last;
+    if last.is_some() {
+        snapshot.first_changes = source::changes(attempt, 0, true).await?.map(|page| (0, page));
+    }
+    let why_all = match last {
+        _ if catalog.backups.is_empty() => None,
+        None => Some("the cluster does not know its last backup"),
+        Some(last) if find(catalog, last).is_none() => Some("its last backup is gone"),
+        Some(_) if snapshot.first_changes.is_none() => {
+            Some("the volume does not know what has changed")
+        }
+        Some(_) => None,
+    };
+    if let Some(why) = why_all {
+        attempt.progress.borrow_mut().note = format!("everything is copied, because {why}");
+    }
+    request.since = last.filter(|_| snapshot.first_changes.is_some()).map(generation);
+    let begun = catalog.unfinished.as_ref().filter(|it| it.job == request.job);
+    attempt.begin_at(begun.map_or(0, |it| it.position), request.size / BLOCK_SIZE_U64);
+    let made = back_up(writer, &request, &mut snapshot).await;
+    made.map_err(|error| snapshot.explain(error))
+}
+
+/// The numbers of the schedule's backups that it no longer keeps. Good ones count among themselves,
+/// so a bad one never displaces any. A bad one may still be the best of its time, so it stays for
+/// as long as it would if it were good.
+fn expired(writer: &Writer, assignment: &Assignment, schedule: &str, keep: Keep) -> Vec<u32> {
+    let is_own = |it: &Backup| it.origin.as_ref().is_some_and(|it| it.schedule == schedule);
+    let all =
+        writer.catalog().states().filter(|(it, state)| is_own(it) && *state != State::Deleted);
+    let all = Vec::from_iter(all.map(|(it, state)| (it, state == State::Stored)));
+    let good = Vec::from_iter(all.iter().copied().filter(|(_, is_good)| *is_good));
+    let among = |some: &[(&Backup, bool)], are_good: bool| {
+        let times = Vec::from_iter(some.iter().map(|(it, _)| it.time_ms));
+        let expired = keep.expired(&assignment.zone, &times).into_iter().map(|nth| some[nth]);
+        let unused = expired.filter(|(it, is_good)| {
+            *is_good == are_good && !assignment.in_use.contains(&id_of(it))
+        });
+        Vec::from_iter(unused.map(|(it, _)| it.number))
+    };
+    [among(&good, true), among(&all, false)].concat()
+}

@@ -1,0 +1,44 @@
+//! Why an attempt at a job has ended early, and whether another may succeed.
+
+use ballast_cluster::backups::CheckWork;
+use ballast_repository::Error;
+
+use crate::world::CallError;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// The job has ended, or is another worker's.
+    Over,
+    /// The job waits, and shows these words.
+    Later(String),
+    /// The job fails with these words.
+    Never(String),
+    /// So does a restore, whose series needs this check.
+    Found(String, CheckWork),
+}
+
+impl From<CallError> for Stop {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Unanswered(text) | CallError::Refused(text) => Self::Later(text),
+            CallError::Impossible(text) => Self::Never(text),
+        }
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Store(_)
+            | Error::Damaged(_)
+            | Error::Source(_)
+            | Error::Forgetful(_)
+            | Error::NewerCatalog(_)
+            | Error::Superseded => Self::Later(error.to_string()),
+            Error::CatalogLost(_) | Error::NoCatalog(_) => Self::Never(format!(
+                "{error}. If the store was emptied or put back in time, back up with --new-series"
+            )),
+            _ => Self::Never(error.to_string()),
+        }
+    }
+}

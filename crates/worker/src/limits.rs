@@ -1,0 +1,42 @@
+//! What bounds a worker's memory, and when it does what.
+
+use std::time::Duration;
+
+use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
+
+/// Jobs that one worker does at once. Each may take a core and 256 MiB.
+pub const JOBS_MAX: usize = 4;
+
+/// Time between a job's reports. Each is an entry of the cluster's log.
+pub const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// Time before a call that no node has answered is made again.
+pub const PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a job repeats a call before it gives up: longer than an election and a restart.
+pub const UNANSWERED_MAX: Duration = Duration::from_secs(60);
+
+/// Time between looks at which nodes there are, and whether the cluster knows the repositories.
+pub const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// Reads of a snapshot that are under way, so that the node reads while the worker compresses.
+pub const READS_MAX: usize = 3;
+
+/// Blocks that a backup plans ahead of what it has read.
+pub const BLOCKS_AHEAD: u64 = (READS_MAX as u64 + 1) * JOB_CALL_BLOCKS_MAX;
+
+/// Catalogs that are read at once to find a name.
+pub const CATALOGS_AT_ONCE: usize = 8;
+
+/// Series in one page of a list: a few seconds of a distant store.
+pub const PAGE_SERIES_MAX: usize = 200;
+
+/// Backups after which such a page ends. With one more series it stays under 2 MiB.
+pub const PAGE_BACKUPS_MAX: usize = 5_000;
+
+/// Lost ranges that a restore names in its note. The worker's log has them all.
+pub const LOSSES_NOTED_MAX: usize = 8;
+
+/// Packs below which every backup lists them, to find missing ones: one request to S3. With more,
+/// only a schedule's does, and else one a day.
+pub const PACKS_LISTED_MAX: usize = 1_000;

@@ -1,0 +1,204 @@
+//! Tells the cluster of the worker's repositories, and answers its questions about their backups.
+//!
+//! A user may ask any node, so it listens at all of them.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+
+use ballast_cluster::backups::Content;
+use ballast_cluster::backups::protocol::{
+    Call, Cut, ListedBackup, ListedSeries, Listen, Listing, Purpose, Question, Register,
+};
+use ballast_repository::{Backup, Error, Newest, Owner, Repository, SeriesId, State};
+use futures_util::future::{Either, join, pending, select};
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{Stream, StreamExt};
+
+use crate::attempt::id_of;
+use crate::limits::{CATALOGS_AT_ONCE, LOOK_EVERY, PAGE_BACKUPS_MAX, PAGE_SERIES_MAX, PAUSE};
+use crate::select::{self as names, SelectError, Selector, Words};
+use crate::worker::Worker;
+use crate::world::{self, Place};
+
+pub(crate) async fn run(worker: &Worker) {
+    let registrations =
+        worker.places.iter().map(|(name, place)| keep_known(worker, name, &**place));
+    join(futures_util::future::join_all(registrations), listen_at_all(worker)).await;
+}
+
+/// Opens the repository only while the cluster lacks it, so an idle worker asks nothing of a store.
+async fn keep_known(worker: &Worker, name: &str, place: &dyn Place) {
+    let mut is_known = false;
+    loop {
+        let register =
+            |id| worker.link.call(None, Call::Register(Register { name: name.to_owned(), id }));
+        if !is_known || register(None).await.is_ok_and(|it| !it.yes) {
+            let problem = match place.open(world::Purpose::Read).await {
+                Ok(repository) => {
+                    register(Some(repository.id().into())).await.err().map(|it| it.to_string())
+                }
+                Err(problem) => Some(problem),
+            };
+            is_known = problem.is_none();
+            worker.note(&format!("repository {name}"), problem);
+        }
+        worker.machine.sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Its next item; an empty one waits for ever.
+async fn next<S: Stream + Unpin>(running: &mut S) -> S::Item {
+    match running.next().await {
+        Some(item) => item,
+        None => pending().await,
+    }
+}
+
+async fn listen_at_all(worker: &Worker) {
+    let (mut running, mut known) = (FuturesUnordered::new(), BTreeSet::new());
+    loop {
+        let new = worker.link.nodes().into_iter().filter(|node| known.insert(node.clone()));
+        running.extend(new.map(|node| listen_at(worker, node)));
+        if let Either::Left((gone, _)) =
+            select(pin!(next(&mut running)), worker.machine.sleep(LOOK_EVERY)).await
+        {
+            known.remove(&gone);
+        }
+    }
+}
+
+/// Returns the node once the worker no longer knows it.
+async fn listen_at(worker: &Worker, node: String) -> String {
+    let (mut answering, mut known) = (FuturesUnordered::new(), Vec::new());
+    while worker.link.nodes().contains(&node) {
+        let repositories = worker.places.keys().cloned().collect();
+        let listen = Listen {
+            worker: worker.name.clone(),
+            repositories,
+            known: known.clone(),
+            read_only: worker.read_only(),
+        };
+        let mut heard = pin!(async {
+            let heard = worker.link.call(Some(&node), Call::Listen(listen)).await;
+            worker.note(&format!("node {node}"), heard.as_ref().err().map(ToString::to_string));
+            if heard.is_err() {
+                worker.machine.sleep(PAUSE).await;
+            }
+            heard.map(|it| it.questions).unwrap_or_default()
+        });
+        let questions = loop {
+            match select(&mut heard, pin!(next(&mut answering))).await {
+                Either::Left((questions, _)) => break questions,
+                Either::Right((id, _)) => known.retain(|it| *it != id),
+            }
+        };
+        known.extend(questions.iter().map(|it| it.id));
+        answering.extend(questions.into_iter().map(|it| tell(worker, node.clone(), it)));
+    }
+    node
+}
+
+/// Returns the question's id. If the node did not hear the answer, it asks again.
+async fn tell(worker: &Worker, node: String, question: Question) -> u64 {
+    let opened =
+        worker.open(&question.repository, question.repository_id.uuid(), world::Purpose::Read);
+    let problem = |problem, is_unknown| Listing { problem, is_unknown, ..Listing::default() };
+    let listing = match opened.await {
+        Err(text) => problem(text, false),
+        Ok(repository) => match answer(&repository, &question).await {
+            Ok(listing) => listing,
+            Err(error) => problem(error.to_string(), matches!(error, SelectError::Unknown(_))),
+        },
+    };
+    let told =
+        worker.link.call(Some(&node), Call::Tell(Listing { question: question.id, ..listing }));
+    if told.await.is_err() {
+        worker.machine.sleep(PAUSE).await;
+    }
+    question.id
+}
+
+async fn answer(repository: &Repository, question: &Question) -> Result<Listing, SelectError> {
+    let selector: Selector =
+        question.text.parse().map_err(|it: &str| SelectError::Unknown(it.to_owned()))?;
+    let words = Words { program: "ballastctl backup", repository: Some(&question.repository) };
+    if question.purpose() == Purpose::List {
+        return list(repository, question, &selector.name, words).await;
+    }
+    let id = names::one_series(repository, &selector.name, words).await?;
+    let newest = repository.newest_catalog(id).await?;
+    let catalog = &newest.catalog;
+    let chosen = match question.purpose() {
+        Purpose::List | Purpose::Check => Vec::new(),
+        Purpose::Restore => vec![selector.one(catalog, words)?],
+        Purpose::Delete => selector.several(catalog, words, |it| it.deleted_ms.is_none())?,
+        Purpose::DeleteAtOnce => selector.several(catalog, words, |_| true)?,
+        Purpose::Undelete => selector.several(catalog, words, |it| it.deleted_ms.is_some())?,
+    };
+    let chosen = BTreeSet::from_iter(chosen.iter().map(|it| it.number));
+    // Which one is the latest is not known then.
+    if let Some(damage) = newest.lost().filter(|_| selector.which == Some(names::Which::Latest)) {
+        return Err(SelectError::Unknown(format!(
+            "{damage}, and may have listed a later backup: give a number"
+        )));
+    }
+    Ok(Listing {
+        series: vec![listed(id, &newest, |it| chosen.contains(&it.number))],
+        ..Listing::default()
+    })
+}
+
+async fn list(
+    repository: &Repository,
+    question: &Question,
+    name: &str,
+    words: Words<'_>,
+) -> Result<Listing, SelectError> {
+    let mut all = match name {
+        "" => Vec::from_iter(repository.series().await?),
+        _ => names::all_series(repository, name, words).await?,
+    };
+    all.retain(|id| question.after.is_none_or(|after| id.0 > after.uuid()));
+    let read =
+        async |id| Ok::<_, Error>(listed(id, &repository.newest_listed(id).await?, |_| true));
+    let mut pages = pin!(stream::iter(all.iter().copied()).map(read).buffered(CATALOGS_AT_ONCE));
+    let (mut listing, mut backups) = (Listing::default(), 0);
+    while let Some(series) = pages.next().await.transpose()? {
+        backups += series.backups.len();
+        let id = series.id;
+        listing.series.push(series);
+        if backups >= PAGE_BACKUPS_MAX || listing.series.len() >= PAGE_SERIES_MAX {
+            listing.next = Some(id).filter(|_| listing.series.len() < all.len());
+            break;
+        }
+    }
+    Ok(listing)
+}
+
+fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) -> ListedSeries {
+    let backup = |(backup, state): (&Backup, State)| {
+        let origin = backup.origin.clone().unwrap_or_default();
+        let content =
+            origin.content.map(|it| Content { fs_type: Some(it).filter(|it| !it.is_empty()) });
+        let (time_ms, is_encrypted) = (backup.time_ms, origin.is_encrypted);
+        let size_bytes = backup.blocks() * ballast_block::geometry::BLOCK_SIZE_U64;
+        ListedBackup {
+            id: id_of(backup),
+            cut: Cut { size_bytes, time_ms, content, is_encrypted },
+            added_bytes: backup.uploaded,
+            state: state.to_string(),
+            schedule: origin.schedule,
+        }
+    };
+    let catalog = &newest.catalog;
+    ListedSeries {
+        id: id.0.into(),
+        name: names::name_of(id, catalog),
+        cluster: match catalog.owner {
+            Owner::Images => None,
+            Owner::Volume(cluster, _) => Some(cluster.0.into()),
+        },
+        backups: catalog.states().filter(|(it, _)| is_chosen(it)).map(backup).collect(),
+        warning: newest.lost().map(ToString::to_string).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,202 @@
+//! A job's snapshot as the source of a backup: reads what it is told of ahead, many runs in a call.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use ballast_block::changed::ChangedPage;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_cluster::backups::protocol::{Answer, Call, Changes, Page, Read};
+use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
+use ballast_repository::{Error, Loss, Piece, Source};
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+
+use crate::attempt::Attempt;
+use crate::error::Stop;
+use crate::limits::{BLOCKS_AHEAD, READS_MAX};
+
+/// The changes from a block on. `None` if the volume does not know those since its last backup.
+pub(crate) async fn changes(
+    attempt: &Attempt<'_>,
+    from: u64,
+    since_last: bool,
+) -> Result<Option<ChangedPage>, Stop> {
+    let (job, epoch) = attempt.hold();
+    let answer = attempt.call(Call::Changes(Changes { job, epoch, from, since_last })).await?;
+    let unpack = |page: Page| page.unpack(from).filter(|it| it.end > from).ok_or_else(garbled);
+    answer.changes.map(unpack).transpose()
+}
+
+pub(crate) fn garbled() -> Stop {
+    Stop::Later("an answer was damaged on its way from the node".to_owned())
+}
+
+/// Where the snapshot has data. Answers for blocks in ascending order.
+#[derive(Default)]
+pub(crate) struct DataMap {
+    runs: VecDeque<Range<u64>>,
+    end: u64,
+}
+
+impl DataMap {
+    /// Whether that block may be data, and up to where that is the same.
+    pub(crate) async fn at(
+        &mut self,
+        attempt: &Attempt<'_>,
+        block: u64,
+    ) -> Result<(bool, u64), Stop> {
+        if block >= self.end {
+            let page = changes(attempt, block, false).await?.ok_or_else(garbled)?;
+            let data = page.runs.into_iter().filter(|it| it.is_data);
+            *self = Self { runs: data.map(|it| it.blocks).collect(), end: page.end };
+        }
+        while self.runs.front().is_some_and(|run| run.end <= block) {
+            self.runs.pop_front();
+        }
+        Ok(match self.runs.front() {
+            Some(run) if run.start <= block => (true, run.end),
+            next => (false, next.map_or(self.end, |run| run.start)),
+        })
+    }
+}
+
+/// Runs in ascending order. Those of data are asked for; the others are known to be holes.
+type Asked<'a> = (ChangedPage, Option<LocalBoxFuture<'a, Result<Answer, Stop>>>);
+
+pub(crate) struct Snapshot<'a> {
+    attempt: &'a Attempt<'a>,
+    /// The first changes, which told whether there are any to be had.
+    pub(crate) first_changes: Option<(u64, ChangedPage)>,
+    map: DataMap,
+    expected: VecDeque<Range<u64>>,
+    asked: VecDeque<Asked<'a>>,
+    ready: VecDeque<(u64, Piece)>,
+    is_counted: bool,
+    /// What an error that it has returned stands for.
+    stop: Option<Stop>,
+}
+
+impl<'a> Snapshot<'a> {
+    /// `is_counted` says whether its reads are the job's progress.
+    pub(crate) fn new(attempt: &'a Attempt<'a>, is_counted: bool) -> Self {
+        let (first_changes, map, expected, asked, ready, stop) = Default::default();
+        Self { attempt, first_changes, map, expected, asked, ready, is_counted, stop }
+    }
+
+    /// The reason for an error of something that has read from it.
+    pub(crate) fn explain(&mut self, error: Error) -> Stop {
+        self.stop.take().unwrap_or_else(|| error.into())
+    }
+
+    fn keep(&mut self, stop: Stop) -> Error {
+        self.stop = Some(stop);
+        Error::Source(String::new())
+    }
+
+    /// Asks for as many of the expected blocks as one call takes.
+    async fn ask(&mut self) -> Result<(), Stop> {
+        let (mut all, mut data, mut count) = (ChangedPage::default(), ChangedPage::default(), 0);
+        while count < JOB_CALL_BLOCKS_MAX
+            && (all.runs.len() as u64) < 2 * JOB_CALL_BLOCKS_MAX
+            && let Some(Range { start, end }) = self.expected.pop_front()
+        {
+            // A short run is read in any case: that costs less than a page of the map.
+            let (is_data, same) = match end - start > JOB_CALL_BLOCKS_MAX || start < self.map.end {
+                true => self.map.at(self.attempt, start).await?,
+                false => (true, end),
+            };
+            let room = if is_data { start + JOB_CALL_BLOCKS_MAX - count } else { end };
+            all.end = end.min(same).min(room);
+            all.push(start..all.end, is_data);
+            if is_data {
+                (count, data.end) = (count + all.end - start, all.end);
+                data.push(start..all.end, true);
+            }
+            if all.end < end {
+                self.expected.push_front(all.end..end);
+            }
+        }
+        self.attempt.pace(count * BLOCK_SIZE_U64).await;
+        let ((job, epoch), blocks) = (self.attempt.hold(), Page::of(&data, 0));
+        let answer =
+            (count > 0).then(|| self.attempt.call(Call::Read(Read { job, epoch, blocks })));
+        self.asked.push_back((all, answer.map(FutureExt::boxed_local)));
+        Ok(())
+    }
+
+    async fn receive(&mut self) -> Result<(), Stop> {
+        while self.asked.len() < READS_MAX && !self.expected.is_empty() {
+            self.ask().await?;
+        }
+        let (asked, answer) = self.asked.pop_front().expect("only expected blocks are read");
+        let got = match answer {
+            Some(answer) => answer.await?.blocks.and_then(|it| it.unpack()).ok_or_else(garbled)?,
+            None => Vec::new(),
+        };
+        let piece = |(blocks, bytes): (Range<u64>, Option<_>)| {
+            (blocks.start, bytes.map_or(Piece::Hole(blocks.end - blocks.start), Piece::Data))
+        };
+        let mut got = VecDeque::from_iter(got.into_iter().map(piece));
+        for run in asked.runs {
+            let Range { start: mut block, end } = run.blocks;
+            while block < end {
+                let piece = match got.front() {
+                    _ if !run.is_data => Piece::Hole(end - block),
+                    Some((start, _)) if *start < block => return Err(garbled()),
+                    Some((start, _)) if *start == block => take(&mut got, end),
+                    next => {
+                        Piece::Lost(next.map_or(end, |it| it.0.min(end)) - block, Loss::Unreadable)
+                    }
+                };
+                let start = block;
+                block += piece.blocks();
+                self.ready.push_back((start, piece));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// As much of the first piece as lies below `end`.
+fn take(pieces: &mut VecDeque<(u64, Piece)>, end: u64) -> Piece {
+    let (start, rest) = pieces.front_mut().expect("the caller has looked");
+    let piece = rest.split_to(rest.blocks().min(end - *start));
+    *start += piece.blocks();
+    if rest.blocks() == 0 {
+        pieces.pop_front();
+    }
+    piece
+}
+
+impl Source for Snapshot<'_> {
+    const AHEAD: u64 = BLOCKS_AHEAD;
+
+    fn expect(&mut self, blocks: Range<u64>) {
+        self.expected.extend(Some(blocks).filter(|it| !it.is_empty()));
+    }
+
+    async fn changes(&mut self, from: u64) -> Result<ballast_repository::Changes, Error> {
+        let page = match self.first_changes.take().filter(|(start, _)| *start == from) {
+            Some((_, page)) => Ok(Some(page)),
+            None => changes(self.attempt, from, true).await,
+        };
+        let forgotten = || Stop::Later("the volume no longer knows what has changed".to_owned());
+        let page = page.and_then(|it| it.ok_or_else(forgotten)).map_err(|stop| self.keep(stop))?;
+        let runs = page.runs.into_iter().map(|it| it.blocks).collect();
+        Ok(ballast_repository::Changes { runs, end: page.end })
+    }
+
+    async fn read(&mut self, blocks: Range<u64>) -> Result<Piece, Error> {
+        if self.ready.is_empty() {
+            self.receive().await.map_err(|stop| self.keep(stop))?;
+        }
+        assert_eq!(self.ready[0].0, blocks.start, "blocks are read as they were expected");
+        let piece = take(&mut self.ready, blocks.end);
+        if self.is_counted {
+            let progress = &mut *self.attempt.progress.borrow_mut();
+            progress.position = blocks.start + piece.blocks();
+            progress.copied += if matches!(piece, Piece::Data(_)) { piece.blocks() } else { 0 };
+        }
+        Ok(piece)
+    }
+}

@@ -1,0 +1,85 @@
+//! What a worker needs of the world: the cluster, a machine, and its repositories.
+
+use std::time::Duration;
+
+use ballast_cluster::backups::protocol::{Answer, Call};
+use ballast_repository::{Generation, Repository, SeriesId, Shape};
+use futures_util::future::LocalBoxFuture;
+use thiserror::Error;
+
+/// Why a call has no answer.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum CallError {
+    /// No node could answer now. It may have taken effect.
+    #[error("{0}")]
+    Unanswered(String),
+    /// A node has said no.
+    #[error("{0}")]
+    Refused(String),
+    /// A node has said that the job can never be done.
+    #[error("{0}")]
+    Impossible(String),
+}
+
+/// The way to the cluster.
+pub trait Link {
+    /// The nodes that it knows now.
+    fn nodes(&self) -> Vec<String>;
+
+    /// Asks that node, or else each in turn until one answers. It begins before this is polled.
+    fn call(
+        &self,
+        node: Option<&str>,
+        call: Call,
+    ) -> LocalBoxFuture<'static, Result<Answer, CallError>>;
+}
+
+/// The machine that the worker runs on.
+pub trait Machine {
+    /// The time since some start. It never goes back.
+    fn elapsed(&self) -> Duration;
+
+    /// Waits for so long.
+    fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
+
+    /// Writes a line to the log.
+    fn log(&self, text: &str);
+}
+
+/// What a repository is opened for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// Nothing is written.
+    Read,
+    /// A new backup.
+    Add,
+    /// Only a catalog changes, which must work in a full directory too.
+    Change,
+}
+
+/// How a repository is used.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Settings {
+    /// The time in which each series is checked once; `None` for never.
+    pub check: Option<Duration>,
+    /// Nothing in it may be changed.
+    pub is_read_only: bool,
+    /// How its packs are cut.
+    pub shape: Shape,
+}
+
+/// One repository of the worker's file.
+pub trait Place {
+    /// How it is used.
+    fn settings(&self) -> Settings;
+
+    /// Opens it with the key and the credentials of now. The error says what is wrong, and where.
+    fn open(&self, purpose: Purpose) -> LocalBoxFuture<'_, Result<Repository, String>>;
+
+    /// Removes what killed writers of a series have left half-written, once that one has claimed
+    /// it.
+    fn tidy(&self, series: SeriesId, claimed: Generation);
+
+    /// How long to wait before so many bytes are moved. All jobs share one rate.
+    fn delay(&self, bytes: u64) -> Duration;
+}

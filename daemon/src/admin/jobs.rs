@@ -1,0 +1,182 @@
+//! Backups, jobs and schedules, to and from the administration interface's types.
+
+use std::collections::BTreeMap;
+
+use ballast_api::v1 as api;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_node::admin::backups::{self, BackupError};
+use ballast_node::admin::{Admin, AdminError};
+use ballast_node::cluster::ClusterState;
+use ballast_node::cluster::backups::protocol::{ListedBackup, ListedSeries, Listing};
+use ballast_node::cluster::backups::{Edit, Id, Job, Outcome, Schedule, Work};
+use tonic::Status;
+use uuid::Uuid;
+
+use super::errors::status;
+use super::status_report::count;
+
+/// From about here a pool holds writes that add blocks.
+const FULL_PERCENT: u64 = 95;
+
+/// The least and the most seconds between two restore tests.
+const TEST_SECONDS: std::ops::RangeInclusive<u64> = 1..=3660 * 86_400;
+
+/// The id of a request, or of a page.
+pub fn id(what: &str, text: &str) -> Result<Id, Status> {
+    let id = Uuid::try_parse(text).ok().filter(|it| !it.is_nil());
+    id.map(Id::from)
+        .ok_or_else(|| Status::invalid_argument(format!("{what} {text:?} is no random UUID")))
+}
+
+/// Jobs as users see them. One that waits without a problem of its own says what for.
+pub fn shown(admin: &Admin, jobs: impl IntoIterator<Item = Job>) -> Vec<api::Job> {
+    let state = admin.cluster_state();
+    let stuck =
+        state.backups().open().filter(|it| !it.problem.is_empty() && it.restore().is_none());
+    let stuck = BTreeMap::from_iter(stuck.map(|it| ((it.repository.clone(), it.series), it)));
+    let one = |mut it: Job| {
+        if it.end.is_none() && it.holder.is_none() && it.problem.is_empty() {
+            it.problem = match stuck
+                .get(&(it.repository.clone(), it.series))
+                .filter(|_| it.restore().is_none())
+            {
+                Some(first) => format!("job {} is before it: {}", first.number, first.problem),
+                None => no_worker(admin, &it).unwrap_or_default(),
+            };
+        }
+        if it.end.is_none() && it.problem.is_empty() {
+            it.problem = full_pool(&state, &it).unwrap_or_default();
+        }
+        job(it)
+    };
+    jobs.into_iter().map(one).collect()
+}
+
+fn no_worker(admin: &Admin, job: &Job) -> Option<String> {
+    let workers = backups::workers_of(admin, &job.repository);
+    if workers.is_empty() {
+        return Some(BackupError::NoWorker(job.repository.clone()).to_string());
+    }
+    let is_served = job.can_be_read_only() || workers.iter().any(|(_, writes)| *writes);
+    (!is_served).then(|| format!("{} is read_only for all workers", job.repository))
+}
+
+/// A restore's writes wait there as a host's do, which its worker can't tell from a slow node.
+fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
+    let volume = state.volume(job.restore().and(job.volume)?.volume())?;
+    let mut pools = state.replicas_of(volume.group_id).filter_map(|it| state.pool(it.pool));
+    let full =
+        pools.find(|it| it.space.used_bytes > it.space.capacity_bytes / 100 * FULL_PERCENT)?;
+    Some(format!(
+        "a pool of {} is full, or nearly so: see `ballastctl status`",
+        state.node(full.node)?.name
+    ))
+}
+
+fn job(job: Job) -> api::Job {
+    let (kind, schedule, backup) = match job.what() {
+        Work::Backup(it) => ("backup", it.schedule.clone(), job.end.and_then(|it| it.backup)),
+        Work::Restore(it) if it.tested_by.is_some() => {
+            ("restore-test", String::new(), Some(it.backup))
+        }
+        Work::Restore(it) => ("restore", String::new(), Some(it.backup)),
+        Work::Edit(it) if it.edit() == Edit::Undelete => ("undelete", String::new(), None),
+        Work::Edit(_) => ("delete", String::new(), None),
+        Work::Check(it) => (if it.is_whole { "verify" } else { "check" }, String::new(), None),
+    };
+    let state = match job.end.map(|it| it.outcome()) {
+        None if job.holder.is_none() => api::JobState::Waiting,
+        None => api::JobState::Running,
+        Some(Outcome::Done) => api::JobState::Done,
+        Some(Outcome::Damaged) => api::JobState::Damaged,
+        Some(Outcome::Failed) => api::JobState::Failed,
+        Some(Outcome::Cancelled) => api::JobState::Cancelled,
+    };
+    let bytes = |blocks: u64| blocks.saturating_mul(BLOCK_SIZE_U64);
+    api::Job {
+        number: job.number,
+        kind: kind.to_owned(),
+        state: state.into(),
+        repository: job.repository,
+        name: job.name,
+        schedule,
+        worker: job.holder.map(|it| it.worker).unwrap_or_default(),
+        asked_ms: job.asked_ms,
+        begun_ms: job.begun_ms,
+        ended_ms: job.end.and_then(|it| it.at_ms),
+        done_bytes: bytes(job.progress.position),
+        size_bytes: bytes(job.progress.blocks),
+        copied_bytes: bytes(job.progress.copied),
+        lost_bytes: bytes(job.progress.lost),
+        bytes_per_second: job.progress.bytes_per_second,
+        seconds_left: job.progress.seconds_left.filter(|_| state == api::JobState::Running),
+        problem: job.problem,
+        note: job.progress.note,
+        backup: backup.map(|it| it.number),
+        series: job.series.uuid().to_string(),
+    }
+}
+
+pub fn page(repository: &str, listing: Listing) -> api::ListBackupsResponse {
+    let one = |series: &ListedSeries, it: &ListedBackup| api::Backup {
+        repository: repository.to_owned(),
+        name: series.name.clone(),
+        series: series.id.uuid().to_string(),
+        number: it.id.number,
+        time_ms: it.cut.time_ms,
+        size_bytes: it.cut.size_bytes,
+        added_bytes: it.added_bytes,
+        state: it.state.clone(),
+        schedule: it.schedule.clone(),
+        encrypted: it.cut.is_encrypted,
+        cluster_id: series.cluster.map(|it| it.uuid().to_string()).unwrap_or_default(),
+    };
+    let warning =
+        |it: &ListedSeries| format!("{}, so newer backups of {} may be lost", it.warning, it.name);
+    let all = listing.series.iter();
+    api::ListBackupsResponse {
+        backups: all
+            .clone()
+            .flat_map(|series| series.backups.iter().map(move |it| one(series, it)))
+            .collect(),
+        warnings: all.filter(|it| !it.warning.is_empty()).map(warning).collect(),
+        next_page_token: listing.next.map(|it| it.uuid().to_string()).unwrap_or_default(),
+    }
+}
+
+pub fn schedule(state: &ClusterState, it: &Schedule) -> api::Schedule {
+    api::Schedule {
+        name: it.name.clone(),
+        cron: it.cron.clone(),
+        zone: it.zone.clone(),
+        repository: it.repository.clone(),
+        keep: it.keep.to_string(),
+        all_volumes: it.is_for_all,
+        test_seconds: it.test_seconds,
+        volumes: count(state.volumes().filter(|volume| it.is_for(volume)).count()),
+        next_ms: it.calendar().and_then(|calendar| calendar.after(it.done_ms)),
+        problem: it.problem.clone(),
+        revision: it.revision,
+    }
+}
+
+pub fn schedule_asked(it: api::Schedule) -> Result<Schedule, Status> {
+    match it.test_seconds {
+        Some(_) if it.repository.is_none() => {
+            Err("only a schedule that makes backups can test them: give --to")
+        }
+        Some(seconds) if !TEST_SECONDS.contains(&seconds) => Err("give restore tests 1s to 3660d"),
+        _ => Ok(()),
+    }
+    .map_err(Status::invalid_argument)?;
+    Ok(Schedule {
+        keep: it.keep.parse().map_err(|refusal| status(AdminError::from(refusal)))?,
+        name: it.name,
+        cron: it.cron.split_whitespace().collect::<Vec<_>>().join(" "),
+        zone: if it.zone.is_empty() { "UTC".to_owned() } else { it.zone },
+        repository: it.repository,
+        is_for_all: it.all_volumes,
+        test_seconds: it.test_seconds,
+        ..Schedule::default()
+    })
+}

@@ -1,0 +1,119 @@
+//! What is wrong with backups and schedules. All of it is in the cluster's state, so it needs no
+//! worker.
+
+use std::collections::BTreeSet;
+
+use ballast_api::v1 as api;
+use ballast_block::show::show_seconds;
+use ballast_node::cluster::backups::schedules::{self, Overdue};
+use ballast_node::cluster::backups::{self, Job, Series};
+use ballast_node::cluster::{ClusterState, Volume};
+
+use super::reason;
+use crate::admin::status_report::StatusReport;
+
+/// An idle worker takes a job within milliseconds.
+const UNTAKEN_MS_MAX: u64 = 30_000;
+
+fn degraded(code: &str, object: &str, message: String) -> api::HealthReason {
+    reason(api::ClusterHealth::Degraded, code, object, message)
+}
+
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let (state, now_ms) = (&seen.state, seen.wall_ms());
+    reasons
+        .extend(schedules::overdue(state, now_ms).into_iter().map(|it| overdue(state, it, now_ms)));
+    for volume in state.volumes().filter(|it| it.is_live()) {
+        volume.series().iter().for_each(|series| of_series(volume, series, reasons));
+    }
+    for schedule in state.backups().schedules().values().filter(|it| !it.problem.is_empty()) {
+        let (name, problem) = (&schedule.name, &schedule.problem);
+        let message = format!("the last run of schedule {name} has left a volume out: {problem}");
+        reasons.push(degraded("schedule-failing", name, message));
+    }
+}
+
+fn overdue(
+    state: &ClusterState,
+    Overdue { volume, schedule, good_ms }: Overdue<'_>,
+    now_ms: u64,
+) -> api::HealthReason {
+    let repository = schedule.repository.as_deref().unwrap_or_default();
+    let is_its = |it: &&Job| it.repository == repository && it.volume == Some(volume.id.0.into());
+    let series = volume.series().iter().find(|it| it.repository == repository);
+    let why = match (state.backups().open().find(is_its), series.map(|it| &it.problem)) {
+        (Some(Job { number, problem, .. }), _) if !problem.is_empty() => {
+            format!("job {number} waits: {problem}")
+        }
+        (Some(Job { number, holder: None, .. }), _) => {
+            format!("job {number} waits for a worker: see `ballastctl backup repositories`")
+        }
+        (Some(Job { number, .. }), _) => format!("see `ballastctl job show {number}`"),
+        (None, Some(problem)) if !problem.is_empty() => {
+            format!("the last attempt ended so: {problem}")
+        }
+        (None, _) => format!("`ballastctl schedule run {}` makes one now", schedule.name),
+    };
+    let last = good_ms.map_or("no good backup".to_owned(), |it| {
+        format!("no good backup of the last {}", show_seconds(now_ms.saturating_sub(it) / 1000))
+    });
+    let message = format!(
+        "volume {} has {last} in {repository}, although schedule {} was due; {why}",
+        volume.name, schedule.name
+    );
+    degraded("backup-overdue", &volume.name, message)
+}
+
+fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReason>) {
+    let (name, repository) = (&volume.name, &series.repository);
+    if let count @ 1.. = series.found.damaged {
+        let message = format!(
+            "backups of volume {name} in {repository} may not be whole ({count}): `ballastctl backup \
+             list {repository}/{name}` shows which. Make a new one, then delete those"
+        );
+        reasons.push(degraded("backup-damaged", name, message));
+    }
+    if let Some(test) = series.test.as_ref().filter(|it| !it.problem.is_empty()) {
+        let message = format!(
+            "the restore test of volume {name} from {repository} has failed, and is repeated after \
+             the schedule's next backup: {}",
+            test.problem
+        );
+        reasons.push(degraded("restore-test-failed", name, message));
+    }
+}
+
+/// Jobs that do not go on, and schedules that volumes name and the cluster lacks.
+pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
+    let (state, ok) = (&seen.state, api::ClusterHealth::Ok);
+    let served = state.backups().open().filter(|it| it.holder.is_some() || !it.problem.is_empty());
+    let served = BTreeSet::from_iter(served.map(|it| &it.repository));
+    let waiting = backups::due(state).filter_map(|job| {
+        let is_old = seen.wall_ms().saturating_sub(job.asked_ms) > UNTAKEN_MS_MAX;
+        let problem = match job.problem.as_str() {
+            "" if is_old && !served.contains(&job.repository) => {
+                "no worker has taken it: start `ballast-backup run`"
+            }
+            "" => return None,
+            problem => problem,
+        };
+        Some(reason(
+            ok,
+            "job-waits",
+            &job.name,
+            format!("job {} for {} waits: {problem}", job.number, job.name),
+        ))
+    });
+    let named = state.volumes().filter(|it| it.is_live());
+    let named =
+        named.flat_map(|volume| volume.profile.schedules.iter().map(move |it| (volume, it)));
+    let lacking = named.filter(|(_, it)| !state.backups().schedules().contains_key(*it)).map(|(volume, name)| {
+        let message = format!(
+            "volume {} names the schedule {name}, which does not exist: make it with `ballastctl \
+             schedule create {name}`, or drop the name with `schedule delete {name}`",
+            volume.name
+        );
+        reason(ok, "schedule-missing", &volume.name, message)
+    });
+    waiting.chain(lacking).collect()
+}

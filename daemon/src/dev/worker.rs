@@ -1,0 +1,59 @@
+//! The backup worker of a development cluster, with a repository in the cluster's folder.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use tokio::process::{Child, Command};
+
+use super::folder::{Description, Folder};
+use crate::error::DaemonError;
+
+const CONFIG: &str = "# Written by `ballastd dev`, once. Yours to change while the cluster is stopped.\n\
+                      [repositories.local]\nurl = \"./backups\"\nkey_file = \"backup.key\"\n";
+
+/// `ballast-backup`, if it lies beside this program.
+pub fn program() -> Option<PathBuf> {
+    std::env::current_exe()
+        .ok()
+        .map(|it| it.with_file_name("ballast-backup"))
+        .filter(|it| it.exists())
+}
+
+/// Makes the repository if this is its first start. The worker ends with this process.
+pub async fn start(
+    program: &Path,
+    folder: &Folder,
+    cluster: &Description,
+) -> Result<Child, DaemonError> {
+    let (config, log) = (folder.path().join("backup.toml"), folder.path().join("backup.log"));
+    let command = |name: &str| {
+        let opened = File::options().create(true).append(true).open(&log);
+        let output = opened
+            .and_then(|it| Ok((it.try_clone()?, it)))
+            .map_err(DaemonError::file("open", &log))?;
+        let mut command = Command::new(program);
+        command.args([name, "--config"]).arg(&config).env_remove("BALLAST_TLS_DIR");
+        command.stdin(Stdio::null()).stdout(output.0).stderr(output.1).kill_on_drop(true);
+        Ok::<_, DaemonError>(command)
+    };
+    if !config.exists() {
+        fs::write(&config, CONFIG).map_err(DaemonError::file("write", &config))?;
+    }
+    if !folder.path().join("backup.key").exists() {
+        // If it fails, the worker's log says so, and the cluster is of use without backups.
+        command("init")?.status().await.map_err(DaemonError::file("start", program))?;
+    }
+    let nodes = Vec::from_iter(cluster.nodes.iter().map(|it| it.grpc.as_str())).join(",");
+    let mut run = command("run")?;
+    run.args([
+        "--cluster",
+        &nodes,
+        "--name",
+        "dev",
+        "--supervisor",
+        &std::process::id().to_string(),
+    ]);
+    run.args(cluster.tls_dir.iter().flat_map(|dir| [Path::new("--tls-dir"), dir]));
+    run.spawn().map_err(DaemonError::file("start", program))
+}

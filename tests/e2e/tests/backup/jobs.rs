@@ -1,0 +1,63 @@
+//! Jobs of the worker that `ballastd dev` starts: encrypted volumes, damage, and refusals.
+
+use ballast_e2e::cluster::{Cluster, MIB, Options};
+use ballast_e2e::guide::Shell;
+use ballast_e2e::wait::until_true;
+
+use super::ends;
+use crate::snapshots::image::Image;
+use crate::snapshots::{assert_refused, ctl, json, names};
+
+#[test]
+fn a_development_cluster_backs_up_without_set_up_and_tells_of_damage() {
+    let cluster =
+        Cluster::with("backup-dev", &Options { nodes: 1, has_worker: true, ..Options::volume(4) });
+    let shell = &mut Shell::beside(&cluster);
+    until_true("the worker", 60, || {
+        names(&cluster, "backup repositories", "repositories") == ["local"]
+    });
+    ctl(&cluster, "volume create db --size 8MiB --replicas 1 --encrypted --schedule later --wait");
+    assert!(ctl(&cluster, "status").contains("schedule-missing"));
+    assert!(ctl(&cluster, "volume list").contains("never"));
+    let mut db = Image::blank("db", 8);
+    db.write(&cluster, 1, MIB, 3 * MIB);
+    ctl(&cluster, "backup create --volume db --wait");
+
+    let restore = "volume create --replicas 1 --wait --from-backup local/db@latest";
+    for (flags, is_encrypted) in [("one", true), ("one", true), ("two --plain", false)] {
+        let made = json(&cluster, &format!("{restore} {flags}"))["volume"].clone();
+        assert_eq!(!made["encryption"].is_null(), is_encrypted);
+        db.assert_at(&cluster.uri_of(1, made["name"].as_str().unwrap()));
+    }
+    for (line, words) in [
+        (&*format!("{restore} db"), "it is from no backup"),
+        (&format!("{restore} small --size 4MiB"), "at least 8 MiB"),
+        (&format!("{restore} two --encrypted"), "with another encryption"),
+        ("volume create x --from-backup db@latest", "as in offsite/db@latest"),
+        ("volume create x --from-backup local/db", "as in local/db@latest"),
+        ("volume create x --from-backup local/nobody@1", "ballastctl backup list local"),
+        ("backup create --volume db --to elsewhere", "only local"),
+        ("schedule create s --cron @never --keep last=1", "'0 2 * * *'"),
+        ("schedule create s --cron @daily --keep last=1 --test-restore 1d", "makes backups"),
+        ("job show 99", "no job 99"),
+    ] {
+        assert_refused(&cluster, line, words);
+    }
+
+    shell.run("mv data/backups away");
+    for words in ["there is no repository", "is before it"] {
+        ends(shell, "ballastctl backup create --volume one --wait --timeout 2", 1, words);
+    }
+    shell.run("mv away data/backups && ballastctl job cancel 5 && ballastctl job cancel 4");
+    shell.run("truncate -s -1 data/backups/series/*/packs/*");
+    ends(shell, "ballastctl backup verify local/db", 3, "is cut short");
+    cluster.wait_for_reason("backup-damaged", "db");
+    assert_eq!(cluster.metric(1, "ballast_backups_damaged"), 1);
+    ends(shell, &format!("ballastctl {restore} three"), 1, "--skip-damaged");
+    ends(shell, &format!("ballastctl {restore} three --skip-damaged"), 3, "lost: 524288 bytes at");
+    ctl(&cluster, "backup create --volume db --wait");
+    ctl(&cluster, "backup delete local/db@1 --now");
+    assert_eq!(cluster.has_reason("backup-damaged", "db"), Some(false));
+    ctl(&cluster, &format!("{restore} four"));
+    db.assert_at(&cluster.uri_of(1, "four"));
+}

@@ -1,0 +1,215 @@
+//! `run`: the worker. Each job has a thread, and one more listens. gRPC and the stores' requests go
+//! on in the runtime's own threads meanwhile.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use ballast_api::{Client, v1};
+use ballast_cluster::backups::BackupRefusal;
+use ballast_cluster::backups::protocol::{Answer, Call};
+use ballast_cluster::limits::REPOSITORIES_MAX;
+use ballast_repository::{Generation, Repository, SeriesId, Shape, System};
+use ballast_secure::Certificates;
+use ballast_tools::table::printable;
+use ballast_tools::time::show_time;
+use ballast_worker::limits::JOBS_MAX;
+use ballast_worker::{CallError, Link, Purpose, Settings, Worker};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, select};
+use nix::sys::signal::Signal;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tonic::Code;
+
+use crate::cli::{PlaceOptions, Run};
+use crate::folder::Folder;
+use crate::output::{Failure, Outcome, say};
+use crate::place::{Location, Place};
+use crate::session::{Machine, Session};
+
+/// Longest that the jobs may take to be given back.
+const STOP_MAX: Duration = Duration::from_secs(5);
+
+/// Characters of a worker's name, as of a host's.
+const NAME_CHARS_MAX: usize = 63;
+
+pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Outcome, Failure> {
+    if let Some(supervisor) = asked.supervisor {
+        nix::sys::prctl::set_pdeathsig(Signal::SIGTERM).map_err(|error| error.to_string())?;
+        if nix::unistd::getppid().as_raw() != supervisor {
+            return Ok(Outcome::Whole);
+        }
+    }
+    let places = Place::all(options)?;
+    if places.len() > REPOSITORIES_MAX {
+        return Err(format!("a cluster takes {REPOSITORIES_MAX} repositories: define fewer").into());
+    }
+    let defined = |(name, place): (String, Place)| match ballast_cluster::check_volume_name(&name) {
+        Ok(()) => Ok((name, Defined::of(place)?)),
+        Err(_) => Err(BackupRefusal::RepositoryNameInvalid(name).to_string().into()),
+    };
+    let places: BTreeMap<_, _> = places.into_iter().map(defined).collect::<Result<_, Failure>>()?;
+    let _inside = runtime.enter();
+    let own = asked
+        .tls_dir
+        .as_deref()
+        .map(Certificates::open)
+        .transpose()
+        .map_err(|it| it.to_string())?;
+    let client =
+        Client::with_certificates(&asked.cluster, own).map_err(|it| format!("{it} (--cluster)"))?;
+    let catch = |kind| signal(kind).map_err(|error| format!("can't catch signals: {error}"));
+    let (mut terminate, mut interrupt) =
+        (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
+    let (name, (stop, stopped)) = (name(asked)?, watch::channel(false));
+    for slot in 0..=JOBS_MAX {
+        let (name, client, places) = (name.clone(), client.clone(), places.clone());
+        let (handle, mut stopped) = (runtime.handle().clone(), stopped.clone());
+        std::thread::spawn(move || {
+            let places = places
+                .into_iter()
+                .map(|(name, it)| (name, Rc::new(it) as Rc<dyn ballast_worker::Place>));
+            let worker = Worker::new(
+                name,
+                Rc::new(Nodes(client)),
+                Rc::new(Clock(Instant::now())),
+                places.collect(),
+            );
+            let stop = stopped.wait_for(|stop| *stop).map(drop);
+            match slot {
+                0 => drop(handle.block_on(select(Box::pin(worker.listen()), Box::pin(stop)))),
+                _ => handle.block_on(worker.work(stop)),
+            }
+        });
+    }
+    drop(stopped);
+    runtime.block_on(async {
+        select(Box::pin(terminate.recv()), Box::pin(interrupt.recv())).await;
+        stop.send_replace(true);
+        // A thread may hang in a file system. Its job goes to another worker all the same.
+        let _late = tokio::time::timeout(STOP_MAX, stop.closed()).await;
+    });
+    Ok(Outcome::Whole)
+}
+
+fn name(asked: &Run) -> Result<String, Failure> {
+    let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name =
+        asked.name.clone().unwrap_or_else(|| host().trim().chars().take(NAME_CHARS_MAX).collect());
+    match (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(|it| it.is_ascii_graphic())
+    {
+        true => Ok(name),
+        false => Err(format!("give --name 1 to {NAME_CHARS_MAX} letters, digits or signs").into()),
+    }
+}
+
+struct Nodes(Client);
+
+impl Link for Nodes {
+    fn nodes(&self) -> Vec<String> {
+        self.0.endpoints().unwrap_or_default()
+    }
+
+    fn call(
+        &self,
+        node: Option<&str>,
+        call: Call,
+    ) -> LocalBoxFuture<'static, Result<Answer, CallError>> {
+        let client = node.map_or_else(|| Ok(self.0.clone()), |node| self.0.only(node));
+        let asked = tokio::spawn(async move {
+            let answer = client?.work(v1::WorkerMessage { body: call.into_bytes() }).await?;
+            Answer::from_bytes(answer.body)
+                .ok_or_else(|| tonic::Status::internal("its answer is malformed"))
+        });
+        let failed = |status: tonic::Status| match (status.code(), status.message().to_owned()) {
+            (Code::Unavailable, text) => CallError::Unanswered(text),
+            (Code::OutOfRange, text) => CallError::Impossible(text),
+            (Code::Unimplemented, _) => {
+                CallError::Refused("ballastd is older than this worker".to_owned())
+            }
+            (_, text) => CallError::Refused(text),
+        };
+        // A task is cancelled only when the program ends.
+        let stopping = |_| CallError::Unanswered("the worker is stopping".to_owned());
+        asked.map(move |it| it.map_err(stopping)?.map_err(failed)).boxed_local()
+    }
+}
+
+struct Clock(Instant);
+
+impl ballast_worker::Machine for Clock {
+    fn elapsed(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()> {
+        tokio::time::sleep(time).boxed_local()
+    }
+
+    fn log(&self, text: &str) {
+        say(&format!("{} {}", show_time(Machine.now_ms()), printable(text)));
+    }
+}
+
+/// A repository of the file, as all threads share it.
+#[derive(Clone)]
+struct Defined {
+    place: Arc<Place>,
+    folder: Option<Folder>,
+    settings: Settings,
+    bytes_per_second: Option<u64>,
+    /// When the bytes that were allowed so far are paid for.
+    paid: Arc<Mutex<Instant>>,
+}
+
+impl Defined {
+    fn of(place: Place) -> Result<Self, Failure> {
+        let folder = match place.location()? {
+            Location::Folder(path) => Some(Folder(path)),
+            Location::S3 { .. } => None,
+        };
+        let settings = Settings {
+            check: place.check()?,
+            is_read_only: place.read_only,
+            shape: Shape::default(),
+        };
+        let (bytes_per_second, paid) = (place.rate()?, Arc::new(Mutex::new(Instant::now())));
+        Ok(Self { place: Arc::new(place), folder, settings, bytes_per_second, paid })
+    }
+}
+
+impl ballast_worker::Place for Defined {
+    fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    fn open(&self, purpose: Purpose) -> LocalBoxFuture<'_, Result<Repository, String>> {
+        let opened = async move {
+            let session = Session::open(&self.place)
+                .await
+                .map_err(|it| it.at_url(&self.place.url).to_string())?;
+            match (&self.folder, purpose) {
+                (Some(folder), Purpose::Add) => folder.keep_reserve(),
+                (Some(folder), Purpose::Change) => folder.use_reserve(),
+                _ => {}
+            }
+            Ok(session.repository)
+        };
+        opened.boxed_local()
+    }
+
+    fn tidy(&self, series: SeriesId, claimed: Generation) {
+        self.folder.iter().for_each(|it| it.remove_drafts(series, claimed));
+    }
+
+    fn delay(&self, bytes: u64) -> Duration {
+        let Some(rate) = self.bytes_per_second else { return Duration::ZERO };
+        let (mut paid, now) = (self.paid.lock().expect("nobody panics with it"), Instant::now());
+        let start = now.max(*paid);
+        *paid = start + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        start - now
+    }
+}

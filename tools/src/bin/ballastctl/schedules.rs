@@ -1,0 +1,248 @@
+//! `ballastctl schedule`.
+
+use ballast_api::{Client, v1};
+use ballast_block::attributes::parse_time;
+use ballast_block::show::show_seconds;
+use ballast_tools::table::{printable, table};
+use ballast_tools::time::show_time;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use tonic::Status;
+
+use crate::backups::Removed;
+use crate::cli::Cli;
+use crate::render::{Answer, or_dash};
+use crate::run::{Failure, all, show};
+
+/// `ballastctl schedule ...`
+#[derive(Debug, Subcommand)]
+pub enum ScheduleCommand {
+    /// Take snapshots or make backups at set times; the same command again is no change
+    #[command(after_help = "Examples:\n  \
+        ballastctl schedule create hourly --cron '0 * * * *' --keep last=24 --volume db\n  \
+        ballastctl schedule create nightly --cron '0 2 * * *' --zone Europe/Rome --to offsite \\\n      \
+        --keep daily=7,weekly=4,monthly=12 --test-restore 30d --all")]
+    #[command(mut_arg("cron", |it| it.required(true)), mut_arg("keep", |it| it.required(true)))]
+    Create {
+        #[command(flatten)]
+        settings: Settings,
+        /// Make backups in this repository, in place of snapshots
+        #[arg(long, value_name = "REPOSITORY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        to: Option<String>,
+    },
+    /// Change a schedule, and add and remove volumes. What is not given stays as it is, and so does
+    /// its repository
+    Set {
+        #[command(flatten)]
+        settings: Settings,
+        /// Volumes that leave it
+        #[arg(long, value_name = "VOLUME[,VOLUME...]", value_delimiter = ',')]
+        remove: Vec<String>,
+    },
+    /// List the schedules
+    #[command(visible_alias = "ls")]
+    List,
+    /// Run one now, beside its times
+    Run {
+        /// Its name
+        name: String,
+    },
+    /// Delete one. Its snapshots and backups stay until you delete them
+    Delete {
+        /// Its name
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Settings {
+    /// 1 to 24 of a-z, 0-9 and '-'
+    name: String,
+    /// Minute, hour, day, month and weekday, as in a crontab
+    #[arg(long)]
+    cron: Option<String>,
+    /// The time zone of those, such as Europe/Rome [default: UTC]
+    #[arg(long)]
+    zone: Option<String>,
+    /// How many to keep of each volume: counts of last, hourly, daily, weekly, monthly and yearly
+    #[arg(long, value_name = "RULE=N[,RULE=N...]")]
+    keep: Option<String>,
+    /// Volumes that join it, by name or id
+    #[arg(long, value_name = "VOLUME[,VOLUME...]", value_delimiter = ',')]
+    volume: Vec<String>,
+    /// For all volumes, also later ones; --all=false ends that
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    all: Option<bool>,
+    /// So often, restore a backup into a scratch volume and compare it: such as 30d; 0 for never
+    #[arg(long, value_name = "TIME", value_parser = |it: &str| parse_time(it).ok_or("write such as 12h or 30d"))]
+    test_restore: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Schedule {
+    name: String,
+    cron: String,
+    zone: String,
+    /// `null` if it takes snapshots.
+    repository: Option<String>,
+    keep: String,
+    all_volumes: bool,
+    volumes: u32,
+    test_seconds: Option<u64>,
+    next_ms: Option<u64>,
+    problem: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Schedules {
+    schedules: Vec<Schedule>,
+}
+
+pub async fn run(cli: &Cli, client: &Client, command: &ScheduleCommand) -> Result<String, Failure> {
+    let known = client.list_schedules(v1::ListSchedulesRequest {}).await?.schedules;
+    let find = |name: &String| {
+        let unknown = format!("there is no schedule {name:?}: see `ballastctl schedule list`");
+        known.iter().find(|it| it.name == *name).cloned().ok_or(Status::not_found(unknown))
+    };
+    let set = async |settings: &Settings, schedule, leaving| {
+        let joining = settings.volume.clone();
+        client
+            .set_schedule(v1::SetScheduleRequest { schedule: Some(schedule), joining, leaving })
+            .await
+    };
+    let schedules = match command {
+        ScheduleCommand::List => known.clone(),
+        ScheduleCommand::Create { settings, to } => {
+            let new = settings.over(v1::Schedule {
+                repository: to.clone(),
+                zone: "UTC".to_owned(),
+                ..Default::default()
+            });
+            if find(&settings.name).is_ok_and(|old| !is_same(&old, &new)) {
+                let name = &settings.name;
+                let text = format!(
+                    "schedule {name:?} exists, and is different: see `ballastctl schedule set`"
+                );
+                return Err(Status::already_exists(text).into());
+            }
+            vec![set(settings, new, Vec::new()).await?]
+        }
+        ScheduleCommand::Set { settings, remove } => {
+            let new = settings.over(find(&settings.name)?);
+            if new.all_volumes && !remove.is_empty() {
+                let text =
+                    "no volume can leave a schedule for all: give --all=false, and name the others";
+                return Err(Status::invalid_argument(text).into());
+            }
+            vec![set(settings, new, remove.clone()).await?]
+        }
+        ScheduleCommand::Run { name } => {
+            let request =
+                v1::RunScheduleRequest { name: name.clone(), revision: find(name)?.revision };
+            let ran = client.run_schedule(request).await?;
+            let list = if ran.repository.is_some() { "job" } else { "snapshot" };
+            eprintln!(
+                "It has run, for {} of the volumes: see `ballastctl {list} list`.",
+                ran.volumes
+            );
+            vec![ran]
+        }
+        ScheduleCommand::Delete { name } => {
+            let existed =
+                client.delete_schedule(v1::ByNameRequest { name: name.clone() }).await?.existed;
+            return Ok(show(cli, &Removed { existed }));
+        }
+    };
+    Ok(show(cli, &Schedules { schedules: all(schedules) }))
+}
+
+/// Warns of a typing error: the cluster takes the name, because a class may come before its
+/// schedule.
+pub async fn warn_of_missing(client: &Client, names: &[String]) {
+    if names.is_empty() {
+        return;
+    }
+    let Ok(known) = client.list_schedules(v1::ListSchedulesRequest {}).await else { return };
+    for name in names.iter().filter(|name| !known.schedules.iter().any(|it| it.name == **name)) {
+        eprintln!("warning: there is no schedule {name:?} yet: see `ballastctl schedule list`");
+    }
+}
+
+/// As the node has stored the one, and would store the other.
+fn is_same(old: &v1::Schedule, new: &v1::Schedule) -> bool {
+    let keep = |it: &v1::Schedule| it.keep.parse::<ballast_cluster::backups::Keep>().ok();
+    let rest = |it: &v1::Schedule| {
+        (it.zone.clone(), it.repository.clone(), it.all_volumes, it.test_seconds)
+    };
+    old.cron.split_whitespace().eq(new.cron.split_whitespace())
+        && (keep(old), rest(old)) == (keep(new), rest(new))
+}
+
+impl Settings {
+    fn over(&self, old: v1::Schedule) -> v1::Schedule {
+        v1::Schedule {
+            name: self.name.clone(),
+            cron: self.cron.clone().unwrap_or(old.cron),
+            zone: self.zone.clone().unwrap_or(old.zone),
+            keep: self.keep.clone().unwrap_or(old.keep),
+            all_volumes: self.all.unwrap_or(old.all_volumes),
+            test_seconds: self.test_restore.or(old.test_seconds).filter(|it| *it > 0),
+            ..old
+        }
+    }
+}
+
+impl From<v1::Schedule> for Schedule {
+    fn from(it: v1::Schedule) -> Self {
+        let v1::Schedule {
+            name,
+            cron,
+            zone,
+            repository,
+            keep,
+            all_volumes,
+            volumes,
+            test_seconds,
+            next_ms,
+            ..
+        } = it;
+        let problem = Some(it.problem).filter(|it| !it.is_empty());
+        Self {
+            name,
+            cron,
+            zone,
+            repository,
+            keep,
+            all_volumes,
+            volumes,
+            test_seconds,
+            next_ms,
+            problem,
+        }
+    }
+}
+
+impl Answer for Schedules {
+    fn text(&self) -> String {
+        let row = |it: &Schedule| {
+            [
+                it.name.clone(),
+                it.cron.clone(),
+                it.zone.clone(),
+                it.repository
+                    .as_ref()
+                    .map_or("snapshots".to_owned(), |it| format!("backups in {it}")),
+                it.keep.clone(),
+                format!("{}{}", it.volumes, if it.all_volumes { " (all)" } else { "" }),
+                or_dash(it.test_seconds.map(show_seconds)),
+                or_dash(it.next_ms.map(show_time)),
+            ]
+        };
+        let header = ["NAME", "CRON", "ZONE", "MAKES", "KEEPS", "VOLUMES", "TESTS", "NEXT"];
+        let problem = |it: &Schedule| {
+            Some(format!("{} left a volume out: {}\n", it.name, printable(it.problem.as_ref()?)))
+        };
+        let problems: String = self.schedules.iter().filter_map(problem).collect();
+        table(header, &Vec::from_iter(self.schedules.iter().map(row))) + &problems
+    }
+}
