@@ -1,6 +1,6 @@
 //! When a schedule is due, and which of its results it keeps. Times are milliseconds since 1970.
 //!
-//! Apply uses only [`stamp`]: two versions may have different tables of time zones.
+//! Apply uses only `stamp`: two versions may have different tables of time zones.
 
 use std::fmt;
 use std::str::FromStr;

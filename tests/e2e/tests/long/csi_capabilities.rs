@@ -94,19 +94,13 @@ fn what_the_driver_does_not_advertise_it_refuses() {
 
     csi.finish(&used);
 
-    // Group snapshots and changed blocks are services of their own.
-    let codes = [
-        code(csi.through(async |channel| {
-            let mut it = group_controller_client::GroupControllerClient::new(channel);
-            let request = GroupControllerGetCapabilitiesRequest::default();
-            it.group_controller_get_capabilities(request).await.map(drop)
-        })),
-        code(csi.through(async |channel| {
-            let mut it = snapshot_metadata_client::SnapshotMetadataClient::new(channel);
-            it.get_metadata_allocated(GetMetadataAllocatedRequest::default()).await.map(drop)
-        })),
-    ];
-    assert_eq!(codes, [Code::Unimplemented; 2]);
+    // Group snapshots are a service of their own.
+    let of_groups = csi.through(async |channel| {
+        let mut it = group_controller_client::GroupControllerClient::new(channel);
+        let request = GroupControllerGetCapabilitiesRequest::default();
+        it.group_controller_get_capabilities(request).await.map(drop)
+    });
+    assert_eq!(code(of_groups), Code::Unimplemented);
     csi.assert_nothing_left();
 }
 
@@ -119,6 +113,11 @@ fn a_driver_serves_the_services_of_its_mode() {
     let request = ListVolumesRequest::default();
     let listed = node.controller(async |mut it| it.list_volumes(request).await);
     assert_eq!(code(listed), Code::Unimplemented);
+    let blocks = node.through(async |channel| {
+        let mut it = snapshot_metadata_client::SnapshotMetadataClient::new(channel);
+        it.get_metadata_allocated(GetMetadataAllocatedRequest::default()).await.map(drop)
+    });
+    assert_eq!(code(blocks), Code::Unimplemented);
     let info = node.node(async |mut it| it.node_get_info(NodeGetInfoRequest::default()).await);
     assert_eq!(info.expect("it has a name").node_id, "node-2");
 

@@ -320,6 +320,12 @@ pub async fn until(scene: &Scene, what: &str, mut holds: impl FnMut() -> bool) {
 
 pub async fn ended(scene: &Scene, number: u64) -> Job {
     until(scene, "the job ends", || job(scene, number).end.is_some()).await;
+    // A node that was cut off refuses a restored volume until it has heard of the end.
+    let has_heard = |id: NodeId| {
+        let is_open = |it: &Job| it.number == number;
+        !scene.is_ready(id) || !scene.node(id).admin().cluster_state().backups().open().any(is_open)
+    };
+    until(scene, "all nodes hear of it", || scene.nodes().into_iter().all(has_heard)).await;
     job(scene, number)
 }
 
