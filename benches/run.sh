@@ -9,6 +9,7 @@
 #   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
 #   benches/run.sh --drain [...]             the hosts' 99th percentile in a drain
 #   benches/run.sh --backup [...]            speed and memory of ballast-backup
+#   benches/run.sh --backup-jobs [...]       the same for a cluster's backups and restores
 #
 # `benches/run.sh --help` lists all options. Needs root for the peers' packages. Takes about
 # 9 works x 6 targets x 5 rounds x (seconds + 2), and some minutes more to set up: about
@@ -25,4 +26,5 @@ fi
 [[ " $* " != *" --many"* ]] || exec python3 benches/volumes.py "$@"
 [[ " $* " != *" --drain "* ]] || exec python3 benches/drain.py "$@"
 [[ " $* " != *" --backup "* ]] || exec python3 benches/backup.py "$@"
+[[ " $* " != *" --backup-jobs "* ]] || exec python3 benches/backup_jobs.py "$@"
 exec python3 benches/bench.py "$@"
