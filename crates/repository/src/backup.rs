@@ -16,6 +16,7 @@ use crate::drops;
 use crate::error::Error;
 use crate::index::Kind;
 use crate::limits::{BACKUPS_MAX, COMMIT_EVERY_MS, NAME_BYTES_MAX, PACKS_MAX, Shape};
+use crate::lock;
 use crate::merge::{Found, Merge};
 use crate::names::{Generation, ObjectId};
 use crate::pack_builder::{Built, PackBuilder};
@@ -104,6 +105,7 @@ pub async fn back_up(
     writer.mark_damaged(&wanted.damaged);
     let backup = end(writer, request);
     drops::recount(writer, &backup).await?;
+    lock::renew(writer).await?;
     Ok(backup)
 }
 
@@ -115,6 +117,7 @@ async fn begin(writer: &mut Writer, request: &Request) -> Result<Unfinished, Err
         return Err(Error::TooLarge(request.size));
     }
     writer.catalog.name.clone_from(&request.name);
+    lock::allow_for_new_packs(writer);
     if writer.is_survey_due() {
         writer.survey().await?;
     }

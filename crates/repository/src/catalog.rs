@@ -130,6 +130,8 @@ pub(crate) struct Upkeep {
     /// A catalog was lost, so its writer may yet delete packs that this one lists.
     pub(crate) is_distrusted: bool,
     pub(crate) checks: Option<Checks>,
+    /// The label, the keys and the newest backup's packs are locked at least until then.
+    pub(crate) locked_ms: u64,
 }
 
 /// Where the checks go on. Each has done what was due up to its time.

@@ -55,6 +55,9 @@ pub const INDEXES_AHEAD: usize = 8;
 /// Objects in one request to delete: the most that S3 takes.
 pub const DELETES_MAX: usize = 1_000;
 
+/// Requests that renew a lock, under way together: some hundred a second at a distant store.
+pub const RENEWALS_AT_ONCE: usize = 16;
+
 /// Milliseconds between a backup's catalogs: the work that a kill can cost.
 pub const COMMIT_EVERY_MS: u64 = 60_000;
 

@@ -7,6 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 
 use crate::error::{Problem, StoreError};
+use crate::lock::Locks;
 
 /// The answer to a request. The request begins before this is polled, and may take effect after it
 /// is dropped or has failed.
@@ -42,6 +43,11 @@ pub trait Store {
 
     /// Removes those of the objects that exist.
     fn delete(&self, names: Vec<String>) -> Pending<()>;
+
+    /// If backups in it are to be locked.
+    fn locks(&self) -> Option<&dyn Locks> {
+        None
+    }
 }
 
 /// The machine that the program runs on.

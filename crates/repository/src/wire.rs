@@ -53,6 +53,9 @@ struct HeadV1 {
     writer_level: u32,
     #[prost(message, optional, tag = "16")]
     checks: Option<ChecksV1>,
+    /// It needs no level: a writer that loses it only makes the next one renew all locks.
+    #[prost(uint64, tag = "20")]
+    locked_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -163,7 +166,8 @@ impl Catalog {
             Owner::Images => Default::default(),
             Owner::Volume(cluster, volume) => (cluster.as_bytes().into(), volume.as_bytes().into()),
         };
-        let Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted, checks } = self.upkeep;
+        let Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted, checks, locked_ms } =
+            self.upkeep;
         let has_doubt = self.backups.iter().any(|it| it.is_doubted);
         let has_origin = self.backups.iter().any(|it| it.origin.is_some());
         let head = HeadV1 {
@@ -183,6 +187,7 @@ impl Catalog {
             reader_level: has_doubt.into(),
             writer_level: (has_doubt || has_origin || checks.is_some()).into(),
             checks: checks.map(ChecksV1::from),
+            locked_ms,
         };
         let backups = self.backups.chunks(BACKUPS_PER_FRAME).map(|it| RecordsV1 {
             backups: it.iter().map(BackupV1::of).collect(),
@@ -254,7 +259,7 @@ fn uuid(bytes: &[u8]) -> Result<Uuid, Problem> {
 
 impl HeadV1 {
     fn into_catalog(self) -> Result<Catalog, Problem> {
-        let Self { surveyed_ms, uncounted, credit, changed, is_distrusted, .. } = self;
+        let Self { surveyed_ms, uncounted, credit, changed, is_distrusted, locked_ms, .. } = self;
         require(self.name.len() <= NAME_BYTES_MAX, "its name is too long")?;
         let checks = self.checks.map(Checks::from);
         let owner = match self.cluster.is_empty() {
@@ -268,7 +273,15 @@ impl HeadV1 {
             backups: Vec::new(),
             unfinished: self.unfinished.as_ref().map(UnfinishedV1::to_unfinished).transpose()?,
             packs: Vec::new(),
-            upkeep: Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted, checks },
+            upkeep: Upkeep {
+                surveyed_ms,
+                uncounted,
+                credit,
+                changed,
+                is_distrusted,
+                checks,
+                locked_ms,
+            },
             needs_newer_writer: self.writer_level > LEVEL,
         })
     }

@@ -4,6 +4,7 @@ mod costs;
 mod damage;
 mod histories;
 mod keys;
+mod locks;
 mod scenes;
 mod volume;
 mod world;

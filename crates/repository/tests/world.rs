@@ -7,8 +7,10 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::task::Poll;
 
+use ballast_repository::limits::DAY_MS;
 use ballast_repository::{
-    Listed, Part, Pending, Problem, Repository, Secret, Store, StoreError, System,
+    Listed, LockTime, Locks, Part, Pending, Problem, Repository, Secret, Store, StoreError, System,
+    Version,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
@@ -27,6 +29,11 @@ pub struct World {
     pub bad_byte: RefCell<Option<(String, u64)>>,
     /// Requests that take effect at once fail after so many.
     pub fails_after: Cell<u64>,
+    /// With one, the store locks new objects for its retention.
+    pub lock: Cell<Option<LockTime>>,
+    /// Until when objects are locked.
+    pub locked: RefCell<BTreeMap<String, u64>>,
+    pub renewals: Cell<u64>,
     random: RefCell<SmallRng>,
 }
 
@@ -64,6 +71,9 @@ impl World {
             requests: Cell::new(0),
             bad_byte: RefCell::default(),
             fails_after: Cell::new(u64::MAX),
+            lock: Cell::default(),
+            locked: RefCell::default(),
+            renewals: Cell::default(),
             random: RefCell::new(SmallRng::seed_from_u64(seed)),
         })
     }
@@ -158,6 +168,10 @@ impl Client {
 impl Store for Client {
     fn put(&self, name: &str, parts: Vec<Bytes>) -> Pending<()> {
         let (own, bytes) = (name.to_owned(), Bytes::from(parts.concat()));
+        if let Some(time) = self.world.lock.get() {
+            let until_ms = self.world.now_ms() + u64::from(time.retention_days()) * DAY_MS;
+            self.world.locked.borrow_mut().insert(own.clone(), until_ms);
+        }
         self.ask("put", name, move |objects| {
             let old = objects.insert(own.clone(), bytes.clone());
             assert!(
@@ -203,5 +217,35 @@ impl Store for Client {
                 objects.remove(name);
             }
         })
+    }
+
+    fn locks(&self) -> Option<&dyn Locks> {
+        self.world.lock.get().map(|_| self as &dyn Locks)
+    }
+}
+
+/// An object has only one version here.
+impl Locks for Client {
+    fn time(&self) -> LockTime {
+        self.world.lock.get().expect("it locks")
+    }
+
+    fn first_versions(&self, prefix: &str) -> LocalBoxStream<'static, Result<Version, StoreError>> {
+        let own = prefix.to_owned();
+        let listed = self.ask("list", prefix, move |objects| {
+            let found = objects.iter().filter(|(name, _)| name.starts_with(&own));
+            Vec::from_iter(found.map(|(name, bytes)| {
+                Ok(Version { name: name.clone(), id: String::new(), bytes: bytes.len() as u64 })
+            }))
+        });
+        listed.map_ok(stream::iter).try_flatten_stream().boxed_local()
+    }
+
+    fn keep(&self, version: Version, until_ms: u64) -> Pending<()> {
+        let mut locked = self.world.locked.borrow_mut();
+        let time_ms = locked.entry(version.name.clone()).or_default();
+        *time_ms = until_ms.max(*time_ms);
+        self.world.renewals.set(self.world.renewals.get() + 1);
+        self.ask("renew", &version.name, |_| ())
     }
 }

@@ -157,8 +157,8 @@ impl fmt::Display for Selector {
     }
 }
 
-/// Takes a time as `list` shows it, too, and one with an offset.
-fn period(text: &str) -> Option<Range<i64>> {
+/// Takes a time as `list` shows it, too, and one with an offset. In milliseconds since 1970.
+pub fn period(text: &str) -> Option<Range<i64>> {
     let text = text.trim_end_matches(" UTC").trim_end_matches('Z').replace(' ', "T");
     if let Ok(day) = NaiveDate::parse_from_str(&text, "%F") {
         let start = day.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis();

@@ -71,7 +71,7 @@ fn a_volume_is_backed_up_and_restored_as_the_guide_says() {
     is_of(shell, "db@2 --key-file new.key", "db.raw");
 }
 
-mod long {
+pub(super) mod long {
     use std::net::TcpStream;
     use std::os::unix::net::UnixListener;
 
@@ -86,9 +86,11 @@ mod long {
     use super::*;
 
     /// The worker runs in the store's network namespace, and reaches node 1 through a socket file.
-    fn start_worker_beside(cluster: &Cluster, shell: &mut Shell) -> Running {
+    pub fn start_worker_beside(cluster: &Cluster, shell: &mut Shell) -> Running {
         let (path, node) =
             (cluster.scratch.file("node.sock"), cluster.node(1).grpc.replace("http://", ""));
+        // An earlier worker may have left it.
+        let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).unwrap();
         std::thread::spawn(move || {
             for mut near in listener.incoming().flatten() {

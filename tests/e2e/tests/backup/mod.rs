@@ -5,6 +5,7 @@ mod format;
 mod guide;
 mod images;
 mod jobs;
+mod lock;
 mod s3;
 
 use ballast_e2e::guide::Shell;

@@ -57,6 +57,9 @@ pub struct PlaceOptions {
     /// The CA of the S3 server's certificate, in place of the machine's
     #[arg(long, global = true, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
+    /// Read what a bucket that keeps versions had before this time, such as 2026-12-01T02:00Z
+    #[arg(long, global = true, value_name = "TIME")]
+    pub as_of: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -3,7 +3,7 @@
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::show::show_size;
 use ballast_repository::limits::NAME_BYTES_MAX;
-use ballast_repository::{Error, Reader, Request, Shape, State, System, back_up};
+use ballast_repository::{Error, Reader, Request, Shape, State, Store, System, back_up};
 use uuid::Uuid;
 
 use crate::cli::{Format, Import};
@@ -48,6 +48,10 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     }
     let backup = back_up(&mut writer, &request, &mut source).await?;
     source.check_end()?;
+    let is_suspect = writer.catalog().states().any(|it| it == (&backup, State::Suspect));
+    if is_suspect && session.objects.locks().is_some() {
+        warn("this backup builds on a damaged pack, so its lock may not keep it: import again");
+    }
     let damaged =
         source.last.take().map(|(reader, _)| reader.damaged().clone()).unwrap_or_default();
     drop(source);

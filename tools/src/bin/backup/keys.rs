@@ -71,6 +71,7 @@ pub async fn init(place: &Place) -> Result<Outcome, Failure> {
     }
     let objects = Rc::new(Objects::at(place)?);
     Repository::check_empty(&*objects).await?;
+    objects.check_lock().await?;
     let (key, done) = read_or_make(&place.key_file, &objects)?;
     let id = Repository::create(objects, Rc::new(Machine), key).await?.id();
     print(&format!("Made the repository {id} at {}.\n{done}\n{KEEP_IT}", place.url))?;

@@ -1,6 +1,7 @@
 //! `ballast-backup`: does a cluster's backup jobs. Without a cluster it makes, reads and checks a
 //! repository.
 
+mod bucket;
 mod check;
 mod cli;
 mod credentials;
@@ -11,6 +12,7 @@ mod image_source;
 mod import;
 mod keys;
 mod list;
+mod lock;
 mod output;
 mod place;
 mod run;
@@ -23,7 +25,7 @@ use std::process::ExitCode;
 use ballast_tools::table::printable;
 use clap::Parser;
 
-use crate::cli::{Cli, Command, Use};
+use crate::cli::{Cli, Command, Key, Use};
 use crate::output::{Failure, Outcome, say};
 use crate::place::Place;
 use crate::session::Session;
@@ -62,14 +64,22 @@ fn at_place(
     command: impl AsyncFnOnce(&Place) -> Result<Outcome, Failure>,
 ) -> Result<Outcome, Failure> {
     let place = Place::of(&cli.place)?;
-    if place.read_only && !matches!(&cli.command, Command::Use(it) if it.only_reads()) {
-        return Err(format!("{} is defined as read_only", place.url).into());
+    place.location()?;
+    if place.is_read_only() && !matches!(&cli.command, Command::Use(it) if it.only_reads()) {
+        let why = match place.read_only {
+            true => "is defined as read_only",
+            false => "can only be read as of an earlier time: leave out as_of and --as-of",
+        };
+        return Err(format!("{} {why}", place.url).into());
     }
     runtime.block_on(command(&place)).map_err(|failure| failure.at_url(&place.url))
 }
 
 async fn run(place: &Place, command: &Use) -> Result<Outcome, Failure> {
     let session = &Session::open(place).await?;
+    if matches!(command, Use::Import(_) | Use::Key(Key::Add { .. })) {
+        session.objects.check_lock().await?;
+    }
     let ended = match command {
         Use::Import(asked) => import::run(session, asked).await,
         Use::List(asked) => list::run(session, asked).await,

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use ballast_block::attributes::parse_time;
 use ballast_block::size::parse_size;
+use ballast_repository::LockTime;
+use ballast_worker::select::period;
 use serde::Deserialize;
 use url::Url;
 use zeroize::Zeroizing;
@@ -24,6 +26,9 @@ const CHECK_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
 /// The lowest rate, in bytes a second. At less, one read would take half a minute.
 const RATE_MIN: u64 = 64 << 10;
 
+/// The longest lock, in days. Nobody can undo one, so a slip must not cost a lifetime of storage.
+const LOCK_DAYS_MAX: u64 = 3_650;
+
 /// A repository, and what it takes to reach and open it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,6 +41,10 @@ pub struct Place {
     pub ca_file: Option<PathBuf>,
     #[serde(default)]
     pub read_only: bool,
+    /// For how long nobody can destroy a new backup.
+    lock: Option<String>,
+    /// Only what was put before this time is read, and nothing is written.
+    as_of: Option<String>,
     /// For the worker: the bytes of volumes that all its jobs move in a second.
     rate: Option<String>,
     /// For the worker: the time in which all backups are checked once, or "off".
@@ -70,6 +79,7 @@ impl Place {
             region: options.region.clone().or(base.region),
             credentials_file: options.credentials_file.clone().or(base.credentials_file),
             ca_file: options.ca_file.clone().or(base.ca_file),
+            as_of: options.as_of.clone().or(base.as_of),
             ..base
         })
     }
@@ -85,9 +95,11 @@ impl Place {
             region,
             credentials_file,
             ca_file,
+            as_of,
         } = options;
         let paths = [key_file, credentials_file, ca_file].map(Option::is_some);
-        if paths.into_iter().chain([url, endpoint, region].map(Option::is_some)).any(|it| it) {
+        if paths.into_iter().chain([url, endpoint, region, as_of].map(Option::is_some)).any(|it| it)
+        {
             let text = "the worker takes its repositories from a file, which gives them their names: \
                         see --config. The cluster's nodes are given by --cluster";
             return Err(text.to_owned().into());
@@ -158,7 +170,50 @@ impl Place {
         }
     }
 
+    pub fn is_read_only(&self) -> bool {
+        self.read_only || self.as_of.is_some()
+    }
+
+    pub fn lock(&self) -> Result<Option<LockTime>, Failure> {
+        let parse = |text: &String| {
+            let days = parse_time(text).filter(|it| it % 86_400 == 0).map(|it| it / 86_400);
+            match days.filter(|it| (1..=LOCK_DAYS_MAX).contains(it)) {
+                Some(days) => Ok(LockTime { days: days as u32 }),
+                None => Err(Failure::Input(format!(
+                    "lock {text:?}: write whole days such as \"30d\", at most {LOCK_DAYS_MAX}"
+                ))),
+            }
+        };
+        self.lock.as_ref().map(parse).transpose()
+    }
+
+    /// In milliseconds since 1970.
+    pub fn as_of(&self) -> Result<Option<i64>, Failure> {
+        let parse = |text: &String| {
+            period(text).map(|it| it.start).ok_or_else(|| {
+                format!("as of {text:?}: write a time in UTC such as 2026-12-01T02:00Z").into()
+            })
+        };
+        self.as_of.as_ref().map(parse).transpose()
+    }
+
+    /// It fits the other settings.
     pub fn location(&self) -> Result<Location, Failure> {
+        let problem = match (self.parse_url()?, self.lock()?, self.as_of()?) {
+            (Location::Folder(_), Some(_), _) => {
+                "whoever writes to a directory can delete its files, so it can't be locked: remove \
+                 `lock`, or use a bucket with object lock"
+            }
+            (Location::Folder(_), _, Some(_)) => {
+                "a directory keeps no old versions: leave out as_of and --as-of, and give a \
+                 snapshot of its file system as the URL"
+            }
+            (location, ..) => return Ok(location),
+        };
+        Err(format!("{}: {problem}", self.url).into())
+    }
+
+    fn parse_url(&self) -> Result<Location, Failure> {
         Location::parse(&self.url).ok_or_else(|| {
             let remedy = match self.url.starts_with("http") {
                 true => "give s3://BUCKET/PREFIX, and the server as the endpoint",

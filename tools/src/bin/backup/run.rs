@@ -173,7 +173,7 @@ impl Defined {
         };
         let settings = Settings {
             check: place.check()?,
-            is_read_only: place.read_only,
+            is_read_only: place.is_read_only(),
             shape: Shape::default(),
         };
         let (bytes_per_second, paid) = (place.rate()?, Arc::new(Mutex::new(Instant::now())));
@@ -188,9 +188,11 @@ impl ballast_worker::Place for Defined {
 
     fn open(&self, purpose: Purpose) -> LocalBoxFuture<'_, Result<Repository, String>> {
         let opened = async move {
-            let session = Session::open(&self.place)
-                .await
-                .map_err(|it| it.at_url(&self.place.url).to_string())?;
+            let words = |it: Failure| it.at_url(&self.place.url).to_string();
+            let session = Session::open(&self.place).await.map_err(words)?;
+            if purpose == Purpose::Add {
+                session.objects.check_lock().await.map_err(words)?;
+            }
             match (&self.folder, purpose) {
                 (Some(folder), Purpose::Add) => folder.keep_reserve(),
                 (Some(folder), Purpose::Change) => folder.use_reserve(),

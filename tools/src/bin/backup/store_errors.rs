@@ -10,13 +10,14 @@ use object_store::client::HttpError;
 const ANSWER_CHARS_MAX: usize = 300;
 
 /// Words in an error, and what to do about them.
-const REMEDIES: [(&str, &str); 11] = [
+const REMEDIES: [(&str, &str); 12] = [
     ("UnknownIssuer", "give the CA of its certificate as ca_file"),
     ("CaUsedAsEndEntity", "its certificate is a CA's own, and it needs one that this CA signs"),
     ("InvalidContentType", "it may want http:// in the endpoint"),
     ("reset by peer", "it may want https:// in the endpoint"),
     ("SignatureDoesNotMatch", "check the secret in the credentials, and the region"),
     ("InvalidAccessKeyId", "check the credentials"),
+    ("AccessDenied", "check the rights of the credentials, which docs/reference/backup.md lists"),
     ("NoSuchBucket", "check the URL, or make the bucket"),
     ("NoSuchKey", "the endpoint must not name the bucket"),
     ("404 Not Found", "check that the endpoint is an S3 server"),

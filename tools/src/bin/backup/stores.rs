@@ -6,21 +6,26 @@ use std::pin::pin;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use ballast_repository::{Error, Listed, Part, Pending, Problem, Store, StoreError};
+use ballast_repository::{
+    Error, Listed, LockTime, Locks, Part, Pending, Problem, Store, StoreError, Version,
+};
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AwsCredential, Checksum};
+use object_store::client::{HttpConnector, ReqwestConnector};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
 use object_store::prefix::PrefixStore;
 use object_store::{
-    Certificate, ClientOptions, ObjectStore, ObjectStoreExt, StaticCredentialProvider,
+    Certificate, ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, StaticCredentialProvider,
 };
 use url::Url;
 
+use crate::bucket::Bucket;
 use crate::credentials;
 use crate::folder::Folder;
+use crate::lock::{self, View};
 use crate::output::{Failure, warn};
 use crate::place::{Location, Place, read_text};
 use crate::store_errors::{is_bad_sector, is_unanswered, words};
@@ -32,6 +37,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// After so long, the user is told what a read waits for.
 const SLOW: Duration = Duration::from_secs(15);
 
+const LOCKED: &str = "only `locks` gives it out as that";
+
 /// The objects of one repository.
 pub struct Objects {
     for_puts: Arc<dyn ObjectStore>,
@@ -40,11 +47,16 @@ pub struct Objects {
     pub folder: Option<Folder>,
     /// If it is not, and not Amazon's.
     server: Option<String>,
+    /// If its backups are to be locked.
+    lock: Option<(Arc<Bucket>, LockTime)>,
+    /// If it is read as of an earlier time.
+    view: Option<Arc<View>>,
 }
 
 impl Objects {
     /// Makes no request yet, and no folder.
     pub fn at(place: &Place) -> Result<Self, Failure> {
+        let (mut lock, mut view) = (None, None);
         let (for_puts, for_the_rest, folder) = match place.location()? {
             Location::Folder(folder) if folder.try_exists().is_ok_and(|exists| !exists) => {
                 return Err(Error::NoRepository.into());
@@ -59,16 +71,33 @@ impl Objects {
             Location::S3 { bucket, prefix } => {
                 let refuse = |error: object_store::Error| format!("{}: {error}", place.url);
                 let prefix = Key::parse(prefix).map_err(|error| refuse(error.into()))?;
-                let (builder, options) = s3(place, &bucket)?;
+                let credentials = credentials::find(place.credentials_file.as_deref())?;
+                let (builder, options) = s3(place, &bucket, &credentials)?;
+                let patient = options.clone();
+                let options = options.with_read_timeout(SILENCE_MAX);
+                if place.lock()?.is_some() || place.as_of()?.is_some() {
+                    let client = ReqwestConnector::default().connect(&options).map_err(refuse)?;
+                    let bucket = Bucket::at(place, &bucket, prefix.as_ref(), client, credentials);
+                    lock = place.lock()?.map(|time| (bucket.clone(), time));
+                    view = place.as_of()?.map(|time| Arc::new(View::new(bucket, time)));
+                }
                 let build = |options: ClientOptions| -> Result<Arc<dyn ObjectStore>, String> {
                     let store = builder.clone().with_client_options(options).build();
                     Ok(Arc::new(PrefixStore::new(store.map_err(refuse)?, prefix.clone())))
                 };
-                (build(options.clone())?, build(options.with_read_timeout(SILENCE_MAX))?, None)
+                (build(patient)?, build(options)?, None)
             }
         };
         let server = place.endpoint.clone().filter(|_| folder.is_none());
-        Ok(Self { for_puts, for_the_rest, folder, server })
+        Ok(Self { for_puts, for_the_rest, folder, server, lock, view })
+    }
+
+    /// Fails with what to set, if backups are to be locked and the bucket would not do that.
+    pub async fn check_lock(&self) -> Result<(), Failure> {
+        let Some((bucket, time)) = &self.lock else { return Ok(()) };
+        let failed = self.failed("read the object lock of", &bucket.url);
+        let found = bucket.locking().await.map_err(|error| Error::Store(failed(error)))?;
+        lock::complaint(found, *time).map_or(Ok(()), |text| Err(text.into()))
     }
 
     fn change(
@@ -77,6 +106,7 @@ impl Objects {
         name: &str,
         request: impl Future<Output = object_store::Result<()>> + Send + 'static,
     ) -> Pending<()> {
+        assert!(self.view.is_none(), "a view is read-only, which its users check");
         // Without this, a put would begin a new tree on the bare mount point.
         if name.starts_with("series/") && self.folder.as_ref().is_some_and(|it| !it.has_label()) {
             let problem = "the file `repository` is gone: check that the folder is mounted, and if \
@@ -111,11 +141,23 @@ impl Objects {
     }
 }
 
-fn s3(place: &Place, bucket: &str) -> Result<(AmazonS3Builder, ClientOptions), Failure> {
-    let credentials = credentials::find(place.credentials_file.as_deref())?;
+fn s3(
+    place: &Place,
+    bucket: &str,
+    AwsCredential { key_id, secret_key, token }: &AwsCredential,
+) -> Result<(AmazonS3Builder, ClientOptions), Failure> {
+    let credentials = AwsCredential {
+        key_id: key_id.clone(),
+        secret_key: secret_key.clone(),
+        token: token.clone(),
+    };
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         .with_credentials(Arc::new(StaticCredentialProvider::new(credentials)));
+    // Amazon takes no object without a checksum into a bucket that locks it.
+    if place.lock()?.is_some() {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     let mut options = ClientOptions::new().with_timeout(REQUEST_TIME_MAX);
     if let Some(region) = &place.region {
         if region.is_empty() || !region.chars().all(|it| it.is_ascii_alphanumeric() || it == '-') {
@@ -159,16 +201,44 @@ async fn warn_if_slow<T>(request: impl Future<Output = T>) -> T {
     request.await
 }
 
+async fn get_old(
+    store: Arc<dyn ObjectStore>,
+    view: Arc<View>,
+    key: Key,
+    range: Range<u64>,
+) -> object_store::Result<Part> {
+    let version = match view.version_of(key.as_ref()).await? {
+        None => return Ok(Err(Problem::Missing)),
+        Some(found) if found.size <= range.start => return Ok(Ok(Bytes::new())),
+        Some(found) => found.version_id,
+    };
+    let options = GetOptions::new().with_range(Some(range)).with_version(Some(version));
+    match store.get_opts(&key, options).await {
+        Err(object_store::Error::NotFound { .. }) => Ok(Err(Problem::Missing)),
+        found => Ok(Ok(found?.bytes().await?)),
+    }
+}
+
 impl Store for Objects {
     fn put(&self, name: &str, parts: Vec<Bytes>) -> Pending<()> {
         let (store, key) = (self.for_puts.clone(), Key::from(name));
+        // A claim holds nothing, and a repair puts the label and the keys again.
+        let must_be_first = name.starts_with("series/") && !parts.is_empty();
+        let lock = self.lock.clone().filter(|_| must_be_first);
         self.change("put", name, async move {
-            store.put(&key, parts.into_iter().collect()).await.map(drop)
+            let put = store.put(&key, parts.into_iter().collect()).await?;
+            match lock {
+                Some((bucket, _)) => lock::check_is_first(&bucket, key.as_ref(), put).await,
+                None => Ok(()),
+            }
         })
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
         let (store, key) = (self.for_the_rest.clone(), Key::from(name));
+        if let Some(view) = self.view.clone() {
+            return self.spawn("read", name, warn_if_slow(get_old(store, view, key, range)));
+        }
         self.spawn("read", name, async move {
             match warn_if_slow(store.get_range(&key, range.clone())).await {
                 Ok(bytes) => Ok(Ok(bytes)),
@@ -193,6 +263,9 @@ impl Store for Objects {
                 .try_flatten_stream()
                 .boxed_local();
         }
+        if let Some(view) = self.view.clone() {
+            return view.list(folder).map_err(self.failed("list the folder", folder)).boxed_local();
+        }
         let prefix = format!("{folder}/");
         let listed = self.for_the_rest.list(Some(&Key::from(folder))).map_ok(move |found| {
             let name = found.location.as_ref();
@@ -208,7 +281,11 @@ impl Store for Objects {
 
     fn folders(&self, folder: &str) -> Pending<Vec<String>> {
         let (store, key) = (self.for_the_rest.clone(), Key::from(folder));
+        let view = self.view.clone();
         self.spawn("list the folder", folder, async move {
+            if let Some(view) = view {
+                return view.bucket.folders(key.as_ref()).await;
+            }
             let found = store.list_with_delimiter(Some(&key)).await?.common_prefixes;
             Ok(found.iter().filter_map(|it| Some(it.filename()?.to_owned())).collect())
         })
@@ -226,5 +303,27 @@ impl Store for Objects {
             }
             Ok(())
         })
+    }
+
+    fn locks(&self) -> Option<&dyn Locks> {
+        self.lock.as_ref().map(|_| self as &dyn Locks)
+    }
+}
+
+impl Locks for Objects {
+    fn time(&self) -> LockTime {
+        self.lock.as_ref().expect(LOCKED).1
+    }
+
+    fn first_versions(&self, prefix: &str) -> LocalBoxStream<'static, Result<Version, StoreError>> {
+        let firsts = self.lock.as_ref().expect(LOCKED).0.first_versions(prefix);
+        let firsts =
+            firsts.map_ok(|it| Version { name: it.key, id: it.version_id, bytes: it.size });
+        firsts.map_err(self.failed("list the versions of", prefix)).boxed_local()
+    }
+
+    fn keep(&self, version: Version, until_ms: u64) -> Pending<()> {
+        let (bucket, name) = (self.lock.as_ref().expect(LOCKED).0.clone(), version.name.clone());
+        self.spawn("renew the lock of", &name, async move { bucket.keep(&version, until_ms).await })
     }
 }
