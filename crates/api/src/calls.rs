@@ -8,6 +8,7 @@ use crate::endpoints::ANSWER_BYTES_MAX;
 use crate::v1;
 use crate::v1::admin_client::AdminClient;
 use crate::v1::backups_client::BackupsClient;
+use crate::v1::snapshot_groups_client::SnapshotGroupsClient;
 use crate::v1::workers_client::WorkersClient;
 
 /// The generated client of a service.
@@ -184,6 +185,19 @@ calls! {
     delete_schedule(ByNameRequest) -> ExistedResponse;
     /// Runs a schedule now.
     run_schedule(RunScheduleRequest) -> Schedule;
+}
+
+calls! {
+    SnapshotGroupsClient:
+    /// Cuts several volumes at one moment, or returns the group of that name and those volumes.
+    create_snapshot_group(CreateSnapshotGroupRequest) -> CreateSnapshotGroupResponse;
+    /// One group with its members.
+    get_snapshot_group(GetSnapshotGroupRequest) -> GetSnapshotGroupResponse;
+    /// One page of groups.
+    list_snapshot_groups(ListSnapshotGroupsRequest) -> ListSnapshotGroupsResponse;
+    /// Deletes a group's members. After a retry, `deleted` may be false although the first try did
+    /// it.
+    delete_snapshot_group(DeleteSnapshotGroupRequest) -> DeleteSnapshotGroupResponse;
 }
 
 calls! {

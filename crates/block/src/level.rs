@@ -66,6 +66,8 @@ pub enum Feature {
     ChangedBlocks,
     /// Repositories, jobs and schedules, and volumes that are being restored.
     Backups,
+    /// Groups of snapshots, and holds of writes.
+    SnapshotGroups,
 }
 
 impl Feature {
@@ -95,7 +97,8 @@ impl Feature {
             | Feature::Attributes
             | Feature::ManyReaders
             | Feature::ChangedBlocks
-            | Feature::Backups => Level(6),
+            | Feature::Backups
+            | Feature::SnapshotGroups => Level(6),
         }
     }
 }

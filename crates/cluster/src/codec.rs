@@ -23,6 +23,7 @@ use crate::notices::wire::NoticesRecord;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
 use crate::roster::Duty;
 use crate::security::wire::RulesRecord;
+use crate::snapshot_groups;
 use crate::snapshots::codec::{rewrites, rewrites_record, snapshots};
 use crate::state::{ClusterState, FIRST_REPLICA};
 use crate::wire::{
@@ -108,6 +109,9 @@ pub enum StateProblem {
     /// A restore has no volume or the reverse, or a job's number was not given out.
     #[error("a job and its volume disagree")]
     JobMismatch,
+    /// A group of snapshots lacks its members, or a member its group.
+    #[error("a group of snapshots and its members disagree")]
+    GroupMismatch,
 }
 
 impl From<UnknownNumber> for StateProblem {
@@ -158,6 +162,7 @@ impl ClusterState {
             is_planner_paused: self.is_planner_paused,
             keep_deleted_seconds: self.keep_deleted_seconds,
             backups: self.backups.record(),
+            snapshot_groups: self.snapshot_groups.all().cloned().collect(),
             security: RulesRecord::of(&self.security),
             keys: self.keys.values().map(KeyRecord::from).collect(),
         }
@@ -200,6 +205,7 @@ impl ClusterState {
         *state.security = record.security.unwrap_or_default().try_into()?;
         *state.keys = record.keys.into_iter().map(KeyRecord::by_name).collect();
         state.backups = record.backups.unwrap_or_default().try_into()?;
+        state.snapshot_groups = record.snapshot_groups.try_into()?;
         for node in record.nodes {
             let node = Node::try_from(node)?;
             once(state.nodes.insert(node.id, node))?;
@@ -255,6 +261,7 @@ impl ClusterState {
         }
         self.volumes.values().try_for_each(|volume| self.check_volume(volume))?;
         backups::check(self)?;
+        snapshot_groups::check(self)?;
         self.check_snapshots()
     }
 

@@ -18,6 +18,7 @@ use crate::notices::Notice;
 use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::roster::RosterCommand;
 use crate::security::RuleChange;
+use crate::snapshot_groups::SnapshotGroupCommand;
 use crate::snapshots::{
     CloneVolume, CreateSnapshot, FlattenVolume, RollbackVolume, SnapshotsApplied,
 };
@@ -208,6 +209,8 @@ pub enum Command {
     Backup(Box<BackupCommand>),
     /// Creates a volume, and the job that fills it from a backup. Returns the volume.
     RestoreVolume(Box<RestoreVolume>),
+    /// Begins, lists or deletes a group of snapshots.
+    SnapshotGroup(SnapshotGroupCommand),
 }
 
 /// See [`Command::RegisterNode`].
@@ -384,6 +387,7 @@ impl Command {
             Command::Trash(_) => "change-trash",
             Command::Backup(_) => "change-backups",
             Command::RestoreVolume(_) => "restore-volume",
+            Command::SnapshotGroup(_) => "change-snapshot-group",
         }
     }
 
@@ -426,6 +430,7 @@ impl Command {
             Command::Backup(_) | Command::RestoreVolume(_) => {
                 Feature::Backups.since().reader_version()
             }
+            Command::SnapshotGroup(_) => Feature::SnapshotGroups.since().reader_version(),
             Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
             Command::Security(_) => Feature::Security.since().reader_version(),
             Command::Roster(_) => Feature::Roster.since().reader_version(),
@@ -475,5 +480,11 @@ impl std::fmt::Display for Command {
 impl From<BackupCommand> for Command {
     fn from(command: BackupCommand) -> Self {
         Self::Backup(Box::new(command))
+    }
+}
+
+impl From<SnapshotGroupCommand> for Command {
+    fn from(command: SnapshotGroupCommand) -> Self {
+        Self::SnapshotGroup(command)
     }
 }

@@ -85,6 +85,7 @@ impl From<&Command> for CommandKind {
             Command::Trash(it) => CommandKind::Trash(it.into()),
             Command::Backup(it) => backup_kind(*it),
             Command::RestoreVolume(it) => CommandKind::RestoreVolume(Box::new((*it).into())),
+            Command::SnapshotGroup(it) => CommandKind::SnapshotGroup(it.into()),
             Command::Disk(pool, change) => CommandKind::Disk(DiskCommand::of(pool, change)),
         }
     }
@@ -208,6 +209,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::Trash(it) => Command::Trash(it.try_into()?),
             CommandKind::Backup(it) => BackupCommand::try_from(*it)?.into(),
             CommandKind::RestoreVolume(it) => Command::RestoreVolume(Box::new((*it).try_into()?)),
+            CommandKind::SnapshotGroup(it) => Command::SnapshotGroup(it.try_into()?),
             CommandKind::Disk(it) => it.parts().map(|(pool, it)| Command::Disk(pool, it))?,
         })
     }

@@ -22,6 +22,7 @@ use crate::limits::{
 use crate::records::LeaseMode;
 use crate::roster::RosterRefusal;
 use crate::security::SecurityRefusal;
+use crate::snapshot_groups::SnapshotGroupRefusal;
 use crate::snapshots::SnapshotRefusal;
 use crate::trash::TrashRefusal;
 
@@ -309,6 +310,9 @@ pub enum Refusal {
     /// See [`BackupRefusal`].
     #[error(transparent)]
     Backup(#[from] BackupRefusal),
+    /// See [`SnapshotGroupRefusal`].
+    #[error(transparent)]
+    SnapshotGroup(#[from] SnapshotGroupRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -375,6 +379,7 @@ impl Refusal {
             Refusal::Attribute(refusal) => refusal.code(),
             Refusal::Trash(refusal) => refusal.code(),
             Refusal::Backup(refusal) => refusal.code(),
+            Refusal::SnapshotGroup(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

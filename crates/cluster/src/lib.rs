@@ -41,6 +41,7 @@ pub mod security;
 mod shared;
 mod shared_map;
 mod size;
+pub mod snapshot_groups;
 mod snapshots;
 mod state;
 pub mod stops;

@@ -141,3 +141,6 @@ pub const KEEP_MAX: u32 = 3000;
 
 /// Snapshots of a volume that one schedule keeps: half of [`VOLUME_SNAPSHOTS_MAX`].
 pub const SCHEDULED_SNAPSHOTS_MAX: u32 = 512;
+
+/// Volumes in a group of snapshots. All their leaders must cut within one hold.
+pub const GROUP_VOLUMES_MAX: usize = 32;

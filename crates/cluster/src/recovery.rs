@@ -9,7 +9,7 @@ use ballast_block::{Feature, GroupId, PoolId, ReplicaId, VolumeId};
 
 use crate::records::{Lease, PoolState, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
-use crate::{backups, changes, placement, roster, trash};
+use crate::{backups, changes, placement, roster, snapshot_groups, trash};
 
 /// How many ids, epochs and revisions a recovery skips, because the lost tail of the log may have
 /// issued some. Far more than fit in the moments that the surviving copy lacks.
@@ -49,6 +49,7 @@ impl ClusterState {
             roster::apply::skip_ids(self);
         }
         trash::hold_all(self);
+        snapshot_groups::recover(self);
         backups::jobs::recover(self, SKIPPED);
         for pool in lost {
             if let Some(&pool) = self.pools.get(pool).filter(|pool| pool.state != PoolState::Lost) {

@@ -62,6 +62,7 @@ impl ClusterState {
             + self.notices.length_at_most()
             + self.security.length_at_most()
             + self.backups.length_at_most()
+            + self.snapshot_groups.length_at_most()
             + self.keys.len() * KEY_BYTES
             + self.nodes().map(node_bytes).sum::<usize>()
             + self.removed.len() * NODE_ID_BYTES

@@ -18,6 +18,7 @@ use crate::replica_table::ReplicaTable;
 use crate::security::Rules;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
+use crate::snapshot_groups::{self, SnapshotGroups};
 use crate::snapshots::{Snapshot, rewrites};
 use crate::{attributes, changes, disks, keys, roster, security, stops, trash};
 
@@ -48,6 +49,7 @@ pub struct ClusterState {
     pub(crate) security: Shared<Rules>,
     pub(crate) keys: Shared<Keys>,
     pub(crate) backups: Backups,
+    pub(crate) snapshot_groups: SnapshotGroups,
     pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
     pub(crate) replicas: ReplicaTable,
@@ -140,6 +142,7 @@ impl ClusterState {
             security: Shared::default(),
             keys: Shared::default(),
             backups: Backups::default(),
+            snapshot_groups: SnapshotGroups::default(),
             pools: Shared::default(),
             volumes: SharedMap::default(),
             replicas: ReplicaTable::default(),
@@ -200,6 +203,7 @@ impl ClusterState {
             Command::Trash(it) => trash::apply(self, it),
             Command::Backup(it) => backups::apply(self, *it),
             Command::RestoreVolume(it) => backups::restores::begin(self, *it),
+            Command::SnapshotGroup(it) => snapshot_groups::apply(self, it),
             Command::Notice(it) => Ok(Outcome::done(self.notices.apply(it))),
         };
         match outcome {
@@ -278,6 +282,11 @@ impl ClusterState {
     /// Its repositories, jobs and schedules.
     pub fn backups(&self) -> &Backups {
         &self.backups
+    }
+
+    /// Its groups of snapshots.
+    pub fn snapshot_groups(&self) -> &SnapshotGroups {
+        &self.snapshot_groups
     }
 
     /// Whether the planner is to begin no move.

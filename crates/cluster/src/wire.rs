@@ -19,6 +19,7 @@ use crate::notices::wire::{NoticeRecord, NoticesRecord};
 use crate::records;
 use crate::roster::wire::{JoinedReply, RosterRecord};
 use crate::security::wire::{RuleCommand, RulesRecord};
+use crate::snapshot_groups::wire::{SnapshotGroup, SnapshotGroupRecord};
 use crate::snapshots::wire as snapshots;
 use crate::stops::wire::{MaintenanceRecord, StopRecord};
 use crate::trash::wire::{TrashRecord, Trashed};
@@ -29,7 +30,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -108,6 +109,8 @@ pub enum CommandKind {
     Backup(Box<BackupRecord>),
     #[prost(message, tag = "51")]
     RestoreVolume(Box<RestoreRecord>),
+    #[prost(message, tag = "52")]
+    SnapshotGroup(SnapshotGroupRecord),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -343,6 +346,8 @@ pub struct StateRecord {
     pub keep_deleted_seconds: u64,
     #[prost(message, optional, tag = "19")]
     pub backups: Option<BackupsRecord>,
+    #[prost(message, repeated, tag = "20")]
+    pub snapshot_groups: Vec<SnapshotGroup>,
 }
 
 #[derive(Clone, PartialEq, Message)]

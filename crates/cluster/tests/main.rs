@@ -25,6 +25,7 @@ mod rewrites;
 mod roster;
 mod security;
 mod shards;
+mod snapshot_groups;
 mod snapshot_properties;
 mod snapshots;
 mod stops;

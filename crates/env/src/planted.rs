@@ -156,6 +156,14 @@ pub enum PlantedBug {
     RecoveredRestoreEnds,
     /// A schedule fires once for each time that it has missed.
     MissedTimesAllFire,
+    /// The cuts of a group are asked for before all its volumes hold.
+    CutBeforeAllHold,
+    /// A hold lets trims pass.
+    TrimsPassHold,
+    /// A leader confirms a cut that another leader has made.
+    OtherTermConfirms,
+    /// A leader confirms a cut although its hold had expired.
+    ExpiredHoldConfirms,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

@@ -222,3 +222,6 @@ pub const WORKERS_MAX: usize = 256;
 
 /// Old snapshots that one round of a second deletes, and idle series that it has checked.
 pub const BACKUP_UPKEEP_COMMANDS_MAX: usize = 32;
+
+/// Attempts to cut a group of snapshots. Each may keep its hosts waiting for a whole hold.
+pub const GROUP_ATTEMPTS_MAX: u32 = 5;

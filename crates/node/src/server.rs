@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 
 use crate::admin::load::{self, LoadAskV1};
 use crate::cluster_group::inquiries;
+use crate::groups::holds::{self, EndHoldV1, HoldV1, PrepareHoldV1};
 use crate::groups::{
     AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SnapshotBytesAskV1,
     TakeLeadV1, answer_forgotten, answer_log_end, answer_sleep, changed_blocks, lost_everywhere,
@@ -285,6 +286,9 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         }
         Tag::ChangedBlocks => call.answer(|it| changed_blocks::answer(groups, id, it)).await,
         Tag::Restored => call.answer(|it| restored::answer(groups, id, it)).await,
+        Tag::PrepareHold => call.answer(|it: PrepareHoldV1| holds::answer(groups, id, it)).await,
+        Tag::Hold => call.answer(|it: HoldV1| holds::answer(groups, id, it)).await,
+        Tag::EndHold => call.answer(|it: EndHoldV1| holds::answer(groups, id, it)).await,
         Tag::RewriteCost => call.answer(|it| rewrite_cost::answer(groups, id, it)).await,
         Tag::Forgotten => call.try_answer(async |it| answer_forgotten(&group()?, it).await).await,
         Tag::LogEnd => call.try_answer(async |it| answer_log_end(&group()?, it).await).await,

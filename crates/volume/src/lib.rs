@@ -15,6 +15,7 @@ pub mod content;
 mod elections;
 mod encryption;
 pub mod group;
+pub mod hold;
 pub mod in_sync;
 mod intake;
 pub mod keys;

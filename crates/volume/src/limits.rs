@@ -75,3 +75,10 @@ const _: () = assert!(
 
 /// Bookmarks of snapshots that users have deleted. A backup program needs only its last one.
 pub const BOOKMARKS_MAX: usize = 32;
+
+/// How long a leader holds writes for a group of snapshots, in milliseconds: many times what a cut
+/// takes, and far below any host's time-out.
+pub const HOLD_MS_MAX: u64 = 250;
+
+/// Holds of one volume at a time. Each is a group that is being cut.
+pub const HOLDS_MAX: usize = 64;

@@ -34,6 +34,7 @@ use crate::batching::{self, WriteBatcher};
 use crate::ciphers::Ciphers;
 use crate::command::{ControlReply, VolumeCommand};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
+use crate::hold::{self, Holds};
 use crate::intake::Intake;
 use crate::locks::RangeLocks;
 use crate::outrun::Lead;
@@ -177,6 +178,7 @@ pub enum OperationReply {
 pub(crate) struct Inner {
     pub(crate) group: Group,
     pub(crate) state: Rc<RefCell<VolumeState>>,
+    pub(crate) holds: Holds,
     pub(crate) locks: RangeLocks,
     pub(crate) intake: Intake,
     pub(crate) lead: Lead,
@@ -237,6 +239,7 @@ impl VolumeGroup {
         let inner = Inner {
             group,
             state,
+            holds: Holds::default(),
             locks: RangeLocks::default(),
             intake: Intake::default(),
             lead: Lead::default(),
@@ -290,6 +293,9 @@ impl VolumeGroup {
         operation: Operation,
     ) -> Result<OperationReply, ExecuteError> {
         // Rare paths are boxed, here and below: every command allocates and copies this future.
+        if !self.inner.holds.is_empty() {
+            Box::pin(hold::pass(self, &operation)).await;
+        }
         match operation {
             Operation::Read(range) => self.read(&origin, range).await,
             Operation::Status(range) => Box::pin(self.status(&origin, range)).await,

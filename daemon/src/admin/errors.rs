@@ -67,6 +67,7 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::NotHeard(_)
         | AdminError::NotRead(..)
         | AdminError::NotTaken(LeaseError::NoQuorum(_)) => Code::Unavailable,
+        AdminError::NotHeld { .. } => Code::Aborted,
         AdminError::Needed(it) if !it.lasts => Code::Aborted,
         AdminError::Needed(_)
         | AdminError::LevelHeld { .. }

@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use ballast_api::v1::admin_server::AdminServer;
 use ballast_api::v1::backups_server::BackupsServer;
+use ballast_api::v1::snapshot_groups_server::SnapshotGroupsServer;
 use ballast_api::v1::workers_server::WorkersServer;
 use tokio::net::UnixListener;
 
@@ -83,6 +84,8 @@ pub async fn serve(
     tokio::spawn(watch_status(service.clone()));
     let backups =
         BackupsServer::from_arc(service.clone()).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
+    let groups = SnapshotGroupsServer::from_arc(service.clone())
+        .max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
     let workers = WorkersServer::from_arc(service.clone())
         .max_decoding_message_size(WORKER_REQUEST_BYTES_MAX);
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
@@ -95,6 +98,7 @@ pub async fn serve(
         .http2_keepalive_interval(Some(Duration::from_secs(SILENCE_SECONDS_MAX / 3)))
         .add_service(errors::Brief(roles::Guarded(service)))
         .add_service(errors::Brief(roles::Guarded(backups)))
+        .add_service(errors::Brief(roles::Guarded(groups)))
         .add_service(errors::Brief(roles::Guarded(workers)))
         .serve_with_incoming(incoming)
         .await;

@@ -37,6 +37,7 @@ const TABLE: [(&[Role], &[&str]); 7] = [
             "GetPlan",
             "GetSecurity",
             "GetSnapshot",
+            "GetSnapshotGroup",
             "ListBackups",
             "ListEvents",
             "ListJobs",
@@ -46,6 +47,7 @@ const TABLE: [(&[Role], &[&str]); 7] = [
             "ListReplicas",
             "ListRepositories",
             "ListSchedules",
+            "ListSnapshotGroups",
             "ListSnapshots",
             "ListTrash",
             "ListVolumes",
@@ -61,9 +63,11 @@ const TABLE: [(&[Role], &[&str]); 7] = [
             "CreateCluster",
             "CreateEncryptedVolume",
             "CreateSnapshot",
+            "CreateSnapshotGroup",
             "CreateVolume",
             "DeleteBackups",
             "DeleteSnapshot",
+            "DeleteSnapshotGroup",
             "FlattenVolume",
             "ListChangedBlocks",
             "ModifyVolume",
@@ -165,7 +169,8 @@ mod tests {
     fn every_method_has_one_row_and_one_without_is_refused() {
         let proto = concat!(
             include_str!("../../../crates/api/proto/ballast/v1/admin.proto"),
-            include_str!("../../../crates/api/proto/ballast/v1/backups.proto")
+            include_str!("../../../crates/api/proto/ballast/v1/backups.proto"),
+            include_str!("../../../crates/api/proto/ballast/v1/snapshot_groups.proto")
         );
         let calls = proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next());
         let mut calls = Vec::from_iter(calls);

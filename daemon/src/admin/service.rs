@@ -11,6 +11,7 @@ mod notices;
 mod one_volume;
 mod restore;
 mod security;
+mod snapshot_groups;
 mod stops;
 mod trash;
 

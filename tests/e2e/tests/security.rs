@@ -156,8 +156,8 @@ fn call(plain: &Plain, folder: Option<&str>, service: &str, method: &str) -> Cod
 /// Each call of the proto files, with its service.
 fn methods() -> Vec<(String, String)> {
     let folder = ballast_e2e::repository().join("crates/api/proto/ballast/v1");
-    let protos =
-        ["admin.proto", "backups.proto"].map(|it| fs::read_to_string(folder.join(it)).unwrap());
+    let protos = ["admin.proto", "backups.proto", "snapshot_groups.proto"]
+        .map(|it| fs::read_to_string(folder.join(it)).unwrap());
     let (mut service, mut all) = ("", Vec::new());
     for line in protos.iter().flat_map(|it| it.lines()) {
         service = line.strip_prefix("service ").map_or(service, |it| it.trim_end_matches(" {"));
@@ -209,6 +209,7 @@ fn every_method_is_tried_with_every_role_and_without_a_certificate() {
         "volume attach db --host a --force --reason r --yes",
         "volume rollback db --to s --force --yes",
         "snapshot delete s --force --yes",
+        "snapshot group delete g --force --yes",
         "cluster level --raise",
         "volume set db --keep-deleted 0",
         "backup delete offsite/db@1 --now",

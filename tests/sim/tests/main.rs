@@ -58,6 +58,7 @@ mod security;
 mod shards;
 mod small_writes;
 mod snapshot_control;
+mod snapshot_groups;
 mod snapshots;
 mod stand_in;
 mod stops;

@@ -150,7 +150,7 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
 }
 
 /// Another random id from a random one, the same on every replica.
-pub(super) fn derive(random: Id, purpose: &str) -> Id {
+pub(crate) fn derive(random: Id, purpose: &str) -> Id {
     let sum = Sha256::new().chain_update(random.uuid()).chain_update(purpose).finalize();
     VolumeId::from_random(*sum.first_chunk().expect("it has 32 bytes")).0.into()
 }

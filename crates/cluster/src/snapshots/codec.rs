@@ -78,6 +78,7 @@ impl From<&Snapshot> for wire::SnapshotRecord {
             revision: it.revision,
             released_at: it.released_at,
             schedule: it.schedule.clone(),
+            group: it.group,
         }
     }
 }
@@ -102,6 +103,7 @@ fn snapshot(volume: VolumeId, it: wire::SnapshotRecord) -> Result<Snapshot, Stat
         clones: 0,
         jobs: 0,
         schedule: it.schedule,
+        group: it.group,
         leases: it.leases.into_iter().map(lease).collect::<Result<_, _>>()?,
         revision: it.revision,
         released_at: it.released_at,

@@ -33,6 +33,7 @@ use crate::leases::check_host;
 use crate::limits::{BASES_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 use crate::readers;
 use crate::records::{Pool, PoolState, Volume, VolumePhase};
+use crate::snapshot_groups;
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_snapshot_name;
 
@@ -168,20 +169,15 @@ impl ClusterState {
         force: bool,
     ) -> Result<Outcome, Refusal> {
         let Ok((volume, snapshot)) = self.listed(id) else { return Ok(Outcome::done(false)) };
-        if volume.rewrites.rolling_back().is_some_and(|rollback| rollback.to == id) {
-            volume.check_not_rolling_back()?;
-        }
-        if let Some(lease) = snapshot.leases.first().filter(|_| !force) {
-            let (name, host) = (snapshot.name.clone(), lease.host.clone());
-            return Err(SnapshotRefusal::Leased { name, host }.into());
-        }
-        let deleted =
-            Snapshot { listing: Listing::Deleted, leases: Vec::new(), ..snapshot.clone() };
+        snapshot.check_may_go(volume, force)?;
+        let (listing, group) = (Listing::Deleted, snapshot.group);
+        let deleted = Snapshot { listing, leases: Vec::new(), group: None, ..snapshot.clone() };
         if deleted.is_needed() {
             // The group has nothing to do yet, but every deletion has a revision.
             self.volumes.get_mut(&deleted.volume).expect("it was found").snapshot_revision += 1;
         }
         self.keep_if_needed(deleted);
+        group.into_iter().for_each(|group| snapshot_groups::note_deleted(self, group));
         Ok(Outcome::done(true))
     }
 
@@ -268,10 +264,23 @@ impl Snapshot {
             clones: 0,
             jobs: 0,
             schedule: String::new(),
+            group: None,
             leases: Vec::new(),
             revision: volume.snapshot_revision + 1,
             released_at: 0,
         }
+    }
+
+    /// Refuses its deletion while its volume is rolled back to it, or a host reads it.
+    pub(crate) fn check_may_go(&self, volume: &Volume, force: bool) -> Result<(), Refusal> {
+        if volume.rewrites.rolling_back().is_some_and(|rollback| rollback.to == self.id) {
+            volume.check_not_rolling_back()?;
+        }
+        if let Some(lease) = self.leases.first().filter(|_| !force) {
+            let (name, host) = (self.name.clone(), lease.host.clone());
+            return Err(SnapshotRefusal::Leased { name, host }.into());
+        }
+        Ok(())
     }
 
     /// Refuses unless it is cut, and not lost.

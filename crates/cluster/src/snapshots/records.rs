@@ -3,6 +3,7 @@
 use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
 
 use super::codec::encoded_bytes;
+use crate::backups::Id;
 use crate::shared_map::SharedMap;
 
 /// A snapshot. Its data belongs to its volume's group.
@@ -19,7 +20,8 @@ pub struct Snapshot {
     /// Whether users see it.
     pub listing: Listing,
     /// When it was cut, milliseconds since 1970 by the wall clock of its volume's leader. Until
-    /// then, and below the level of cut times, when it was asked for.
+    /// then, and below the level of cut times, when it was asked for. In a listed group, the
+    /// group's time.
     pub created_at_ms: u64,
     /// The volume's size at the cut, in bytes. Until then, its size when the snapshot was asked
     /// for.
@@ -36,6 +38,8 @@ pub struct Snapshot {
     pub jobs: u32,
     /// The schedule that made it, and deletes it in time; else empty.
     pub schedule: String,
+    /// The group that it was cut with, until it is deleted. It is hidden while that is pending.
+    pub group: Option<Id>,
     /// Its readers' leases, sorted by host.
     pub leases: Vec<SnapshotLease>,
     /// The volume's snapshot revision that asked for its cut or, once it is being deleted, for its
@@ -51,9 +55,9 @@ impl Snapshot {
         self.listing == Listing::Listed
     }
 
-    /// Whether a user, a clone or a job needs it.
+    /// Whether a user, a clone, a job or a pending group needs it.
     pub(crate) fn is_needed(&self) -> bool {
-        self.is_listed() || self.clones > 0 || self.jobs > 0
+        self.is_listed() || self.clones > 0 || self.jobs > 0 || self.group.is_some()
     }
 
     /// Whether hosts may read it.
@@ -89,12 +93,12 @@ pub enum SnapshotPhase {
     Lost,
 }
 
-/// Whether users see a snapshot. One that they don't see stays only for its clones and jobs.
+/// Whether users see a snapshot. One that they don't see stays only while it is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listing {
     /// It has a name, and stays until it is deleted.
     Listed,
-    /// It was taken to clone a volume, or to back it up.
+    /// It was taken to clone a volume or to back it up, or its group is pending.
     Hidden,
     /// Its user has deleted it, and its name is free.
     Deleted,

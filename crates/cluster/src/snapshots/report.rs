@@ -81,7 +81,7 @@ impl ClusterState {
         true
     }
 
-    fn name_for_adopted(&self, id: SnapshotId) -> String {
+    pub(crate) fn name_for_adopted(&self, id: SnapshotId) -> String {
         let numbered = (2_u64..).map(|number| format!("recovered-{id}-{number}"));
         let mut names = [format!("recovered-{id}")].into_iter().chain(numbered);
         names.find(|name| self.snapshot_by_name(name).is_none()).expect("the names never end")

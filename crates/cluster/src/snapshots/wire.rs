@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use crate::backups::Id;
 use crate::wire::{ListingNumber, RollbackPhaseNumber, SnapshotPhaseNumber};
 
 #[derive(Clone, PartialEq, Message)]
@@ -236,6 +237,8 @@ pub struct SnapshotRecord {
     pub released_at: u64,
     #[prost(string, tag = "13")]
     pub schedule: String,
+    #[prost(message, optional, tag = "14")]
+    pub group: Option<Id>,
 }
 
 #[derive(Clone, PartialEq, Message)]

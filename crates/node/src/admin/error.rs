@@ -3,6 +3,7 @@
 use ballast_block::{KeyId, Level, NodeId, SnapshotId};
 use ballast_cluster::health::{Objection, Shortfall};
 use ballast_cluster::{InTheWay, Refusal};
+use ballast_volume::limits::HOLD_MS_MAX;
 use thiserror::Error;
 
 use super::backups::BackupError;
@@ -38,6 +39,20 @@ pub enum AdminError {
          volume's nodes, then ask again"
     )]
     SnapshotNotReady(String),
+    /// No attempt gave a group that is one cut.
+    #[error(
+        "snapshot group {group:?} was not taken in {attempts} attempts, because volume {volume:?} \
+         changed its leader, or was not cut within the {HOLD_MS_MAX} ms for which hosts may wait: \
+         see `ballastctl status`, and ask again"
+    )]
+    NotHeld {
+        /// The group.
+        group: String,
+        /// The first volume that failed the last attempt.
+        volume: String,
+        /// How many there were.
+        attempts: u32,
+    },
     /// A volume has neither that snapshot nor its bookmark.
     #[error(
         "volume {volume:?} does not know what has changed since snapshot {since}: that is another \

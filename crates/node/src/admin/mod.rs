@@ -15,6 +15,7 @@ mod notices;
 mod replicas;
 mod rewrites;
 pub mod security;
+pub mod snapshot_groups;
 mod snapshots;
 mod state_room;
 pub mod trash;

@@ -20,7 +20,7 @@ use super::volumes::Placing;
 
 /// Longest wait for a volume's group to delete a snapshot. Timing out is safe: the request
 /// stays in the cluster's state.
-const DELETE_MAX: Duration = Duration::from_secs(3);
+pub(super) const DELETE_MAX: Duration = Duration::from_secs(3);
 
 /// How long after its arrival a request for a lease may be made again with a newer view of the
 /// state. Later its caller may have given up, and released the lease.
@@ -328,7 +328,7 @@ fn find_snapshot<'a>(
 }
 
 /// Whether `asked` is that name or that id.
-fn names(asked: &str, name: &str, id: impl ToString) -> bool {
+pub(super) fn names(asked: &str, name: &str, id: impl ToString) -> bool {
     asked == name || asked.eq_ignore_ascii_case(&id.to_string())
 }
 

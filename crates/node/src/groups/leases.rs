@@ -41,6 +41,13 @@ pub struct CommitLeasesV1 {
     cluster_revision: u64,
 }
 
+impl CommitLeasesV1 {
+    /// Asks only that the leader knows the cluster's state up to that revision, or hands over.
+    pub(super) fn knowing(cluster_revision: u64) -> Self {
+        Self { cluster_revision, ..Self::default() }
+    }
+}
+
 impl Call for CommitLeasesV1 {
     const TAG: Tag = Tag::CommitLeases;
     const LANE: Lane = Lane::Control;
@@ -101,8 +108,7 @@ impl Groups {
     /// Makes a volume's leader hand over if it knows less of the cluster's state than this node.
     /// Best effort. On the wire it is the same call, which names only that state's revision.
     pub(super) async fn probe_leader(&self, leader: NodeShard, group_id: GroupId) {
-        let cluster_revision = self.cluster.state().revision();
-        let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
+        let ask = CommitLeasesV1::knowing(self.cluster.state().revision());
         let _ = self.commit_leases_at(leader, group_id, ask).await;
     }
 
@@ -110,8 +116,7 @@ impl Groups {
     /// and begin at once with the snapshots that are open there
     /// (`crates/node/src/groups/snapshots.rs`).
     pub(crate) async fn ask_for_snapshots(&self, volume: &Volume) -> Result<(), LeaseError> {
-        let cluster_revision = self.cluster.state().revision();
-        let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
+        let ask = CommitLeasesV1::knowing(self.cluster.state().revision());
         at_leader(self, volume, async |target| {
             self.commit_leases_at(target, volume.group_id, ask).await.map(drop)
         })

@@ -17,6 +17,7 @@ mod fetch;
 mod flattening;
 mod forgotten;
 mod forming;
+pub(crate) mod holds;
 mod keys;
 mod leadership;
 mod leading;

@@ -133,6 +133,12 @@ pub enum Tag {
     ChangedBlocks = 39,
     /// Declares that a restore has filled a volume, or asks whether one has.
     Restored = 40,
+    /// Get ready to hold a volume's writes: see `crates/node/src/groups/holds.rs`.
+    PrepareHold = 41,
+    /// Hold them.
+    Hold = 42,
+    /// End a hold, at once or at a cut.
+    EndHold = 43,
 }
 
 impl Tag {
@@ -175,6 +181,9 @@ impl Tag {
             Load,
             ChangedBlocks,
             Restored,
+            PrepareHold,
+            Hold,
+            EndHold,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

@@ -12,6 +12,7 @@ mod planning;
 mod readiness;
 mod reductions;
 mod returns;
+mod snapshot_groups;
 mod trash;
 mod watch;
 
@@ -87,11 +88,12 @@ impl Upkeep {
 
     /// Does what is due as time passes, once a second. For shard 0.
     pub(crate) async fn run_clock(self: Rc<Self>) {
-        let (mut recorder, mut rounds) = Default::default();
+        let (mut recorder, mut rounds, mut pending) = Default::default();
         loop {
             self.env.sleep(Duration::from_secs(1)).await;
             trash::round(&self, &mut recorder).await;
             backups::round(&self, &mut rounds).await;
+            snapshot_groups::round(&self, &mut pending).await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! Snapshots and clones, by `ballastctl` and NBD clients.
 
 mod clones;
+mod groups;
 mod guide;
 pub mod image;
 mod reading;

@@ -42,18 +42,19 @@ impl<'a> Named<'a> {
             Command::Volume(
                 V::Show { volume } | V::Verify { volume } | V::Resize { volume, .. },
             )
-            | Command::Snapshot(S::Create { volume, .. } | S::List { volume: Some(volume), .. }) => {
-                Some(Self::Volume(volume))
-            }
+            | Command::Snapshot(S::List { volume: Some(volume), .. }) => Some(Self::Volume(volume)),
             Command::Snapshot(
                 S::Show { snapshot } | S::Verify { snapshot } | S::Attach { snapshot, .. },
             ) => Some(Self::Snapshot(snapshot)),
+            Command::Snapshot(S::Create { volume, .. }) if volume.len() == 1 => {
+                Some(Self::Volume(&volume[0]))
+            }
             Command::Snapshot(S::Diff(it)) => Some(Self::Snapshot(&it.snapshot)),
             _ => None,
         }
     }
 
-    /// What the name is instead, if the other kind has it.
+    /// What the name is instead, if another kind has it.
     async fn instead(self, client: &Client) -> Option<&'static str> {
         match self {
             Self::Volume(name) => {
@@ -63,7 +64,11 @@ impl<'a> Named<'a> {
             }
             Self::Snapshot(name) => {
                 let request = v1::GetVolumeRequest { volume: name.to_owned(), fresh: false };
-                client.get_volume(request).await.ok().map(|_| "volume")
+                if client.get_volume(request).await.is_ok() {
+                    return Some("volume");
+                }
+                let request = v1::GetSnapshotGroupRequest { group: name.to_owned(), fresh: false };
+                client.get_snapshot_group(request).await.ok().map(|_| "snapshot group")
             }
         }
     }

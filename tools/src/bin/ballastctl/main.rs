@@ -35,6 +35,7 @@ mod rewrites;
 mod run;
 mod schedules;
 mod security;
+mod snapshot_groups;
 mod snapshots;
 mod stops;
 mod top;

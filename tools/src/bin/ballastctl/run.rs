@@ -14,6 +14,7 @@ use crate::confirm::{self, confirm_delete};
 use crate::kinds::{self, Named};
 use crate::nodes::{self, NodeCommand};
 use crate::render::Answer;
+use crate::snapshot_groups::GroupCommand;
 use crate::snapshots::{self, SnapshotCommand};
 use crate::trash::{self, TrashCommand};
 use crate::{
@@ -390,6 +391,11 @@ fn confirm_first(command: &Command) -> Result<(), Failure> {
         Command::Snapshot(SnapshotCommand::Delete { snapshot, yes: false, .. }) => {
             snapshots::confirm_delete(snapshot)
         }
+        Command::Snapshot(SnapshotCommand::Group(GroupCommand::Delete {
+            group,
+            yes: false,
+            ..
+        })) => snapshots::confirm_delete(group),
         Command::Volume(VolumeCommand::Rollback(it)) => rewrites::confirm(it),
         Command::Node(NodeCommand::Remove { node, yes: false, .. }) => nodes::confirm(node),
         Command::Pool(PoolCommand::Replace { node, yes: false, .. }) => confirm_pool(node),

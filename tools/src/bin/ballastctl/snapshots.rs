@@ -12,6 +12,7 @@ use crate::leases::{Released, server};
 use crate::names::{natural_key, some_names};
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, all, show};
+use crate::snapshot_groups::{self, GroupCommand};
 use ballast_tools::table::{fields, table};
 use ballast_tools::time::show_time;
 
@@ -23,10 +24,10 @@ pub enum SnapshotCommand {
     Create {
         /// 1 to 63 of a-z, 0-9 and '-'; unique in the cluster
         name: String,
-        /// The volume's name or id
-        #[arg(long)]
-        volume: String,
-        /// Fail if there is a snapshot of that name already
+        /// The volume's name or id; several are cut at one moment, as a group
+        #[arg(long, required = true)]
+        volume: Vec<String>,
+        /// Fail if there is a snapshot or group of that name already
         #[arg(long)]
         new: bool,
     },
@@ -46,6 +47,9 @@ pub enum SnapshotCommand {
         /// Name or id
         snapshot: String,
     },
+    /// List, show and delete groups of snapshots
+    #[command(subcommand)]
+    Group(GroupCommand),
     /// List what has changed since an older snapshot
     Diff(crate::diff::Diff),
     /// Delete a snapshot, for good; its clones stay, and one that is gone is no failure
@@ -96,10 +100,12 @@ pub enum SnapshotCommand {
 
 const CREATE_HELP: &str = "\
 Hosts go on meanwhile. The snapshot has every write that was acknowledged before the command, like a
-disk after a power failure.
+disk after a power failure. For a group, writes wait a moment, and each snapshot is named
+NAME-VOLUME.
 
 Examples:
   ballastctl snapshot create db-monday --volume db
+  ballastctl snapshot create shop-monday --volume shop-data --volume shop-log
   ballastctl volume rollback db --to db-monday
   ballastctl volume create db-again --from-snapshot db-monday";
 
@@ -119,6 +125,11 @@ Examples:
 pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Result<String, Failure> {
     match command {
         SnapshotCommand::Create { name, volume, new } => {
+            let [volume] = volume.as_slice() else {
+                let (name, volumes) = (name.clone(), volume.clone());
+                let request = v1::CreateSnapshotGroupRequest { name, volumes };
+                return snapshot_groups::create(cli, client, request, *new).await;
+            };
             if *new {
                 check_is_new(client, name).await?;
             }
@@ -126,6 +137,7 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
             let answer = client.create_snapshot(request).await?;
             Ok(show(cli, &Created { snapshot: given(answer.snapshot)?, existed: answer.existed }))
         }
+        SnapshotCommand::Group(it) => snapshot_groups::run(cli, client, it).await,
         SnapshotCommand::Diff(it) => crate::diff::run(cli, client, it).await,
         SnapshotCommand::List { volume, all: with_deleted } => {
             let request = v1::ListSnapshotsRequest {
@@ -204,14 +216,14 @@ pub fn confirm_delete(snapshot: &str) -> Result<(), Failure> {
 
 /// A snapshot.
 #[derive(Debug, Serialize)]
-struct Snapshot {
-    id: String,
-    name: String,
+pub struct Snapshot {
+    pub id: String,
+    pub name: String,
     volume: String,
     volume_id: String,
     volume_deleted: bool,
-    phase: &'static str,
-    size_bytes: u64,
+    pub phase: &'static str,
+    pub size_bytes: u64,
     held_bytes: Option<u64>,
     replicas: u32,
     created_at_ms: u64,
@@ -249,10 +261,10 @@ struct Detail {
 
 /// `ballastctl snapshot delete`.
 #[derive(Debug, Serialize)]
-struct Deleted {
-    deleted: bool,
+pub struct Deleted {
+    pub deleted: bool,
     /// The volumes that keep its space in use.
-    clones: Vec<String>,
+    pub clones: Vec<String>,
 }
 
 /// `ballastctl snapshot attach`.
@@ -300,7 +312,8 @@ impl From<v1::SnapshotLease> for Reader {
 }
 
 impl Snapshot {
-    fn volume(&self) -> String {
+    /// Its volume, in words.
+    pub fn volume(&self) -> String {
         format!("{}{}", self.volume, if self.volume_deleted { " (deleted)" } else { "" })
     }
 

@@ -1,0 +1,113 @@
+//! Groups of snapshots, and the commands about them. Protobuf, frozen like `crate::wire`.
+#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
+
+use prost::{Message, Oneof};
+
+use crate::backups::Id;
+use crate::codec::StateProblem;
+
+/// Snapshots of several volumes.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SnapshotGroup {
+    #[prost(message, required, tag = "1")]
+    pub id: Id,
+    /// Empty while it is pending: nobody has confirmed that its members are one cut.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// When all volumes held their writes, by the wall clock of the node that asked them.
+    #[prost(uint64, tag = "3")]
+    pub created_at_ms: u64,
+    /// By volume. Those that were deleted stay here, so that a repeated request is recognised.
+    #[prost(message, repeated, tag = "4")]
+    pub members: Vec<Member>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Member {
+    #[prost(message, required, tag = "1")]
+    pub volume: Id,
+    #[prost(message, required, tag = "2")]
+    pub snapshot: Id,
+}
+
+#[derive(Clone, PartialEq, Eq, Oneof)]
+pub enum SnapshotGroupCommand {
+    /// Asks for the members' cuts, as a pending group. All volumes must be holding their writes.
+    #[prost(message, tag = "1")]
+    Begin(Begin),
+    /// Gives a pending group and its members their names.
+    #[prost(message, tag = "2")]
+    Confirm(Confirm),
+    /// Deletes a group if it is still pending.
+    #[prost(message, tag = "3")]
+    Abandon(Id),
+    /// Deletes all members of a listed group, or none.
+    #[prost(message, tag = "4")]
+    Delete(Delete),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Begin {
+    /// Random, drawn anew for each attempt. The members' ids derive from it.
+    #[prost(message, required, tag = "1")]
+    pub id: Id,
+    #[prost(message, repeated, tag = "2")]
+    pub volumes: Vec<Id>,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+    /// See [`crate::CreateSnapshot::absent`].
+    #[prost(uint32, repeated, tag = "4")]
+    pub absent: Vec<u32>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Confirm {
+    #[prost(message, required, tag = "1")]
+    pub id: Id,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// One for each member, in their order.
+    #[prost(message, repeated, tag = "3")]
+    pub cuts: Vec<ConfirmedCut>,
+}
+
+/// A cut that a leader has applied under its hold. After a recovery a snapshot may be cut a second
+/// time, and then differs in these.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct ConfirmedCut {
+    #[prost(message, required, tag = "1")]
+    pub snapshot: Id,
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Delete {
+    #[prost(message, required, tag = "1")]
+    pub id: Id,
+    /// Ends the leases of the members' readers.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SnapshotGroupRecord {
+    #[prost(oneof = "SnapshotGroupCommand", tags = "1, 2, 3, 4")]
+    pub command: Option<SnapshotGroupCommand>,
+}
+
+impl From<SnapshotGroupCommand> for SnapshotGroupRecord {
+    fn from(command: SnapshotGroupCommand) -> Self {
+        Self { command: Some(command) }
+    }
+}
+
+impl TryFrom<SnapshotGroupRecord> for SnapshotGroupCommand {
+    type Error = StateProblem;
+
+    fn try_from(record: SnapshotGroupRecord) -> Result<Self, StateProblem> {
+        record.command.ok_or(StateProblem::UnknownNumber)
+    }
+}

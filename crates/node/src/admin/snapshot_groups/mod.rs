@@ -1,0 +1,169 @@
+//! Creates, finds and deletes groups of snapshots. For any shard.
+//!
+//! A pending group has no name, so requests for one name never wait for each other: the first to be
+//! confirmed gets it, and the others return that group.
+
+mod cut;
+
+use std::time::Duration;
+
+use ballast_block::{Feature, VolumeId};
+use ballast_cluster::backups::Id;
+use ballast_cluster::snapshot_groups::{
+    self, Confirm, Delete, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupRefusal,
+};
+use ballast_cluster::{ClusterState, Refusal, RefusalCode, SnapshotPhase, check_snapshot_name};
+use ballast_env::clock::Instant;
+use ballast_volume::hold::HOLD_MAX;
+
+use self::cut::Attempt;
+use super::snapshots::{DELETE_MAX, names};
+use super::{Admin, AdminError};
+use crate::limits::GROUP_ATTEMPTS_MAX;
+
+/// A group that was asked for.
+#[derive(Clone, Debug)]
+pub struct Created {
+    /// Its members are ready.
+    pub group: SnapshotGroup,
+    /// `None` if an earlier request has made it.
+    pub effort: Option<Effort>,
+}
+
+/// What it took to cut a group.
+#[derive(Clone, Copy, Debug)]
+pub struct Effort {
+    /// How often its volumes were asked to hold.
+    pub attempts: u32,
+    /// The longest that one of them held, the last time.
+    pub held: Duration,
+}
+
+/// Cuts volumes, given by name or id, at one moment, and waits until their snapshots are ready. The
+/// same name and volumes give the same group, also once volumes or members are deleted.
+///
+/// # Errors
+/// [`AdminError`]. No attempt begins after `ready_max`.
+pub async fn create(
+    admin: &Admin,
+    name: &str,
+    volumes: &[String],
+    ready_max: Duration,
+) -> Result<Created, AdminError> {
+    let end = admin.env.now().after(ready_max);
+    check_snapshot_name(name)?;
+    snapshot_groups::check_count(volumes.len()).map_err(Refusal::from)?;
+    admin.need(Feature::SnapshotGroups, "groups of snapshots").await?;
+    // An old copy may still have a group that is deleted. This also wakes the cluster group.
+    admin.hear_all().await?;
+    let find = |asked: &String| volume_to_cut(&admin.cluster_state(), asked, name);
+    let volumes = volumes.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+    let mut attempts = 0;
+    loop {
+        if let Some(group) = admin.cluster_state().snapshot_groups().by_name(name) {
+            return match group.is_of(&volumes) {
+                true => Ok(Created { group: group.clone(), effort: None }),
+                false => Err(Refusal::from(SnapshotGroupRefusal::NameTaken(name.into())).into()),
+            };
+        }
+        attempts += 1;
+        let id = VolumeId::from_random(admin.env.random_16()).0.into();
+        let outcome = cut_and_confirm(admin, (id, name), &volumes, end).await;
+        if admin.cluster_state().snapshot_groups().pending().any(|it| it.id == id) {
+            // If this fails, the cluster group's leader does it later.
+            let _ = admin.decide(SnapshotGroupCommand::Abandon(id).into()).await;
+        }
+        let volume = match outcome {
+            Ok(Attempt::Cut { held, .. }) => {
+                let held_micros = held.as_micros();
+                tracing::info!(name, attempts, held_micros, "cut a group of snapshots");
+                let group = admin.cluster_state().snapshot_groups().get(id).cloned();
+                let group = group.ok_or_else(|| unknown(name))?;
+                return Ok(Created { group, effort: Some(Effort { attempts, held }) });
+            }
+            Ok(Attempt::Missed(volume)) => volume,
+            Err(AdminError::Refused(refusal)) if refusal.code() == RefusalCode::AlreadyExists => {
+                admin.hear_all().await?;
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        tracing::warn!(name, attempts, volume, "a volume did not hold its writes until its cut");
+        if attempts >= GROUP_ATTEMPTS_MAX || admin.env.now() >= end {
+            return Err(AdminError::NotHeld { group: name.to_owned(), volume, attempts });
+        }
+        // Hosts get at least as much time as they may have lost.
+        admin.env.sleep(HOLD_MAX * attempts).await;
+    }
+}
+
+async fn cut_and_confirm(
+    admin: &Admin,
+    (id, name): (Id, &str),
+    volumes: &[VolumeId],
+    end: Instant,
+) -> Result<Attempt, AdminError> {
+    let attempt = cut::attempt(admin, id, volumes, end).await?;
+    if let Attempt::Cut { cuts, .. } = &attempt {
+        let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone() };
+        admin.decide(SnapshotGroupCommand::Confirm(confirm).into()).await?;
+        // The reply may be ahead of this node's state.
+        let is_heard = |it: &ClusterState| it.snapshot_groups().pending().all(|it| it.id != id);
+        if !admin.cluster.until(&admin.env, end.since(admin.env.now()), is_heard).await {
+            return Err(AdminError::NotHeard(volumes[0].to_string()));
+        }
+    }
+    Ok(attempt)
+}
+
+/// The volume that a request for the group `name` means. A deleted one counts only if that group
+/// has it.
+fn volume_to_cut(state: &ClusterState, asked: &str, name: &str) -> Result<VolumeId, AdminError> {
+    let members = state.snapshot_groups().by_name(name).into_iter().flat_map(|it| &it.members);
+    let is_meant = |id: &VolumeId| match state.volume(*id) {
+        Some(volume) => names(asked, &volume.name, id),
+        None => asked.eq_ignore_ascii_case(&id.to_string()),
+    };
+    let found = state.find_volume(asked).map(|it| it.id);
+    let found = found.or_else(|| members.map(|it| it.volume.volume()).find(is_meant));
+    found.ok_or_else(|| AdminError::VolumeUnknown(asked.to_owned()))
+}
+
+fn unknown(name_or_id: &str) -> AdminError {
+    Refusal::from(SnapshotGroupRefusal::Unknown(name_or_id.to_owned())).into()
+}
+
+/// The listed group of that name or id. Catches up with the cluster group before it reports it as
+/// unknown.
+///
+/// # Errors
+/// [`AdminError`].
+pub async fn find(admin: &Admin, name_or_id: &str) -> Result<SnapshotGroup, AdminError> {
+    let find = |state: &ClusterState| state.snapshot_groups().find(name_or_id).cloned();
+    admin.surely(|state| find(state).ok_or_else(|| unknown(name_or_id))).await
+}
+
+/// Deletes all members of a group, and returns it if it existed. `force` ends their readers'
+/// leases.
+///
+/// # Errors
+/// [`AdminError`]. It is no error if a volume's group does not delete its member in time.
+pub async fn delete(
+    admin: &Admin,
+    name_or_id: &str,
+    force: bool,
+) -> Result<Option<SnapshotGroup>, AdminError> {
+    // In an old copy the name may be that of an earlier group.
+    admin.hear_all().await?;
+    let Some(group) = admin.cluster_state().snapshot_groups().find(name_or_id).cloned() else {
+        return Ok(None);
+    };
+    admin.decide(SnapshotGroupCommand::Delete(Delete { id: group.id, force }).into()).await?;
+    // Until then they count against their volumes' limits.
+    let is_over = |state: &ClusterState| {
+        let mut left = group.members.iter().filter_map(|it| state.snapshot(it.snapshot.snapshot()));
+        left.all(|(_, it)| it.group.is_none() && it.phase != SnapshotPhase::Deleting)
+    };
+    admin.cluster.until(&admin.env, DELETE_MAX, is_over).await;
+    Ok(Some(group))
+}

@@ -1,0 +1,123 @@
+//! Implements the generated `SnapshotGroups` service trait.
+
+use ballast_api::v1::snapshot_groups_server::SnapshotGroups;
+use ballast_api::{timeout_of, v1 as api};
+use ballast_node::admin::snapshot_groups::{self, Created};
+use ballast_node::cluster::snapshot_groups::SnapshotGroup;
+use ballast_node::cluster::{ClusterState, check_snapshot_name};
+use tonic::{Request, Response, Status};
+
+use super::Service;
+use super::backups::ask;
+use crate::admin::ancestry::Clones;
+use crate::admin::change::Change;
+use crate::admin::visitor::Visitor;
+use crate::admin::volumes::ready_max;
+
+/// The most members, with their clones and leases, before the last group of a page. Keeps a reply
+/// well under 4 MiB, the message limit of most clients.
+const PAGE_NAMES_MAX: usize = 2000;
+
+type Answered<T> = Result<Response<T>, Status>;
+
+fn shown(state: &ClusterState, group: &SnapshotGroup) -> api::SnapshotGroup {
+    let mut members = Vec::from_iter(group.snapshots(state));
+    members.sort_by_key(|(volume, _)| (&volume.name, volume.id));
+    let clones = Clones::of(state, members.iter().map(|(_, it)| *it));
+    let all = group.members.iter().map(|it| it.snapshot.snapshot());
+    let deleted = all.filter(|id| members.iter().all(|(_, it)| it.id != *id));
+    api::SnapshotGroup {
+        id: group.id.uuid().to_string(),
+        name: group.name.clone(),
+        created_at_ms: group.created_at_ms,
+        snapshots: members.iter().map(|(volume, it)| clones.snapshot(volume, it)).collect(),
+        deleted_snapshot_ids: deleted.map(|id| id.to_string()).collect(),
+    }
+}
+
+/// The groups after the one named `after`.
+fn page(state: &ClusterState, after: &str, size: u32) -> api::ListSnapshotGroupsResponse {
+    let mut rest = state.snapshot_groups().listed().skip_while(|it| *it.name <= *after);
+    let (mut groups, mut names) = (Vec::new(), 0);
+    while (size == 0 || groups.len() < size as usize)
+        && names < PAGE_NAMES_MAX
+        && let Some(group) = rest.next()
+    {
+        let more = group.snapshots(state).map(|(_, it)| it.clones as usize + it.leases.len());
+        names += group.members.len() + more.sum::<usize>();
+        groups.push(shown(state, group));
+    }
+    let next_page_token = rest.next().and(groups.last()).map(|it| it.name.clone());
+    api::ListSnapshotGroupsResponse { groups, next_page_token: next_page_token.unwrap_or_default() }
+}
+
+#[tonic::async_trait]
+impl SnapshotGroups for Service {
+    async fn create_snapshot_group(
+        &self,
+        request: Request<api::CreateSnapshotGroupRequest>,
+    ) -> Answered<api::CreateSnapshotGroupResponse> {
+        let api::CreateSnapshotGroupRequest { name, volumes } = request.get_ref().clone();
+        let of = format!("{name} of {}", volumes.join(", "));
+        let change = Change::asked(&request, "create snapshot group", &of);
+        let ready_max = ready_max(timeout_of(&request));
+        let created = ask(self, async move |admin| {
+            let Created { group, effort } =
+                snapshot_groups::create(admin, &name, &volumes, ready_max).await?;
+            let group = Some(shown(&admin.cluster_state(), &group));
+            Ok(api::CreateSnapshotGroupResponse { group, existed: effort.is_none() })
+        });
+        change.came_to_if(created.await, |it| !it.existed).map(Response::new)
+    }
+
+    async fn get_snapshot_group(
+        &self,
+        request: Request<api::GetSnapshotGroupRequest>,
+    ) -> Answered<api::GetSnapshotGroupResponse> {
+        let api::GetSnapshotGroupRequest { group, fresh } = request.into_inner();
+        let found = ask(self, async move |admin| {
+            if fresh {
+                admin.hear_all().await?;
+            }
+            let group = snapshot_groups::find(admin, &group).await?;
+            Ok(Some(shown(&admin.cluster_state(), &group)))
+        });
+        Ok(Response::new(api::GetSnapshotGroupResponse { group: found.await? }))
+    }
+
+    async fn list_snapshot_groups(
+        &self,
+        request: Request<api::ListSnapshotGroupsRequest>,
+    ) -> Answered<api::ListSnapshotGroupsResponse> {
+        let api::ListSnapshotGroupsRequest { page_size, page_token, fresh } = request.into_inner();
+        if !page_token.is_empty() && check_snapshot_name(&page_token).is_err() {
+            let problem = format!("page token {page_token:?} is none of this server");
+            return Err(Status::invalid_argument(problem));
+        }
+        let listed = ask(self, async move |admin| {
+            if fresh {
+                admin.hear_all().await?;
+            }
+            Ok(page(&admin.cluster_state(), &page_token, page_size))
+        });
+        listed.await.map(Response::new)
+    }
+
+    async fn delete_snapshot_group(
+        &self,
+        request: Request<api::DeleteSnapshotGroupRequest>,
+    ) -> Answered<api::DeleteSnapshotGroupResponse> {
+        let api::DeleteSnapshotGroupRequest { group, force } = request.get_ref().clone();
+        Visitor::of(&request).check_is_admin_if(force, "delete by force")?;
+        let what = if force { "delete snapshot group by force" } else { "delete snapshot group" };
+        let change = Change::asked(&request, what, &group);
+        let deleted = ask(self, async move |admin| {
+            let group = snapshot_groups::delete(admin, &group, force).await?;
+            let (state, members) = (admin.cluster_state(), group.iter().flat_map(|it| &it.members));
+            let staying = members.filter_map(|it| Some(state.snapshot(it.snapshot.snapshot())?.1));
+            let clones = Clones::of(&state, staying).all();
+            Ok(api::DeleteSnapshotGroupResponse { deleted: group.is_some(), clones })
+        });
+        change.came_to_if(deleted.await, |it| it.deleted).map(Response::new)
+    }
+}
