@@ -1,11 +1,12 @@
 """Backup jobs on three nodes, with a directory: `benches/run.sh --backup-jobs`.
 
 Each round reads a snapshot with `nbdcopy`, backs the volume up whole and with 1% changed, restores
-it, and runs a host alone and during a backup. Figures are medians of the rounds. Fails if a
-restored volume differs.
+it, and runs a host alone and during two backups: in the second, the worker gets only idle CPU time.
+Figures are medians of the rounds. Fails if a restored volume differs.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import statistics
@@ -52,6 +53,21 @@ class Site:
         job = self.fio("--rw=randwrite", "--bs=4k", "--rate_iops=300", "--runtime=3")
         return job["write"]["clat_ns"]["percentile"]["99.000000"]
 
+    def p99_in_backup(self, policy: int) -> float:
+        """In the first seconds of a first backup, with this scheduling policy for the worker."""
+        self.schedule_worker(policy)
+        job = json.loads(self.ctl("backup create --volume db"))["job"]["number"]
+        during = self.p99()
+        self.schedule_worker(os.SCHED_OTHER)
+        self.ctl(f"job wait {job}")
+        self.ctl("backup delete local/db@all --now")
+        return during
+
+    def schedule_worker(self, policy: int) -> None:
+        for thread in (self.worker / "task").iterdir():
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setscheduler(int(thread.name), policy, os.sched_param(0))
+
     def sum_of(self, volume: str) -> str:
         line = f"nbdcopy {self.node['nbd']}/{volume}@ro - | cksum"
         return run("bash", "-o", "pipefail", "-c", line)
@@ -86,10 +102,7 @@ def one_round(site: Site) -> dict[str, float]:
     site.ctl("volume delete db2 --yes")
     site.ctl("backup delete local/db@all --now")
     alone = site.p99()
-    job = json.loads(site.ctl("backup create --volume db"))["job"]["number"]
-    during = site.p99()
-    site.ctl(f"job wait {job}")
-    site.ctl("backup delete local/db@all --now")
+    during, idle = map(site.p99_in_backup, [os.SCHED_OTHER, os.SCHED_IDLE])
     return {
         "first backup, MiB/s": site.mib / first[0],
         "first backup, to `nbdcopy`": copy / first[0],
@@ -99,7 +112,9 @@ def one_round(site: Site) -> dict[str, float]:
         "restore, MiB for a CPU second of the worker": site.mib / restore[1],
         "backup of an unchanged 1 TiB, seconds":
             site.measure(lambda: site.ctl("backup create --volume large --wait"))[0],
+        "a host's p99 alone, ms": alone / 1e6,
         "a host's p99 in the 3 s after a first backup begins, to that alone": during / alone,
+        "the same with the worker at idle priority": idle / alone,
         "the worker's memory at most, MiB": site.peak_mib(),
     }
 

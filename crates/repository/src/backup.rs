@@ -287,7 +287,7 @@ impl Wanted {
 
 /// The newest backup's packs that may show a block to copy, and the newer ones that may hide it.
 /// Usually there are none, and no index is read.
-fn packs_to_consult(catalog: &Catalog, newest: &Backup, since: u32) -> Vec<Pack> {
+fn packs_to_consult<'a>(catalog: &'a Catalog, newest: &Backup, since: u32) -> Vec<&'a Pack> {
     // Each backup tries all unreadable blocks again, so only the newest one's packs show any.
     catalog.packs_over(newest.number, |pack| {
         pack.added > since

@@ -206,7 +206,7 @@ impl Catalog {
 
     /// Some packs of a backup, and the newer ones that may hide their blocks. A merge of these
     /// tells what the wanted ones show, without reading all indexes.
-    pub(crate) fn packs_over(&self, backup: u32, is_wanted: impl Fn(&Pack) -> bool) -> Vec<Pack> {
+    pub(crate) fn packs_over(&self, backup: u32, is_wanted: impl Fn(&Pack) -> bool) -> Vec<&Pack> {
         let wanted = || self.packs_of(backup).filter(|pack| is_wanted(pack));
         let Some(oldest) = wanted().next().map(|pack| pack.added) else { return Vec::new() };
         let mut spans: Vec<Range<u64>> = wanted().map(Pack::span).collect();
@@ -220,10 +220,7 @@ impl Catalog {
             let span = spans.get(spans.partition_point(|span| span.end <= pack.first));
             span.is_some_and(|span| span.start < pack.end)
         };
-        self.packs_of(backup)
-            .filter(|pack| pack.added >= oldest && overlaps(pack))
-            .copied()
-            .collect()
+        self.packs_of(backup).filter(|pack| pack.added >= oldest && overlaps(pack)).collect()
     }
 
     /// The number of the unfinished backup, or of the next to begin.

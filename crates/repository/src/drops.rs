@@ -42,7 +42,7 @@ pub(crate) async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), 
     if uncounted == 0 || uncounted < data(&writer.catalog) * RECOUNT_PERCENT / 100 {
         return Ok(());
     }
-    let packs = writer.catalog.packs_of(newest.number).copied().collect();
+    let packs = writer.catalog.packs_of(newest.number).collect();
     let mut merge = Merge::new(&writer.repository, writer.series, packs);
     let (mut block, mut counts) = (0, BTreeMap::new());
     while block < newest.blocks() {

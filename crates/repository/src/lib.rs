@@ -24,8 +24,11 @@ mod reader;
 mod repository;
 mod sealed;
 mod series;
+#[cfg(test)]
+mod sizes;
 mod store;
 mod verify;
+mod waiting;
 mod wire;
 mod writer;
 

@@ -3,6 +3,7 @@
 //! Holds only the packs that span the current block. A pack without a readable index counts as
 //! having every block of its span: an older pack's block in its place could be stale.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use crate::limits::{INDEXES_AHEAD, RANGE_BYTES_MAX, READ_BYTES_MAX};
 use crate::names::SeriesId;
 use crate::pack_reader::{Opening, PackReader};
 use crate::repository::Repository;
+use crate::waiting::Waiting;
 
 /// What the blocks from some block up to `end` have in common.
 pub(crate) struct Shown {
@@ -42,7 +44,7 @@ pub(crate) struct Merge {
     repository: Repository,
     series: SeriesId,
     /// By their first block, the lowest last.
-    waiting: Vec<Pack>,
+    waiting: Waiting,
     opening: VecDeque<Opening>,
     /// Oldest first. The packs of one backup never overlap, so each has at most one here.
     open: Vec<(Pack, Result<Cursor, Damage>)>,
@@ -50,12 +52,17 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    pub(crate) fn new(repository: &Repository, series: SeriesId, mut packs: Vec<Pack>) -> Self {
-        packs.sort_unstable_by_key(|pack| std::cmp::Reverse(pack.first));
+    pub(crate) fn new(
+        repository: &Repository,
+        series: SeriesId,
+        mut packs: Vec<impl Borrow<Pack>>,
+    ) -> Self {
+        packs.sort_unstable_by_key(|pack| std::cmp::Reverse(pack.borrow().first));
         // Each open pack holds one range, and has asked for another.
         let range_bytes = (READ_BYTES_MAX / 2 / depth(&packs).max(1)).min(RANGE_BYTES_MAX);
         let (opening, open) = Default::default();
-        Self { repository: repository.clone(), series, waiting: packs, opening, open, range_bytes }
+        let waiting = Waiting::new(&packs);
+        Self { repository: repository.clone(), series, waiting, opening, open, range_bytes }
     }
 
     /// No later call may name a lower block.
@@ -136,9 +143,9 @@ impl Merge {
 }
 
 /// The most packs that span one block. They are sorted as those that wait.
-fn depth(packs: &[Pack]) -> u64 {
+fn depth(packs: &[impl Borrow<Pack>]) -> u64 {
     let (mut ends, mut most) = (BTreeMap::new(), 0);
-    for pack in packs.iter().rev() {
+    for pack in packs.iter().rev().map(Borrow::borrow) {
         ends.retain(|_, end| *end > pack.first);
         ends.insert(pack.added, pack.end);
         most = most.max(ends.len() as u64);

@@ -94,7 +94,7 @@ pub struct Reader {
 impl Reader {
     /// For the backup with this number.
     pub fn new(repository: &Repository, series: SeriesId, catalog: &Catalog, backup: u32) -> Self {
-        let merge = Merge::new(repository, series, catalog.packs_of(backup).copied().collect());
+        let merge = Merge::new(repository, series, catalog.packs_of(backup).collect());
         Self { merge, damaged: BTreeMap::new() }
     }
 

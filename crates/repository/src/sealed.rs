@@ -19,7 +19,7 @@ const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;
 /// A stored frame. zstd adds under 1% to what does not compress.
 pub(crate) const SEALED_BYTES_MAX: usize = FRAME_BYTES_MAX + FRAME_BYTES_MAX / 64;
-const ZSTD_LEVEL: i32 = 1;
+pub(crate) const ZSTD_LEVEL: i32 = 1;
 
 /// A key file's key, or a repository's master key. It has no `Debug`.
 #[derive(Clone)]

@@ -193,11 +193,8 @@ impl Catalog {
             backups: it.iter().map(BackupV1::of).collect(),
             packs: Vec::new(),
         });
-        let packs = self.packs.chunks(PACKS_PER_FRAME).map(|it| RecordsV1 {
-            backups: Vec::new(),
-            packs: it.iter().map(PackV1::of).collect(),
-        });
-        [head.encode_to_vec()].into_iter().chain(backups.chain(packs).map(|it| it.encode_to_vec()))
+        let packs = self.packs.chunks(PACKS_PER_FRAME).map(|it| encode_packs(it.iter()));
+        [head.encode_to_vec()].into_iter().chain(backups.map(|it| it.encode_to_vec())).chain(packs)
     }
 
     /// The reverse of [`Self::encode`].
@@ -243,6 +240,15 @@ impl Catalog {
         let is_known = |pack: &Pack| pack.dropped.unwrap_or(pack.added) <= highest;
         require(self.packs.iter().all(is_known), "a pack names a backup that was not begun")
     }
+}
+
+/// A frame with these packs.
+pub(crate) fn encode_packs<'a>(packs: impl Iterator<Item = &'a Pack>) -> Vec<u8> {
+    RecordsV1 { backups: Vec::new(), packs: packs.map(PackV1::of).collect() }.encode_to_vec()
+}
+
+pub(crate) fn decode_packs(frame: &[u8]) -> Result<Vec<Pack>, Problem> {
+    message::<RecordsV1>(frame)?.packs.into_iter().map(PackV1::into_pack).collect()
 }
 
 fn require(holds: bool, otherwise: &'static str) -> Result<(), Problem> {

@@ -80,6 +80,7 @@ async fn verify_all(attempt: &Attempt<'_>) -> Result<(Option<Found>, Vec<Damage>
     }
     let read = newest.catalog.packs.iter().map(|pack| pack.id);
     let whole: BTreeSet<_> = read.filter(|id| !report.packs.contains(id)).collect();
+    drop(newest);
     let mut writer = attempt.writer(&attempt.open(Purpose::Change).await?, Purpose::Change).await?;
     writer.mark_whole(&whole);
     writer.mark_damaged(&report.packs);

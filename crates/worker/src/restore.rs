@@ -84,6 +84,8 @@ async fn read(reader: &mut Reader, blocks: Range<u64>, work: &RestoreWork) -> Re
         match piece {
             Piece::Data(bytes) => {
                 batch.runs.push(blocks, true);
+                // Growing step by step would copy it again and again.
+                batch.data.reserve_exact((room * BLOCK_SIZE_U64) as usize);
                 batch.data.extend_from_slice(&bytes);
             }
             // A new volume reads as zeroes, and a blank one stays blank.

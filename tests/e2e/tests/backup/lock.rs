@@ -159,6 +159,27 @@ mod long {
     }
 
     #[test]
+    fn an_import_tells_of_a_pack_whose_first_version_was_lost_before_the_lock() {
+        let scratch = Scratch::new("backup-lock-late");
+        let (shell, s3) = (&mut Shell::new(&scratch, ""), S3::start(&scratch));
+        define_with_curl(shell, &scratch, &s3);
+        lock_bucket(shell, None);
+        scribble(shell, "a", 0, 256);
+        shell.run("ballast-backup init && ballast-backup import db a");
+        let [name, id, _] =
+            versions(shell).into_iter().find(|it| it[0].contains("/packs/")).unwrap();
+        shell.run(&format!("pack=$bucket/{name}; $s3 -o pack $pack && $s3 -T a $pack"));
+        shell.run(&format!("$s3 -T pack $pack && $s3 -X DELETE $pack?versionId={id}"));
+        lock_bucket(shell, Some(("COMPLIANCE", 40)));
+        add_line(shell, LOCK);
+        ends(shell, "ballast-backup import db a", 0, "import again");
+        assert!(!shell.run("ballast-backup import db a 2>&1").contains("import again"));
+        let time = next_second(shell);
+        destroy(shell);
+        is_of(shell, &format!("db@3 --as-of {time}"), "a");
+    }
+
+    #[test]
     fn a_bucket_that_would_not_lock_a_backup_is_refused_with_what_to_set() {
         let scratch = Scratch::new("backup-lock-refused");
         let (shell, s3) = (&mut Shell::new(&scratch, ""), S3::start(&scratch));

@@ -2,10 +2,12 @@
 //! and the files of killed writers.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use ballast_repository::{Generation, Listed, Repository, SeriesId};
+use ballast_repository::{Generation, Listed, Part, Problem, Repository, SeriesId};
+use nix::errno::Errno;
 
 /// A delete writes two catalogs before it frees anything, so this file keeps room for them.
 const RESERVE: &str = "reserve";
@@ -56,6 +58,24 @@ impl Folder {
             listed.extend((name != "lost+found").then_some(Listed { name, bytes }));
         }
         Ok(listed)
+    }
+
+    /// As much of the range as the file has. The library would fill its buffer with zeroes first.
+    pub fn read(&self, name: &str, range: Range<u64>) -> io::Result<Part> {
+        let read = || {
+            let mut file = File::open(self.0.join(name))?;
+            let length = file.metadata()?.len().min(range.end).saturating_sub(range.start);
+            let mut bytes = Vec::with_capacity(length as usize);
+            file.seek(SeekFrom::Start(range.start))?;
+            file.take(length).read_to_end(&mut bytes)?;
+            Ok(Ok(bytes.into()))
+        };
+        read().or_else(|error: io::Error| match error.raw_os_error().map(Errno::from_raw) {
+            Some(Errno::ENOENT | Errno::EISDIR) => Ok(Err(Problem::Missing)),
+            // The disk has failed, or the file system has found the file damaged.
+            Some(Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN) => Ok(Err(Problem::Unreadable)),
+            _ => Err(error),
+        })
     }
 
     /// Removes the files that writers below this generation were putting.

@@ -34,6 +34,9 @@ use crate::session::Session;
 const DAMAGED: u8 = 3;
 
 fn main() -> ExitCode {
+    // With a heap for each thread, a worker would keep the most that each has ever needed. Buffers
+    // that go back to the kernel also cost a page fault for each block.
+    ballast_env::linux::keep_memory();
     let cli = Cli::parse();
     // Requests go on there while this thread compresses, or waits for an image.
     let threads = if matches!(cli.command, Command::Run(_)) { 2 } else { 1 };

@@ -1,9 +1,7 @@
 //! What a store's errors mean, in words that name the remedy. The library's own text buries both.
 
 use std::error::Error;
-use std::io;
 
-use nix::errno::Errno;
 use object_store::client::HttpError;
 
 /// Characters of a server's answer that are shown. A proxy may send a whole page.
@@ -32,13 +30,6 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
 /// Whether no answer came, even after the library's retries.
 pub fn is_unanswered(error: &object_store::Error) -> bool {
     causes(error).any(|it| it.is::<HttpError>())
-}
-
-/// Whether a disk has failed to read a file, or its file system has found it damaged.
-pub fn is_bad_sector(error: &object_store::Error) -> bool {
-    let code = causes(error).find_map(|it| it.downcast_ref::<io::Error>()?.raw_os_error());
-    matches!(code.map(Errno::from_raw), Some(Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN))
-        && !is_unanswered(error)
 }
 
 /// What the server said, or else the first cause.

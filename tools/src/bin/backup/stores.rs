@@ -28,7 +28,7 @@ use crate::folder::Folder;
 use crate::lock::{self, View};
 use crate::output::{Failure, warn};
 use crate::place::{Location, Place, read_text};
-use crate::store_errors::{is_bad_sector, is_unanswered, words};
+use crate::store_errors::{is_unanswered, words};
 
 /// For a whole request. A pack of 64 MiB then needs 75 kB/s.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(900);
@@ -117,11 +117,11 @@ impl Objects {
         self.spawn(action, name, request)
     }
 
-    fn spawn<T: Send + 'static>(
+    fn spawn<T: Send + 'static, E: std::error::Error + Send + 'static>(
         &self,
         action: &'static str,
         name: &str,
-        request: impl Future<Output = object_store::Result<T>> + Send + 'static,
+        request: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Pending<T> {
         let failed = self.failed(action, name);
         tokio::spawn(request).map(|it| it.expect("no request panics").map_err(failed)).boxed_local()
@@ -235,6 +235,11 @@ impl Store for Objects {
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Pending<Part> {
+        if let Some(folder) = self.folder.clone() {
+            let own = name.to_owned();
+            let read = tokio::task::spawn_blocking(move || folder.read(&own, range));
+            return self.spawn("read", name, warn_if_slow(read.map(|it| it?)));
+        }
         let (store, key) = (self.for_the_rest.clone(), Key::from(name));
         if let Some(view) = self.view.clone() {
             return self.spawn("read", name, warn_if_slow(get_old(store, view, key, range)));
@@ -244,7 +249,6 @@ impl Store for Objects {
                 Ok(bytes) => Ok(Ok(bytes)),
                 Err(object_store::Error::NotFound { .. }) => Ok(Err(Problem::Missing)),
                 Err(error) if is_unanswered(&error) => Err(error),
-                Err(error) if is_bad_sector(&error) => Ok(Err(Problem::Unreadable)),
                 // Stores refuse a range that begins beyond the end, each in its own words.
                 Err(error) => match store.head(&key).await {
                     Ok(found) if found.size <= range.start => Ok(Ok(Bytes::new())),
