@@ -307,6 +307,8 @@ tests:
       - {series: 'ballast_backups_overdue{job="a", instance="n2", shard="0"}', values: '0 1x9'}
       - {series: 'ballast_backups_damaged{job="a", instance="n1", shard="0"}', values: '0 1x9'}
       - {series: 'ballast_restore_tests_failed{job="a", instance="n1", shard="0"}', values: '0 1x9'}
+      - {series: 'ballast_standbys_behind{job="a", instance="n1", shard="0"}', values: '0 1x9'}
+      - {series: 'ballast_series_taken_over{job="a", instance="n1", shard="0"}', values: '0 1x9'}
       - {series: 'ballast_schedules_failing{job="a", instance="n1", shard="0"}', values: '0 1x9'}
     alert_rule_test:
       - {eval_time: 5m, alertname: BallastBackupOverdue}
@@ -345,6 +347,24 @@ tests:
               summary: "A schedule has left a volume out"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#schedule-failing-ballastschedulefailing"
+      - {eval_time: 5m, alertname: BallastStandbyBehind}
+      - eval_time: 7m
+        alertname: BallastStandbyBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "A standby is behind"
+              description: "Run ballastctl status, which names the volumes and says what to do."
+              runbook: "docs/guide/trouble.md#standby-behind-ballaststandbybehind"
+      - {eval_time: 5m, alertname: BallastSeriesTakenOver}
+      - eval_time: 7m
+        alertname: BallastSeriesTakenOver
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "A standby was promoted, and its source is no longer backed up"
+              description: "Run ballastctl status, which names the volumes and says what to do."
+              runbook: "docs/guide/trouble.md#series-taken-over-ballastseriestakenover"
   - name: a disk is marked as failing
     interval: 1m
     input_series:

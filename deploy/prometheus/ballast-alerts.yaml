@@ -197,6 +197,22 @@ groups:
           summary: "A schedule has left a volume out"
           description: "Run ballastctl status, which names the volumes and says what to do."
           runbook: "docs/guide/trouble.md#schedule-failing-ballastschedulefailing"
+      - alert: BallastStandbyBehind
+        expr: max by (job) (ballast_standbys_behind) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A standby is behind"
+          description: "Run ballastctl status, which names the volumes and says what to do."
+          runbook: "docs/guide/trouble.md#standby-behind-ballaststandbybehind"
+      - alert: BallastSeriesTakenOver
+        expr: max by (job) (ballast_series_taken_over) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A standby was promoted, and its source is no longer backed up"
+          description: "Run ballastctl status, which names the volumes and says what to do."
+          runbook: "docs/guide/trouble.md#series-taken-over-ballastseriestakenover"
       - alert: BallastDiskFailing
         expr: ballast_pool_disk_failing == 1
         labels: {severity: warning}

@@ -167,6 +167,18 @@ calls! {
     verify_backups(NamedBackupsRequest) -> JobResponse;
     /// Makes a volume that a job fills from a backup.
     restore_backup(RestoreBackupRequest) -> RestoreBackupResponse;
+    /// Cuts a volume for the backup with that name, or tells how that stands.
+    create_named_backup(CreateNamedBackupRequest) -> NamedBackup;
+    /// The backup with that handle.
+    get_named_backup(HandleRequest) -> NamedBackup;
+    /// Has it deleted.
+    delete_named_backup(HandleRequest) -> ExistedResponse;
+    /// Ends a volume's writes, and asks for its final backup.
+    demote_volume(DemoteVolumeRequest) -> JobResponse;
+    /// Takes the next step of a promotion.
+    promote_volume(PromoteVolumeRequest) -> PromoteVolumeResponse;
+    /// Makes a volume a standby.
+    follow_backups(FollowBackupsRequest) -> FollowBackupsResponse;
     /// The repositories that the cluster knows.
     list_repositories(ListRepositoriesRequest) -> ListRepositoriesResponse;
     /// Makes it forget one.

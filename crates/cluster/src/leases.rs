@@ -56,6 +56,7 @@ impl ClusterState {
             check_reason(&volume.name, &reason)?;
         }
         volume.check_not_restoring()?;
+        volume.check_no_standby()?;
         match volume.phase_for_users() {
             VolumePhase::Creating => return Err(Refusal::VolumeNotReady { name: name() }),
             VolumePhase::Deleting => return Err(Refusal::VolumeBeingDeleted { name: name() }),
@@ -105,6 +106,9 @@ impl ClusterState {
         let volume = self.volumes.get_mut(&id).ok_or(Refusal::UnknownVolume { volume: id })?;
         check_seen(volume, seen_revision)?;
         volume.check_not_restoring()?;
+        if volume.lease(host).is_some() {
+            volume.check_no_standby()?;
+        }
         let meant = |lease: &Lease| epoch.is_none_or(|epoch| epoch == lease.epoch);
         let place = volume.leases.iter().position(|it| it.host == host && meant(it));
         if place.is_none() && seen_revision.is_none() {

@@ -124,6 +124,19 @@ pub const JOB_POOL_PERCENT_MAX: u64 = 90;
 /// Blocks in one read or write of a worker: 2 MiB, which a node holds for each call.
 pub const JOB_CALL_BLOCKS_MAX: u64 = 512;
 
+/// Blocks that one write of a worker trims: 1 GiB, which a node does well within a call's time.
+pub const JOB_CALL_TRIM_BLOCKS_MAX: u64 = 1 << 18;
+
+/// Runs in one write of a worker: as many trims as writes.
+pub const JOB_CALL_RUNS_MAX: usize = 2 * JOB_CALL_BLOCKS_MAX as usize;
+
+/// Unfinished backups that a standby remembers. With as many, its next job writes everything.
+pub const STANDBY_BEGUN_MAX: usize = 16;
+
+/// Age of a standby's data, in seconds, from which it is behind unless its user says otherwise. A
+/// nightly backup has two hours to arrive.
+pub const STANDBY_AGE_SECONDS_DEFAULT: u64 = 26 * 3600;
+
 /// Schedules of a cluster. Each change of the state compares them.
 pub const SCHEDULES_MAX: usize = 256;
 

@@ -5,6 +5,7 @@ use ballast_block::{
 };
 
 use crate::attributes::{self, Goal};
+use crate::backups::standby;
 use crate::changes::{self, Changes};
 use crate::command::CreateVolume;
 use crate::disks::DiskRefusal;
@@ -160,6 +161,7 @@ impl ClusterState {
         if backups::restores::cancel(self, id)? {
             return Ok(Outcome::done(true));
         }
+        standby::before_deletion(self, id);
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.is_live()) else {
             return Ok(Outcome::done(false));
         };
@@ -181,6 +183,7 @@ impl ClusterState {
 
     /// Deletes a volume for good, except for what its snapshots need.
     pub(crate) fn destroy(&mut self, id: VolumeId) {
+        standby::before_destruction(self, id);
         if self.volumes[&id].is_needed() { self.behead(id) } else { self.begin_removal(id) }
     }
 
@@ -195,6 +198,7 @@ impl ClusterState {
 
     /// Takes a volume from its users. Its group stays for the snapshots, and frees the rest.
     pub(crate) fn behead(&mut self, id: VolumeId) {
+        standby::before_destruction(self, id);
         self.forget(id);
         let volume = self.volumes.get_mut(&id).expect("the caller found it");
         volume.headless = true;

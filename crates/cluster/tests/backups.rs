@@ -18,27 +18,27 @@ use crate::common::snapshots::{
 use crate::common::{acquire, create, report, volume_id};
 use crate::golden::compare_both;
 
-const BACKUP: BackupId = BackupId { number: 1, generation: 2, generation_id: 3 };
+pub const BACKUP: BackupId = BackupId { number: 1, generation: 2, generation_id: 3 };
 const HOUR_MS: u64 = 3_600_000;
 
 /// 2027-01-01, 00:00 in UTC.
 const NEW_YEAR_MS: u64 = 1_798_761_600_000;
 
-fn id(number: u8) -> Id {
+pub fn id(number: u8) -> Id {
     volume_id(number).0.into()
 }
 
-fn offsite(number: u8) -> Repository {
+pub fn offsite(number: u8) -> Repository {
     Repository { name: "offsite".to_owned(), id: id(number) }
 }
 
-fn with_repository() -> ClusterState {
+pub fn with_repository() -> ClusterState {
     let mut state = with_rewrites(3);
     checked(&mut state, BackupCommand::Register(offsite(50)).into());
     state
 }
 
-fn job(request: u8, work: Work) -> Job {
+pub fn job(request: u8, work: Work) -> Job {
     let (repository, volume) = ("offsite".to_owned(), Some(id(1)));
     Job {
         id: id(request),
@@ -51,27 +51,27 @@ fn job(request: u8, work: Work) -> Job {
     }
 }
 
-fn ask(request: u8, work: Work) -> Command {
+pub fn ask(request: u8, work: Work) -> Command {
     BackupCommand::Ask(Ask { job: job(request, work), absent: vec![7], begins_anew: false }).into()
 }
 
-fn back_up(request: u8) -> Command {
+pub fn back_up(request: u8) -> Command {
     ask(request, Work::Backup(BackupWork::default()))
 }
 
-fn taking(job: u64, heard_at: Option<u64>) -> Command {
+pub fn taking(job: u64, heard_at: Option<u64>) -> Command {
     let holder = Holder { worker: "w".to_owned(), epoch: 0, ticket: 9 };
     BackupCommand::Take(Take { job, heard_at, holder, at_ms: 6, absent: Vec::new() }).into()
 }
 
 /// Gives the job to a new worker, and returns its epoch.
-fn hand_out(state: &mut ClusterState, job: u64) -> u64 {
+pub fn hand_out(state: &mut ClusterState, job: u64) -> u64 {
     checked(state, taking(job, state.backups().job(job).unwrap().heard_at));
     assert!(state.backups().job(job).unwrap().is_held_under(state.revision()));
     state.revision()
 }
 
-fn finish(job: u64, epoch: u64, outcome: Outcome) -> Command {
+pub fn finish(job: u64, epoch: u64, outcome: Outcome) -> Command {
     let end = End { outcome: outcome.into(), at_ms: Some(8), backup: Some(BACKUP) };
     let found = Some(Found { good_ms: Some(5), damaged: 1 });
     BackupCommand::Finish(Finish { job, epoch: Some(epoch), end, found, ..Finish::default() })
@@ -84,7 +84,7 @@ fn restore(request: u8) -> Command {
     let work =
         RestoreWork { backup: BACKUP, content, skips_damaged: true, ..RestoreWork::default() };
     let (job, asked) = (job(request, Work::Restore(work)), "offsite/data@1".to_owned());
-    Command::RestoreVolume(Box::new(RestoreVolume { create, job, asked }))
+    Command::RestoreVolume(Box::new(RestoreVolume { create, job, asked, max_age_seconds: 0 }))
 }
 
 fn due(state: &ClusterState) -> Vec<u64> {
@@ -153,7 +153,7 @@ fn a_volume_that_is_being_restored_is_its_jobs_alone() {
     form(&mut state, 2);
     let epoch = hand_out(&mut state, 1);
     assert_eq!(volume(&state, 2).leases[0].epoch, Epoch::new(epoch).unwrap());
-    let edit = EditWork { backups: vec![BACKUP], edit: Edit::Delete.into() };
+    let edit = EditWork { backups: vec![BACKUP], edit: Edit::Delete.into(), snapshots: Vec::new() };
     for command in [
         Command::AcquireLease(acquire(2, "a", LeaseMode::Readers)),
         snapshot_of(volume_id(2), "early"),
@@ -194,7 +194,8 @@ fn a_restore_in_doubt_keeps_its_volume_until_that_has_spoken_or_is_lost() {
 #[test]
 fn a_backup_that_is_being_deleted_is_not_restored() {
     let mut state = with_repository();
-    let edit = EditWork { backups: vec![BACKUP], edit: Edit::DeleteAtOnce.into() };
+    let edit =
+        EditWork { backups: vec![BACKUP], edit: Edit::DeleteAtOnce.into(), snapshots: Vec::new() };
     checked(&mut state, ask(61, Work::Edit(edit)));
     assert!(refusal_of(&mut state, restore(60)).contains("job 1 deletes"));
 }
@@ -306,7 +307,14 @@ fn backups_v11() {
     apply(&mut state, restore(60));
     apply(
         &mut state,
-        ask(61, Work::Edit(EditWork { backups: vec![BACKUP], edit: Edit::Undelete.into() })),
+        ask(
+            61,
+            Work::Edit(EditWork {
+                backups: vec![BACKUP],
+                edit: Edit::Undelete.into(),
+                snapshots: Vec::new(),
+            }),
+        ),
     );
     apply(&mut state, ask(62, Work::Check(CheckWork { is_whole: true, doubts: false })));
     apply(

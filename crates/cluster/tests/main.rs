@@ -28,6 +28,7 @@ mod shards;
 mod snapshot_groups;
 mod snapshot_properties;
 mod snapshots;
+mod standbys;
 mod stops;
 mod trash;
 mod volumes;

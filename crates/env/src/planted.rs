@@ -164,6 +164,10 @@ pub enum PlantedBug {
     OtherTermConfirms,
     /// A leader confirms a cut although its hold had expired.
     ExpiredHoldConfirms,
+    /// A standby that is promoted by force keeps a backup that is half written.
+    PromotedHalfWay,
+    /// A volume that begins to follow keeps what it has changed since its last backup.
+    LocalChangesKept,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

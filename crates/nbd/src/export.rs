@@ -285,6 +285,9 @@ pub enum OpenExportError {
     /// The volume does not have all its replicas, or all of its backup, yet.
     #[error("it is still being copied to its replicas, or restored; try again when it is ready")]
     BeingCopied,
+    /// The volume follows another's backups, or has made its final one.
+    #[error("it is a standby, or demoted; promote it, or use a clone of it")]
+    Standby,
     /// This node can't serve the volume; others may.
     #[error("{why}; use another node")]
     NotServedHere {

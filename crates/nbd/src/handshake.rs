@@ -422,6 +422,7 @@ fn reply_of(error: &OpenExportError) -> u32 {
         | OpenExportError::SnapshotNotLeased(_)
         | OpenExportError::RollingBack
         | OpenExportError::BeingCopied
+        | OpenExportError::Standby
         | OpenExportError::NoQuorum { .. }
         | OpenExportError::NotServedHere { .. }
         | OpenExportError::TooManyConnections { .. } => option_reply::ERR_POLICY,

@@ -225,3 +225,7 @@ pub const BACKUP_UPKEEP_COMMANDS_MAX: usize = 32;
 
 /// Attempts to cut a group of snapshots. Each may keep its hosts waiting for a whole hold.
 pub const GROUP_ATTEMPTS_MAX: u32 = 5;
+
+/// Standbys that look for a newer backup at once. Each is a catalog in a worker's memory, and the
+/// rest of [`QUESTIONS_MAX`] stays for users.
+pub(crate) const STANDBY_LOOKS_MAX: usize = 4;

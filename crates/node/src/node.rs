@@ -12,6 +12,7 @@ use ballast_env::spawn::OwnedTask;
 use ballast_env::{Detached, Env};
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use ballast_raft_store::stream::PoolFailed;
+use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, watch};
@@ -174,6 +175,7 @@ impl Node {
             self.spawn(admin.clone().run_cluster_level());
             self.spawn(upkeep.clone().run_events());
             self.spawn(upkeep.clone().run_clock());
+            self.spawn(upkeep.clone().run_standbys());
             self.spawn(upkeep.clone().run_reductions());
             self.spawn(crate::admin::security::run_rules(admin.clone()));
         }
@@ -239,6 +241,11 @@ impl Node {
     /// The volume group's member on this node, if it runs.
     pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
         self.modules.groups.volume_group(group_id)
+    }
+
+    /// The cluster group's member, if this shard has it.
+    pub fn cluster_group(&self) -> Option<&Group> {
+        self.modules.cluster.group()
     }
 
     /// Which shard of its node it is.

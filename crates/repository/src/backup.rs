@@ -171,7 +171,7 @@ fn end(writer: &mut Writer, request: &Request) -> Backup {
         origin: request.origin.clone(),
         is_doubted: false,
     };
-    (catalog.last_number, catalog.upkeep.is_distrusted) = (number, false);
+    (catalog.last_number, catalog.upkeep.is_distrusted, catalog.is_final) = (number, false, false);
     catalog.backups.push(backup.clone());
     backup
 }

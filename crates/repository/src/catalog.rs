@@ -61,6 +61,8 @@ pub struct Origin {
     pub is_encrypted: bool,
     /// The schedule that deletes the backup in time; else empty.
     pub schedule: String,
+    /// NAMESPACE/NAME of the volume's claim in Kubernetes; else empty.
+    pub claim: String,
 }
 
 /// What writers have found of a backup so far.
@@ -159,6 +161,8 @@ pub struct Catalog {
     pub unfinished: Option<Unfinished>,
     /// By the backup that added them, then by block.
     pub packs: Vec<Pack>,
+    /// The owner has given the series up with its newest backup.
+    pub(crate) is_final: bool,
     pub(crate) upkeep: Upkeep,
     /// It has fields that this version does not know, and would lose by writing it anew.
     pub(crate) needs_newer_writer: bool,
@@ -202,6 +206,12 @@ impl Catalog {
             };
             (backup, state)
         })
+    }
+
+    /// The newest backup, if it is whole and its owner has given the series up with it.
+    pub fn final_backup(&self) -> Option<&Backup> {
+        let newest = self.states().next_back().filter(|_| self.is_final);
+        newest.filter(|(_, state)| *state == State::Stored).map(|(backup, _)| backup)
     }
 
     /// Some packs of a backup, and the newer ones that may hide their blocks. A merge of these

@@ -98,6 +98,19 @@ impl Reader {
         Self { merge, damaged: BTreeMap::new() }
     }
 
+    /// For what that backup may have otherwise than the earlier one `since`. All other blocks are
+    /// [`Loss::Uncovered`].
+    pub fn since(
+        repository: &Repository,
+        series: SeriesId,
+        catalog: &Catalog,
+        (since, backup): (u32, u32),
+    ) -> Self {
+        let packs = catalog.packs_of(backup).filter(|pack| pack.added > since);
+        let merge = Merge::new(repository, series, packs.copied().collect());
+        Self { merge, damaged: BTreeMap::new() }
+    }
+
     /// The first piece of these blocks. No later call may begin at a lower block.
     ///
     /// # Errors

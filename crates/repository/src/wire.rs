@@ -53,6 +53,8 @@ struct HeadV1 {
     writer_level: u32,
     #[prost(message, optional, tag = "16")]
     checks: Option<ChecksV1>,
+    #[prost(bool, tag = "17")]
+    is_final: bool,
     /// It needs no level: a writer that loses it only makes the next one renew all locks.
     #[prost(uint64, tag = "20")]
     locked_ms: u64,
@@ -108,6 +110,8 @@ struct OriginV1 {
     is_encrypted: bool,
     #[prost(string, tag = "5")]
     schedule: String,
+    #[prost(string, tag = "6")]
+    claim: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -187,6 +191,7 @@ impl Catalog {
             reader_level: has_doubt.into(),
             writer_level: (has_doubt || has_origin || checks.is_some()).into(),
             checks: checks.map(ChecksV1::from),
+            is_final: self.is_final,
             locked_ms,
         };
         let backups = self.backups.chunks(BACKUPS_PER_FRAME).map(|it| RecordsV1 {
@@ -279,6 +284,7 @@ impl HeadV1 {
             backups: Vec::new(),
             unfinished: self.unfinished.as_ref().map(UnfinishedV1::to_unfinished).transpose()?,
             packs: Vec::new(),
+            is_final: self.is_final,
             upkeep: Upkeep {
                 surveyed_ms,
                 uncounted,
@@ -340,15 +346,22 @@ impl BackupV1 {
 }
 
 impl OriginV1 {
-    fn of(Origin { job, snapshot, content, is_encrypted, schedule }: Origin) -> Self {
-        Self { job: job.into(), snapshot: snapshot.into(), content, is_encrypted, schedule }
+    fn of(Origin { job, snapshot, content, is_encrypted, schedule, claim }: Origin) -> Self {
+        Self { job: job.into(), snapshot: snapshot.into(), content, is_encrypted, schedule, claim }
     }
 
     fn into_origin(self) -> Result<Origin, Problem> {
-        let Self { job, snapshot, content, is_encrypted, schedule } = self;
-        let longest = schedule.len().max(content.as_ref().map_or(0, String::len));
+        let Self { job, snapshot, content, is_encrypted, schedule, claim } = self;
+        let longest = schedule.len().max(claim.len()).max(content.as_ref().map_or(0, String::len));
         require(longest <= NAME_BYTES_MAX, "a backup has a name that is too long")?;
-        Ok(Origin { job: uuid(&job)?, snapshot: uuid(&snapshot)?, content, is_encrypted, schedule })
+        Ok(Origin {
+            job: uuid(&job)?,
+            snapshot: uuid(&snapshot)?,
+            content,
+            is_encrypted,
+            schedule,
+            claim,
+        })
     }
 }
 

@@ -108,8 +108,7 @@ impl Claim {
             return Err(refusal);
         }
         let has_lost_one = seen.lost().is_some();
-        let owner =
-            if terms.is_guest && seen.id.is_some() { seen.catalog.owner } else { terms.owner };
+        let owner = if seen.id.is_some() { seen.catalog.owner } else { terms.owner };
         let mut writer = Writer {
             repository,
             series,
@@ -120,6 +119,9 @@ impl Claim {
             garbage: BTreeSet::new(),
             damaged_catalogs: seen.damaged.into_iter().map(|(id, _)| id).collect(),
         };
+        if terms.takes_over {
+            writer.take_over(terms.owner);
+        }
         if has_lost_one {
             writer.discard_unfinished();
             writer.catalog.upkeep.is_distrusted = true;
@@ -202,6 +204,20 @@ impl Writer {
     pub fn undelete(&mut self, backup: u32) -> Result<(), Error> {
         self.catalog.backup_mut(backup)?.deleted_ms = None;
         Ok(())
+    }
+
+    /// Says whether the owner gives the series up with its newest backup.
+    pub fn set_final(&mut self, is_final: bool) {
+        self.catalog.is_final = is_final;
+    }
+
+    /// Makes the series that owner's. No schedule deletes the last backup of the one before: it
+    /// may have writes that the new owner lacks, and a failback builds on it.
+    pub fn take_over(&mut self, owner: Owner) {
+        let catalog = &mut self.catalog;
+        let origin = catalog.backups.last_mut().and_then(|it| it.origin.as_mut());
+        origin.filter(|_| catalog.owner != owner).into_iter().for_each(|it| it.schedule.clear());
+        (catalog.owner, catalog.is_final) = (owner, false);
     }
 
     /// Gives up the backup that another writer has begun, if there is one.

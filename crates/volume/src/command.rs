@@ -151,6 +151,9 @@ pub struct SetLeasesV1 {
     /// What each lease allows. Attachments under any other lease end with this command.
     #[prost(message, repeated, tag = "2")]
     pub grants: Vec<GrantV1>,
+    /// The lease under which a job writes a backup over a standby; 0 = none. Since feature level 6.
+    #[prost(uint64, tag = "3")]
+    pub fills: u64,
 }
 
 /// What one lease allows.

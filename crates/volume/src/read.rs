@@ -214,7 +214,7 @@ impl VolumeGroup {
     /// Returns the number of its last rollback.
     fn check_head(&self) -> Result<u64, ExecuteError> {
         let state = self.state();
-        if state.snapshots().has_ended() || state.is_rolling_back() {
+        if state.snapshots().has_ended() || state.is_rolling_back() || state.is_half_written() {
             return Err(IoError::Fenced.into());
         }
         Ok(state.rewrites().last_rollback())

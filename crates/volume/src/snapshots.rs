@@ -106,13 +106,13 @@ impl Snapshots {
         &mut self,
         command: &SetSnapshotsV1,
         now: &Cut,
-        rolling_back_to: Option<SnapshotId>,
+        (rolling_back_to, is_half_written): (Option<SnapshotId>, bool),
     ) -> Option<SnapshotChange> {
         let ids = |all: &[Vec<u8>]| all.iter().map(|id| id_of(id)).collect::<Option<Vec<_>>>();
         let (mut cut, mut delete) = (ids(&command.cut)?, ids(&command.delete)?);
         self.revision = self.revision.max(command.revision);
-        // After the end there is nothing left to cut: a snapshot would be empty.
-        cut.retain(|id| !self.has_ended && !self.snapshots.contains_key(id));
+        // After the end a snapshot would be empty, and a standby's could be of two moments.
+        cut.retain(|id| !self.has_ended && !is_half_written && !self.snapshots.contains_key(id));
         if let Some(target) = rolling_back_to {
             // The cluster group asks for neither, unless a recovery has hidden the rollback.
             cut.clear();

@@ -74,6 +74,8 @@ struct StateV1 {
     keys: Option<Keys>,
     #[prost(bool, tag = "12")]
     is_restored: bool,
+    #[prost(uint64, tag = "13")]
+    filled_under: u64,
 }
 
 /// The keys in an encoded state, and its sequence.
@@ -95,6 +97,8 @@ pub struct VolumeState {
     rewrites: Rewrites,
     keys: Keys,
     is_restored: bool,
+    /// The lease of the job that has begun to write a backup over the head, and not finished.
+    filled_under: Option<Epoch>,
     /// One of [`PLANTED`], in the simulator.
     pub(crate) planted: Option<PlantedBug>,
 }
@@ -128,6 +132,7 @@ impl VolumeState {
             rewrites: Rewrites::default(),
             keys: Keys::default(),
             is_restored: false,
+            filled_under: None,
             planted: None,
             birth,
         }
@@ -156,6 +161,11 @@ impl VolumeState {
     /// Whether the head is a mixture of two moments, which no host may see.
     pub fn is_rolling_back(&self) -> bool {
         self.rewrites.rolling_back_to().is_some() && self.planted != Some(PlantedBug::ServedHalfWay)
+    }
+
+    /// Whether a standby's job may have left such a mixture (hazard **half-restored**).
+    pub fn is_half_written(&self) -> bool {
+        self.filled_under.is_some()
     }
 
     /// The volume's size in bytes.
@@ -309,7 +319,7 @@ impl VolumeState {
         let next = rewrite.filter(|it| self.rewrites.is_new(it)).and_then(|it| it.target());
         let next = next.filter(|to| self.snapshots.get(*to).is_some());
         let needed = self.rewrites.rolling_back_to().map(|to| next.unwrap_or(to));
-        let change = self.snapshots.set(command, &now, needed)?;
+        let change = self.snapshots.set(command, &now, (needed, self.is_half_written()))?;
         if let Some(sequence) = change.end {
             // Nothing may be written any more: no one would ever free it.
             self.sequence = sequence;
@@ -343,7 +353,8 @@ impl VolumeState {
     fn end_rewrite(&mut self, number: u64) {
         let Some(ended) = self.rewrites.end(number, self.sequence) else { return };
         if let Some(cut) = ended.target().and_then(|to| self.snapshots.get(to)) {
-            self.content = ContentRecord::inherited(cut.content.clone());
+            (self.content, self.filled_under) =
+                (ContentRecord::inherited(cut.content.clone()), None);
         }
         if ended.is_rekey() {
             self.keys.note_rekeyed(self.sequence);
@@ -390,7 +401,7 @@ impl VolumeState {
         if self.snapshots.has_ended() {
             return Err(Refusal::NotLeased);
         }
-        if self.is_rolling_back() {
+        if self.is_rolling_back() || self.filled_under.is_some_and(|it| Some(it) != epoch) {
             return Err(Refusal::RollingBack);
         }
         if !self.leases.lets_write(epoch) {
@@ -416,7 +427,9 @@ impl VolumeState {
 
     /// This is the fence: attachments whose lease has ended end with the same entry.
     fn set_leases(&mut self, leases: &SetLeasesV1) {
+        let begins = Epoch::new(leases.fills).filter(|it| self.leases.grant(*it).is_none());
         if self.leases.set(leases) {
+            self.filled_under = begins.or(self.filled_under);
             self.writers.keep_leased(&self.leases);
         }
     }
@@ -433,6 +446,7 @@ impl VolumeState {
         }
         if ends_restore {
             (self.content, self.is_restored) = (ContentRecord::inherited(content), true);
+            self.filled_under = None;
             return Ok(());
         }
         let written = self.is_written();
@@ -501,7 +515,8 @@ impl Machine for VolumeState {
 
     fn encode(&self) -> Bytes {
         let (snapshots, rewrites) = (self.snapshots.to_state(), self.rewrites.to_state());
-        let is_newest = self.snapshots.needs_version_5() || rewrites.is_some();
+        let is_newest =
+            self.snapshots.needs_version_5() || rewrites.is_some() || self.is_half_written();
         let state = StateV1 {
             version: match (&snapshots, self.content.is_bound()) {
                 _ if is_newest || !self.keys.is_empty() || self.is_restored => STATE_VERSION,
@@ -519,6 +534,7 @@ impl Machine for VolumeState {
             rewrites,
             keys: Some(self.keys.clone()).filter(|keys| !keys.is_empty()),
             is_restored: self.is_restored,
+            filled_under: Epoch::encode(self.filled_under),
         };
         state.encode_to_vec().into()
     }
@@ -555,7 +571,7 @@ impl Machine for VolumeState {
         self.leases = state.leases.as_ref().map(LeaseTable::from_state).unwrap_or_default();
         self.content = content;
         self.keys = state.keys.unwrap_or_default();
-        self.is_restored = state.is_restored;
+        (self.is_restored, self.filled_under) = (state.is_restored, Epoch::new(state.filled_under));
         Ok(())
     }
 

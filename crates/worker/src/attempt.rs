@@ -45,6 +45,12 @@ impl<'a> Attempt<'a> {
         SeriesId(self.job().series.uuid())
     }
 
+    /// The job's volume.
+    pub(crate) fn owner(&self) -> Owner {
+        let volume = self.job().volume.unwrap_or_default().volume();
+        Owner::Volume(self.assignment.cluster.cluster(), volume)
+    }
+
     fn place(&self) -> Option<&dyn Place> {
         self.worker.places.get(&self.job().repository).map(|it| &**it)
     }
@@ -62,6 +68,8 @@ impl<'a> Attempt<'a> {
             Work::Edit(_) => "delete",
             Work::Check(it) if it.is_whole => "verify",
             Work::Check(_) => "check",
+            Work::Follow(_) => "follow",
+            Work::Promote(_) => "promotion",
         };
         self.worker.machine.log(&format!("job {number} ({kind} of {name}, {repository}) {text}"));
     }
@@ -153,16 +161,15 @@ impl<'a> Attempt<'a> {
         purpose: Purpose,
     ) -> Result<Writer, Stop> {
         let (series, is_guest) = (self.series(), purpose != Purpose::Add);
-        let volume = self.job().volume.unwrap_or_default().volume();
+        let takes_over = self.assignment.takes_over && !is_guest;
         let committed = match self.assignment.last {
             Some(last) => Some(generation(last)),
             None => repository.committed_by_packs(series).await?,
         };
-        let owner = Owner::Volume(self.assignment.cluster.cluster(), volume);
         let claim = Claim::put(
             repository,
             series,
-            Terms { owner, is_guest, committed, ..Terms::default() },
+            Terms { owner: self.owner(), is_guest, takes_over, committed, ..Terms::default() },
         );
         let claim = claim.await?;
         // A worker that was paused before its claim has the highest generation all the same.

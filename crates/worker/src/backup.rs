@@ -32,6 +32,7 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Fini
             writer.delete(number, false)?;
         }
     }
+    writer.set_final(work.is_final && is_whole);
     let found = attempt.commit(writer).await?;
     {
         let progress = &mut *attempt.progress.borrow_mut();
@@ -64,6 +65,7 @@ fn request(attempt: &Attempt<'_>, work: &BackupWork, cut: &Cut) -> Request {
         content: cut.content.clone().map(|it| it.fs_type.unwrap_or_default()),
         is_encrypted: cut.is_encrypted,
         schedule: work.schedule.clone(),
+        claim: cut.claim.clone(),
     };
     Request {
         job: origin.job,

@@ -4,15 +4,19 @@ use std::collections::BTreeSet;
 
 use ballast_block::show::show_size;
 use ballast_cluster::backups::{CheckWork, Edit, EditWork, Finish, Found, Outcome};
-use ballast_repository::{Damage, Writer, checks, verify};
+use ballast_repository::{Backup, Damage, Writer, checks, verify};
 
-use crate::attempt::{Attempt, find};
+use crate::attempt::{Attempt, find, id_of};
 use crate::error::Stop;
 use crate::world::Purpose;
 
 pub(crate) async fn edit(attempt: &Attempt<'_>, work: &EditWork) -> Result<Finish, Stop> {
     let mut writer = attempt.writer(&attempt.open(Purpose::Change).await?, Purpose::Change).await?;
-    for id in &work.backups {
+    let is_named = |it: &&Backup| {
+        it.origin.as_ref().is_some_and(|it| work.snapshots.contains(&it.snapshot.into()))
+    };
+    let named = Vec::from_iter(writer.catalog().backups.iter().filter(is_named).map(id_of));
+    for id in work.backups.iter().chain(&named) {
         match (work.edit(), find(writer.catalog(), *id).is_some()) {
             (Edit::Undelete, true) => writer.undelete(id.number)?,
             (Edit::Undelete, false) => {

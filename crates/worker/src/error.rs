@@ -15,6 +15,8 @@ pub(crate) enum Stop {
     Never(String),
     /// So does a restore, whose series needs this check.
     Found(String, CheckWork),
+    /// So does a backup whose series has another owner.
+    TakenOver(String),
 }
 
 impl From<CallError> for Stop {
@@ -37,6 +39,10 @@ impl From<Error> for Stop {
             | Error::Superseded => Self::Later(error.to_string()),
             Error::CatalogLost(_) | Error::NoCatalog(_) => Self::Never(format!(
                 "{error}. If the store was emptied or put back in time, back up with --new-series"
+            )),
+            Error::OtherOwner(_) => Self::TakenOver(format!(
+                "{error} now, which was promoted. Stop this volume's hosts, and have it follow: \
+                 `ballastctl volume follow`. To keep both, back it up with --new-series"
             )),
             _ => Self::Never(error.to_string()),
         }

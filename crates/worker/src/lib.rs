@@ -12,6 +12,7 @@ mod listener;
 mod restore;
 pub mod select;
 mod source;
+mod standby;
 mod worker;
 mod world;
 

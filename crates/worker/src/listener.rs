@@ -16,7 +16,7 @@ use futures_util::{Stream, StreamExt};
 
 use crate::attempt::id_of;
 use crate::limits::{CATALOGS_AT_ONCE, LOOK_EVERY, PAGE_BACKUPS_MAX, PAGE_SERIES_MAX, PAUSE};
-use crate::select::{self as names, SelectError, Selector, Words};
+use crate::select::{self as names, SelectError, Selector, Which, Words};
 use crate::worker::Worker;
 use crate::world::{self, Place};
 
@@ -128,20 +128,29 @@ async fn answer(repository: &Repository, question: &Question) -> Result<Listing,
     let id = names::one_series(repository, &selector.name, words).await?;
     let newest = repository.newest_catalog(id).await?;
     let catalog = &newest.catalog;
+    // It may have listed a later backup, or the one of that snapshot.
+    let needs_newest = matches!(selector.which, Some(Which::Latest | Which::Snapshot(_)))
+        || question.purpose() == Purpose::Follow;
+    if let Some(damage) = newest.lost().filter(|_| needs_newest) {
+        return Err(SelectError::CatalogLost(damage.clone()));
+    }
     let chosen = match question.purpose() {
         Purpose::List | Purpose::Check => Vec::new(),
+        Purpose::Follow if selector.which.is_some() => {
+            let name = format!("{}/{}", question.repository, selector.name);
+            return Err(SelectError::Unknown(format!(
+                "a standby follows all backups: write {name}"
+            )));
+        }
+        Purpose::Follow => {
+            Vec::from_iter(catalog.states().rfind(|it| it.1 == State::Stored).map(|it| it.0))
+        }
         Purpose::Restore => vec![selector.one(catalog, words)?],
         Purpose::Delete => selector.several(catalog, words, |it| it.deleted_ms.is_none())?,
         Purpose::DeleteAtOnce => selector.several(catalog, words, |_| true)?,
         Purpose::Undelete => selector.several(catalog, words, |it| it.deleted_ms.is_some())?,
     };
     let chosen = BTreeSet::from_iter(chosen.iter().map(|it| it.number));
-    // Which one is the latest is not known then.
-    if let Some(damage) = newest.lost().filter(|_| selector.which == Some(names::Which::Latest)) {
-        return Err(SelectError::Unknown(format!(
-            "{damage}, and may have listed a later backup: give a number"
-        )));
-    }
     Ok(Listing {
         series: vec![listed(id, &newest, |it| chosen.contains(&it.number))],
         ..Listing::default()
@@ -176,6 +185,8 @@ async fn list(
 }
 
 fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) -> ListedSeries {
+    let catalog = &newest.catalog;
+    let final_number = catalog.final_backup().map(|it| it.number);
     let backup = |(backup, state): (&Backup, State)| {
         let origin = backup.origin.clone().unwrap_or_default();
         let content =
@@ -184,20 +195,23 @@ fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) ->
         let size_bytes = backup.blocks() * ballast_block::geometry::BLOCK_SIZE_U64;
         ListedBackup {
             id: id_of(backup),
-            cut: Cut { size_bytes, time_ms, content, is_encrypted },
+            cut: Cut { size_bytes, time_ms, content, is_encrypted, claim: origin.claim },
             added_bytes: backup.uploaded,
             state: state.to_string(),
             schedule: origin.schedule,
+            snapshot: backup.origin.as_ref().map(|it| it.snapshot.into()),
+            is_final: final_number == Some(backup.number),
         }
     };
-    let catalog = &newest.catalog;
+    let (cluster, volume) = match catalog.owner {
+        Owner::Images => (None, None),
+        Owner::Volume(cluster, volume) => (Some(cluster.0.into()), Some(volume.0.into())),
+    };
     ListedSeries {
         id: id.0.into(),
         name: names::name_of(id, catalog),
-        cluster: match catalog.owner {
-            Owner::Images => None,
-            Owner::Volume(cluster, _) => Some(cluster.0.into()),
-        },
+        cluster,
+        volume,
         backups: catalog.states().filter(|(it, _)| is_chosen(it)).map(backup).collect(),
         warning: newest.lost().map(ToString::to_string).unwrap_or_default(),
     }

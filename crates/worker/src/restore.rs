@@ -62,7 +62,7 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &RestoreWork) -> Result<Fin
     Ok(Finish { check: (!reader.damaged().is_empty()).then_some(VERIFY), ..finish })
 }
 
-const VERIFY: CheckWork = CheckWork { is_whole: true, doubts: false };
+pub(crate) const VERIFY: CheckWork = CheckWork { is_whole: true, doubts: false };
 
 const DOUBTED: &str = "a check has found that this backup may differ from what the volume held";
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use ballast_repository::limits::DAY_MS;
-use ballast_repository::{Backup, Catalog, Error, Repository, SeriesId};
+use ballast_repository::{Backup, Catalog, Damage, Error, Repository, SeriesId};
 use chrono::{DateTime, NaiveDate, NaiveDateTime};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use thiserror::Error;
@@ -19,6 +19,9 @@ pub enum SelectError {
     /// It fits none, or too many. The text has the remedy.
     #[error("{0}")]
     Unknown(String),
+    /// What it names is not known.
+    #[error("{0}, and may have listed a later backup: give a number")]
+    CatalogLost(Damage),
     /// The repository can't be read.
     #[error(transparent)]
     Repository(#[from] Error),
@@ -42,7 +45,7 @@ impl Words<'_> {
 /// `NAME`, or `NAME@WHICH`.
 #[derive(Clone, Debug)]
 pub struct Selector {
-    /// Of a volume or an image, or a series' id.
+    /// Of a volume, its claim or an image, or a series' id.
     pub name: String,
     /// What follows the `@`.
     pub which: Option<Which>,
@@ -60,6 +63,8 @@ pub enum Which {
     Unfinished,
     /// The one with this number.
     Number(u32),
+    /// The one of the snapshot with this id.
+    Snapshot(Uuid),
     /// Within the day, minute or second that was written, in milliseconds since 1970.
     Time(Range<i64>),
 }
@@ -93,7 +98,10 @@ pub async fn all_series(
             Err(Error::NewerCatalog(_)) => return Ok(None),
             newest => newest?.catalog,
         };
-        Ok::<_, Error>((catalog.name == name).then_some((id, !catalog.backups.is_empty())))
+        let origin = catalog.backups.last().and_then(|it| it.origin.as_ref());
+        let is_its =
+            catalog.name == name || origin.is_some_and(|it| it.claim == name && !name.is_empty());
+        Ok::<_, Error>(is_its.then_some((id, !catalog.backups.is_empty())))
     };
     let found: Vec<_> =
         stream::iter(all).map(fits).buffered(CATALOGS_AT_ONCE).try_collect().await?;
@@ -133,6 +141,17 @@ pub async fn one_series(
     }
 }
 
+impl Which {
+    fn one(text: &str) -> Option<Self> {
+        let snapshot = || Uuid::try_parse(text).ok().map(Self::Snapshot);
+        text.parse()
+            .map(Self::Number)
+            .ok()
+            .or_else(snapshot)
+            .or_else(|| period(text).map(Self::Time))
+    }
+}
+
 impl FromStr for Selector {
     type Err = &'static str;
 
@@ -142,7 +161,7 @@ impl FromStr for Selector {
             "latest" => Ok(Which::Latest),
             "all" => Ok(Which::All),
             "unfinished" => Ok(Which::Unfinished),
-            _ => which.parse().map(Which::Number).ok().or_else(|| period(which).map(Which::Time)).ok_or(
+            _ => Which::one(which).ok_or(
                 "after the @ write latest, a backup's number, or a time in UTC such as 2026-12-01, \
                  2026-12-01T02:00Z or 2026-12-01T02:00:07Z",
             ),
@@ -188,6 +207,9 @@ impl Selector {
             Some(Which::Latest) => Some(*backup) == latest,
             Some(Which::All) => true,
             Some(Which::Number(number)) => backup.number == *number,
+            Some(Which::Snapshot(id)) => {
+                backup.origin.as_ref().is_some_and(|it| it.snapshot == *id)
+            }
             Some(Which::Time(period)) => period.contains(&(backup.time_ms as i64)),
         };
         let (named, others): (Vec<_>, Vec<_>) =

@@ -15,7 +15,7 @@ use crate::attempt::Attempt;
 use crate::error::Stop;
 use crate::limits::{PAUSE, REPORT_EVERY};
 use crate::world::{Link, Machine, Place, Purpose};
-use crate::{backup, edit, listener, restore};
+use crate::{backup, edit, listener, restore, standby};
 
 /// Does one job at a time. A program runs several, and one more that only listens.
 pub struct Worker {
@@ -83,6 +83,8 @@ impl Worker {
                 Work::Restore(work) => restore::run(attempt, work).await,
                 Work::Edit(work) => edit::edit(attempt, work).await,
                 Work::Check(work) => edit::check(attempt, work).await,
+                Work::Follow(work) => standby::follow(attempt, work).await,
+                Work::Promote(_) => standby::promote(attempt).await,
             }
         };
         let reports = async {
@@ -105,6 +107,10 @@ impl Worker {
                     Finish { check: Some(check), ..attempt.end(Outcome::Failed, problem) },
                 )
                 .await;
+            }
+            Err(Stop::TakenOver(problem)) => {
+                let failed = attempt.end(Outcome::Failed, problem);
+                finish_with(attempt, Finish { is_taken_over: true, ..failed }).await;
             }
             Err(Stop::Later(problem)) => {
                 attempt.log(&format!("waits: {problem}"));
@@ -166,7 +172,12 @@ async fn finish_with(attempt: &Attempt<'_>, finish: Finish) {
     match attempt.call(Call::Finish(finish)).await {
         Ok(_) => attempt.log(&text),
         Err(Stop::Over) => attempt.log("has ended, or is another worker's"),
-        Err(Stop::Later(problem) | Stop::Never(problem) | Stop::Found(problem, _)) => {
+        Err(
+            Stop::Later(problem)
+            | Stop::Never(problem)
+            | Stop::Found(problem, _)
+            | Stop::TakenOver(problem),
+        ) => {
             attempt.log(&format!("{text}, but the cluster has not heard that: {problem}"));
         }
     }

@@ -94,6 +94,11 @@ fn of_backup(error: &BackupError) -> Code {
         BackupError::WhichRepository(_)
         | BackupError::NoAnswer(_)
         | BackupError::Store(..)
+        | BackupError::NoneStored(_)
+        | BackupError::WouldBePlain(_)
+        | BackupError::NotFinal { .. }
+        | BackupError::MovedOn(_)
+        | BackupError::Older { .. }
         | BackupError::Foreign(_) => Code::FailedPrecondition,
         BackupError::NoWorker(_)
         | BackupError::NotCut { .. }

@@ -8,7 +8,8 @@ use ballast_node::admin::backups::{self, BackupError};
 use ballast_node::admin::{Admin, AdminError};
 use ballast_node::cluster::ClusterState;
 use ballast_node::cluster::backups::protocol::{ListedBackup, ListedSeries, Listing};
-use ballast_node::cluster::backups::{Edit, Id, Job, Outcome, Schedule, Work};
+use ballast_node::cluster::backups::{Edit, Handle, Id, Job, Outcome, Schedule, Work};
+use ballast_node::cluster::limits::STANDBY_AGE_SECONDS_DEFAULT;
 use tonic::Status;
 use uuid::Uuid;
 
@@ -18,8 +19,8 @@ use super::status_report::count;
 /// From about here a pool holds writes that add blocks.
 const FULL_PERCENT: u64 = 95;
 
-/// The least and the most seconds between two restore tests.
-const TEST_SECONDS: std::ops::RangeInclusive<u64> = 1..=3660 * 86_400;
+/// The least and the most seconds between two restore tests, and of a standby's age.
+const PERIOD_SECONDS: std::ops::RangeInclusive<u64> = 1..=3660 * 86_400;
 
 /// The id of a request, or of a page.
 pub fn id(what: &str, text: &str) -> Result<Id, Status> {
@@ -28,21 +29,25 @@ pub fn id(what: &str, text: &str) -> Result<Id, Status> {
         .ok_or_else(|| Status::invalid_argument(format!("{what} {text:?} is no random UUID")))
 }
 
+/// The age of a standby's data from which it is behind.
+pub fn max_age(seconds: Option<u64>) -> Result<u64, Status> {
+    let seconds = Some(seconds.unwrap_or(STANDBY_AGE_SECONDS_DEFAULT));
+    let seconds = seconds.filter(|it| PERIOD_SECONDS.contains(it));
+    seconds.ok_or_else(|| Status::invalid_argument("give a standby an age of 1s to 3660d"))
+}
+
 /// Jobs as users see them. One that waits without a problem of its own says what for.
 pub fn shown(admin: &Admin, jobs: impl IntoIterator<Item = Job>) -> Vec<api::Job> {
     let state = admin.cluster_state();
-    let stuck =
-        state.backups().open().filter(|it| !it.problem.is_empty() && it.restore().is_none());
+    let stuck = state.backups().open().filter(|it| !it.problem.is_empty() && !it.fills());
     let stuck = BTreeMap::from_iter(stuck.map(|it| ((it.repository.clone(), it.series), it)));
     let one = |mut it: Job| {
         if it.end.is_none() && it.holder.is_none() && it.problem.is_empty() {
-            it.problem = match stuck
-                .get(&(it.repository.clone(), it.series))
-                .filter(|_| it.restore().is_none())
-            {
-                Some(first) => format!("job {} is before it: {}", first.number, first.problem),
-                None => no_worker(admin, &it).unwrap_or_default(),
-            };
+            it.problem =
+                match stuck.get(&(it.repository.clone(), it.series)).filter(|_| !it.fills()) {
+                    Some(first) => format!("job {} is before it: {}", first.number, first.problem),
+                    None => no_worker(admin, &it).unwrap_or_default(),
+                };
         }
         if it.end.is_none() && it.problem.is_empty() {
             it.problem = full_pool(&state, &it).unwrap_or_default();
@@ -63,7 +68,7 @@ fn no_worker(admin: &Admin, job: &Job) -> Option<String> {
 
 /// A restore's writes wait there as a host's do, which its worker can't tell from a slow node.
 fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
-    let volume = state.volume(job.restore().and(job.volume)?.volume())?;
+    let volume = state.volume(job.volume.filter(|_| job.fills())?.volume())?;
     let mut pools = state.replicas_of(volume.group_id).filter_map(|it| state.pool(it.pool));
     let full =
         pools.find(|it| it.space.used_bytes > it.space.capacity_bytes / 100 * FULL_PERCENT)?;
@@ -83,6 +88,8 @@ fn job(job: Job) -> api::Job {
         Work::Edit(it) if it.edit() == Edit::Undelete => ("undelete", String::new(), None),
         Work::Edit(_) => ("delete", String::new(), None),
         Work::Check(it) => (if it.is_whole { "verify" } else { "check" }, String::new(), None),
+        Work::Follow(it) => ("follow", String::new(), Some(it.backup)),
+        Work::Promote(_) => ("promote", String::new(), None),
     };
     let state = match job.end.map(|it| it.outcome()) {
         None if job.holder.is_none() => api::JobState::Waiting,
@@ -117,7 +124,7 @@ fn job(job: Job) -> api::Job {
     }
 }
 
-pub fn page(repository: &str, listing: Listing) -> api::ListBackupsResponse {
+pub fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsResponse {
     let one = |series: &ListedSeries, it: &ListedBackup| api::Backup {
         repository: repository.to_owned(),
         name: series.name.clone(),
@@ -129,6 +136,11 @@ pub fn page(repository: &str, listing: Listing) -> api::ListBackupsResponse {
         state: it.state.clone(),
         schedule: it.schedule.clone(),
         encrypted: it.cut.is_encrypted,
+        claim: it.cut.claim.clone(),
+        handle: it.snapshot.map_or(String::new(), |snapshot| {
+            Handle { repository: id, series: series.id, snapshot }.to_string()
+        }),
+        is_final: it.is_final,
         cluster_id: series.cluster.map(|it| it.uuid().to_string()).unwrap_or_default(),
     };
     let warning =
@@ -165,7 +177,9 @@ pub fn schedule_asked(it: api::Schedule) -> Result<Schedule, Status> {
         Some(_) if it.repository.is_none() => {
             Err("only a schedule that makes backups can test them: give --to")
         }
-        Some(seconds) if !TEST_SECONDS.contains(&seconds) => Err("give restore tests 1s to 3660d"),
+        Some(seconds) if !PERIOD_SECONDS.contains(&seconds) => {
+            Err("give restore tests 1s to 3660d")
+        }
         _ => Ok(()),
     }
     .map_err(Status::invalid_argument)?;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use ballast_api::v1 as api;
 use ballast_block::attributes::{self, AttributeError, Attributes, Rate};
 use ballast_node::cluster::attributes::{Claim, Goal, Modification, Profile};
-use ballast_node::cluster::backups::Series;
+use ballast_node::cluster::backups::{BackupRefusal, Series};
 use ballast_node::cluster::{ClusterState, Volume};
 use tonic::Status;
 
@@ -85,6 +85,25 @@ pub fn backups(state: &ClusterState, volume: &Volume) -> Option<api::VolumeBacku
             .unwrap_or_default(),
         restored_number: volume.backups.as_ref().map_or(0, |it| it.restored_number),
         restoring_job: volume.backups.as_ref().and_then(|it| it.restoring),
+        standby: standby(volume),
     };
     (backups != Default::default() || !state.backups().repositories().is_empty()).then_some(backups)
+}
+
+fn standby(volume: &Volume) -> Option<api::Standby> {
+    let (standby, series) = volume.standby().zip(volume.standby_series())?;
+    let whole = standby.whole.filter(|_| volume.whole_snapshot().is_some());
+    Some(api::Standby {
+        repository: standby.repository.clone(),
+        series: series.id.uuid().to_string(),
+        demoted: standby.is_demoted,
+        backup: whole.filter(|it| !it.is_kept).and(series.last).map(|it| it.backup.number),
+        time_ms: whole.map(|it| it.time_ms),
+        snapshot: volume.whole_snapshot().map(|it| it.name.clone()).unwrap_or_default(),
+        max_age_seconds: standby.max_age_seconds,
+        problem: match standby.is_in_doubt {
+            true => BackupRefusal::StandbyInDoubt(volume.name.clone()).to_string(),
+            false => standby.problem.clone(),
+        },
+    })
 }

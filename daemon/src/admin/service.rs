@@ -7,11 +7,13 @@ mod keys;
 mod lasting;
 mod leasing;
 mod moves;
+mod named_backups;
 mod notices;
 mod one_volume;
 mod restore;
 mod security;
 mod snapshot_groups;
+mod standby;
 mod stops;
 mod trash;
 

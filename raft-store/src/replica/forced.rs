@@ -32,9 +32,10 @@ fn forced_term(last: u64, decision: u32, nth: usize) -> u64 {
     last + (steps << STEP_BITS) + ((nth as u64) << ENTRY_BITS)
 }
 
-/// Whether a group with this term has ever been recovered, which may have lost committed entries.
-pub fn is_after_recovery(term: u64) -> bool {
-    term >> STEP_BITS > 0
+/// A number that grows with each recovery of a group, which may lose committed entries. It is 0
+/// before the first.
+pub fn recoveries(term: u64) -> u64 {
+    term >> STEP_BITS
 }
 
 impl Replica {

@@ -52,7 +52,7 @@ use openraft::storage::IOFlushed;
 pub use changed::Changed;
 pub use condition::Condition;
 pub use find_lost::LostBlock;
-pub use forced::is_after_recovery;
+pub use forced::recoveries;
 pub use hidden::{Hidden, HiddenV1};
 pub use record::SnapshotV1;
 pub use remains::Remains;

@@ -3,6 +3,8 @@
 
 use prost::{Message, Oneof};
 
+use super::named::Release;
+use super::standby::StandbyCommand;
 use super::{CheckWork, End, Found, Holder, Id, Job, Progress, RestoreVolume, Schedule, Work};
 use crate::codec::StateProblem;
 use crate::command::CommandError;
@@ -17,7 +19,7 @@ pub enum BackupCommand {
     /// Forgets a repository, and what the volumes have in it. Deletes nothing there.
     #[prost(message, tag = "2")]
     Forget(Repository),
-    /// Adds a job that is no restore.
+    /// Adds a backup, an edit or a check.
     #[prost(message, tag = "3")]
     Ask(Ask),
     /// Gives a job to a worker.
@@ -38,6 +40,12 @@ pub enum BackupCommand {
     /// Runs a schedule once.
     #[prost(message, tag = "9")]
     Run(Run),
+    /// Forgets a named backup, cancels its job, and adds one that deletes it.
+    #[prost(message, tag = "10")]
+    Release(Release),
+    /// Demotes or promotes a volume, or has it follow a series.
+    #[prost(message, tag = "11")]
+    Standby(StandbyCommand),
 }
 
 /// All that the cluster learns of one: no address, and no secret.
@@ -113,6 +121,9 @@ pub struct Finish {
     /// What a restore has found calls for this check of its series.
     #[prost(message, optional, tag = "8")]
     pub check: Option<CheckWork>,
+    /// A backup has failed because the series has another owner.
+    #[prost(bool, tag = "9")]
+    pub is_taken_over: bool,
 }
 
 /// A schedule as the sender saw it. A command that comes late does nothing.
@@ -157,7 +168,7 @@ pub struct Run {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct BackupRecord {
-    #[prost(oneof = "BackupCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "BackupCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub command: Option<BackupCommand>,
 }
 
@@ -169,6 +180,8 @@ pub struct RestoreRecord {
     pub job: Job,
     #[prost(string, tag = "3")]
     pub asked: String,
+    #[prost(uint64, tag = "4")]
+    pub max_age_seconds: u64,
 }
 
 impl TryFrom<BackupRecord> for BackupCommand {
@@ -176,27 +189,34 @@ impl TryFrom<BackupRecord> for BackupCommand {
 
     fn try_from(record: BackupRecord) -> Result<Self, StateProblem> {
         match record.command {
-            Some(Self::Ask(Ask {
-                job: Job { work: None | Some(Work::Restore(_)), .. }, ..
-            }))
-            | None => Err(StateProblem::UnknownNumber),
+            Some(Self::Ask(Ask { job: Job { work, .. }, .. }))
+                if !matches!(work, Some(Work::Backup(_) | Work::Edit(_) | Work::Check(_))) =>
+            {
+                Err(StateProblem::UnknownNumber)
+            }
+            Some(Self::Standby(StandbyCommand { step: None, .. })) | None => {
+                Err(StateProblem::UnknownNumber)
+            }
             Some(command) => Ok(command),
         }
     }
 }
 
 impl From<RestoreVolume> for RestoreRecord {
-    fn from(RestoreVolume { create, job, asked }: RestoreVolume) -> Self {
-        Self { create: create.into(), job, asked }
+    fn from(RestoreVolume { create, job, asked, max_age_seconds }: RestoreVolume) -> Self {
+        Self { create: create.into(), job, asked, max_age_seconds }
     }
 }
 
 impl TryFrom<RestoreRecord> for RestoreVolume {
     type Error = CommandError;
 
-    fn try_from(RestoreRecord { create, job, asked }: RestoreRecord) -> Result<Self, CommandError> {
+    fn try_from(record: RestoreRecord) -> Result<Self, CommandError> {
+        let RestoreRecord { create, job, asked, max_age_seconds } = record;
         match job.work {
-            Some(Work::Restore(_)) => Ok(Self { create: create.try_into()?, job, asked }),
+            Some(Work::Restore(_) | Work::Follow(_)) => {
+                Ok(Self { create: create.try_into()?, job, asked, max_age_seconds })
+            }
             _ => Err(CommandError::Malformed("its job is no restore")),
         }
     }

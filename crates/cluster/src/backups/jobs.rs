@@ -5,9 +5,10 @@
 
 use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
 
+use super::standby::{following, switching};
 use super::{
     Ask, BackupRefusal, BackupWork, Edit, End, Finish, Holder, Id, Job, Last, Outcome, Progress,
-    Report, Series, Take, Work, restores, shortened,
+    Report, Series, Take, Work, named, restores, shortened, standby,
 };
 use crate::error::Refusal;
 use crate::limits::{ENDED_JOBS_MAX, JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
@@ -21,12 +22,15 @@ pub(super) fn nodes(numbers: &[u32]) -> Vec<NodeId> {
 
 pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Refusal> {
     let Ask { mut job, absent, begins_anew } = ask;
-    if state.backups.job_of_request(job.id).is_some() {
+    if state.backups.job_of_request(job.id).is_some() || named::is_known(state, &job)? {
         return Ok(false);
     }
     state.backups.repository(&job.repository)?;
-    if let Work::Backup(_) = job.what() {
+    if let Work::Backup(work) = job.what() {
         let volume = volume_to_back_up(state, &job)?;
+        if !work.is_final && volume.standby().is_some_and(|it| it.repository == job.repository) {
+            volume.check_no_standby()?;
+        }
         job = of_volume(job, volume);
         job.series = if begins_anew { job.id } else { job.series };
     }
@@ -45,7 +49,8 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Refusal> {
         }
         _ => {}
     }
-    add(state, job);
+    let number = add(state, job);
+    named::add(state, number);
     Ok(true)
 }
 
@@ -122,7 +127,7 @@ pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
         }
         hold(state, job.snapshot().expect("it was just cut"));
     }
-    if job.restore().is_some() {
+    if job.fills() {
         restores::lease(state, &job, take.at_ms);
     }
     (job.holder, job.heard_at) = (Some(Holder { epoch, ..take.holder }), Some(epoch));
@@ -152,15 +157,22 @@ fn bounded(progress: Progress) -> Progress {
     Progress { note: shortened(&progress.note), ..progress }
 }
 
-pub(super) fn finish(state: &mut ClusterState, finish: Finish) -> Result<bool, Refusal> {
+pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<bool, Refusal> {
     let is_meant = |job: &&Job| finish.epoch.is_none_or(|epoch| job.is_held_under(epoch));
     let Some(job) = state.backups.open.get(&finish.job).filter(is_meant) else { return Ok(false) };
     if finish.end.outcome() == Outcome::Cancelled && job.restore().is_some_and(|it| it.is_in_doubt)
     {
         return Err(BackupRefusal::InDoubt { job: job.number }.into());
     }
+    following::judge(state, job, &mut finish);
+    switching::judge(state, job, &mut finish);
     end(state, finish);
     Ok(true)
+}
+
+pub(super) fn cancel(state: &mut ClusterState, job: u64, problem: &str) {
+    let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
+    self::end(state, Finish { job, end, problem: problem.to_owned(), ..Finish::default() });
 }
 
 pub(crate) fn fail(state: &mut ClusterState, job: u64, problem: &str) {
@@ -184,12 +196,20 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     let mut job = state.backups.open.remove(&finish.job).expect("the caller found it");
     job.progress = finish.progress.clone().map_or(job.progress, bounded);
     (job.end, job.problem) = (Some(finish.end), shortened(&finish.problem));
-    if job.restore().is_some() {
-        restores::end(state, &job);
-        finish.check.into_iter().for_each(|work| restores::have_checked(state, &job, work));
-    } else if let Some(series) = series_of(state, job.volume.map(Id::volume), &job) {
-        note_end(series, &job, &finish);
-        restores::test_if_due(state, &job, &nodes(&finish.absent));
+    named::note_end(state, &job);
+    match job.what() {
+        Work::Restore(_) => restores::end(state, &job),
+        Work::Follow(work) => following::end(state, &job, work),
+        Work::Promote(_) => switching::end(state, &job),
+        Work::Backup(_) | Work::Edit(_) | Work::Check(_) => {
+            if let Some(series) = series_of(state, job.volume.map(Id::volume), &job) {
+                note_end(series, &job, &finish);
+                restores::test_if_due(state, &job, &nodes(&finish.absent));
+            }
+        }
+    }
+    if let Some(work) = finish.check.filter(|_| job.fills()) {
+        restores::have_checked(state, &job, work);
     }
     // Last: the entry that deletes the snapshot must find that the series needs its bookmark.
     if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
@@ -221,8 +241,10 @@ fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
     if finish.end.outcome() != Outcome::Cancelled {
         series.problem.clone_from(&job.problem);
     }
+    series.is_taken_over |= finish.is_taken_over;
     if let Some((backup, snapshot)) = finish.end.backup.zip(work.snapshot) {
         series.last = Some(Last { backup, snapshot });
+        (series.takes_over, series.is_taken_over) = (false, false);
     }
 }
 
@@ -259,6 +281,7 @@ pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
     for number in Vec::from_iter(state.backups.open.keys().copied()) {
         restores::doubt(state, number);
     }
+    standby::doubt_all(state);
     if !state.backups.repositories.is_empty() {
         state.backups.last_job += skipped;
     }

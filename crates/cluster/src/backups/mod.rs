@@ -7,11 +7,13 @@
 pub mod calendar;
 pub(crate) mod command;
 pub(crate) mod jobs;
+mod named;
 pub mod protocol;
 mod records;
 mod refusal;
 pub(crate) mod restores;
 pub mod schedules;
+pub mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +22,7 @@ use prost::Message;
 pub use self::command::{
     Ask, BackupCommand, Finish, Report, Repository, Run, Seen, SetSchedule, Take,
 };
+pub use self::named::{Handle, NamedBackup, Release};
 pub use self::records::{
     BackupId, BackupWork, CheckWork, Content, Edit, EditWork, End, Found, Holder, Id, Job, Keep,
     Last, Outcome, Progress, RestoreTest, RestoreWork, Schedule, Series, VolumeBackups, Work,
@@ -47,6 +50,7 @@ pub struct Backups {
     ended: Shared<Vec<Job>>,
     /// The number of the last job. A recovery skips many, because none is used twice.
     last_job: u64,
+    named: SharedMap<String, NamedBackup>,
 }
 
 /// The same, as it is stored.
@@ -60,6 +64,8 @@ pub struct BackupsRecord {
     jobs: Vec<Job>,
     #[prost(uint64, tag = "4")]
     last_job: u64,
+    #[prost(message, repeated, tag = "5")]
+    named: Vec<NamedBackup>,
 }
 
 impl Backups {
@@ -77,6 +83,21 @@ impl Backups {
             name: shortened(name),
             known: self.repositories.keys().cloned().collect(),
         })
+    }
+
+    /// The name of the repository with that id.
+    pub fn repository_by(&self, id: Id) -> Option<&str> {
+        self.repositories.iter().find(|(_, it)| **it == id).map(|(name, _)| name.as_str())
+    }
+
+    /// The backup that was given that name.
+    pub fn named(&self, name: &str) -> Option<&NamedBackup> {
+        self.named.get(name)
+    }
+
+    /// The named backup with that handle.
+    pub fn named_by(&self, handle: Handle) -> Option<&NamedBackup> {
+        self.named.values().find(|it| it.handle == handle)
     }
 
     /// The schedules, by name.
@@ -112,6 +133,7 @@ impl Backups {
             schedules: self.schedules.values().cloned().collect(),
             jobs: self.jobs().cloned().collect(),
             last_job: self.last_job,
+            named: self.named.values().cloned().collect(),
         })
     }
 
@@ -120,6 +142,7 @@ impl Backups {
         const FRAME_BYTES: usize = 8;
         let names = self.repositories.keys().map(|name| name.len() + 4 * FRAME_BYTES);
         let jobs = self.jobs().map(Message::encoded_len);
+        let jobs = jobs.chain(self.named.values().map(Message::encoded_len));
         let all = names.chain(jobs).chain(self.schedules.values().map(Message::encoded_len));
         3 * FRAME_BYTES + all.map(|bytes| bytes + FRAME_BYTES).sum::<usize>()
     }
@@ -132,6 +155,9 @@ impl TryFrom<BackupsRecord> for Backups {
         let mut backups = Self { last_job: record.last_job, ..Self::default() };
         backups.repositories.extend(record.repositories.into_iter().map(|it| (it.name, it.id)));
         backups.schedules.extend(record.schedules.into_iter().map(|it| (it.name.clone(), it)));
+        for named in record.named {
+            backups.named.insert(named.name.clone(), named);
+        }
         for job in record.jobs {
             match (&job.work, job.end) {
                 (None, _) => return Err(StateProblem::UnknownNumber),
@@ -154,6 +180,13 @@ impl Volume {
         self.backups.as_ref().map_or(&[], |it| &it.series)
     }
 
+    /// Those that it adds to, as far as this cluster knows. Only these are looked after from here:
+    /// a job for another would interrupt its owner's.
+    pub fn own_series(&self) -> impl Iterator<Item = &Series> {
+        let given_up = self.standby().map(|it| &it.repository);
+        self.series().iter().filter(move |it| Some(&it.repository) != given_up && !it.is_taken_over)
+    }
+
     /// Refuses while a job fills it.
     pub(crate) fn check_not_restoring(&self) -> Result<(), BackupRefusal> {
         match self.backups.as_ref().and_then(|it| it.restoring) {
@@ -171,8 +204,7 @@ pub fn due(state: &ClusterState) -> impl Iterator<Item = &Job> {
     fn series(job: &Job) -> (&String, Id) {
         (&job.repository, job.series)
     }
-    let (restores, others): (Vec<_>, Vec<_>) =
-        state.backups.open().partition(|job| job.restore().is_some());
+    let (restores, others): (Vec<_>, Vec<_>) = state.backups.open().partition(|job| job.fills());
     let with_cut = others.iter().filter(|job| job.snapshot().is_some());
     let (with_cut, mut busy) =
         (BTreeSet::from_iter(with_cut.map(|job| series(job))), BTreeSet::new());
@@ -205,6 +237,8 @@ pub(crate) fn apply(
         BackupCommand::SetSchedule(it) => schedules::set(state, it)?,
         BackupCommand::DeleteSchedule(it) => schedules::delete(state, &it)?,
         BackupCommand::Run(it) => schedules::run(state, &it),
+        BackupCommand::Release(it) => named::release(state, &it)?,
+        BackupCommand::Standby(it) => standby::apply(state, it)?,
     };
     Ok(state::Outcome::done(changed))
 }
@@ -236,6 +270,11 @@ fn forget(state: &mut ClusterState, Repository { name, id }: &Repository) -> Res
     {
         return Err(BackupRefusal::BeingRestored { job: job.number }.into());
     }
+    if let Some(volume) =
+        state.volumes().find(|it| it.standby().is_some_and(|it| it.repository == *name))
+    {
+        return Err(BackupRefusal::Followed(volume.name.clone()).into());
+    }
     jobs::fail_all(state, "its repository was forgotten", |_, job| job.repository == *name);
     let has_one = |it: &&Volume| it.series().iter().any(|it| it.repository == *name);
     for id in Vec::from_iter(state.volumes().filter(has_one).map(|it| it.id)) {
@@ -263,5 +302,9 @@ pub(crate) fn check(state: &ClusterState) -> Result<(), StateProblem> {
     let restores = state.backups.open().filter(|it| it.restore().is_some());
     let of_jobs = restores.map(|it| (it.number, it.volume.unwrap_or_default().volume()));
     let is_counted = state.backups.jobs().all(|it| it.number <= state.backups.last_job);
-    if is_counted && of_jobs.eq(of_volumes) { Ok(()) } else { Err(StateProblem::JobMismatch) }
+    if is_counted && of_jobs.eq(of_volumes) && standby::are_sound(state) {
+        Ok(())
+    } else {
+        Err(StateProblem::JobMismatch)
+    }
 }

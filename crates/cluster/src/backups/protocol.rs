@@ -136,6 +136,9 @@ pub struct Assignment {
     /// The backups that are being restored, which it keeps too.
     #[prost(message, repeated, tag = "8")]
     pub in_use: Vec<BackupId>,
+    /// See [`super::Series::takes_over`].
+    #[prost(bool, tag = "9")]
+    pub takes_over: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -148,6 +151,9 @@ pub struct Cut {
     pub content: Option<Content>,
     #[prost(bool, tag = "4")]
     pub is_encrypted: bool,
+    /// NAMESPACE/NAME of the volume's claim; else empty.
+    #[prost(string, tag = "5")]
+    pub claim: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -190,7 +196,7 @@ pub struct Write {
     pub job: u64,
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// Only data.
+    /// Holes only for a standby.
     #[prost(message, required, tag = "3")]
     pub blocks: Blocks,
 }
@@ -260,6 +266,8 @@ pub enum Purpose {
     DeleteAtOnce = 4,
     /// Backups that are deleted.
     Undelete = 5,
+    /// One series, with its newest backup against which nothing is known, if it has one.
+    Follow = 6,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -293,6 +301,9 @@ pub struct ListedSeries {
     /// Why newer backups may be missing; else empty.
     #[prost(string, tag = "5")]
     pub warning: String,
+    /// The volume that adds to it.
+    #[prost(message, optional, tag = "6")]
+    pub volume: Option<Id>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -308,6 +319,12 @@ pub struct ListedBackup {
     pub state: String,
     #[prost(string, tag = "5")]
     pub schedule: String,
+    /// None for an imported image.
+    #[prost(message, optional, tag = "6")]
+    pub snapshot: Option<Id>,
+    /// It is the series' newest, and its owner has given the series up.
+    #[prost(bool, tag = "7")]
+    pub is_final: bool,
 }
 
 impl Answer {

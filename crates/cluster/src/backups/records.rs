@@ -5,6 +5,7 @@ use ballast_block::{ClusterId, SnapshotId, VolumeId};
 use prost::{Enumeration, Message, Oneof};
 use uuid::Uuid;
 
+use super::standby::{FollowWork, PromoteWork, Standby};
 use crate::snapshots::SnapshotContent;
 
 /// A UUID. As two numbers it can't have a wrong length.
@@ -91,7 +92,7 @@ pub struct Job {
     #[prost(string, tag = "6")]
     pub name: String,
     /// Always present.
-    #[prost(oneof = "Work", tags = "7, 8, 9, 10")]
+    #[prost(oneof = "Work", tags = "7, 8, 9, 10, 18, 19")]
     pub work: Option<Work>,
     /// Times are by the wall clock of the node that proposed. No data depends on them.
     #[prost(uint64, tag = "11")]
@@ -123,6 +124,10 @@ pub enum Work {
     Edit(EditWork),
     #[prost(message, tag = "10")]
     Check(CheckWork),
+    #[prost(message, tag = "18")]
+    Follow(FollowWork),
+    #[prost(message, tag = "19")]
+    Promote(PromoteWork),
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -133,6 +138,12 @@ pub struct BackupWork {
     /// Empty if a user has asked.
     #[prost(string, tag = "2")]
     pub schedule: String,
+    /// That of a [`super::NamedBackup`].
+    #[prost(string, optional, tag = "3")]
+    pub name: Option<String>,
+    /// Its volume is demoted.
+    #[prost(bool, tag = "4")]
+    pub is_final: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -158,6 +169,9 @@ pub struct EditWork {
     pub backups: Vec<BackupId>,
     #[prost(enumeration = "Edit", tag = "2")]
     pub edit: i32,
+    /// Also the backups of these snapshots, if there are any.
+    #[prost(message, repeated, tag = "3")]
+    pub snapshots: Vec<Id>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -250,6 +264,11 @@ pub struct VolumeBackups {
     /// That backup's number.
     #[prost(uint32, tag = "4")]
     pub restored_number: u32,
+    #[prost(message, optional, tag = "5")]
+    pub standby: Option<Standby>,
+    /// The snapshot that a promotion rolls back to, and then deletes.
+    #[prost(message, optional, tag = "6")]
+    pub promoted_to: Option<Id>,
 }
 
 /// A volume's backups in one repository.
@@ -272,6 +291,12 @@ pub struct Series {
     pub problem: String,
     #[prost(message, optional, tag = "7")]
     pub test: Option<RestoreTest>,
+    /// The volume was promoted by force, so its next backup makes it the owner.
+    #[prost(bool, tag = "8")]
+    pub takes_over: bool,
+    /// Its last backup has found another owner.
+    #[prost(bool, tag = "9")]
+    pub is_taken_over: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -366,9 +391,18 @@ impl Job {
         if let Work::Restore(work) = self.what() { Some(work) } else { None }
     }
 
+    pub fn follow(&self) -> Option<&FollowWork> {
+        if let Work::Follow(work) = self.what() { Some(work) } else { None }
+    }
+
+    /// Whether it writes to its volume. Such a job only reads the series, and waits for no other.
+    pub fn fills(&self) -> bool {
+        matches!(self.what(), Work::Restore(_) | Work::Follow(_))
+    }
+
     /// Whether a worker can do it without a change of the repository.
     pub fn can_be_read_only(&self) -> bool {
-        matches!(self.what(), Work::Restore(_) | Work::Check(CheckWork { is_whole: true, .. }))
+        self.fills() || matches!(self.what(), Work::Check(CheckWork { is_whole: true, .. }))
     }
 
     /// The snapshot that stays until it has ended.
@@ -376,7 +410,8 @@ impl Job {
         match self.what() {
             Work::Backup(it) => it.snapshot.map(Id::snapshot),
             Work::Restore(it) => it.tested_by.map(Id::snapshot),
-            Work::Edit(_) | Work::Check(_) => None,
+            Work::Follow(it) => it.base.map(|it| it.snapshot.snapshot()),
+            Work::Edit(_) | Work::Check(_) | Work::Promote(_) => None,
         }
     }
 

@@ -64,6 +64,39 @@ pub enum BackupRefusal {
          ends by itself once that volume has a leader, or no replica"
     )]
     InDoubt { job: u64 },
+    #[error("the name {0:?} is that of a backup of another volume, or in another repository")]
+    NameTaken(String),
+    #[error(
+        "volume {volume:?} is {}: `ballastctl volume promote {volume}` gives it to hosts, and \
+         `ballastctl volume create NEW --from-volume {volume}` makes a copy to use meanwhile",
+        if *is_demoted { "demoted" } else { "a standby" }
+    )]
+    Standby { volume: String, is_demoted: bool },
+    #[error(
+        "volume {volume:?} is leased to {host}: stop what uses it, or `ballastctl volume detach \
+         {volume} --host {host}`"
+    )]
+    Leased { volume: String, host: String },
+    #[error("volume {0:?} has changed since the request was made: ask again")]
+    StandbyMovedOn(String),
+    #[error(
+        "the standby {0:?} does not have a whole backup yet: see its job in `ballastctl job list`"
+    )]
+    NothingWhole(String),
+    #[error(
+        "the cluster was recovered, and may have forgotten that the standby {0:?} was promoted: if \
+         it was, promote it with --force. If not, run `ballastctl volume follow` for it again"
+    )]
+    StandbyInDoubt(String),
+    #[error(
+        "snapshot {name:?} is what the standby {volume:?} would be promoted to: it can be deleted \
+         once that has a newer one"
+    )]
+    OfStandby { name: String, volume: String },
+    #[error(
+        "volume {0:?} is a standby of backups there, or demoted: promote it or delete it first"
+    )]
+    Followed(String),
     #[error("there is no job {0}, or it ended long ago: see `ballastctl job list`")]
     JobUnknown(u64),
     #[error(
@@ -109,11 +142,17 @@ impl BackupRefusal {
             Self::RepositoryUnknown { .. } | Self::JobUnknown(_) | Self::ScheduleUnknown(_) => {
                 RefusalCode::NotFound
             }
-            Self::RepositoryDiffers { .. } => RefusalCode::AlreadyExists,
+            Self::RepositoryDiffers { .. } | Self::NameTaken(_) => RefusalCode::AlreadyExists,
             Self::BeingRestored { .. }
             | Self::BeingDeleted { .. }
             | Self::Restoring { .. }
             | Self::RestoreEnded { .. }
+            | Self::Standby { .. }
+            | Self::Leased { .. }
+            | Self::NothingWhole(_)
+            | Self::StandbyInDoubt(_)
+            | Self::OfStandby { .. }
+            | Self::Followed(_)
             | Self::InDoubt { .. } => RefusalCode::FailedPrecondition,
             Self::TooManyRepositories
             | Self::TooManyJobs { .. }
@@ -121,7 +160,7 @@ impl BackupRefusal {
             | Self::NoRoomToTest { .. }
             | Self::TooManySchedules
             | Self::TooManyOfVolume(_) => RefusalCode::ResourceExhausted,
-            Self::ScheduleMovedOn(_) => RefusalCode::Aborted,
+            Self::ScheduleMovedOn(_) | Self::StandbyMovedOn(_) => RefusalCode::Aborted,
         }
     }
 }

@@ -5,9 +5,10 @@
 
 use ballast_block::{Epoch, NodeId, VolumeId};
 
+use super::standby::{FollowWork, Standby, following};
 use super::{
     BackupRefusal, CheckWork, Content, Edit, End, Finish, Job, Outcome, RestoreTest, RestoreWork,
-    VolumeBackups, Work, jobs, schedules,
+    Series, VolumeBackups, Work, jobs, schedules,
 };
 use crate::attributes::Profile;
 use crate::command::CreateVolume;
@@ -19,24 +20,26 @@ use crate::state::{self, ClusterState, Reply};
 use crate::{placement, validate};
 
 /// The host of a restore's lease.
-const HOST: &str = "backup-worker";
+pub(super) const HOST: &str = "backup-worker";
 
 /// See [`crate::Command::RestoreVolume`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreVolume {
     /// The new volume.
     pub create: CreateVolume,
-    /// A restore. Apply fills in the volume.
+    /// A restore, or a standby's first job. Apply fills in the volume.
     pub job: Job,
     /// The backup as it was asked for, to recognise a repeated request.
     pub asked: String,
+    /// For a standby: [`Standby::max_age_seconds`].
+    pub max_age_seconds: u64,
 }
 
 pub(crate) fn begin(
     state: &mut ClusterState,
     command: RestoreVolume,
 ) -> Result<state::Outcome, Refusal> {
-    let RestoreVolume { create, job, asked } = command;
+    let RestoreVolume { create, job, asked, max_age_seconds } = command;
     if let Some(volume) = state.volume_by_name(&create.name) {
         check_same(volume, Some(&asked))?;
         return Ok(state::Outcome { reply: Reply::Volume(volume.clone()), changed: false });
@@ -47,23 +50,35 @@ pub(crate) fn begin(
         return Err(BackupRefusal::RestoreEnded { job, problem }.into());
     }
     state.backups.repository(&job.repository)?;
-    let backup = job.restore().expect("decoding has checked it").backup;
+    let backup = job.restore().map(|it| it.backup).or(job.follow().map(|it| it.backup));
+    let backup = backup.expect("decoding has checked it");
     let deletes_it = |it: &&Job| matches!(it.what(), Work::Edit(it) if it.edit() != Edit::Undelete && it.backups.contains(&backup));
     if let Some(deletion) = state.backups.open().find(deletes_it) {
         return Err(BackupRefusal::BeingDeleted { job: deletion.number }.into());
     }
     let (id, name) = (create.volume, create.name.clone());
     state.create_volume(create)?;
-    let number = jobs::add(state, Job { volume: Some(id.0.into()), name, ..job });
-    let volume = state.volumes.get_mut(&id).expect("it was made");
-    let backups = VolumeBackups {
-        series: Vec::new(),
-        restoring: Some(number),
+    let mut backups = VolumeBackups {
         restored_from: asked,
         restored_number: backup.number,
+        ..Default::default()
     };
-    volume.backups = Some(Box::new(backups));
-    Ok(state::Outcome { reply: Reply::Volume(volume.clone()), changed: true })
+    let first = job.follow().cloned();
+    if first.is_some() {
+        let repository = job.repository.clone();
+        backups.series.push(Series { repository, id: job.series, ..Series::default() });
+        let repository = job.repository.clone();
+        backups.standby = Some(Standby { repository, max_age_seconds, ..Standby::default() });
+    } else {
+        backups.restoring =
+            Some(jobs::add(state, Job { volume: Some(id.0.into()), name, ..job.clone() }));
+    }
+    state.volumes.get_mut(&id).expect("it was made").backups = Some(Box::new(backups));
+    if let Some(work) = first {
+        let (base, begun, result) = Default::default();
+        following::add(state, id, job, FollowWork { is_first: true, base, begun, result, ..work });
+    }
+    Ok(state::Outcome { reply: Reply::Volume(state.volumes[&id].clone()), changed: true })
 }
 
 /// Refuses unless an existing volume was made from that backup, or from none.
@@ -79,10 +94,10 @@ pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), SnapshotRe
     Err(SnapshotRefusal::SourceDiffers { name: volume.name.clone(), made })
 }
 
-/// Whether the job is a restore that a worker may have.
+/// Whether a worker may have a job that fills a volume.
 pub(super) fn can_begin(state: &ClusterState, job: &Job) -> bool {
     let volume = || state.volume(job.volume?.volume());
-    job.restore().is_some_and(|it| !it.is_in_doubt)
+    job.restore().is_none_or(|it| !it.is_in_doubt)
         && volume().is_some_and(|it| it.phase == VolumePhase::Ready)
 }
 
@@ -101,7 +116,7 @@ pub(super) fn lease(state: &mut ClusterState, job: &Job, acquired_at_ms: u64) {
     volume.lease_revision += 1;
 }
 
-fn release(volume: &mut Volume) {
+pub(super) fn release(volume: &mut Volume) {
     volume.lease_revision += u64::from(volume.leases.pop().is_some());
 }
 
@@ -142,8 +157,7 @@ pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckW
     if state.backups.open().any(|it| is_its(&it.repository, it.series) && it.work == work) {
         return;
     }
-    let owner =
-        state.volumes().find(|it| it.series().iter().any(|it| is_its(&it.repository, it.id)));
+    let owner = state.volumes().find(|it| it.own_series().any(|it| is_its(&it.repository, it.id)));
     let (id, repository) = (schedules::derive(restore.id, "check"), restore.repository.clone());
     let asked_ms = restore.end.and_then(|it| it.at_ms).unwrap_or(restore.asked_ms);
     if let Some(job) = owner
@@ -236,5 +250,5 @@ fn scratch_for(
         }
     }
     let asked = format!("{}/{}", job.repository, source.name);
-    Ok(RestoreVolume { create, job, asked })
+    Ok(RestoreVolume { create, job, asked, max_age_seconds: 0 })
 }

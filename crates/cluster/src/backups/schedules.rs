@@ -55,6 +55,7 @@ impl Schedule {
     /// Whether its runs include that volume.
     pub fn is_for(&self, volume: &Volume) -> bool {
         let is_usable = volume.is_live() && volume.phase_for_users() == VolumePhase::Ready;
+        let is_usable = is_usable && volume.standby().is_none();
         is_usable && (self.is_for_all || volume.profile.schedules.contains(&self.name))
     }
 
@@ -165,7 +166,7 @@ fn ask_for_backups(
     if let Err(refusal) = state.backups.repository(repository) {
         return vec![refusal.to_string()];
     }
-    let work = BackupWork { snapshot: None, schedule: run.schedule.name.clone() };
+    let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
     let is_own =
         |job: &&Job| matches!(job.what(), Work::Backup(it) if it.schedule == work.schedule);
     let busy = BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|it| it.volume));

@@ -35,6 +35,11 @@ impl ClusterState {
         }
         let snapshot = match command.source {
             Source::Snapshot(id) => self.listed(id)?.1.clone(),
+            Source::Volume(id) if self.usable(id)?.following().is_some() => {
+                let volume = &self.volumes[&id];
+                let nothing = || backups::BackupRefusal::NothingWhole(volume.name.clone());
+                volume.whole_snapshot().ok_or_else(nothing)?.clone()
+            }
             Source::Volume(id) => {
                 // Nothing overwrites it, and a reader may need the clone to mount it.
                 if !(self.level.has(Feature::ReplayCopies) && self.usable(id)?.has_only_readers()) {

@@ -28,6 +28,7 @@ pub use self::records::{
 };
 pub use self::refusal::SnapshotRefusal;
 pub use self::rewrites::{Flatten, Rewrites, Rollback, RollbackPhase};
+use crate::backups::standby;
 use crate::error::Refusal;
 use crate::leases::check_host;
 use crate::limits::{BASES_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
@@ -115,6 +116,17 @@ impl ClusterState {
         random: SnapshotId,
         created_at_ms: u64,
     ) -> Result<Snapshot, Refusal> {
+        self.usable(id)?.check_not_following()?;
+        self.draft_snapshot_of_any(id, random, created_at_ms)
+    }
+
+    /// The same, also of a standby.
+    pub(crate) fn draft_snapshot_of_any(
+        &self,
+        id: VolumeId,
+        random: SnapshotId,
+        created_at_ms: u64,
+    ) -> Result<Snapshot, Refusal> {
         let volume = self.usable(id)?;
         let name = || volume.name.clone();
         volume.check_not_rolling_back()?;
@@ -169,6 +181,7 @@ impl ClusterState {
         force: bool,
     ) -> Result<Outcome, Refusal> {
         let Ok((volume, snapshot)) = self.listed(id) else { return Ok(Outcome::done(false)) };
+        standby::check_unneeded(self, volume, snapshot)?;
         snapshot.check_may_go(volume, force)?;
         let (listing, group) = (Listing::Deleted, snapshot.group);
         let deleted = Snapshot { listing, leases: Vec::new(), group: None, ..snapshot.clone() };

@@ -7,6 +7,7 @@
 use ballast_block::{SnapshotId, VolumeId};
 
 use super::{CutReport, Listing, Snapshot, SnapshotPhase, SnapshotsApplied, rewrites};
+use crate::backups::standby::switching;
 use crate::records::{Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
 
@@ -35,7 +36,10 @@ impl ClusterState {
             changed |= self.note_absent(id, revision, snapshot);
         }
         if let Some(applied) = rewrites.filter(|_| self.ready(id).is_some()) {
-            changed |= rewrites::note_ended(self, id, applied.ended);
+            if rewrites::note_ended(self, id, applied.ended) {
+                switching::after_rollback(self, id, at_ms);
+                changed = true;
+            }
             changed |= rewrites::release_unread_base(self, id);
         }
         if ended && self.ready(id).is_some_and(|it| !it.headless) {

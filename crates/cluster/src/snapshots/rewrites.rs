@@ -155,6 +155,7 @@ pub(crate) fn roll_back(
 ) -> Result<Outcome, Refusal> {
     let RollbackVolume { volume: id, snapshot: to, seen_rollbacks, skip_damaged, .. } = *command;
     let volume = state.usable(id)?;
+    volume.check_no_standby()?;
     let (count, running) = (volume.rewrites.rollbacks(), volume.rewrites.rolling_back());
     let is_same = |it: &Rollback| (it.to, it.skip_damaged) == (to, skip_damaged);
     let is_repeated = count.checked_sub(1) == Some(seen_rollbacks)
@@ -188,6 +189,20 @@ pub(crate) fn roll_back(
     let rollback = Rollback { count, number, to, to_name, kept_as, skip_damaged, phase };
     volume.rewrites.rollback = Some(Box::new(rollback));
     Ok(outcome(volume, true))
+}
+
+/// Rolls a volume that has no lease back to one of its listed snapshots, and keeps nothing.
+pub(crate) fn roll_back_unleased(volume: &mut Volume, to: &Snapshot) {
+    volume.snapshot_revision += 1;
+    volume.rewrites.rollback = Some(Box::new(Rollback {
+        count: volume.rewrites.rollbacks() + 1,
+        number: volume.snapshot_revision,
+        to: to.id,
+        to_name: to.name.clone(),
+        kept_as: None,
+        skip_damaged: false,
+        phase: RollbackPhase::Running,
+    }));
 }
 
 /// The snapshot `to`, if `volume` can be rolled back to it.

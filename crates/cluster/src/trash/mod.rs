@@ -11,6 +11,7 @@ use ballast_block::limits::KEEP_DELETED_SECONDS_MAX;
 use thiserror::Error;
 
 pub use self::wire::Trashed;
+use crate::backups::standby;
 use crate::error::{Refusal, RefusalCode};
 use crate::records::{Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
@@ -151,7 +152,9 @@ fn restore(
             state.names.insert(name.clone(), id);
             let volume = state.volumes.get_mut(&id).expect("it was found");
             (volume.name, volume.trashed) = (name, None);
-            Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: true })
+            let created_at_ms = volume.created_at_ms;
+            standby::guard(state, id, created_at_ms);
+            Ok(Outcome { reply: Reply::Volume(state.volumes[&id].clone()), changed: true })
         }
     }
 }

@@ -119,7 +119,11 @@ impl Admin {
     }
 
     /// Fails if the volume has no leader or, without `force`, a writer that holds no lease.
-    async fn check_unused(&self, volume: &Volume, force: bool) -> Result<(), AdminError> {
+    pub(super) async fn check_unused(
+        &self,
+        volume: &Volume,
+        force: bool,
+    ) -> Result<(), AdminError> {
         let end = self.env.now().after(LEAVING_MAX);
         loop {
             match rewrite_cost::writer_without_lease(&self.groups, volume).await? {

@@ -137,7 +137,13 @@ async fn admit(
         // waiting.
         Some(Refusal::Raced) => Err(Redirect::NotLeader(member.group().leader())),
         // The serving node asks again for as long as its host waits.
-        Some(Refusal::RollingBack) => Err(Redirect::Unavailable),
+        Some(Refusal::RollingBack) => {
+            if member.state().is_half_written() && !member.state().is_rolling_back() {
+                let group = member.group().replica().group_id();
+                tracing::warn!(%group, "a host waits for a volume that a standby's job has half written: roll it back to a snapshot");
+            }
+            Err(Redirect::Unavailable)
+        }
         Some(other @ (Refusal::Shrinks | Refusal::ContentConflict)) => {
             unreachable!("an attachment was refused with {other:?}")
         }

@@ -202,7 +202,8 @@ pub(crate) async fn commit_leases_and_size(
     if member.state().leases().revision() < volume.lease_revision {
         release_revived(groups, member, &volume).await?;
         let grants = volume.leases.iter().map(grant).collect();
-        let leases = SetLeasesV1 { revision: volume.lease_revision, grants };
+        let fills = Epoch::encode(volume.filling_lease());
+        let leases = SetLeasesV1 { revision: volume.lease_revision, grants, fills };
         member.control(VolumeCommand::SetLeases(leases)).await?;
     }
     Ok(())

@@ -6,7 +6,7 @@
 use ballast_block::{Epoch, GroupId};
 use ballast_cluster::Volume;
 use ballast_env::planted::PlantedBug;
-use ballast_raft_store::replica::is_after_recovery;
+use ballast_raft_store::replica::recoveries;
 use ballast_volume::command::{SetContentCommandV1, SetContentV1, VolumeCommand};
 use ballast_volume::content::Content;
 use prost::Message;
@@ -26,6 +26,19 @@ pub(crate) struct RestoredAskV1 {
     /// The job's lease.
     #[prost(uint64, tag = "2")]
     epoch: u64,
+    /// [`Filled::recoveries`] when the job began. With another, nothing is declared.
+    #[prost(uint64, tag = "3")]
+    recoveries: u64,
+}
+
+/// What a volume's log says of the jobs that have filled it.
+#[derive(Clone, Copy)]
+pub(crate) struct Filled {
+    pub(crate) is_restored: bool,
+    /// A standby's job has begun to write over it, and not finished.
+    pub(crate) is_half_written: bool,
+    /// Changes with each recovery of its group.
+    pub(crate) recoveries: u64,
 }
 
 /// The answer to a [`RestoredAskV1`].
@@ -39,6 +52,10 @@ pub(crate) struct RestoredV1 {
     node: u64,
     #[prost(bool, tag = "3")]
     is_restored: bool,
+    #[prost(bool, tag = "4")]
+    is_half_written: bool,
+    #[prost(uint64, tag = "5")]
+    recoveries: u64,
 }
 
 impl Call for RestoredAskV1 {
@@ -47,50 +64,51 @@ impl Call for RestoredAskV1 {
     type Reply = RestoredV1;
 }
 
-/// Returns false if the volume was recovered before. Fails if the lease is not in force.
+/// Returns false if the volume was recovered since its job began. Fails if the lease is not in
+/// force.
 pub(crate) async fn declare(
     groups: &Groups,
     volume: &Volume,
     content: Content,
-    epoch: Epoch,
+    (epoch, recoveries): (Epoch, u64),
 ) -> Result<bool, LeaseError> {
-    ask(
-        groups,
-        volume,
-        RestoredAskV1 { content: Some(SetContentV1::of(&content)), epoch: epoch.get() },
-    )
-    .await
+    let content = Some(SetContentV1::of(&content));
+    let filled =
+        send(groups, volume, RestoredAskV1 { content, epoch: epoch.get(), recoveries }).await?;
+    Ok(filled.recoveries == recoveries || groups.env.is_planted(PlantedBug::RecoveredRestoreEnds))
 }
 
-pub(crate) async fn is_declared(groups: &Groups, volume: &Volume) -> Result<bool, LeaseError> {
-    ask(groups, volume, RestoredAskV1::default()).await
+pub(crate) async fn ask(groups: &Groups, volume: &Volume) -> Result<Filled, LeaseError> {
+    send(groups, volume, RestoredAskV1::default()).await
 }
 
-async fn ask(groups: &Groups, volume: &Volume, ask: RestoredAskV1) -> Result<bool, LeaseError> {
+async fn send(groups: &Groups, volume: &Volume, ask: RestoredAskV1) -> Result<Filled, LeaseError> {
     let attempt = async |target| {
         if target == groups.place() {
             return here(groups, volume.group_id, ask.clone()).await;
         }
-        let RestoredV1 { code, node, is_restored } =
+        let RestoredV1 { code, node, is_restored, is_half_written, recoveries } =
             call(groups, target, volume.group_id, &ask).await?;
-        Redirect::check(code, node).map(|()| is_restored)
+        Redirect::check(code, node).map(|()| Filled { is_restored, is_half_written, recoveries })
     };
     at_leader(groups, volume, attempt).await
 }
 
 pub(crate) async fn answer(groups: &Groups, group_id: GroupId, ask: RestoredAskV1) -> RestoredV1 {
     match here(groups, group_id, ask).await.map_err(Redirect::encode) {
-        Ok(is_restored) => RestoredV1 { code: DONE, node: 0, is_restored },
-        Err((code, node)) => RestoredV1 { code, node, is_restored: false },
+        Ok(Filled { is_restored, is_half_written, recoveries }) => {
+            RestoredV1 { code: DONE, node: 0, is_restored, is_half_written, recoveries }
+        }
+        Err((code, node)) => RestoredV1 { code, node, ..RestoredV1::default() },
     }
 }
 
-async fn here(groups: &Groups, group_id: GroupId, ask: RestoredAskV1) -> Result<bool, Redirect> {
+async fn here(groups: &Groups, group_id: GroupId, ask: RestoredAskV1) -> Result<Filled, Redirect> {
     let member = groups.volume_group(group_id).ok_or(Redirect::Unavailable)?;
     member.group().wake_and_pass_gate().await?;
-    let term = member.group().leading_term().ok_or(Redirect::Unavailable)?;
+    let recoveries = recoveries(member.group().leading_term().ok_or(Redirect::Unavailable)?);
     let may_lack_blocks =
-        is_after_recovery(term) && !groups.env.is_planted(PlantedBug::RecoveredRestoreEnds);
+        recoveries != ask.recoveries && !groups.env.is_planted(PlantedBug::RecoveredRestoreEnds);
     if let Some(lease) = Epoch::new(ask.epoch).filter(|_| ask.content.is_some() && !may_lack_blocks)
     {
         // A backup without data has written nothing under that lease.
@@ -101,5 +119,10 @@ async fn here(groups: &Groups, group_id: GroupId, ask: RestoredAskV1) -> Result<
             return Err(Redirect::Unavailable);
         }
     }
-    Ok(member.state().is_restored())
+    let state = member.state();
+    Ok(Filled {
+        is_restored: state.is_restored(),
+        is_half_written: state.is_half_written(),
+        recoveries,
+    })
 }

@@ -180,8 +180,10 @@ async fn commit_snapshots(
         tracing::warn!(volume = volume.name, taken, "a recovery has undone changes of snapshots");
         return tell(groups, &Command::DoubtSnapshots { volume: volume.id }).await;
     }
-    // A holder whose lease has ended must not attach again once the rollback is over.
-    if member.state().size() < volume.size_bytes || volume.rewrites.rolling_back().is_some() {
+    // A holder whose lease has ended must not attach again once the rollback is over, and no host
+    // may write after the cut of a volume that is demoted or begins to follow.
+    let must_fence = volume.rewrites.rolling_back().is_some() || volume.standby().is_some();
+    if member.state().size() < volume.size_bytes || must_fence {
         leases::commit_leases_and_size(groups, member).await?;
     }
     // Before the entry, which frees the data of a headless volume.

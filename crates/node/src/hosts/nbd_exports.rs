@@ -210,7 +210,12 @@ impl Exports<'_> {
             return Ok(Opened { info, attached: Attached::No });
         }
         self.check_shard(&volume)?;
-        // Another node may have called it ready a moment ago.
+        // Another node may have called it ready, or promoted it, a moment ago.
+        let is_promoted =
+            |it: &ClusterState| it.volume(volume.id).and_then(Volume::standby).is_none();
+        if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_promoted).await {
+            return Err(OpenExportError::Standby);
+        }
         let is_filled = |it: &Volume| !it.changes.widening && !it.is_restoring();
         let is_copied = |it: &ClusterState| it.volume(volume.id).is_none_or(is_filled);
         if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_copied).await {

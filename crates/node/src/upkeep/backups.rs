@@ -97,7 +97,7 @@ fn expired_snapshots(upkeep: &Upkeep, rounds: &mut Rounds) -> Vec<Command> {
 fn idle_series(upkeep: &Upkeep) -> Vec<Command> {
     let (state, now_ms) = (upkeep.cluster.state(), upkeep.env.wall_ms());
     let busy = BTreeSet::from_iter(state.backups().open().map(|it| (&it.repository, it.series)));
-    let all = state.volumes().flat_map(|volume| volume.series().iter().map(move |it| (volume, it)));
+    let all = state.volumes().flat_map(|volume| volume.own_series().map(move |it| (volume, it)));
     let idle = all.filter(|(_, it)| {
         it.last.is_some()
             && it.visited_ms.abs_diff(now_ms) >= IDLE_MS
@@ -125,8 +125,8 @@ async fn settled_doubt(upkeep: &Upkeep, turn: u64) -> Option<Command> {
         let job = all[(turn as usize).checked_rem(all.len())?];
         (job.clone(), state.volume(job.volume?.volume())?.clone())
     };
-    let asked = timeout(&upkeep.env, LEADER_MAX, restored::is_declared(&upkeep.groups, &volume));
-    let (outcome, problem) = match asked.await?.ok()? {
+    let asked = timeout(&upkeep.env, LEADER_MAX, restored::ask(&upkeep.groups, &volume));
+    let (outcome, problem) = match asked.await?.ok()?.is_restored {
         false => (Outcome::Failed, "the cluster was recovered before it had ended: restore again"),
         true if job.restore().is_some_and(|it| it.skips_damaged) => (
             Outcome::Damaged,

@@ -13,6 +13,7 @@ mod readiness;
 mod reductions;
 mod returns;
 mod snapshot_groups;
+mod standbys;
 mod trash;
 mod watch;
 

@@ -14,7 +14,7 @@ use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
 use tonic::{Request, Response, Status};
 
-use super::{Service, restore};
+use super::{Service, named_backups, restore, standby};
 use crate::admin::change::Change;
 use crate::admin::errors::status;
 use crate::admin::jobs;
@@ -77,10 +77,11 @@ impl Backups for Service {
         let after =
             (!page_token.is_empty()).then(|| jobs::id("page_token", &page_token)).transpose()?;
         let listed = ask(self, async move |admin| {
-            backups::look_up(admin, &named, Purpose::List, after).await
+            let (name, listing) = backups::look_up(admin, &named, Purpose::List, after).await?;
+            let id = admin.cluster_state().backups().repository(&name)?;
+            Ok(jobs::page((&name, id), listing))
         });
-        let (repository, listing) = listed.await?;
-        Ok(Response::new(jobs::page(&repository, listing)))
+        Ok(Response::new(listed.await?))
     }
 
     async fn delete_backups(
@@ -136,6 +137,48 @@ impl Backups for Service {
         request: Request<api::RestoreBackupRequest>,
     ) -> Answered<api::RestoreBackupResponse> {
         restore::begin(self, request).await.map(Response::new)
+    }
+
+    async fn create_named_backup(
+        &self,
+        request: Request<api::CreateNamedBackupRequest>,
+    ) -> Answered<api::NamedBackup> {
+        named_backups::create(self, request).await.map(Response::new)
+    }
+
+    async fn get_named_backup(
+        &self,
+        request: Request<api::HandleRequest>,
+    ) -> Answered<api::NamedBackup> {
+        named_backups::get(self, request).await.map(Response::new)
+    }
+
+    async fn delete_named_backup(
+        &self,
+        request: Request<api::HandleRequest>,
+    ) -> Answered<api::ExistedResponse> {
+        named_backups::delete(self, request).await.map(Response::new)
+    }
+
+    async fn demote_volume(
+        &self,
+        request: Request<api::DemoteVolumeRequest>,
+    ) -> Answered<api::JobResponse> {
+        standby::demote(self, request).await.map(Response::new)
+    }
+
+    async fn promote_volume(
+        &self,
+        request: Request<api::PromoteVolumeRequest>,
+    ) -> Answered<api::PromoteVolumeResponse> {
+        standby::promote(self, request).await.map(Response::new)
+    }
+
+    async fn follow_backups(
+        &self,
+        request: Request<api::FollowBackupsRequest>,
+    ) -> Answered<api::FollowBackupsResponse> {
+        standby::follow(self, request).await.map(Response::new)
     }
 
     async fn list_repositories(

@@ -12,6 +12,7 @@ use tonic::{Request, Status};
 use super::backups::ask;
 use super::{Service, keys};
 use crate::admin::errors::{overcommitted, status};
+use crate::admin::visitor::Visitor;
 use crate::admin::{jobs, volumes};
 
 pub(super) async fn begin(
@@ -27,9 +28,14 @@ pub(super) async fn begin(
             "a restored volume has no other source, and is plain or has a key",
         ));
     }
+    Visitor::of(&request).check_is_admin_if(asked.standby, "make standbys")?;
+    if asked.standby && asked.skip_damaged {
+        return Err(Status::invalid_argument("a standby takes only backups that are whole"));
+    }
     let of =
         format!("{} as {}{}", asked.backup, new.name, if asked.plain { ", plain" } else { "" });
-    let change = service.event(&request, "restore backup", &of);
+    let change =
+        service.event(&request, if asked.standby { "make standby" } else { "restore backup" }, &of);
     let (name, named) = (new.name.clone(), asked.backup.clone());
     let made = match ask(service, async move |admin| {
         backups::restored_already(admin, &name, &named).await
@@ -41,10 +47,10 @@ pub(super) async fn begin(
         Err(refusal) => Err(refusal),
     };
     let (volume, existed) = change.came_to_if(made, |(_, existed)| !existed)?;
-    let fills =
-        move |job: &&Job| job.restore().is_some() && job.volume.map(Id::volume) == Some(volume.id);
+    let fills = move |job: &&Job| job.fills() && job.volume.map(Id::volume) == Some(volume.id);
     let job = ask(service, async move |admin| {
-        Ok(jobs::shown(admin, admin.cluster_state().backups().jobs().find(fills).cloned()).pop())
+        Ok(jobs::shown(admin, admin.cluster_state().backups().jobs().filter(fills).last().cloned())
+            .pop())
     })
     .await?;
     Ok(api::RestoreBackupResponse { volume: Some(service.shown(&volume).await?), job, existed })
@@ -80,7 +86,12 @@ async fn create(
     mut new: api::CreateVolumeRequest,
 ) -> Result<Volume, Status> {
     let api::RestoreBackupRequest { backup, skip_damaged, plain, .. } = asked;
-    let from = ask(service, async move |admin| backups::find(admin, &backup).await).await?;
+    let standby = asked.standby.then(|| jobs::max_age(asked.max_age_seconds)).transpose()?;
+    let from = ask(service, async move |admin| match standby {
+        Some(_) => backups::find_newest(admin, &backup).await,
+        None => backups::find(admin, &backup).await,
+    });
+    let from = from.await?;
     let takes_default = from.backup.cut.is_encrypted && !plain && new.encryption_key.is_empty();
     if takes_default {
         new.encryption_key = DEFAULT_KEY.to_owned();
@@ -107,6 +118,7 @@ async fn create(
             replicas,
             placing,
             skips_damaged: skip_damaged,
+            standby,
         };
         backups::restore(node.admin(), from, ask).await.map_err(status)
     };

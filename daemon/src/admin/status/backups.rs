@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use ballast_api::v1 as api;
 use ballast_block::show::show_seconds;
 use ballast_node::cluster::backups::schedules::{self, Overdue};
-use ballast_node::cluster::backups::{self, Job, Series};
+use ballast_node::cluster::backups::standby::{self, Behind};
+use ballast_node::cluster::backups::{self, BackupRefusal, Job, Series};
 use ballast_node::cluster::{ClusterState, Volume};
 
 use super::reason;
@@ -26,6 +27,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     for volume in state.volumes().filter(|it| it.is_live()) {
         volume.series().iter().for_each(|series| of_series(volume, series, reasons));
     }
+    reasons.extend(standby::behind(state, now_ms).into_iter().map(behind));
     for schedule in state.backups().schedules().values().filter(|it| !it.problem.is_empty()) {
         let (name, problem) = (&schedule.name, &schedule.problem);
         let message = format!("the last run of schedule {name} has left a volume out: {problem}");
@@ -64,8 +66,27 @@ fn overdue(
     degraded("backup-overdue", &volume.name, message)
 }
 
+fn behind((volume, why): (&Volume, Behind<'_>)) -> api::HealthReason {
+    let name = &volume.name;
+    let message = match why {
+        Behind::InDoubt => BackupRefusal::StandbyInDoubt(name.clone()).to_string(),
+        Behind::Stuck(problem) => format!("the standby {name} does not follow: {problem}"),
+        Behind::Old(seconds) => format!(
+            "the standby {name} has no data of the last {}: see `ballastctl job list`, and whether \
+             the other site still makes backups",
+            show_seconds(seconds)
+        ),
+    };
+    degraded("standby-behind", name, message)
+}
+
 fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReason>) {
     let (name, repository) = (&volume.name, &series.repository);
+    if series.is_taken_over {
+        let message =
+            format!("volume {name} is no longer backed up to {repository}: {}", series.problem);
+        reasons.push(degraded("series-taken-over", name, message));
+    }
     if let count @ 1.. = series.found.damaged {
         let message = format!(
             "backups of volume {name} in {repository} may not be whole ({count}): `ballastctl backup \

@@ -7,6 +7,7 @@ mod images;
 mod jobs;
 mod lock;
 mod s3;
+mod standby;
 
 use ballast_e2e::guide::Shell;
 use ballast_e2e::s3::S3;

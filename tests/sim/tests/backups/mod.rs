@@ -3,6 +3,7 @@
 mod restores;
 mod schedules;
 mod site;
+mod standbys;
 mod store;
 
 use std::time::Duration;

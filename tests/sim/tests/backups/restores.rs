@@ -97,7 +97,7 @@ fn a_restored_volume_knows_its_file_system_and_a_blank_one_can_be_formatted() {
     });
 }
 
-async fn recover(scene: &Scene, lost: &[NodeId]) {
+pub async fn recover(scene: &Scene, lost: &[NodeId]) {
     scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::Kill));
     let survivors = Vec::from_iter(scene.nodes().into_iter().filter(|id| !lost.contains(id)));
     for &id in &survivors {

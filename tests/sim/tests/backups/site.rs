@@ -159,7 +159,15 @@ impl Site {
             backups::restore(
                 node.admin(),
                 from,
-                RestoreAsk { id, name, size_bytes, replicas, placing, skips_damaged },
+                RestoreAsk {
+                    id,
+                    name,
+                    size_bytes,
+                    replicas,
+                    placing,
+                    skips_damaged,
+                    standby: None,
+                },
             )
             .await
         };

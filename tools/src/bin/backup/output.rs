@@ -53,6 +53,7 @@ impl From<SelectError> for Failure {
     fn from(error: SelectError) -> Self {
         match error {
             SelectError::Unknown(text) => Self::Input(text),
+            SelectError::CatalogLost(_) => Self::Input(error.to_string()),
             SelectError::Repository(error) => error.into(),
         }
     }

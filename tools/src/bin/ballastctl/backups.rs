@@ -8,14 +8,14 @@ use ballast_block::VolumeId;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_tools::table::table;
 use ballast_tools::time::show_time;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::{Cli, CreateVolume};
 use crate::record::Created;
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, afresh, show, show_named};
-use crate::{create, jobs};
+use crate::{create, jobs, standby};
 
 /// `ballastctl backup ...`
 #[derive(Debug, Subcommand)]
@@ -84,21 +84,35 @@ pub struct Create {
 
 /// The flags of `volume create` for a restore.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("backups").conflicts_with_all(["from_snapshot", "from_volume"]))]
 pub struct Restore {
     /// Fill it from this backup: REPOSITORY/NAME@latest, @NUMBER, or @TIME as in
     /// offsite/db@2026-12-01T02:00Z
-    #[arg(long, value_name = "BACKUP", conflicts_with_all = ["from_snapshot", "from_volume"])]
-    pub from_backup: Option<String>,
+    #[arg(long, value_name = "BACKUP", group = "backups")]
+    from_backup: Option<String>,
+    /// Make it a standby, which takes each new backup of REPOSITORY/NAME until it is promoted
+    #[arg(long, value_name = "BACKUPS", group = "backups", conflicts_with = "skip_damaged")]
+    standby_of: Option<String>,
+    /// Report the standby as behind when its data is older, such as 10m [default: 26h]
+    #[arg(long, value_name = "TIME", value_parser = standby::parse_age, requires = "standby_of", conflicts_with = "from_backup")]
+    max_age: Option<u64>,
     /// Write zeroes for blocks that the backup has lost. Exit code 3 with --wait: there were some
     #[arg(long, requires = "from_backup")]
     skip_damaged: bool,
     /// Do not encrypt it, although the backup's volume was encrypted
-    #[arg(long, requires = "from_backup", conflicts_with_all = ["encrypted", "key"])]
+    #[arg(long, requires = "backups", conflicts_with_all = ["encrypted", "key"])]
     plain: bool,
 }
 
+impl Restore {
+    /// The backups that fill the volume, if any do.
+    pub fn source(&self) -> Option<&str> {
+        self.from_backup.as_deref().or(self.standby_of.as_deref())
+    }
+}
+
 /// So that a request which goes to a second node makes no second job.
-fn request_id() -> String {
+pub fn request_id() -> String {
     let mut random = [0; 16];
     aws_lc_rs::rand::fill(&mut random).expect("the kernel has random numbers");
     VolumeId::from_random(random).to_string()
@@ -163,10 +177,18 @@ pub async fn restore(
     new: &CreateVolume,
     backup: &str,
 ) -> Result<String, Failure> {
-    let Restore { skip_damaged, plain, .. } = *new.restore;
+    let Restore { skip_damaged, plain, max_age: max_age_seconds, .. } = *new.restore;
+    let standby = new.restore.standby_of.is_some();
     let (backup, volume) = (backup.to_owned(), Some(create::request(new)?));
-    let request =
-        v1::RestoreBackupRequest { request_id: request_id(), backup, volume, skip_damaged, plain };
+    let request = v1::RestoreBackupRequest {
+        request_id: request_id(),
+        backup,
+        volume,
+        skip_damaged,
+        plain,
+        standby,
+        max_age_seconds,
+    };
     let v1::RestoreBackupResponse { volume, job, existed } = client.restore_backup(request).await?;
     let (mut volume, mut damage) = (volume.ok_or(Failure::AnswerIncomplete("volume"))?, None);
     if let Some(job) = job.filter(|_| new.wait) {
@@ -235,6 +257,10 @@ struct Backup {
     schedule: Option<String>,
     encrypted: bool,
     cluster_id: Option<String>,
+    claim: Option<String>,
+    handle: Option<String>,
+    #[serde(rename = "final")]
+    is_final: bool,
 }
 
 #[derive(Serialize)]
@@ -268,6 +294,7 @@ pub struct OfVolume {
     restored_from: Option<String>,
     restored_number: Option<u32>,
     pub restoring_job: Option<u64>,
+    pub standby: Option<standby::Standby>,
 }
 
 #[derive(Debug, Serialize)]
@@ -319,6 +346,9 @@ impl From<v1::Backup> for Backup {
             schedule,
             encrypted,
             cluster_id,
+            claim: known(it.claim),
+            handle: known(it.handle),
+            is_final: it.is_final,
         }
     }
 }
@@ -345,6 +375,7 @@ impl From<v1::VolumeBackups> for OfVolume {
             restored_from: known(it.restored_from),
             restored_number: Some(it.restored_number).filter(|it| *it > 0),
             restoring_job: it.restoring_job,
+            standby: it.standby.map(Into::into),
         }
     }
 }
@@ -362,7 +393,10 @@ impl OfVolume {
         let from = self.restored_from.as_ref().zip(self.restored_number);
         let from =
             from.map(|(it, number)| format!("{it} (number {number}){}", job.unwrap_or_default()));
-        let mut all = Vec::from_iter(from.map(|it| ("From backup", it)));
+        let mut all = match &self.standby {
+            Some(standby) => standby.fields(),
+            None => Vec::from_iter(from.map(|it| ("From backup", it))),
+        };
         all.extend(known(self.schedules.join(", ")).map(|it| ("Schedules", it)));
         all.extend(self.series.is_empty().then(|| ("Last backup", self.last())));
         for it in &self.series {
@@ -395,11 +429,11 @@ impl Answer for Backups {
                 if series[&(&it.repository, &it.name)].len() > 1 { &it.series } else { &it.name };
             [
                 format!("{}/{name}@{}", it.repository, it.number),
-                it.name.clone(),
+                it.claim.as_ref().unwrap_or(&it.name).clone(),
                 show_time(it.time_ms),
                 show_size(it.size_bytes),
                 show_size(it.added_bytes),
-                it.state.clone(),
+                if it.is_final { "final".to_owned() } else { it.state.clone() },
                 or_dash(it.schedule.as_ref()),
             ]
         };

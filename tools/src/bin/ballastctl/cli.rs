@@ -283,6 +283,8 @@ pub enum VolumeCommand {
     #[command(after_help = "Example:\n  ballastctl volume detach db --host host-1")]
     Detach(ReleaseLease),
     #[command(flatten)]
+    Standby(crate::standby::StandbyCommand),
+    #[command(flatten)]
     Map(crate::map::MapCommand),
 }
 
@@ -408,7 +410,7 @@ pub struct CreateVolume {
         long,
         value_parser = parse_size,
         allow_hyphen_values = true,
-        required_unless_present_any = ["from_snapshot", "from_volume", "from_backup"]
+        required_unless_present_any = ["from_snapshot", "from_volume", "backups"]
     )]
     pub size: Option<u64>,
     /// Number of copies, on different nodes: 1, 3 or 5 [default: 3; a clone has as many as its

@@ -75,7 +75,7 @@ pub fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status>
         let message = format!("0 replicas for volume {name:?} are not valid: use 1, 3 or 5");
         return Err(Status::invalid_argument(message));
     }
-    if *size == Some(0) && (source.is_some() || create.restore.from_backup.is_some()) {
+    if *size == Some(0) && (source.is_some() || create.restore.source().is_some()) {
         return Err(Status::invalid_argument(format!(
             "a size of 0 for volume {name:?} is not valid: leave --size out for its source's size"
         )));

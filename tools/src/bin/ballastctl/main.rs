@@ -37,6 +37,7 @@ mod schedules;
 mod security;
 mod snapshot_groups;
 mod snapshots;
+mod standby;
 mod stops;
 mod top;
 mod trash;

@@ -327,7 +327,11 @@ pub fn phase_of(volume: &Volume) -> &'static str {
     match volume.backups.as_ref().and_then(|it| it.restoring_job) {
         Some(_) => "restoring",
         None if is_running => "rolling-back",
-        None => volume.phase,
+        None => match volume.backups.as_ref().and_then(|it| it.standby.as_ref()) {
+            Some(standby) if standby.demoted => "demoted",
+            Some(_) => "standby",
+            None => volume.phase,
+        },
     }
 }
 

@@ -332,7 +332,7 @@ async fn volume(
     match command {
         VolumeCommand::Create(it) => {
             schedules::warn_of_missing(client, &it.schedule).await;
-            if let Some(backup) = &it.restore.from_backup {
+            if let Some(backup) = it.restore.source() {
                 return backups::restore(cli, client, it, backup).await;
             }
             let created = create::volume(client, it, cli.timeout, deadline).await?;
@@ -379,6 +379,7 @@ async fn volume(
         VolumeCommand::Verify { volume } => verify::run(cli, client, Named::Volume(volume)).await,
         VolumeCommand::Attach(acquire) => leases::acquire(cli, client, acquire).await,
         VolumeCommand::Detach(release) => leases::release(cli, client, release).await,
+        VolumeCommand::Standby(command) => crate::standby::run(cli, client, command).await,
         VolumeCommand::Map(command) => Ok(crate::map::run(cli, client, command).await?),
     }
 }

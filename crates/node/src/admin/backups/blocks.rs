@@ -7,9 +7,10 @@ use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Epoch, IoError};
 use ballast_cluster::backups::protocol::{Answer, Blocks, Changes, Page, Read, Write};
-use ballast_cluster::backups::{Job, Last};
-use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
+use ballast_cluster::backups::{Job, Last, Series};
+use ballast_cluster::limits::{JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX};
 use ballast_cluster::{ClusterState, Snapshot, SnapshotPhase, Volume};
+use ballast_env::planted::PlantedBug;
 
 use super::BackupError;
 use crate::admin::{Admin, AdminError, changed_blocks};
@@ -40,8 +41,12 @@ pub(super) async fn held(admin: &Admin, job: u64, epoch: u64) -> Result<Option<J
 
 /// The last backup of the job's series, if that is still its volume's series.
 pub(super) fn last_of(state: &ClusterState, job: &Job) -> Option<Last> {
+    series_of(state, job)?.last
+}
+
+pub(super) fn series_of<'a>(state: &'a ClusterState, job: &Job) -> Option<&'a Series> {
     let all = state.volume(job.volume?.volume())?.series();
-    all.iter().find(|it| (&it.repository, it.id) == (&job.repository, job.series))?.last
+    all.iter().find(|it| (&it.repository, it.id) == (&job.repository, job.series))
 }
 
 fn snapshot_of(admin: &Admin, job: &Job) -> Result<(Volume, Snapshot), BackupError> {
@@ -53,17 +58,24 @@ fn snapshot_of(admin: &Admin, job: &Job) -> Result<(Volume, Snapshot), BackupErr
 /// The volume that the job fills, and its lease.
 fn volume_of(admin: &Admin, job: &Job, epoch: u64) -> Result<(Volume, Epoch), BackupError> {
     let volume = job
-        .restore()
-        .and(job.volume)
+        .volume
+        .filter(|_| job.fills())
         .and_then(|it| admin.cluster_state().volume(it.volume()).cloned());
     volume.zip(Epoch::new(epoch)).ok_or(BackupError::Garbled)
 }
 
-fn runs_of(page: &Page, size_bytes: u64) -> Result<ChangedPage, BackupError> {
-    let count =
-        |it: &ChangedPage| it.runs.iter().map(|run| run.blocks.end - run.blocks.start).sum::<u64>();
-    let runs = page.unpack(0).filter(|it| it.end <= size_bytes / BLOCK_SIZE_U64);
-    runs.filter(|it| count(it) <= JOB_CALL_BLOCKS_MAX).ok_or(BackupError::Garbled)
+fn runs_of(page: &Page, size_bytes: u64, holes_max: u64) -> Result<ChangedPage, BackupError> {
+    let count = |page: &ChangedPage, is_data| {
+        let runs = page.runs.iter().filter(|run| run.is_data == is_data);
+        runs.map(|run| run.blocks.end - run.blocks.start).sum::<u64>()
+    };
+    let fits = |it: &ChangedPage| {
+        it.end <= size_bytes / BLOCK_SIZE_U64
+            && it.runs.len() <= JOB_CALL_RUNS_MAX
+            && count(it, true) <= JOB_CALL_BLOCKS_MAX
+            && count(it, false) <= holes_max
+    };
+    page.unpack(0).filter(fits).ok_or(BackupError::Garbled)
 }
 
 pub(super) async fn changes(admin: &Admin, ask: Changes) -> Result<Answer, AdminError> {
@@ -75,8 +87,13 @@ pub(super) async fn changes(admin: &Admin, ask: Changes) -> Result<Answer, Admin
     }
     let since = since.map(|it| it.snapshot.snapshot());
     match changed_blocks::page_of(admin, &snapshot, since, ask.from).await {
+        Ok(page) if job.fills() && admin.env.is_planted(PlantedBug::LocalChangesKept) => {
+            let page = ChangedPage { runs: Vec::new(), ..page };
+            Ok(Answer { changes: Some(Page::of(&page, ask.from)), ..Answer::default() })
+        }
         Ok(page) => Ok(Answer { changes: Some(Page::of(&page, ask.from)), ..Answer::default() }),
         Err(AdminError::BookmarkUnknown { .. }) => Ok(Answer::default()),
+        Err(AdminError::SinceIsNewer(_)) if job.fills() => Ok(Answer::default()),
         Err(AdminError::SinceIsNewer(_)) => Err(BackupError::OlderThanLast.into()),
         Err(error) => Err(error),
     }
@@ -86,7 +103,7 @@ pub(super) async fn changes(admin: &Admin, ask: Changes) -> Result<Answer, Admin
 pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError> {
     let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
     let (volume, snapshot) = snapshot_of(admin, &job)?;
-    let runs = runs_of(&ask.blocks, snapshot.size_bytes)?;
+    let runs = runs_of(&ask.blocks, snapshot.size_bytes, 0)?;
     let failed = |volume: &Volume, error| BackupError::Io(volume.name.clone(), "read", error);
     let read = JobClient::of_snapshot(&admin.hosts, &volume, &snapshot).read(&runs).await;
     let read = read.map_err(|error| failed(&volume, error))?;
@@ -109,11 +126,9 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
 pub(super) async fn write(admin: &Admin, ask: Write) -> Result<Answer, AdminError> {
     let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
     let (volume, epoch) = volume_of(admin, &job, ask.epoch)?;
-    runs_of(&ask.blocks.runs, volume.size_bytes)?;
-    let data = |runs: Vec<(_, Option<_>)>| {
-        runs.into_iter().map(|(blocks, it)| Some((blocks, it?))).collect()
-    };
-    let runs = ask.blocks.unpack().and_then(data).ok_or(BackupError::Garbled)?;
+    let holes_max = job.follow().map_or(0, |_| JOB_CALL_TRIM_BLOCKS_MAX);
+    runs_of(&ask.blocks.runs, volume.size_bytes, holes_max)?;
+    let runs = ask.blocks.unpack().ok_or(BackupError::Garbled)?;
     let written = async {
         JobClient::of_volume(&admin.hosts, &volume, epoch, false).await?.write(runs).await
     };

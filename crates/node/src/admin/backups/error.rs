@@ -49,6 +49,34 @@ pub enum BackupError {
          back it up with --new-series, or back up a clone of it"
     )]
     OlderThanLast,
+    #[error("{0:?} has no backup that is whole: see `ballastctl backup list`")]
+    NoneStored(String),
+    #[error(
+        "the backups are of an encrypted volume, and {0:?} is not: encrypt it with `ballastctl \
+         volume rekey`, or give --plain"
+    )]
+    WouldBePlain(String),
+    #[error("{}", match is_demoted {
+        false => format!(
+            "the newest backup for {volume:?} is not final, so the other site may still write: run \
+             `ballastctl volume demote` there first. If that site is lost, give --force"
+        ),
+        true => format!(
+            "another volume was promoted since {volume:?} was demoted: `ballastctl volume follow` \
+             makes this one its standby. If that site is lost, give --force"
+        ),
+    })]
+    NotFinal { volume: String, is_demoted: bool },
+    #[error(
+        "another volume has made backups since {0:?} was demoted: have this one take them by \
+         `ballastctl volume follow`, and then promote it"
+    )]
+    MovedOn(String),
+    #[error(
+        "the standby has backup {has}, and the newest whole one in the repository is {newest}. It \
+         waits for a newer one; `ballastctl volume follow {volume}` lets it go back"
+    )]
+    Older { volume: String, has: u32, newest: u32 },
     #[error("this node has not heard of the job yet")]
     NotHeard,
     #[error(

@@ -1,16 +1,18 @@
 //! The metrics of backups. They come from the cluster's state, so they need no worker.
 
-use ballast_cluster::backups::schedules;
+use ballast_cluster::backups::{schedules, standby};
 use metrics::gauge;
 
 use crate::admin::Admin;
 
-pub(in crate::admin) const GAUGES: [(&str, &str); 5] = [
+pub(in crate::admin) const GAUGES: [(&str, &str); 7] = [
     ("ballast_backups_overdue", "Volumes that lack a backup which a schedule should have made."),
     ("ballast_backups_damaged", "Backups of this cluster's volumes that may not be whole."),
     ("ballast_restore_tests_failed", "Volumes whose last restore test has failed."),
     ("ballast_schedules_failing", "Schedules whose last run has left a volume out."),
     ("ballast_backup_jobs", "Backup, restore and other jobs that have not ended."),
+    ("ballast_standbys_behind", "Standbys whose data is too old, or that can't take a backup."),
+    ("ballast_series_taken_over", "Volumes whose backups stop because a standby was promoted."),
 ];
 
 pub(in crate::admin) fn collect(admin: &Admin) {
@@ -23,6 +25,8 @@ pub(in crate::admin) fn collect(admin: &Admin) {
         series().filter(|it| it.test.as_ref().is_some_and(|it| !it.problem.is_empty())).count(),
         failing.count(),
         state.backups().open().count(),
+        standby::behind(&state, admin.env.wall_ms()).len(),
+        series().filter(|it| it.is_taken_over).count(),
     ];
     for ((name, _), count) in GAUGES.into_iter().zip(counts) {
         gauge!(name).set(count as f64);

@@ -8,7 +8,9 @@ mod blocks;
 mod desk;
 mod error;
 pub(super) mod metrics;
+pub mod named;
 pub mod schedules;
+pub mod standby;
 mod workers;
 
 use std::time::Duration;
@@ -38,6 +40,10 @@ impl From<BackupRefusal> for AdminError {
 
 async fn need(admin: &Admin) -> Result<(), AdminError> {
     admin.need(Feature::Backups, "backups and schedules").await
+}
+
+fn new_id(admin: &Admin) -> Id {
+    VolumeId::from_random(admin.env.random_16()).0.into()
 }
 
 /// The repository with that name, or the only one if the name is empty.
@@ -102,7 +108,7 @@ pub async fn back_up(
             if snapshot.is_none() {
                 admin.before_snapshot(volume, CUT_MAX).await;
             }
-            let work = Some(Work::Backup(BackupWork { snapshot, schedule: String::new() }));
+            let work = Some(Work::Backup(BackupWork { snapshot, ..BackupWork::default() }));
             let job = Job { id, repository, volume: Some(volume.0.into()), work, ..Job::default() };
             ask(admin, job, begins_anew).await?
         }
@@ -134,6 +140,8 @@ pub async fn look_up(
     purpose: Purpose,
     after: Option<Id>,
 ) -> Result<(String, Listing), AdminError> {
+    let of_handle = named::spelled_out(admin, named).await?;
+    let named = of_handle.as_deref().unwrap_or(named);
     let (name, text) = named.split_once('/').unwrap_or((named, ""));
     if text.is_empty() && purpose != Purpose::List {
         return Err(BackupError::NameIncomplete.into());
@@ -174,7 +182,7 @@ fn job_for(
 ) -> Job {
     let state = admin.cluster_state();
     let has_it = |it: &&Volume| {
-        it.series().iter().any(|it| (&it.repository, it.id) == (&repository, series.id))
+        it.own_series().any(|it| (&it.repository, it.id) == (&repository, series.id))
     };
     let volume = state.volumes().find(has_it).map(|it| it.id.0.into());
     Job {
@@ -212,8 +220,8 @@ pub async fn edit(
     if !is_own && !force && edit != Edit::Undelete {
         return Err(BackupError::Foreign(series.name).into());
     }
-    let work =
-        EditWork { backups: series.backups.iter().map(|it| it.id).collect(), edit: edit.into() };
+    let backups = series.backups.iter().map(|it| it.id).collect();
+    let work = EditWork { backups, edit: edit.into(), snapshots: Vec::new() };
     ask(admin, job_for(admin, id, (repository, &series), Work::Edit(work)), false).await
 }
 
@@ -257,6 +265,16 @@ pub async fn find(admin: &Admin, named: &str) -> Result<Restorable, AdminError> 
     Ok(Restorable { asked: named.to_owned(), repository, series: series.id, backup })
 }
 
+/// Finds the backup with which a standby of that series begins.
+///
+/// # Errors
+/// [`AdminError`].
+pub async fn find_newest(admin: &Admin, named: &str) -> Result<Restorable, AdminError> {
+    let (repository, mut series) = one_series(admin, named, Purpose::Follow).await?;
+    let backup = series.backups.pop().ok_or(BackupError::NoneStored(series.name))?;
+    Ok(Restorable { asked: named.to_owned(), repository, series: series.id, backup })
+}
+
 /// The volume `name` if an earlier request has made it from that backup, so that a repetition needs
 /// no worker, and `@latest` does not mean a newer one.
 ///
@@ -286,6 +304,8 @@ pub struct RestoreAsk {
     pub placing: Placing,
     /// Blocks that the backup has lost become zeroes.
     pub skips_damaged: bool,
+    /// It becomes a standby, which is behind with data that is so many seconds old.
+    pub standby: Option<u64>,
 }
 
 /// Makes the volume and its job. No host can have it before that has ended.
@@ -297,7 +317,7 @@ pub async fn restore(
     from: Restorable,
     ask: RestoreAsk,
 ) -> Result<Volume, AdminError> {
-    let RestoreAsk { id, name, size_bytes, replicas, placing, skips_damaged } = ask;
+    let RestoreAsk { id, name, size_bytes, replicas, placing, skips_damaged, standby } = ask;
     if size_bytes < from.size_bytes() {
         return Err(BackupError::TooSmall { least: from.size_bytes() }.into());
     }
@@ -316,25 +336,20 @@ pub async fn restore(
         profile: attributes::storable(admin, profile).await?,
     };
     let Restorable { asked, repository, series, backup } = from;
-    let work = RestoreWork {
-        backup: backup.id,
-        content: backup.cut.content,
-        skips_damaged,
-        ..RestoreWork::default()
+    let work = match standby {
+        Some(_) => Work::Follow(standby::work(&backup)),
+        None => {
+            let (backup, content) = (backup.id, backup.cut.content);
+            Work::Restore(RestoreWork { backup, content, skips_damaged, ..RestoreWork::default() })
+        }
     };
-    let job = Job {
-        id,
-        repository,
-        series,
-        work: Some(Work::Restore(work)),
-        asked_ms: now_ms,
-        ..Job::default()
-    };
+    let job = Job { id, repository, series, work: Some(work), asked_ms: now_ms, ..Job::default() };
     admin
         .propose_about_volume(&Command::RestoreVolume(Box::new(RestoreVolume {
             create,
             job,
             asked,
+            max_age_seconds: standby.unwrap_or(0),
         })))
         .await
 }

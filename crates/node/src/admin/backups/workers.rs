@@ -12,7 +12,7 @@ use ballast_cluster::{ClusterState, Volume};
 use ballast_volume::content::Content as VolumeContent;
 
 use super::desk::WAIT_MAX;
-use super::{BackupError, absent, blocks, need, until_cut};
+use super::{BackupError, absent, blocks, need, standby, until_cut};
 use crate::admin::{Admin, AdminError};
 use crate::groups::restored;
 
@@ -124,6 +124,11 @@ fn assignment(state: &ClusterState, job: Job) -> Option<Assignment> {
         time_ms: snapshot.created_at_ms,
         content: Content::of(&snapshot.content),
         is_encrypted: volume.encryption.is_some(),
+        claim: volume
+            .profile
+            .claim
+            .as_ref()
+            .map_or(String::new(), |it| format!("{}/{}", it.namespace, it.name)),
     });
     let schedule = match job.what() {
         Work::Backup(work) => backups.schedules().get(&work.schedule),
@@ -135,6 +140,7 @@ fn assignment(state: &ClusterState, job: Job) -> Option<Assignment> {
         repository: backups.repository(&job.repository).ok()?,
         cluster: state.cluster().0.into(),
         last: blocks::last_of(state, &job).map(|it| it.backup),
+        takes_over: blocks::series_of(state, &job).is_some_and(|it| it.takes_over),
         cut,
         keep: schedule.map(|it| it.keep),
         zone: schedule.map(|it| it.zone.clone()).unwrap_or_default(),
@@ -163,12 +169,12 @@ async fn finish(admin: &Admin, mut finish: Finish) -> Result<Answer, AdminError>
     let is_good = matches!(finish.end.outcome(), Outcome::Done | Outcome::Damaged);
     let work = job.restore().filter(|_| is_good);
     let volume = admin.cluster_state().volume(job.volume.unwrap_or_default().volume()).cloned();
-    if let Some((work, volume)) = work.zip(volume.as_ref())
-        && !restored::declare(&admin.groups, volume, content(work.content.clone()), epoch).await?
+    if let Some(volume) = volume.as_ref().filter(|_| is_good)
+        && !is_filled(admin, &job, volume, epoch).await?
     {
         finish.end.set_outcome(Outcome::Failed);
-        finish.problem =
-            "its volume was recovered, which may have lost blocks: restore again".to_owned();
+        let remedy = if work.is_some() { "restore again" } else { "it is tried again" };
+        finish.problem = format!("its volume was recovered, which may have lost blocks: {remedy}");
     }
     (finish.end.at_ms, finish.absent) = (Some(admin.env.wall_ms()), absent(admin));
     admin.decide(BackupCommand::Finish(finish).into()).await?;
@@ -176,6 +182,26 @@ async fn finish(admin: &Admin, mut finish: Finish) -> Result<Answer, AdminError>
         release(admin, &volume).await;
     }
     Ok(Answer::default())
+}
+
+/// Has the volume's log note that a job has filled it. Returns false if it may lack blocks.
+async fn is_filled(
+    admin: &Admin,
+    job: &Job,
+    volume: &Volume,
+    epoch: Epoch,
+) -> Result<bool, AdminError> {
+    let declare = |it: &Option<Content>, recoveries| {
+        restored::declare(&admin.groups, volume, content(it.clone()), (epoch, recoveries))
+    };
+    Ok(match job.what() {
+        Work::Restore(work) => declare(&work.content, 0).await?,
+        Work::Follow(work) => {
+            declare(&work.content, work.recoveries).await?
+                && standby::cut_result(admin, volume, (job.number, epoch), work).await?
+        }
+        _ => true,
+    })
 }
 
 /// Only saves the first host a wait: its attachment would do the same.

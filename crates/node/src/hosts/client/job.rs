@@ -84,12 +84,16 @@ impl JobClient {
         }
     }
 
-    /// Must run to its end, as a host's write must.
-    pub(crate) async fn write(&self, runs: Vec<(Range<u64>, Bytes)>) -> Result<(), IoError> {
-        let write = |(blocks, bytes): &(Range<u64>, Bytes)| {
-            self.0.execute(IoCommand::Write {
-                range: bytes_of(blocks),
-                data: AlignedBuf::copy_of(bytes),
+    /// Trims the runs without bytes. Must run to its end, as a host's write must.
+    pub(crate) async fn write(
+        &self,
+        runs: Vec<(Range<u64>, Option<Bytes>)>,
+    ) -> Result<(), IoError> {
+        let write = |(blocks, bytes): &(Range<u64>, Option<Bytes>)| {
+            let range = bytes_of(blocks);
+            self.0.execute(match bytes {
+                Some(bytes) => IoCommand::Write { range, data: AlignedBuf::copy_of(bytes) },
+                None => IoCommand::Trim { range },
             })
         };
         join_all(runs.iter().map(write)).await.into_iter().try_for_each(|written| written.map(drop))

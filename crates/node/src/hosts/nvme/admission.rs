@@ -34,6 +34,7 @@ pub(super) fn find(
         _ if !volume.is_live() => Err(ConnectError::LeaseOver),
         (None, Some(epoch)) if Some(epoch) <= volume.last_epoch => Err(ConnectError::LeaseOver),
         (None, Some(_)) => Err(unheard),
+        _ if volume.standby().is_some() => Err(ConnectError::NotNow("the volume is a standby")),
         (None, None) if !volume.leases.is_empty() => Err(ConnectError::LeaseNeeded),
         _ if volume.phase_for_users() != VolumePhase::Ready => {
             Err(ConnectError::NotNow("the volume is not ready"))

@@ -1,0 +1,188 @@
+//! Backups that a caller knows by a name and a handle, as CSI knows snapshots.
+//!
+//! Such a caller asks again by name, and keeps the first handle. So the outcome stays until the
+//! backup is deleted: a second cut would be shown as ready under a handle that names nothing.
+#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
+
+use std::fmt;
+
+use prost::Message;
+use uuid::Uuid;
+
+use super::{BackupRefusal, Edit, EditWork, End, Finish, Id, Job, Outcome, Work, jobs, shortened};
+use crate::error::Refusal;
+use crate::snapshots::Snapshot;
+use crate::state::ClusterState;
+use crate::validate::check_snapshot_name;
+
+const PREFIX: &str = "backup:";
+
+/// Names one backup in every cluster that has its repository.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Handle {
+    #[prost(message, required, tag = "1")]
+    pub repository: Id,
+    #[prost(message, required, tag = "2")]
+    pub series: Id,
+    /// Unlike the backup's number, it is known from the start.
+    #[prost(message, required, tag = "3")]
+    pub snapshot: Id,
+}
+
+impl Handle {
+    /// `None` if the text is no handle.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut ids = text.strip_prefix(PREFIX)?.split(':').map(Uuid::try_parse);
+        let mut next = || Some(Id::from(ids.next()?.ok()?));
+        let handle = Self { repository: next()?, series: next()?, snapshot: next()? };
+        ids.next().is_none().then_some(handle)
+    }
+}
+
+impl fmt::Display for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [repository, series, snapshot] =
+            [self.repository, self.series, self.snapshot].map(Id::uuid);
+        write!(f, "{PREFIX}{repository}:{series}:{snapshot}")
+    }
+}
+
+/// What the cluster keeps of one. Protobuf, frozen like `crate::wire`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct NamedBackup {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(message, required, tag = "2")]
+    pub handle: Handle,
+    #[prost(message, required, tag = "3")]
+    pub volume: Id,
+    #[prost(uint64, tag = "4")]
+    pub job: u64,
+    /// This and the rest are set when the job ends.
+    #[prost(enumeration = "Outcome", optional, tag = "5")]
+    pub outcome: Option<i32>,
+    #[prost(string, tag = "6")]
+    pub problem: String,
+    #[prost(uint64, tag = "7")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub size_bytes: u64,
+    /// A worker has had the job, so the repository may have the backup.
+    #[prost(bool, tag = "9")]
+    pub was_begun: bool,
+}
+
+/// See [`super::BackupCommand::Release`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Release {
+    #[prost(message, required, tag = "1")]
+    pub handle: Handle,
+    /// Of the job that deletes it.
+    #[prost(message, required, tag = "2")]
+    pub job: Id,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+}
+
+impl NamedBackup {
+    /// With what its job and its snapshot say, while those are there.
+    pub fn now(&self, state: &ClusterState) -> Self {
+        match state.backups.open.get(&self.job) {
+            Some(job) => self.with(job, job.snapshot().and_then(|id| Some(state.snapshot(id)?.1))),
+            None => self.clone(),
+        }
+    }
+
+    fn with(&self, job: &Job, snapshot: Option<&Snapshot>) -> Self {
+        Self {
+            outcome: job.end.map(|it| it.outcome),
+            problem: job.problem.clone(),
+            time_ms: snapshot.map_or(0, |it| it.created_at_ms),
+            size_bytes: snapshot.map_or(0, |it| it.size_bytes),
+            was_begun: job.begun_ms.is_some(),
+            ..self.clone()
+        }
+    }
+
+    /// Refuses unless a request for that volume and repository means this backup.
+    ///
+    /// # Errors
+    /// [`BackupRefusal::NameTaken`].
+    pub fn check_same(&self, volume: Id, repository: Id) -> Result<(), BackupRefusal> {
+        match (self.volume, self.handle.repository) == (volume, repository) {
+            true => Ok(()),
+            false => Err(BackupRefusal::NameTaken(shortened(&self.name))),
+        }
+    }
+}
+
+fn name_of(job: &Job) -> Option<&String> {
+    if let Work::Backup(work) = job.what() { work.name.as_ref() } else { None }
+}
+
+/// Whether the job asks for a named backup that was asked for before.
+pub(super) fn is_known(state: &ClusterState, job: &Job) -> Result<bool, Refusal> {
+    let Some(name) = name_of(job) else { return Ok(false) };
+    check_snapshot_name(name)?;
+    let Some(known) = state.backups.named.get(name) else { return Ok(false) };
+    known.check_same(job.volume.unwrap_or_default(), state.backups.repository(&job.repository)?)?;
+    Ok(true)
+}
+
+/// Notes a new job, which has its snapshot.
+pub(super) fn add(state: &mut ClusterState, number: u64) {
+    let job = &state.backups.open[&number];
+    let Some((name, snapshot)) = name_of(job).cloned().zip(job.snapshot()) else { return };
+    let repository = state.backups.repositories[&job.repository];
+    let handle = Handle { repository, series: job.series, snapshot: snapshot.0.into() };
+    let volume = job.volume.unwrap_or_default();
+    let named = NamedBackup { name, handle, volume, job: number, ..NamedBackup::default() };
+    state.backups.named.insert(named.name.clone(), named);
+}
+
+pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
+    let Some(known) = name_of(job).and_then(|name| state.backups.named.get(name)) else { return };
+    let named = known.with(job, job.snapshot().and_then(|id| Some(state.snapshot(id)?.1)));
+    state.backups.named.insert(named.name.clone(), named);
+}
+
+/// The deletion goes by the snapshot: a cancelled job's worker may have committed the backup.
+pub(super) fn release(state: &mut ClusterState, release: &Release) -> Result<bool, Refusal> {
+    let Release { handle, job: id, at_ms } = *release;
+    let Some(named) = state.backups.named_by(handle).map(|it| it.now(state)) else {
+        return Ok(false);
+    };
+    // A repository that was forgotten keeps all that it has.
+    let repository = state.backups.repository_by(handle.repository).filter(|_| named.was_begun);
+    if let Some(repository) = repository.map(str::to_owned) {
+        let (edit, snapshots) = (Edit::Delete.into(), vec![handle.snapshot]);
+        let work = Some(Work::Edit(EditWork { backups: Vec::new(), edit, snapshots }));
+        let volume = state.volume(named.volume.volume());
+        let name = volume.map_or(&named.name, |it| &it.name).clone();
+        let (series, volume) = (handle.series, Some(named.volume));
+        let job =
+            Job { id, repository, series, volume, name, work, asked_ms: at_ms, ..Job::default() };
+        jobs::ask(state, super::Ask { job, ..Default::default() })?;
+    }
+    let end = End { outcome: Outcome::Cancelled.into(), at_ms: Some(at_ms), backup: None };
+    let problem = "its backup was deleted".to_owned();
+    jobs::finish(state, Finish { job: named.job, end, problem, ..Finish::default() })?;
+    state.backups.named.remove(&named.name);
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handle_fits_into_an_id_of_csi_and_is_read_back() {
+        let [repository, series, snapshot] = [1, 2, 3].map(|it| Uuid::from_u128(it).into());
+        let text = Handle { repository, series, snapshot }.to_string();
+        assert_eq!(text.len(), 117);
+        assert_eq!(Handle::parse(&text), Some(Handle { repository, series, snapshot }));
+        for bad in [&text[..116], &text[1..], &text[..80], &format!("{text}:"), "backup:"] {
+            assert_eq!(Handle::parse(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! Standbys: volumes that follow a series of backups, until they are promoted and continue it
+//! (docs/decisions/0048-standbys.md).
+//!
+//! A standby always has a lease that no host holds, so the volume's own log fences every writer.
+//! `following.rs` has its jobs, and `switching.rs` how a volume becomes one and stops being one.
+
+pub(super) mod following;
+mod records;
+pub(crate) mod switching;
+
+use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
+
+pub use self::records::{FollowWork, Followed, PromoteWork, Standby, StandbyCommand, Step, Whole};
+use super::{BackupRefusal, Job, Series, Work, jobs, restores, shortened};
+use crate::error::Refusal;
+use crate::records::{Lease, LeaseMode, Volume, VolumePhase};
+use crate::snapshots::{Listing, Snapshot, SnapshotPhase};
+use crate::state::ClusterState;
+
+/// The host of the lease that keeps hosts out.
+const HOST: &str = "standby";
+
+impl Volume {
+    /// Present while it is a standby, or demoted.
+    pub fn standby(&self) -> Option<&Standby> {
+        self.backups.as_ref()?.standby.as_ref()
+    }
+
+    /// The same if jobs write to it, so that its head is not for use.
+    pub fn following(&self) -> Option<&Standby> {
+        self.standby().filter(|it| !it.is_demoted)
+    }
+
+    /// The series that it follows, or has given up.
+    pub fn standby_series(&self) -> Option<&Series> {
+        self.backups.as_ref()?.series_in(&self.standby()?.repository)
+    }
+
+    /// What clones and a promotion of a standby get, unless that is lost or not cut yet.
+    pub fn whole_snapshot(&self) -> Option<&Snapshot> {
+        let snapshot = self.snapshots.get(self.following()?.whole?.snapshot.snapshot());
+        // One from before the first write can't be rolled back to.
+        snapshot.filter(|it| it.is_readable() && it.sequence > Sequence(0))
+    }
+
+    /// The lease under which a job writes over a standby.
+    pub fn filling_lease(&self) -> Option<Epoch> {
+        self.standby().and(self.lease(restores::HOST)).map(|it| it.epoch)
+    }
+
+    /// Refuses a standby, and a demoted volume.
+    ///
+    /// # Errors
+    /// [`BackupRefusal::Standby`].
+    pub fn check_no_standby(&self) -> Result<(), BackupRefusal> {
+        let Some(Standby { is_demoted, .. }) = self.standby() else { return Ok(()) };
+        Err(BackupRefusal::Standby { volume: self.name.clone(), is_demoted: *is_demoted })
+    }
+
+    pub(crate) fn check_not_following(&self) -> Result<(), BackupRefusal> {
+        self.following().map_or(Ok(()), |_| self.check_no_standby())
+    }
+}
+
+/// The open job that updates or promotes the volume. It has at most one.
+pub fn job_of(state: &ClusterState, volume: VolumeId) -> Option<&Job> {
+    let is_its = |job: &&Job| matches!(job.what(), Work::Follow(_) | Work::Promote(_));
+    state.backups.open().filter(is_its).find(|it| it.volume == Some(volume.0.into()))
+}
+
+/// Why a standby is behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Behind<'a> {
+    /// See [`Standby::is_in_doubt`].
+    InDoubt,
+    /// It can't read the repository, or take the newest backup.
+    Stuck(&'a str),
+    /// Its data is so many seconds old.
+    Old(u64),
+}
+
+/// The standbys that are behind, by the state alone.
+pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
+    let all = state.volumes().filter(|it| it.is_live());
+    let all = all.filter_map(|volume| Some((volume, volume.following()?)));
+    all.filter_map(|(volume, standby)| {
+        let of_job = job_of(state, volume.id).map(|it| &it.problem);
+        let problem = of_job.into_iter().chain([&standby.problem]).find(|it| !it.is_empty());
+        let since_ms = standby.whole.map_or(volume.created_at_ms, |it| it.time_ms);
+        let why = match (problem, now_ms.saturating_sub(since_ms) / 1000) {
+            _ if standby.is_in_doubt => Behind::InDoubt,
+            (Some(problem), _) => Behind::Stuck(problem),
+            (None, age) if age > standby.max_age_seconds => Behind::Old(age),
+            (None, _) => return None,
+        };
+        Some((volume, why))
+    })
+    .collect()
+}
+
+pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result<bool, Refusal> {
+    let volume = state.usable(command.volume.volume())?;
+    let step = command.step.clone().expect("decoding has checked it");
+    if volume.lease_revision != command.lease_revision && !matches!(step, Step::Cut(_)) {
+        return Err(BackupRefusal::StandbyMovedOn(volume.name.clone()).into());
+    }
+    match step {
+        Step::Demote(repository) => switching::demote(state, &command, repository),
+        Step::Follow(followed) => switching::follow(state, &command, followed),
+        Step::Update(work) => following::update(state, &command, work),
+        Step::Cut(epoch) => following::cut(state, &command, epoch),
+        Step::Promote(_) => switching::ask_to_promote(state, &command),
+        Step::Force(keeps_head) => switching::force(state, &command, keeps_head),
+        Step::Note(problem) => {
+            let (standby, problem) = (of(state, volume.id), shortened(&problem));
+            Ok(standby
+                .is_some_and(|it| std::mem::replace(&mut it.problem, problem.clone()) != problem))
+        }
+    }
+}
+
+fn of(state: &mut ClusterState, volume: VolumeId) -> Option<&mut Standby> {
+    state.volumes.get_mut(&volume)?.backups.as_mut()?.standby.as_mut()
+}
+
+/// Gives a standby the lease that keeps hosts out, in place of a job's.
+pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, acquired_at_ms: u64) {
+    let epoch = Epoch::new(state.revision + 1).expect("one was added");
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    if volume.standby().is_some() && volume.phase == VolumePhase::Ready {
+        let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
+        volume.leases = vec![Lease { host, mode, read_only: true, epoch, acquired_at_ms, reason }];
+        volume.last_epoch = Some(epoch);
+        volume.lease_revision += 1;
+    }
+}
+
+/// Asks for a listed snapshot called `VOLUME-WORD-N`, with the first free N from `number` on.
+fn cut_named(
+    state: &mut ClusterState,
+    command: &StandbyCommand,
+    (word, number): (&str, u64),
+) -> Result<SnapshotId, Refusal> {
+    let (id, random) = (command.volume.volume(), command.random.snapshot());
+    // The pools' fill does not matter: a standby must be able to follow, and to fail back.
+    let draft = state.draft_snapshot_of_any(id, random, command.at_ms)?;
+    let mut names = (number..).map(|number| {
+        let (name, end) = (&state.volumes[&id].name, format!("-{word}-{number}"));
+        format!("{}{end}", &name[..name.len().min(NAME_BYTES_MAX - end.len())])
+    });
+    let name = names.find(|it| state.snapshot_by_name(it).is_none()).expect("the names never end");
+    let snapshot = draft.id;
+    state.ask_group(Snapshot { name, listing: Listing::Listed, ..draft });
+    Ok(snapshot)
+}
+
+/// Deletes a snapshot that a standby has made for itself, and no longer names.
+fn discard(state: &mut ClusterState, snapshot: SnapshotId) {
+    // The one refusal left is that a user's rollback needs it. It is then that user's.
+    let _kept = state.delete_snapshot(snapshot, true);
+}
+
+/// Refuses to delete the snapshot that a standby would be promoted to, now or next.
+pub(crate) fn check_unneeded(
+    state: &ClusterState,
+    volume: &Volume,
+    snapshot: &Snapshot,
+) -> Result<(), BackupRefusal> {
+    let Some(standby) = volume.following().filter(|_| snapshot.phase != SnapshotPhase::Lost) else {
+        return Ok(());
+    };
+    let next = job_of(state, volume.id).and_then(|it| it.follow()?.result);
+    if [standby.whole.map(|it| it.snapshot), next].contains(&Some(snapshot.id.0.into())) {
+        let (name, volume) = (snapshot.name.clone(), volume.name.clone());
+        return Err(BackupRefusal::OfStandby { name, volume });
+    }
+    Ok(())
+}
+
+/// Ends a standby's job and its lease, so that it can be deleted as any volume. In the trash it
+/// stays a standby.
+pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
+    if state.volume(id).is_some_and(|it| it.is_live() && it.standby().is_some()) {
+        cancel_job(state, id, "its volume was deleted");
+        restores::release(state.volumes.get_mut(&id).expect("it was found"));
+    }
+}
+
+/// Deletes the snapshot that a standby has made for itself, which would keep its space.
+pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
+    let Some(backups) = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut()) else {
+        return;
+    };
+    let whole = backups.standby.take().and_then(|it| it.whole).filter(|it| !it.is_kept);
+    if let Some(snapshot) = whole.map(|it| it.snapshot).or(backups.promoted_to.take()) {
+        state.volumes.get_mut(&id).expect("it was found").rewrites.abandon();
+        discard(state, snapshot.snapshot());
+    }
+}
+
+fn cancel_job(state: &mut ClusterState, volume: VolumeId, problem: &str) {
+    if let Some(job) = job_of(state, volume).map(|it| it.number) {
+        jobs::cancel(state, job, problem);
+    }
+}
+
+/// The log that a recovery has lost may have promoted any of them, and hosts may have written.
+pub(super) fn doubt_all(state: &mut ClusterState) {
+    let all = state.volumes().filter(|it| it.standby().is_some());
+    for (id, is_live, at_ms) in
+        Vec::from_iter(all.map(|it| (it.id, it.is_live(), it.created_at_ms)))
+    {
+        let standby = of(state, id).expect("it was found");
+        standby.is_in_doubt = !standby.is_demoted;
+        // A lease from before the recovery would be taken for one that the volume has ended.
+        is_live.then(|| guard(state, id, at_ms));
+    }
+}
+
+/// Whether each standby has its series, and each of their jobs its standby.
+pub(super) fn are_sound(state: &ClusterState) -> bool {
+    let has_standby = |job: &Job| {
+        let volume = job.volume.and_then(|it| state.volume(it.volume())).filter(|it| it.is_live());
+        match job.what() {
+            Work::Follow(_) => volume.and_then(Volume::following).is_some(),
+            Work::Promote(_) => volume.and_then(Volume::standby).is_some(),
+            _ => true,
+        }
+    };
+    state.backups.open().all(has_standby)
+        && state.volumes().all(|it| it.standby().is_some() == it.standby_series().is_some())
+}

@@ -1,0 +1,234 @@
+//! How a volume is demoted, becomes a standby, and is promoted.
+//!
+//! Two clusters never talk. Which of them may go on with a series is decided in its catalog, by the
+//! job that a planned promotion waits for. A forced one asks nobody.
+
+use ballast_block::VolumeId;
+
+use super::{
+    Followed, PromoteWork, Standby, StandbyCommand, Whole, cancel_job, cut_named, discard, guard,
+    job_of, of,
+};
+use crate::backups::{
+    Ask, BackupRefusal, BackupWork, Finish, Job, Outcome, Series, Work, jobs, restores, schedules,
+};
+use crate::error::Refusal;
+use crate::records::Volume;
+use crate::snapshots::rewrites;
+use crate::state::ClusterState;
+
+fn check_unleased(volume: &Volume) -> Result<(), Refusal> {
+    volume.check_not_rolling_back()?;
+    match volume.leases.first().filter(|_| volume.standby().is_none()) {
+        Some(lease) => {
+            let (volume, host) = (volume.name.clone(), lease.host.clone());
+            Err(BackupRefusal::Leased { volume, host }.into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// The volume's open backups in that repository, which are `such`.
+fn backups_of(
+    state: &ClusterState,
+    (volume, repository): (VolumeId, &str),
+    such: impl Fn(&BackupWork) -> bool,
+) -> Vec<u64> {
+    let is_its = |job: &&Job| job.volume == Some(volume.0.into()) && job.repository == repository;
+    let is_such = |job: &&Job| matches!(job.what(), Work::Backup(work) if such(work));
+    state.backups.open().filter(is_its).filter(is_such).map(|it| it.number).collect()
+}
+
+pub(super) fn demote(
+    state: &mut ClusterState,
+    command: &StandbyCommand,
+    repository: String,
+) -> Result<bool, Refusal> {
+    let id = command.volume.volume();
+    let volume = &state.volumes[&id];
+    check_unleased(volume)?;
+    if volume.standby().is_some_and(|it| !it.is_demoted || it.repository != repository) {
+        volume.check_no_standby()?;
+    }
+    let job = Job {
+        id: command.random,
+        repository: repository.clone(),
+        volume: Some(command.volume),
+        work: Some(Work::Backup(BackupWork { is_final: true, ..BackupWork::default() })),
+        asked_ms: command.at_ms,
+        ..Job::default()
+    };
+    if !jobs::ask(state, Ask { job, ..Ask::default() })? {
+        return Ok(false);
+    }
+    // They would come after the final one.
+    for job in backups_of(state, (id, &repository), |it| it.snapshot.is_none()) {
+        jobs::cancel(state, job, "its volume was demoted");
+    }
+    let backups = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut());
+    let standby = Standby { repository, is_demoted: true, ..Standby::default() };
+    backups.expect("it has a series").standby = Some(standby);
+    guard(state, id, command.at_ms);
+    Ok(true)
+}
+
+pub(super) fn follow(
+    state: &mut ClusterState,
+    command: &StandbyCommand,
+    Followed { repository, series, max_age_seconds }: Followed,
+) -> Result<bool, Refusal> {
+    let id = command.volume.volume();
+    let volume = &state.volumes[&id];
+    state.backups.repository(&repository)?;
+    check_unleased(volume)?;
+    let known = volume.series().iter().find(|it| (&it.repository, it.id) == (&repository, series));
+    let before = volume.following().filter(|it| !it.is_in_doubt).cloned();
+    let is_same = known.is_some() && before.as_ref().is_some_and(|it| it.repository == repository);
+    if is_same && before.as_ref().is_some_and(|it| it.problem.is_empty()) {
+        let age = &mut of(state, id).expect("it was found").max_age_seconds;
+        return Ok(std::mem::replace(age, max_age_seconds) != max_age_seconds);
+    }
+    // A standby's head may be half written over. What it has of that is known only for its series.
+    let last = known.and_then(|it| it.last).filter(|_| is_same || before.is_none());
+    let (whole, begun) = match before {
+        Some(it) => (it.whole.map(|it| Whole { is_kept: true, ..it }), it.begun),
+        None => {
+            let snapshot = cut_named(state, command, ("before-follow", 1))?.0.into();
+            (Some(Whole { snapshot, time_ms: command.at_ms, is_kept: true }), Vec::new())
+        }
+    };
+    cancel_job(state, id, "its volume follows anew");
+    for job in backups_of(state, (id, &repository), |_| true) {
+        jobs::cancel(state, job, "its volume has become a standby");
+    }
+    let backups = state.volumes.get_mut(&id).expect("it was found").backups.get_or_insert_default();
+    let given_up = backups.standby.take().map(|it| it.repository);
+    backups
+        .series
+        .retain(|it| it.repository != repository && Some(&it.repository) != given_up.as_ref());
+    backups.series.push(Series {
+        repository: repository.clone(),
+        id: series,
+        last,
+        ..Series::default()
+    });
+    backups.standby =
+        Some(Standby { repository, whole, begun, max_age_seconds, ..Standby::default() });
+    guard(state, id, command.at_ms);
+    Ok(true)
+}
+
+/// Refuses a standby that has no moment to go back to.
+fn check_whole(volume: &Volume) -> Result<(), BackupRefusal> {
+    match volume.following().is_some() && volume.whole_snapshot().is_none() {
+        true => Err(BackupRefusal::NothingWhole(volume.name.clone())),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn ask_to_promote(
+    state: &mut ClusterState,
+    command: &StandbyCommand,
+) -> Result<bool, Refusal> {
+    let volume = &state.volumes[&command.volume.volume()];
+    let Some(series) = volume.standby_series().filter(|_| job_of(state, volume.id).is_none())
+    else {
+        return Ok(false);
+    };
+    check_whole(volume)?;
+    if volume.standby().is_some_and(|it| it.is_in_doubt) {
+        return Err(BackupRefusal::StandbyInDoubt(volume.name.clone()).into());
+    }
+    let (id, repository) = (command.random, series.repository.clone());
+    let work = Some(Work::Promote(PromoteWork {}));
+    let job = Job { id, repository, work, asked_ms: command.at_ms, ..Job::default() };
+    jobs::add(state, jobs::of_volume(job, volume));
+    Ok(true)
+}
+
+/// A recovery may have lost the snapshot since the job was asked for.
+pub(in crate::backups) fn judge(state: &ClusterState, job: &Job, finish: &mut Finish) {
+    if matches!(job.what(), Work::Promote(_))
+        && finish.end.outcome() == Outcome::Done
+        && let Err(refusal) = check_whole(&state.volumes[&job.volume.unwrap_or_default().volume()])
+    {
+        finish.end.set_outcome(Outcome::Failed);
+        finish.problem = refusal.to_string();
+    }
+}
+
+pub(in crate::backups) fn end(state: &mut ClusterState, job: &Job) {
+    let end = job.end.expect("it has ended");
+    if end.outcome() == Outcome::Done {
+        let id = job.volume.expect("it has one").volume();
+        promote(state, id, end.at_ms.unwrap_or(job.asked_ms), How::Planned);
+    }
+}
+
+pub(super) fn force(
+    state: &mut ClusterState,
+    command: &StandbyCommand,
+    keeps_head: bool,
+) -> Result<bool, Refusal> {
+    let id = command.volume.volume();
+    let volume = &state.volumes[&id];
+    if volume.standby().is_none() {
+        return Ok(false);
+    }
+    if !keeps_head {
+        check_whole(volume)?;
+    }
+    cancel_job(state, id, "its volume was promoted");
+    promote(state, id, command.at_ms, if keeps_head { How::AsItIs } else { How::Forced });
+    Ok(true)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum How {
+    /// The series is the volume's already.
+    Planned,
+    Forced,
+    /// Forced, and the head stays.
+    AsItIs,
+}
+
+/// A standby is always rolled back, which writes nothing unless a job was cut short.
+fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, how: How) {
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let back_to = volume.whole_snapshot().filter(|_| how != How::AsItIs).cloned();
+    restores::release(volume);
+    let backups = volume.backups.as_mut().expect("it is a standby");
+    let Standby { repository, whole, .. } = backups.standby.take().expect("it is one");
+    for series in backups.series.iter_mut().filter(|it| it.repository == repository) {
+        (series.takes_over, series.is_taken_over) = (how != How::Planned, false);
+        (series.problem, series.visited_ms) = (String::new(), at_ms);
+    }
+    backups.promoted_to = whole.filter(|it| !it.is_kept && back_to.is_some()).map(|it| it.snapshot);
+    back_to.iter().for_each(|snapshot| rewrites::roll_back_unleased(volume, snapshot));
+    for job in backups_of(state, (id, &repository), |it| it.is_final) {
+        jobs::cancel(state, job, "its volume was promoted");
+    }
+    after_rollback(state, id, at_ms);
+}
+
+/// Once a promoted volume is whole again: deletes the standby's snapshot, and has the series taken
+/// over by a backup. Call it whenever a rollback has ended.
+pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u64) {
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    let is_usable = volume.is_live() && volume.rewrites.rolling_back().is_none();
+    let Some(backups) = volume.backups.as_mut().filter(|it| is_usable && it.standby.is_none())
+    else {
+        return;
+    };
+    let snapshot = backups.promoted_to.take();
+    let taken = backups.series.iter().filter(|it| it.takes_over).map(|it| it.repository.clone());
+    for repository in Vec::from_iter(taken) {
+        if backups_of(state, (id, &repository), |_| true).is_empty() {
+            let job = schedules::derive(id.0.into(), &format!("{repository} {}", state.revision));
+            let work = Some(Work::Backup(BackupWork::default()));
+            let job = Job { id: job, repository, work, asked_ms, ..Job::default() };
+            jobs::add(state, jobs::of_volume(job, &state.volumes[&id]));
+        }
+    }
+    snapshot.into_iter().for_each(|it| discard(state, it.snapshot()));
+}
