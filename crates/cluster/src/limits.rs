@@ -157,3 +157,7 @@ pub const SCHEDULED_SNAPSHOTS_MAX: u32 = 512;
 
 /// Volumes in a group of snapshots. All their leaders must cut within one hold.
 pub const GROUP_VOLUMES_MAX: usize = 32;
+
+/// Spells of failed backups that a schedule of groups remembers, of 16 bytes each. The backups of
+/// an older one count as whole again.
+pub const SCHEDULE_GAPS_MAX: usize = 64;

@@ -1,9 +1,11 @@
 //! Groups of snapshots: pending and listed, their members' names, deletions, recoveries, and what
 //! is stored.
 
-use ballast_cluster::backups::Id;
+use ballast_cluster::backups::{
+    BackupCommand, End, Finish, Id, Outcome, Repository, Run, Schedule, SetSchedule, together,
+};
 use ballast_cluster::snapshot_groups::{
-    Begin, Confirm, ConfirmedCut, Delete, SnapshotGroupCommand,
+    Begin, Confirm, ConfirmedCut, Delete, NoteProblem, SnapshotGroupCommand,
 };
 use ballast_cluster::trash::TrashCommand;
 use ballast_cluster::{ClusterState, Command, PoolState, Snapshot, SnapshotPhase, VolumePhase};
@@ -12,20 +14,27 @@ use crate::common::snapshots::*;
 use crate::common::{ready_volume, report, volume_id};
 use crate::golden::compare_both;
 
-pub fn id(number: u8) -> Id {
+fn id(number: u8) -> Id {
     volume_id(number).0.into()
 }
 
 /// With the volumes 1, `data`, and 2, `log`.
-pub fn with_two() -> ClusterState {
+fn with_two() -> ClusterState {
     let mut state = with_rewrites(3);
     ready_volume(&mut state, "log", 2, 3);
     state
 }
 
-pub fn begin(group: u8, volumes: &[u8]) -> Command {
+fn begin(group: u8, volumes: &[u8]) -> Command {
     let volumes = volumes.iter().copied().map(id).collect();
-    SnapshotGroupCommand::Begin(Begin { id: id(group), volumes, at_ms: 77, absent: vec![7] }).into()
+    SnapshotGroupCommand::Begin(Begin {
+        id: id(group),
+        volumes,
+        at_ms: 77,
+        absent: vec![7],
+        is_for_backups: false,
+    })
+    .into()
 }
 
 fn members(state: &ClusterState, group: u8) -> Vec<Snapshot> {
@@ -34,10 +43,10 @@ fn members(state: &ClusterState, group: u8) -> Vec<Snapshot> {
 }
 
 /// As leaders that have cut at sequence 5 confirm it.
-pub fn confirmation(state: &ClusterState, group: u8, name: &str) -> Confirm {
+fn confirmation(state: &ClusterState, group: u8, name: &str) -> Confirm {
     let cut = |it: Snapshot| ConfirmedCut { snapshot: it.id.0.into(), sequence: 5, at_ms: 77 };
     let cuts = members(state, group).into_iter().map(cut).collect();
-    Confirm { id: id(group), name: name.to_owned(), cuts }
+    Confirm { id: id(group), name: name.to_owned(), cuts, schedule: None }
 }
 
 fn confirm(confirmation: Confirm) -> Command {
@@ -53,7 +62,7 @@ fn delete_group(group: u8, force: bool) -> Command {
 }
 
 /// Makes a pending group of both volumes whose members are ready.
-pub fn cut_both(state: &mut ClusterState, group: u8) {
+fn cut_both(state: &mut ClusterState, group: u8) {
     checked(state, begin(group, &[2, 1]));
     (1..=2).for_each(|volume| take(state, volume, 5));
 }
@@ -192,12 +201,131 @@ fn a_recovery_keeps_pending_members_as_snapshots_of_their_own() {
     assert_eq!(members(&state, 8).len(), 2);
 }
 
+/// With the schedule `s`, which cuts all volumes together and keeps two.
+fn with_schedule(repository: Option<&str>) -> ClusterState {
+    let mut state = with_two();
+    let offsite = Repository { name: "offsite".to_owned(), id: id(50) };
+    checked(&mut state, BackupCommand::Register(offsite).into());
+    let schedule = Schedule {
+        name: "s".to_owned(),
+        zone: "UTC".to_owned(),
+        repository: repository.map(str::to_owned),
+        keep: "last=2".parse().unwrap(),
+        is_for_all: true,
+        together: Some(Default::default()),
+        ..Schedule::default()
+    };
+    let set = SetSchedule { schedule, ..SetSchedule::default() };
+    checked(&mut state, BackupCommand::SetSchedule(set).into());
+    state
+}
+
+fn schedule(state: &ClusterState) -> Schedule {
+    state.backups().schedules()["s"].clone()
+}
+
+fn run(state: &mut ClusterState) {
+    let run = Run { schedule: schedule(state).seen(), at_ms: Some(1), ..Run::default() };
+    checked(state, BackupCommand::Run(run).into());
+}
+
+/// Runs the schedule, and cuts its group at the time of that number. Returns the confirmation.
+fn run_and_cut(state: &mut ClusterState, group: u8) -> Command {
+    run(state);
+    let (volumes, at_ms) = (vec![id(1), id(2)], group.into());
+    let is_for_backups = schedule(state).repository.is_some();
+    let begin = Begin { id: id(group), volumes, at_ms, absent: Vec::new(), is_for_backups };
+    checked(state, SnapshotGroupCommand::Begin(begin).into());
+    (1..=2).for_each(|volume| take(state, volume, 5));
+    let mut confirmation = confirmation(state, group, &format!("s-{group}"));
+    confirmation.cuts.iter_mut().for_each(|it| it.at_ms = at_ms);
+    confirm(Confirm { schedule: Some(schedule(state).seen()), ..confirmation })
+}
+
+fn note_problem(state: &ClusterState) -> Command {
+    let note = NoteProblem { schedule: schedule(state).seen(), problem: "why".to_owned() };
+    SnapshotGroupCommand::NoteProblem(note).into()
+}
+
+#[test]
+fn a_run_gets_one_group_and_retention_counts_only_whole_ones() {
+    let mut state = with_schedule(None);
+    let overtaken = run_and_cut(&mut state, 10);
+    // Their times go back, as a clock may.
+    for group in [24, 23, 22, 21] {
+        let (confirmation, problem) = (run_and_cut(&mut state, group), note_problem(&state));
+        assert!(refusal_of(&mut state, overtaken.clone()).starts_with("Aborted"));
+        checked(&mut state, problem.clone());
+        assert!(schedule(&state).owes_group() && schedule(&state).problem == "why");
+        [confirmation, problem].into_iter().for_each(|it| _ = checked(&mut state, it));
+        assert!(!schedule(&state).owes_group() && schedule(&state).problem.is_empty());
+    }
+    listed(&mut state, 30, "a-users-own");
+    let expired = |state: &ClusterState| together::expired(state, &schedule(state));
+    assert_eq!(expired(&state), [id(24), id(23)]);
+    for (group, left) in [(21, vec![id(24)]), (23, vec![id(23)])] {
+        let member = members(&state, group)[0].id;
+        checked(&mut state, delete(member));
+        assert_eq!(expired(&state), left);
+    }
+    let (mut leased, last) = (state.clone(), members(&state, 23)[0].id);
+    checked(&mut leased, read(last, "reader"));
+    checked(&mut state, delete_volume(2));
+    assert_eq!([expired(&leased), expired(&state)], [[]; 2]);
+}
+
+/// Ends the open jobs, those of the second volume as `outcome`.
+fn end_jobs(state: &mut ClusterState, outcome: Outcome) {
+    for job in Vec::from_iter(state.backups().open().cloned()) {
+        let outcome = if job.volume == Some(id(2)) { outcome } else { Outcome::Done };
+        let end = End { outcome: outcome.into(), ..End::default() };
+        let finish = Finish { job: job.number, end, ..Finish::default() };
+        checked(state, BackupCommand::Finish(finish).into());
+    }
+}
+
+#[test]
+fn backups_of_a_group_share_its_time_and_count_once_all_are_made() {
+    let mut state = with_schedule(Some("offsite"));
+    checked(&mut state, report(1, PoolState::Ok, 100 << 30, 87 << 30));
+    let gaps = |state: &ClusterState| schedule(state).together.unwrap().gaps();
+    let uncounted = |state: &ClusterState| {
+        Vec::from_iter((10..20).filter(|time| gaps(state).iter().any(|it| it.has(*time))))
+    };
+    use Outcome::{Cancelled, Damaged, Done, Failed};
+    for (group, outcome) in (10..).zip([Done, Failed, Damaged, Done, Cancelled, Done]) {
+        let confirmation = run_and_cut(&mut state, group);
+        checked(&mut state, confirmation);
+        let cuts = state.backups().open().map(|it| state.snapshot(it.snapshot().unwrap()).unwrap());
+        assert!(
+            cuts.map(|(_, it)| (it.created_at_ms, it.is_listed())).eq([(group.into(), false); 2])
+        );
+        assert_eq!(uncounted(&state).last(), Some(&group.into()));
+        run(&mut state);
+        assert!(!schedule(&state).owes_group(), "its jobs are open");
+        end_jobs(&mut state, outcome);
+    }
+    let changed = Schedule { together: Some(Default::default()), ..schedule(&state) };
+    let set = SetSchedule { schedule: changed, ..SetSchedule::default() };
+    checked(&mut state, BackupCommand::SetSchedule(set).into());
+    assert_eq!((uncounted(&state), gaps(&state).len()), (vec![11, 12, 14], 2));
+    assert!(state.snapshots().all(|(_, it)| it.phase == SnapshotPhase::Deleting));
+    assert_eq!(state.snapshot_groups().listed().count(), 0);
+}
+
 #[test]
 fn snapshot_groups_v11() {
-    let mut state = with_two();
+    let mut state = with_schedule(Some("offsite"));
+    for group in [10, 11] {
+        let confirmation = run_and_cut(&mut state, group);
+        checked(&mut state, confirmation);
+        end_jobs(&mut state, Outcome::Failed);
+    }
+    let of_schedule = run_and_cut(&mut state, 12);
     cut_both(&mut state, 8);
-    let listing = confirm(confirmation(&state, 8, "g"));
-    let commands = vec![listing, begin(9, &[1, 2]), abandon(7), delete_group(7, true)];
+    let (listing, problem) = (confirm(confirmation(&state, 8, "g")), note_problem(&state));
+    let commands =
+        vec![listing, begin(9, &[1, 2]), abandon(7), delete_group(7, true), problem, of_schedule];
     for command in &commands {
         assert_eq!(command.min_reader(), 11);
         checked(&mut state, command.clone());

@@ -164,6 +164,7 @@ pub fn schedule(state: &ClusterState, it: &Schedule) -> api::Schedule {
         repository: it.repository.clone(),
         keep: it.keep.to_string(),
         all_volumes: it.is_for_all,
+        together: it.together.is_some(),
         test_seconds: it.test_seconds,
         volumes: count(state.volumes().filter(|volume| it.is_for(volume)).count()),
         next_ms: it.calendar().and_then(|calendar| calendar.after(it.done_ms)),
@@ -174,6 +175,10 @@ pub fn schedule(state: &ClusterState, it: &Schedule) -> api::Schedule {
 
 pub fn schedule_asked(it: api::Schedule) -> Result<Schedule, Status> {
     match it.test_seconds {
+        // A worker's retention would count the backups of a group that lacks one.
+        _ if it.together && it.repository.is_some() => {
+            Err("only snapshots can be taken together: leave out --to or --together")
+        }
         Some(_) if it.repository.is_none() => {
             Err("only a schedule that makes backups can test them: give --to")
         }
@@ -190,6 +195,7 @@ pub fn schedule_asked(it: api::Schedule) -> Result<Schedule, Status> {
         zone: if it.zone.is_empty() { "UTC".to_owned() } else { it.zone },
         repository: it.repository,
         is_for_all: it.all_volumes,
+        together: it.together.then(Default::default),
         test_seconds: it.test_seconds,
         ..Schedule::default()
     })

@@ -101,7 +101,7 @@ fn local(zone: Tz, time_ms: u64) -> Option<DateTime<Tz>> {
 }
 
 /// `YYYYMMDD-HHMM`, in UTC.
-pub(super) fn stamp(time_ms: u64) -> String {
+pub fn stamp(time_ms: u64) -> String {
     let it = DateTime::from_timestamp((time_ms / 1000) as i64, 0).unwrap_or_default();
     format!("{:04}{:02}{:02}-{:02}{:02}", it.year(), it.month(), it.day(), it.hour(), it.minute())
 }

@@ -74,16 +74,26 @@ pub(super) fn of_volume(job: Job, volume: &Volume) -> Job {
 fn cut(state: &mut ClusterState, job: &mut Job, absent: &[NodeId]) -> Result<(), Refusal> {
     let id = job.volume.expect("a backup has a volume").volume();
     let snapshot = state.draft_snapshot(id, job.id.snapshot(), job.asked_ms)?;
+    check_room(state, id, absent)?;
+    if let Some(Work::Backup(work)) = &mut job.work {
+        work.snapshot = Some(snapshot.id.0.into());
+    }
+    state.ask_group(snapshot);
+    Ok(())
+}
+
+/// Refuses if a pool of the volume is too full for a job's snapshot, unless its node is `absent`.
+pub(crate) fn check_room(
+    state: &ClusterState,
+    id: VolumeId,
+    absent: &[NodeId],
+) -> Result<(), Refusal> {
     let volume = &state.volumes[&id];
     let pools = state.replicas_of(volume.group_id).map(|it| &state.pools[&it.pool]);
     if let Some(pool) = pools.filter(|it| !absent.contains(&it.node)).find(|it| is_too_full(it)) {
         let (volume, pool, node) = (volume.name.clone(), pool.id, pool.node);
         return Err(BackupRefusal::PoolTooFull { volume, pool, node }.into());
     }
-    if let Some(Work::Backup(work)) = &mut job.work {
-        work.snapshot = Some(snapshot.id.0.into());
-    }
-    state.ask_group(snapshot);
     Ok(())
 }
 
@@ -211,6 +221,7 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     if let Some(work) = finish.check.filter(|_| job.fills()) {
         restores::have_checked(state, &job, work);
     }
+    super::together::note_end(state, &job);
     // Last: the entry that deletes the snapshot must find that the series needs its bookmark.
     if let Some((_, snapshot)) = job.snapshot().and_then(|id| state.snapshot(id)) {
         state.keep_if_needed(Snapshot { jobs: snapshot.jobs - 1, ..snapshot.clone() });

@@ -14,6 +14,7 @@ mod refusal;
 pub(crate) mod restores;
 pub mod schedules;
 pub mod standby;
+pub mod together;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,6 +11,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use bytes::Bytes;
 use prost::{Enumeration, Message, Oneof};
 
+use super::together::Gap;
 use super::{BackupId, Content, Finish, Id, Job, Keep, Report};
 
 #[derive(Clone, PartialEq, Message)]
@@ -139,6 +140,9 @@ pub struct Assignment {
     /// See [`super::Series::takes_over`].
     #[prost(bool, tag = "9")]
     pub takes_over: bool,
+    /// The times of backups that don't count for that, because their groups lack another.
+    #[prost(message, repeated, tag = "30")]
+    pub gaps: Vec<Gap>,
 }
 
 #[derive(Clone, PartialEq, Message)]

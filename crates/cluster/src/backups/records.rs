@@ -6,6 +6,7 @@ use prost::{Enumeration, Message, Oneof};
 use uuid::Uuid;
 
 use super::standby::{FollowWork, PromoteWork, Standby};
+use super::together::Together;
 use crate::snapshots::SnapshotContent;
 
 /// A UUID. As two numbers it can't have a wrong length.
@@ -362,6 +363,9 @@ pub struct Schedule {
     /// Which volume its last run left out, and why.
     #[prost(string, tag = "11")]
     pub problem: String,
+    /// Present if it cuts its volumes as one group.
+    #[prost(message, optional, tag = "30")]
+    pub together: Option<Together>,
 }
 
 /// How many to keep: the last ones, and the newest of each of the last periods that have one.

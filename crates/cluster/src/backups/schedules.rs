@@ -10,6 +10,7 @@ use ballast_block::{SnapshotId, VolumeId};
 use sha2::{Digest, Sha256};
 
 use super::calendar::{self, Calendar};
+use super::together;
 use super::{BackupRefusal, BackupWork, Id, Job, Run, Schedule, Seen, SetSchedule, Work, jobs};
 use crate::error::Refusal;
 use crate::limits::{
@@ -79,6 +80,10 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
     if before.map_or(0, |it| it.revision) != schedule.revision {
         return Err(BackupRefusal::ScheduleMovedOn(name).into());
     }
+    if let Some(together) = &mut schedule.together {
+        // Its runs change that without a new revision.
+        *together = before.and_then(|it| it.together.clone()).unwrap_or_default();
+    }
     if before.is_none() && state.backups.schedules.len() >= SCHEDULES_MAX {
         return Err(BackupRefusal::TooManySchedules.into());
     }
@@ -131,7 +136,9 @@ pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
     let Some(mut schedule) = known.filter(|it| it.seen() == run.schedule).cloned() else {
         return false;
     };
-    if let Some(at_ms) = run.at_ms {
+    if run.at_ms.is_some() && schedule.together.is_some() {
+        together::run(state, &mut schedule);
+    } else if let Some(at_ms) = run.at_ms {
         let volumes =
             Vec::from_iter(state.volumes().filter(|it| schedule.is_for(it)).map(|it| it.id));
         let problems = match &schedule.repository {

@@ -12,10 +12,10 @@ use ballast_block::{NodeId, VolumeId};
 
 pub use self::refusal::SnapshotGroupRefusal;
 pub use self::wire::{
-    Begin, Confirm, ConfirmedCut, Delete, Member, SnapshotGroup, SnapshotGroupCommand,
+    Begin, Confirm, ConfirmedCut, Delete, Member, NoteProblem, SnapshotGroup, SnapshotGroupCommand,
 };
-use crate::backups::Id;
 use crate::backups::schedules::derive;
+use crate::backups::{Id, jobs, together};
 use crate::codec::StateProblem;
 use crate::error::Refusal;
 use crate::limits::GROUP_VOLUMES_MAX;
@@ -79,10 +79,11 @@ impl SnapshotGroups {
     }
 
     pub(crate) fn length_at_most(&self) -> usize {
-        /// Without its name and members: every number at its longest, with tags and lengths.
-        const GROUP_BYTES: usize = 48;
+        /// Without its strings and members: every number at its longest, with tags and lengths.
+        const GROUP_BYTES: usize = 56;
         const MEMBER_BYTES: usize = 42;
-        self.all().map(|it| GROUP_BYTES + it.name.len() + it.members.len() * MEMBER_BYTES).sum()
+        let strings = |it: &SnapshotGroup| it.name.len() + it.schedule.len();
+        self.all().map(|it| GROUP_BYTES + strings(it) + it.members.len() * MEMBER_BYTES).sum()
     }
 }
 
@@ -127,6 +128,9 @@ pub(crate) fn apply(
         SnapshotGroupCommand::Confirm(it) => confirm(state, it)?,
         SnapshotGroupCommand::Abandon(id) => abandon(state, id),
         SnapshotGroupCommand::Delete(it) => delete(state, it)?,
+        SnapshotGroupCommand::NoteProblem(it) => {
+            together::note_problem(state, &it.schedule, &it.problem)
+        }
     }))
 }
 
@@ -157,7 +161,10 @@ pub fn draft(state: &ClusterState, begin: &Begin) -> Result<Vec<Snapshot>, Refus
             let name = state.volumes[&volume].name.clone();
             return Err(SnapshotGroupRefusal::VolumeTwice(name).into());
         }
-        state.check_fills(volume, &absent)?;
+        match begin.is_for_backups {
+            true => jobs::check_room(state, volume, &absent)?,
+            false => state.check_fills(volume, &absent)?,
+        }
         members.push(Snapshot { group: Some(begin.id), ..hidden });
     }
     members.sort_by_key(|it| it.volume);
@@ -173,12 +180,14 @@ fn begin(state: &mut ClusterState, begin: &Begin) -> Result<bool, Refusal> {
         members.push(Member { volume: snapshot.volume.0.into(), snapshot: snapshot.id.0.into() });
         state.ask_group(snapshot);
     }
-    let (id, created_at_ms) = (begin.id, begin.at_ms);
-    state.snapshot_groups.insert(SnapshotGroup { id, name: String::new(), created_at_ms, members });
+    let (id, created_at_ms, revision) = (begin.id, begin.at_ms, state.revision);
+    let group = SnapshotGroup { id, created_at_ms, members, revision, ..SnapshotGroup::default() };
+    state.snapshot_groups.insert(group);
     Ok(true)
 }
 
-fn confirm(state: &mut ClusterState, Confirm { id, name, cuts }: Confirm) -> Result<bool, Refusal> {
+fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Refusal> {
+    let Confirm { id, name, cuts, schedule } = command;
     check_snapshot_name(&name)?;
     match state.snapshot_groups.by_name(&name) {
         Some(it) if it.id == id => return Ok(false),
@@ -191,15 +200,28 @@ fn confirm(state: &mut ClusterState, Confirm { id, name, cuts }: Confirm) -> Res
     };
     let is_confirmed = |group: &&SnapshotGroup| {
         group.snapshots(state).map(as_reported).eq(cuts.iter().copied().map(Some))
+            && schedule.as_ref().is_none_or(|seen| together::owing(state, seen).is_some())
     };
     let Some(group) = state.snapshot_groups.pending.get(&id).filter(is_confirmed).cloned() else {
         return Err(SnapshotGroupRefusal::NotAsConfirmed(name).into());
     };
+    let (schedule, created_at_ms) =
+        (schedule.map(|it| it.name).unwrap_or_default(), group.created_at_ms);
+    if let Some(owing) = state.backups.schedules().get(&schedule) {
+        let is_for_backups = owing.repository.is_some();
+        together::settle(state, &schedule, &group)?;
+        if is_for_backups {
+            for member in take_pending(state, id) {
+                state.put_snapshot(Snapshot { group: None, created_at_ms, ..member });
+            }
+            return Ok(true);
+        }
+    }
     for member in take_pending(state, id) {
-        let (name, created_at_ms) = (member_name(state, &name, &member), group.created_at_ms);
+        let name = member_name(state, &name, &member);
         state.put_snapshot(Snapshot { name, listing: Listing::Listed, created_at_ms, ..member });
     }
-    state.snapshot_groups.insert(SnapshotGroup { name, ..group });
+    state.snapshot_groups.insert(SnapshotGroup { name, schedule, ..group });
     Ok(true)
 }
 
@@ -233,10 +255,12 @@ fn abandon(state: &mut ClusterState, id: Id) -> bool {
 
 fn delete(state: &mut ClusterState, Delete { id, force }: Delete) -> Result<bool, Refusal> {
     let Some(group) = state.snapshot_groups.listed_with(id) else { return Ok(false) };
-    group.snapshots(state).try_for_each(|(volume, it)| it.check_may_go(volume, force))?;
-    for member in Vec::from_iter(group.snapshots(state).map(|(_, it)| it.id)) {
-        state.delete_snapshot(member, force).expect("it was checked");
+    // A refusal must change nothing, and a copy shares all that it does not change.
+    let mut after = state.clone();
+    for (_, member) in group.snapshots(state) {
+        after.delete_snapshot(member.id, force)?;
     }
+    *state = after;
     Ok(true)
 }
 

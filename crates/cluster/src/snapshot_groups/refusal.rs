@@ -20,7 +20,7 @@ pub enum SnapshotGroupRefusal {
     /// See the message.
     #[error("there is no snapshot group {0:?}: see `ballastctl snapshot group list`")]
     Unknown(String),
-    /// The group was abandoned, or a recovery has replaced a cut.
+    /// The group was abandoned, a recovery has replaced a cut, or its schedule has moved on.
     #[error("the snapshots of group {0:?} are not those that were cut together: ask again")]
     NotAsConfirmed(String),
 }

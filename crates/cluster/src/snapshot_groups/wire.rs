@@ -3,7 +3,7 @@
 
 use prost::{Message, Oneof};
 
-use crate::backups::Id;
+use crate::backups::{Id, Seen};
 use crate::codec::StateProblem;
 
 /// Snapshots of several volumes.
@@ -20,6 +20,12 @@ pub struct SnapshotGroup {
     /// By volume. Those that were deleted stay here, so that a repeated request is recognised.
     #[prost(message, repeated, tag = "4")]
     pub members: Vec<Member>,
+    /// The schedule that made it, and deletes it in time; else empty.
+    #[prost(string, tag = "5")]
+    pub schedule: String,
+    /// The state's revision when it began. It orders groups, which no clock can.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -44,6 +50,9 @@ pub enum SnapshotGroupCommand {
     /// Deletes all members of a listed group, or none.
     #[prost(message, tag = "4")]
     Delete(Delete),
+    /// Notes why a schedule still owes its group.
+    #[prost(message, tag = "5")]
+    NoteProblem(NoteProblem),
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -58,6 +67,9 @@ pub struct Begin {
     /// See [`crate::CreateSnapshot::absent`].
     #[prost(uint32, repeated, tag = "4")]
     pub absent: Vec<u32>,
+    /// Jobs soon let their snapshots go, so pools may be fuller.
+    #[prost(bool, tag = "5")]
+    pub is_for_backups: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -69,6 +81,9 @@ pub struct Confirm {
     /// One for each member, in their order.
     #[prost(message, repeated, tag = "3")]
     pub cuts: Vec<ConfirmedCut>,
+    /// The schedule that owes it. If that makes backups, nothing is listed.
+    #[prost(message, optional, tag = "4")]
+    pub schedule: Option<Seen>,
 }
 
 /// A cut that a leader has applied under its hold. After a recovery a snapshot may be cut a second
@@ -92,9 +107,17 @@ pub struct Delete {
     pub force: bool,
 }
 
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct NoteProblem {
+    #[prost(message, required, tag = "1")]
+    pub schedule: Seen,
+    #[prost(string, tag = "2")]
+    pub problem: String,
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub struct SnapshotGroupRecord {
-    #[prost(oneof = "SnapshotGroupCommand", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "SnapshotGroupCommand", tags = "1, 2, 3, 4, 5")]
     pub command: Option<SnapshotGroupCommand>,
 }
 

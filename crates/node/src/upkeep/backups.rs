@@ -10,8 +10,9 @@ use std::time::Duration;
 use ballast_block::VolumeId;
 use ballast_cluster::backups::calendar::Due;
 use ballast_cluster::backups::{
-    Ask, BackupCommand, CheckWork, End, Finish, Job, Outcome, Work, schedules,
+    Ask, BackupCommand, CheckWork, End, Finish, Job, Outcome, Work, schedules, together,
 };
+use ballast_cluster::snapshot_groups::{Delete, SnapshotGroupCommand};
 use ballast_cluster::{Command, Volume};
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
@@ -86,10 +87,12 @@ fn expired_snapshots(upkeep: &Upkeep, rounds: &mut Rounds) -> Vec<Command> {
         return Vec::new();
     }
     let volumes = state.volumes().filter(|it| it.is_live() && !it.snapshots.is_empty());
-    let expired =
-        volumes.flat_map(|it| schedules::expired(&state, it)).take(BACKUP_UPKEEP_COMMANDS_MAX);
-    let commands =
-        Vec::from_iter(expired.map(|snapshot| Command::DeleteSnapshot { snapshot, force: false }));
+    let single = volumes.flat_map(|it| schedules::expired(&state, it));
+    let single = single.map(|snapshot| Command::DeleteSnapshot { snapshot, force: false });
+    let of_snapshots = state.backups().schedules().values().filter(|it| it.repository.is_none());
+    let groups = of_snapshots.flat_map(|it| together::expired(&state, it));
+    let groups = groups.map(|id| SnapshotGroupCommand::Delete(Delete { id, force: false }).into());
+    let commands = Vec::from_iter(single.chain(groups).take(BACKUP_UPKEEP_COMMANDS_MAX));
     rounds.tidy_at = commands.is_empty().then(|| state.revision());
     commands
 }

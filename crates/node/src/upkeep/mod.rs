@@ -89,12 +89,12 @@ impl Upkeep {
 
     /// Does what is due as time passes, once a second. For shard 0.
     pub(crate) async fn run_clock(self: Rc<Self>) {
-        let (mut recorder, mut rounds, mut pending) = Default::default();
+        let (mut recorder, mut rounds, mut of_groups) = Default::default();
         loop {
             self.env.sleep(Duration::from_secs(1)).await;
             trash::round(&self, &mut recorder).await;
             backups::round(&self, &mut rounds).await;
-            snapshot_groups::round(&self, &mut pending).await;
+            snapshot_groups::round(&self, &mut of_groups).await;
         }
     }
 

@@ -121,3 +121,62 @@ impl SnapshotGroups for Service {
         change.came_to_if(deleted.await, |it| it.deleted).map(Response::new)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::Sequence;
+    use ballast_node::cluster::snapshot_groups::{
+        Begin, Confirm, ConfirmedCut, SnapshotGroupCommand,
+    };
+    use ballast_node::cluster::{Command, CutReport, SnapshotsApplied};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::admin::volumes::tests::with_snapshots;
+
+    /// Adds the group `g-NUMBER` of all volumes.
+    fn add_group(state: &mut ClusterState, number: u128) {
+        let (id, mut cuts) = (Uuid::from_u128(number).into(), Vec::new());
+        let volumes = state.volumes().map(|it| it.id.0.into()).collect();
+        state.apply(SnapshotGroupCommand::Begin(Begin { id, volumes, ..Begin::default() }).into());
+        for member in state.snapshot_groups().get(id).unwrap().members.clone() {
+            let volume = state.volume(member.volume.volume()).unwrap();
+            let cut = CutReport {
+                snapshot: member.snapshot.snapshot(),
+                sequence: Sequence(0),
+                size_bytes: volume.size_bytes,
+                content: Default::default(),
+                data_bytes: 0,
+                at_ms: None,
+            };
+            state.apply(Command::SnapshotsApplied(SnapshotsApplied {
+                volume: volume.id,
+                revision: volume.snapshot_revision,
+                cuts: vec![cut],
+                absent: Vec::new(),
+                ended: false,
+                at_ms: 0,
+                rewrites: None,
+            }));
+            cuts.push(ConfirmedCut { snapshot: member.snapshot, sequence: 0, at_ms: 0 });
+        }
+        let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, schedule: None };
+        state.apply(SnapshotGroupCommand::Confirm(confirm).into());
+    }
+
+    #[test]
+    fn pages_go_by_name_and_are_bounded_by_their_members() {
+        let mut state = with_snapshots(32, 0);
+        (0..70).rev().for_each(|number| add_group(&mut state, number));
+        for (after, size, first, count, token) in [
+            ("", 2, "g-00", 2, "g-01"),
+            ("g-01-gone", 0, "g-02", 63, "g-64"),
+            ("g-64", 5, "g-65", 5, ""),
+        ] {
+            let api::ListSnapshotGroupsResponse { groups, next_page_token } =
+                page(&state, after, size);
+            assert_eq!((&*groups[0].name, groups.len(), &*next_page_token), (first, count, token));
+            assert!(groups[0].snapshots.is_sorted_by_key(|it| &it.volume));
+        }
+    }
+}

@@ -29,9 +29,12 @@ pub enum ScheduleCommand {
         /// Make backups in this repository, in place of snapshots
         #[arg(long, value_name = "REPOSITORY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         to: Option<String>,
+        /// Cut its volumes, at most 32, at one moment: as a group
+        #[arg(long)]
+        together: bool,
     },
-    /// Change a schedule, and add and remove volumes. What is not given stays as it is, and so does
-    /// its repository
+    /// Change a schedule, and add and remove volumes. What is not given stays as it is, and so do
+    /// its repository and --together
     Set {
         #[command(flatten)]
         settings: Settings,
@@ -87,6 +90,7 @@ struct Schedule {
     repository: Option<String>,
     keep: String,
     all_volumes: bool,
+    together: bool,
     volumes: u32,
     test_seconds: Option<u64>,
     next_ms: Option<u64>,
@@ -112,9 +116,10 @@ pub async fn run(cli: &Cli, client: &Client, command: &ScheduleCommand) -> Resul
     };
     let schedules = match command {
         ScheduleCommand::List => known.clone(),
-        ScheduleCommand::Create { settings, to } => {
+        ScheduleCommand::Create { settings, to, together } => {
             let new = settings.over(v1::Schedule {
                 repository: to.clone(),
+                together: *together,
                 zone: "UTC".to_owned(),
                 ..Default::default()
             });
@@ -172,7 +177,7 @@ pub async fn warn_of_missing(client: &Client, names: &[String]) {
 fn is_same(old: &v1::Schedule, new: &v1::Schedule) -> bool {
     let keep = |it: &v1::Schedule| it.keep.parse::<ballast_cluster::backups::Keep>().ok();
     let rest = |it: &v1::Schedule| {
-        (it.zone.clone(), it.repository.clone(), it.all_volumes, it.test_seconds)
+        (it.zone.clone(), it.repository.clone(), it.all_volumes, it.test_seconds, it.together)
     };
     old.cron.split_whitespace().eq(new.cron.split_whitespace())
         && (keep(old), rest(old)) == (keep(new), rest(new))
@@ -201,6 +206,7 @@ impl From<v1::Schedule> for Schedule {
             repository,
             keep,
             all_volumes,
+            together,
             volumes,
             test_seconds,
             next_ms,
@@ -214,6 +220,7 @@ impl From<v1::Schedule> for Schedule {
             repository,
             keep,
             all_volumes,
+            together,
             volumes,
             test_seconds,
             next_ms,
@@ -225,13 +232,13 @@ impl From<v1::Schedule> for Schedule {
 impl Answer for Schedules {
     fn text(&self) -> String {
         let row = |it: &Schedule| {
+            let makes = it.repository.as_ref().map(|it| format!("backups in {it}"));
+            let makes = makes.unwrap_or("snapshots".to_owned());
             [
                 it.name.clone(),
                 it.cron.clone(),
                 it.zone.clone(),
-                it.repository
-                    .as_ref()
-                    .map_or("snapshots".to_owned(), |it| format!("backups in {it}")),
+                makes + if it.together { ", together" } else { "" },
                 it.keep.clone(),
                 format!("{}{}", it.volumes, if it.all_volumes { " (all)" } else { "" }),
                 or_dash(it.test_seconds.map(show_seconds)),

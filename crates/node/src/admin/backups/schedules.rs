@@ -1,12 +1,18 @@
 //! Sets, deletes and runs schedules.
 
+use std::time::Duration;
+
 use ballast_block::VolumeId;
+use ballast_cluster::ClusterState;
 use ballast_cluster::backups::calendar::Calendar;
 use ballast_cluster::backups::schedules::{check_name, find};
 use ballast_cluster::backups::{BackupCommand, Id, Run, Schedule, Seen, SetSchedule};
 
 use super::{absent, need, repository};
 use crate::admin::{Admin, AdminError};
+
+/// Longest wait for the group of a run. It stays owed after that.
+const GROUP_MAX: Duration = Duration::from_secs(5);
 
 /// Adds a schedule, or replaces all settings of the one with that name. Volumes join and leave by
 /// name or id; the others stay. An empty repository means the only one.
@@ -75,6 +81,10 @@ pub async fn run_now(admin: &Admin, name: &str, revision: u64) -> Result<Schedul
     if schedule.revision == revision {
         run(admin, &schedule, schedule.done_ms, Some(admin.env.wall_ms())).await?;
     }
+    let is_over = |state: &ClusterState| {
+        !find(state, name).is_ok_and(|it| it.owes_group() && it.problem.is_empty())
+    };
+    admin.cluster.until(&admin.env, GROUP_MAX, is_over).await;
     Ok(find(&admin.cluster_state(), name)?.clone())
 }
 

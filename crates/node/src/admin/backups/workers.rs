@@ -143,6 +143,7 @@ fn assignment(state: &ClusterState, job: Job) -> Option<Assignment> {
         takes_over: blocks::series_of(state, &job).is_some_and(|it| it.takes_over),
         cut,
         keep: schedule.map(|it| it.keep),
+        gaps: schedule.and_then(|it| Some(it.together.as_ref()?.gaps())).unwrap_or_default(),
         zone: schedule.map(|it| it.zone.clone()).unwrap_or_default(),
         in_use: backups
             .open()

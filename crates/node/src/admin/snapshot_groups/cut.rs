@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
-use ballast_block::VolumeId;
 use ballast_cluster::backups::Id;
 use ballast_cluster::snapshot_groups::{self, Begin, ConfirmedCut, Member, SnapshotGroupCommand};
 use ballast_cluster::{ClusterState, SnapshotPhase, Volume};
-use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_volume::hold::HOLD_MAX;
 use futures_util::future::{join_all, try_join_all};
 
+use super::Wanted;
 use crate::admin::{Admin, AdminError};
 use crate::groups::holds::{Held, Leader};
 
@@ -34,10 +33,9 @@ pub(super) enum Attempt {
 pub(super) async fn attempt(
     admin: &Admin,
     id: Id,
-    volumes: &[VolumeId],
-    end: Instant,
+    wanted: Wanted<'_>,
 ) -> Result<Attempt, AdminError> {
-    let (begin, volumes) = checked(admin, id, volumes, end).await?;
+    let (begin, volumes) = checked(admin, id, wanted).await?;
     let groups = &*admin.groups;
     let leaders = try_join_all(volumes.iter().map(|it| Leader::prepare(groups, it))).await?;
     if admin.env.is_planted(PlantedBug::CutBeforeAllHold) {
@@ -69,7 +67,7 @@ pub(super) async fn attempt(
         known.is_some_and(|(_, it)| it.phase == SnapshotPhase::Cutting)
     };
     for (member, volume) in members.iter().zip(&volumes) {
-        let (left, is_over) = (end.since(admin.env.now()), |it: &_| !is_cutting(it, member));
+        let (left, is_over) = (wanted.end.since(admin.env.now()), |it: &_| !is_cutting(it, member));
         if !admin.cluster.until(&admin.env, left, is_over).await {
             return Err(AdminError::NotHeard(volume.name.clone()));
         }
@@ -83,8 +81,7 @@ pub(super) async fn attempt(
 async fn checked(
     admin: &Admin,
     id: Id,
-    volumes: &[VolumeId],
-    end: Instant,
+    Wanted { volumes, schedule, end, .. }: Wanted<'_>,
 ) -> Result<(Begin, Vec<Volume>), AdminError> {
     admin.state_room.check(&admin.cluster_state())?;
     let limit = end.since(admin.env.now()) / 2;
@@ -93,7 +90,9 @@ async fn checked(
     absent.sort_unstable();
     absent.dedup();
     let volumes = volumes.iter().map(|it| it.0.into()).collect();
-    let (begin, state) = (Begin { id, volumes, at_ms: 0, absent }, admin.cluster_state());
+    let is_for_backups = schedule.is_some_and(|it| it.repository.is_some());
+    let begin = Begin { id, volumes, at_ms: 0, absent, is_for_backups };
+    let state = admin.cluster_state();
     let members = snapshot_groups::draft(&state, &begin)?;
     Ok((begin, members.iter().filter_map(|it| state.volume(it.volume).cloned()).collect()))
 }

@@ -8,9 +8,9 @@ mod cut;
 use std::time::Duration;
 
 use ballast_block::{Feature, VolumeId};
-use ballast_cluster::backups::Id;
+use ballast_cluster::backups::{Id, Schedule, calendar};
 use ballast_cluster::snapshot_groups::{
-    self, Confirm, Delete, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupRefusal,
+    self, Confirm, Delete, NoteProblem, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupRefusal,
 };
 use ballast_cluster::{ClusterState, Refusal, RefusalCode, SnapshotPhase, check_snapshot_name};
 use ballast_env::clock::Instant;
@@ -18,7 +18,7 @@ use ballast_volume::hold::HOLD_MAX;
 
 use self::cut::Attempt;
 use super::snapshots::{DELETE_MAX, names};
-use super::{Admin, AdminError};
+use super::{Admin, AdminError, READY_MAX};
 use crate::limits::GROUP_ATTEMPTS_MAX;
 
 /// A group that was asked for.
@@ -58,7 +58,6 @@ pub async fn create(
     admin.hear_all().await?;
     let find = |asked: &String| volume_to_cut(&admin.cluster_state(), asked, name);
     let volumes = volumes.iter().map(find).collect::<Result<Vec<_>, _>>()?;
-    let mut attempts = 0;
     loop {
         if let Some(group) = admin.cluster_state().snapshot_groups().by_name(name) {
             return match group.is_of(&volumes) {
@@ -66,30 +65,73 @@ pub async fn create(
                 false => Err(Refusal::from(SnapshotGroupRefusal::NameTaken(name.into())).into()),
             };
         }
+        match take(admin, Wanted { name, volumes: &volumes, schedule: None, end }).await {
+            Err(AdminError::Refused(refusal)) if refusal.code() == RefusalCode::AlreadyExists => {
+                admin.hear_all().await?;
+            }
+            taken => {
+                let (id, effort) = taken?;
+                let group = admin.cluster_state().snapshot_groups().get(id).cloned();
+                return Ok(Created {
+                    group: group.ok_or_else(|| unknown(name))?,
+                    effort: Some(effort),
+                });
+            }
+        }
+    }
+}
+
+/// Takes the group that a schedule owes, or notes why it can't. Returns whether it has.
+pub(crate) async fn take_owed(admin: &Admin, schedule: &Schedule) -> bool {
+    let (name, volumes) = {
+        let state = admin.cluster_state();
+        let plain = format!("{}-{}", schedule.name, calendar::stamp(admin.env.wall_ms()));
+        let numbered = (2_u64..).map(|number| format!("{plain}-{number}"));
+        let mut names = [plain.clone()].into_iter().chain(numbered);
+        let name = names.find(|it| state.snapshot_groups().by_name(it).is_none());
+        let volumes = state.volumes().filter(|it| schedule.is_for(it)).map(|it| it.id);
+        (name.expect("the names never end"), Vec::from_iter(volumes))
+    };
+    let end = admin.env.now().after(READY_MAX);
+    let wanted = Wanted { name: &name, volumes: &volumes, schedule: Some(schedule), end };
+    let Err(error) = take(admin, wanted).await else { return true };
+    let note = NoteProblem { schedule: schedule.seen(), problem: error.to_string() };
+    // The next attempt says it again.
+    let _ = admin.decide(SnapshotGroupCommand::NoteProblem(note).into()).await;
+    false
+}
+
+/// A group that is to be taken.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    name: &'a str,
+    volumes: &'a [VolumeId],
+    /// The schedule that owes it.
+    schedule: Option<&'a Schedule>,
+    /// No attempt begins later.
+    end: Instant,
+}
+
+async fn take(admin: &Admin, wanted: Wanted<'_>) -> Result<(Id, Effort), AdminError> {
+    let (name, mut attempts) = (wanted.name, 0);
+    loop {
         attempts += 1;
         let id = VolumeId::from_random(admin.env.random_16()).0.into();
-        let outcome = cut_and_confirm(admin, (id, name), &volumes, end).await;
+        let outcome = cut_and_confirm(admin, id, wanted).await;
         if admin.cluster_state().snapshot_groups().pending().any(|it| it.id == id) {
             // If this fails, the cluster group's leader does it later.
             let _ = admin.decide(SnapshotGroupCommand::Abandon(id).into()).await;
         }
-        let volume = match outcome {
-            Ok(Attempt::Cut { held, .. }) => {
+        let volume = match outcome? {
+            Attempt::Cut { held, .. } => {
                 let held_micros = held.as_micros();
                 tracing::info!(name, attempts, held_micros, "cut a group of snapshots");
-                let group = admin.cluster_state().snapshot_groups().get(id).cloned();
-                let group = group.ok_or_else(|| unknown(name))?;
-                return Ok(Created { group, effort: Some(Effort { attempts, held }) });
+                return Ok((id, Effort { attempts, held }));
             }
-            Ok(Attempt::Missed(volume)) => volume,
-            Err(AdminError::Refused(refusal)) if refusal.code() == RefusalCode::AlreadyExists => {
-                admin.hear_all().await?;
-                continue;
-            }
-            Err(error) => return Err(error),
+            Attempt::Missed(volume) => volume,
         };
         tracing::warn!(name, attempts, volume, "a volume did not hold its writes until its cut");
-        if attempts >= GROUP_ATTEMPTS_MAX || admin.env.now() >= end {
+        if attempts >= GROUP_ATTEMPTS_MAX || admin.env.now() >= wanted.end {
             return Err(AdminError::NotHeld { group: name.to_owned(), volume, attempts });
         }
         // Hosts get at least as much time as they may have lost.
@@ -97,15 +139,12 @@ pub async fn create(
     }
 }
 
-async fn cut_and_confirm(
-    admin: &Admin,
-    (id, name): (Id, &str),
-    volumes: &[VolumeId],
-    end: Instant,
-) -> Result<Attempt, AdminError> {
-    let attempt = cut::attempt(admin, id, volumes, end).await?;
+async fn cut_and_confirm(admin: &Admin, id: Id, wanted: Wanted<'_>) -> Result<Attempt, AdminError> {
+    let Wanted { name, volumes, schedule, end } = wanted;
+    let attempt = cut::attempt(admin, id, wanted).await?;
     if let Attempt::Cut { cuts, .. } = &attempt {
-        let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone() };
+        let schedule = schedule.map(Schedule::seen);
+        let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone(), schedule };
         admin.decide(SnapshotGroupCommand::Confirm(confirm).into()).await?;
         // The reply may be ahead of this node's state.
         let is_heard = |it: &ClusterState| it.snapshot_groups().pending().all(|it| it.id != id);

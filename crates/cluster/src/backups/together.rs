@@ -1,0 +1,166 @@
+//! Schedules that cut their volumes as one group of snapshots.
+//!
+//! Apply can't have volumes hold their writes. So a run only notes that a group is owed, and the
+//! cluster group's leader takes it. For backups the members stay hidden, and each gets a job.
+
+use prost::Message;
+
+use super::{BackupWork, Id, Job, Outcome, Schedule, Seen, Work, jobs, schedules};
+use crate::error::Refusal;
+use crate::limits::SCHEDULE_GAPS_MAX;
+use crate::records::Volume;
+use crate::snapshot_groups::SnapshotGroup;
+use crate::snapshots::Snapshot;
+use crate::state::ClusterState;
+
+/// What such a schedule remembers of its runs. Protobuf, frozen like `crate::wire`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Together {
+    /// It has run, and the group is not taken yet.
+    #[prost(bool, tag = "1")]
+    pub is_owed: bool,
+    /// The time of the last group that it has asked backups of.
+    #[prost(uint64, tag = "2")]
+    last_ms: u64,
+    /// How many of those are not made.
+    #[prost(uint32, tag = "3")]
+    missing: u32,
+    /// The earlier groups that lack a backup, oldest first.
+    #[prost(message, repeated, tag = "4")]
+    gaps: Vec<Gap>,
+    /// No whole group lies between the last gap and the last group.
+    #[prost(bool, tag = "5")]
+    follows_gap: bool,
+}
+
+/// The times of groups, one after the other, that each lack a backup. Both ends belong to it.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Gap {
+    #[prost(uint64, tag = "1")]
+    from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    to_ms: u64,
+}
+
+impl Gap {
+    /// Whether a backup with that time is of one of those groups.
+    pub fn has(&self, time_ms: u64) -> bool {
+        (self.from_ms..=self.to_ms).contains(&time_ms)
+    }
+}
+
+impl Together {
+    /// The groups whose backups retention must not count. That includes one that is being made.
+    pub fn gaps(&self) -> Vec<Gap> {
+        let (mut gaps, at_ms) = (self.gaps.clone(), self.last_ms);
+        match gaps.last_mut().filter(|_| self.follows_gap) {
+            _ if self.missing == 0 => {}
+            Some(it) => (it.from_ms, it.to_ms) = (it.from_ms.min(at_ms), it.to_ms.max(at_ms)),
+            None => gaps.push(Gap { from_ms: at_ms, to_ms: at_ms }),
+        }
+        gaps
+    }
+
+    fn note_backups(&mut self, at_ms: u64, count: u32) {
+        (self.gaps, self.follows_gap) = (self.gaps(), self.missing > 0);
+        self.gaps.drain(..self.gaps.len().saturating_sub(SCHEDULE_GAPS_MAX));
+        (self.last_ms, self.missing) = (at_ms, count);
+    }
+}
+
+impl Schedule {
+    /// Whether the cluster group's leader is to take a group for it.
+    pub fn owes_group(&self) -> bool {
+        self.together.as_ref().is_some_and(|it| it.is_owed)
+    }
+}
+
+/// Skips the time while a job of the last one is open: all volumes must begin together.
+pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
+    let is_own = |job: &Job| matches!(job.what(), Work::Backup(it) if it.schedule == schedule.name);
+    if !state.backups.open().any(is_own) {
+        let is_owed = state.volumes().any(|it| schedule.is_for(it));
+        schedule.together.get_or_insert_default().is_owed = is_owed;
+        schedule.problem.clear();
+    }
+}
+
+/// The schedule, if it is as it was seen, and still owes a group.
+pub(crate) fn owing<'a>(state: &'a ClusterState, seen: &Seen) -> Option<&'a Schedule> {
+    state.backups.schedules.get(&seen.name).filter(|it| it.seen() == *seen && it.owes_group())
+}
+
+/// Notes why a group is still owed. Returns whether that is news.
+pub(crate) fn note_problem(state: &mut ClusterState, seen: &Seen, problem: &str) -> bool {
+    let problem = super::shortened(problem);
+    let is_news = owing(state, seen).is_some_and(|it| it.problem != problem);
+    if is_news {
+        state.backups.schedules.get_mut(&seen.name).expect("it was found").problem = problem;
+    }
+    is_news
+}
+
+/// Notes that the schedule has its group, and asks for the backups if it makes any. Their jobs then
+/// keep the members.
+pub(crate) fn settle(
+    state: &mut ClusterState,
+    name: &str,
+    group: &SnapshotGroup,
+) -> Result<(), Refusal> {
+    let mut schedule = state.backups.schedules[name].clone();
+    let together = schedule.together.as_mut().expect("it owes a group");
+    if let Some(repository) = &schedule.repository {
+        state.backups.repository(repository)?;
+        for member in &group.members {
+            let snapshot = Some(member.snapshot);
+            let work = BackupWork { snapshot, schedule: name.to_owned(), ..BackupWork::default() };
+            let job = Job {
+                id: schedules::derive(member.snapshot, "backup"),
+                repository: repository.clone(),
+                work: Some(Work::Backup(work)),
+                asked_ms: group.created_at_ms,
+                ..Job::default()
+            };
+            jobs::add(state, jobs::of_volume(job, &state.volumes[&member.volume.volume()]));
+        }
+        together.note_backups(group.created_at_ms, group.members.len() as u32);
+    }
+    together.is_owed = false;
+    schedule.problem.clear();
+    state.backups.schedules.insert(schedule.name.clone(), schedule);
+    Ok(())
+}
+
+/// Counts a job that has ended towards its group.
+pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
+    let Work::Backup(work) = job.what() else { return };
+    let is_its = |it: &Together| it.last_ms == job.asked_ms && it.missing > 0;
+    let together = state.backups.schedules.get(&work.schedule).and_then(|it| it.together.as_ref());
+    if together.is_some_and(is_its) && job.end.is_some_and(|it| it.outcome() == Outcome::Done) {
+        let schedule = state.backups.schedules.get_mut(&work.schedule).expect("it was found");
+        schedule.together.get_or_insert_default().missing -= 1;
+    }
+}
+
+/// The groups that a schedule no longer keeps. Whole ones count among themselves, so one that lacks
+/// a member never displaces any, and stays for as long as it would if it were whole.
+pub fn expired(state: &ClusterState, schedule: &Schedule) -> Vec<Id> {
+    let own = state.snapshot_groups().listed().filter(|it| it.schedule == schedule.name);
+    let readable = |it: &SnapshotGroup| it.snapshots(state).filter(|it| it.1.is_readable()).count();
+    let mut all = Vec::from_iter(own.map(|it| (it, readable(it) == it.members.len())));
+    all.sort_by_key(|(it, _)| it.revision);
+    let whole = Vec::from_iter(all.iter().copied().filter(|(_, is_whole)| *is_whole));
+    // A deleted volume keeps its snapshots, which are of no use without the others.
+    let may_go = |(volume, it): (&Volume, &Snapshot)| {
+        volume.is_live() && it.check_may_go(volume, false).is_ok()
+    };
+    let among = |some: &[(&SnapshotGroup, bool)], are_whole: bool| {
+        let times = Vec::from_iter(some.iter().map(|(it, _)| it.created_at_ms));
+        let expired =
+            schedule.keep.expired(&schedule.zone, &times).into_iter().map(|nth| some[nth]);
+        let unused = expired
+            .filter(|(it, is_whole)| *is_whole == are_whole && it.snapshots(state).all(may_go));
+        Vec::from_iter(unused.map(|(it, _)| it.id))
+    };
+    [among(&whole, true), among(&all, false)].concat()
+}
