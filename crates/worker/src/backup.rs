@@ -143,12 +143,14 @@ async fn copy(
 
 /// The numbers of the schedule's backups that it no longer keeps. Good ones count among themselves,
 /// so a bad one never displaces any. A bad one may still be the best of its time, so it stays for
-/// as long as it would if it were good.
+/// as long as it would if it were good. One whose group lacks a backup is a bad one here.
 fn expired(writer: &Writer, assignment: &Assignment, schedule: &str, keep: Keep) -> Vec<u32> {
     let is_own = |it: &Backup| it.origin.as_ref().is_some_and(|it| it.schedule == schedule);
     let all =
         writer.catalog().states().filter(|(it, state)| is_own(it) && *state != State::Deleted);
-    let all = Vec::from_iter(all.map(|(it, state)| (it, state == State::Stored)));
+    let lacks_others = |it: &Backup| assignment.gaps.iter().any(|gap| gap.has(it.time_ms));
+    let all =
+        Vec::from_iter(all.map(|(it, state)| (it, state == State::Stored && !lacks_others(it))));
     let good = Vec::from_iter(all.iter().copied().filter(|(_, is_good)| *is_good));
     let among = |some: &[(&Backup, bool)], are_good: bool| {
         let times = Vec::from_iter(some.iter().map(|(it, _)| it.time_ms));

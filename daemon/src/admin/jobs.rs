@@ -175,10 +175,6 @@ pub fn schedule(state: &ClusterState, it: &Schedule) -> api::Schedule {
 
 pub fn schedule_asked(it: api::Schedule) -> Result<Schedule, Status> {
     match it.test_seconds {
-        // A worker's retention would count the backups of a group that lacks one.
-        _ if it.together && it.repository.is_some() => {
-            Err("only snapshots can be taken together: leave out --to or --together")
-        }
         Some(_) if it.repository.is_none() => {
             Err("only a schedule that makes backups can test them: give --to")
         }

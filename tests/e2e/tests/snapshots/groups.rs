@@ -60,8 +60,6 @@ fn groups_are_made_restored_and_deleted_as_the_guide_says() {
     assert_eq!(names(&cluster, "snapshot group list", "groups"), [""; 0]);
     assert_eq!(names(&cluster, "snapshot list", "snapshots"), [""; 0]);
 
-    let of_backups = "schedule create b --cron @daily --keep last=1 --together --to offsite";
-    assert_refused(&cluster, of_backups, "only snapshots can be taken together");
     let ran = shell.follow(&mut section, 2);
     assert!(ran.contains("snapshots, together"), "{ran}");
     let group = &json(&cluster, "snapshot group list")["groups"][0];

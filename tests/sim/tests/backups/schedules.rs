@@ -220,3 +220,37 @@ fn a_restore_test_finds_a_backup_that_differs() {
         });
     }
 }
+
+#[test]
+fn retention_counts_no_backup_of_a_group_that_lacks_one() {
+    let sizes = ballast_sim::ballast::Sizes { volumes: 2, ..crate::snapshots::sizes() };
+    play(0, sizes, None, async |scene| {
+        let (site, _host) = begin(&scene).await;
+        let together = Some(Default::default());
+        hourly(&scene, &site, Schedule { together, is_for_all: true, ..of_backups("last=2") })
+            .await;
+        let kept = async || {
+            let all = site.states().await.into_iter();
+            Vec::from_iter(all.filter(|it| it.1 != State::Deleted).map(|it| it.0))
+        };
+        for hour in 1..=2 {
+            at_hour(&scene, &site, hour).await;
+        }
+        let watched = site.catalog().await.1;
+        for hour in 3..=5 {
+            site.worker(0).crash(Crash::Kill);
+            at_hour(&scene, &site, hour).await;
+            let open = Vec::from_iter(state(&scene).backups().open().cloned());
+            let other = open.iter().find(|it| it.series.uuid() != watched.0).unwrap().number;
+            let cancel = async move |it: Node| backups::cancel(it.admin(), other).await;
+            scene.ask(N1, cancel).await.unwrap();
+            site.start(0);
+            until(&scene, "one is made", || state(&scene).backups().open().count() == 0).await;
+        }
+        assert_eq!(kept().await, [1, 2, 4, 5], "a whole group was displaced");
+        for hour in 6..=8 {
+            at_hour(&scene, &site, hour).await;
+        }
+        assert_eq!(kept().await, [6, 7, 8]);
+    });
+}
