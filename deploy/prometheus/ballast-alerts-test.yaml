@@ -309,6 +309,7 @@ tests:
       - {series: 'ballast_restore_tests_failed{job="a", instance="n1", shard="0"}', values: '0 1x9'}
       - {series: 'ballast_standbys_behind{job="a", instance="n1", shard="0"}', values: '0 1x9'}
       - {series: 'ballast_series_taken_over{job="a", instance="n1", shard="0"}', values: '0 1x9'}
+      - {series: 'ballast_takeovers_waiting{job="a", instance="n1", shard="0"}', values: '0 1x9'}
       - {series: 'ballast_schedules_failing{job="a", instance="n1", shard="0"}', values: '0 1x9'}
     alert_rule_test:
       - {eval_time: 5m, alertname: BallastBackupOverdue}
@@ -365,6 +366,15 @@ tests:
               summary: "A standby was promoted, and its source is no longer backed up"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#series-taken-over-ballastseriestakenover"
+      - {eval_time: 5m, alertname: BallastTakeoverWaits}
+      - eval_time: 7m
+        alertname: BallastTakeoverWaits
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "A volume was promoted by force, and has had no backup since"
+              description: "Run ballastctl status, which names the volumes and says what to do."
+              runbook: "docs/guide/trouble.md#takeover-waits-ballasttakeoverwaits"
   - name: a disk is marked as failing
     interval: 1m
     input_series:

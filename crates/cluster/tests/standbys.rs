@@ -3,7 +3,7 @@
 use ballast_block::attributes::Attribute;
 use ballast_cluster::attributes::ModifyVolume;
 use ballast_cluster::backups::standby::{
-    self, Behind, FollowWork, Followed, PromoteWork, StandbyCommand, Step,
+    self, Behind, FollowWork, Followed, Forced, PromoteWork, StandbyCommand, Step,
 };
 use ballast_cluster::backups::{
     BackupCommand, BackupId, BackupWork, Content, Job, Outcome, Release, RestoreVolume, Work,
@@ -50,6 +50,7 @@ fn follow(series: u8) -> Step {
         repository: "offsite".to_owned(),
         series: id(series),
         max_age_seconds: 9,
+        is_half_written: series > 1,
     })
 }
 
@@ -148,7 +149,10 @@ fn command(state: &ClusterState, (kind, pick): (u8, Index), request: u8) -> Opti
         2 | 3 => of(Step::Update(work(request % 4 + 1))),
         4 | 5 => step(state, job?.volume?.uuid().as_bytes()[0], request, Step::Cut(epoch)),
         6 => of(Step::Promote(PromoteWork {})),
-        7 => of(Step::Force(request.is_multiple_of(3))),
+        7 => of(Step::Force(Forced {
+            keeps_head: request.is_multiple_of(3),
+            leaves_series: request.is_multiple_of(4),
+        })),
         8 => of(Step::Note("away".repeat(usize::from(request % 2)))),
         9..12 => taking(job?.number, job?.heard_at),
         12 | 13 => finish(job?.number, epoch, Outcome::Done),
@@ -217,7 +221,7 @@ fn standbys_v11() {
     take(&mut state, 2, 10);
     apply(&mut state, &|_| finish(1, epoch, Outcome::Done));
     apply(&mut state, &|it| step(it, 2, 62, Step::Promote(PromoteWork {})));
-    apply(&mut state, &|it| step(it, 2, 63, Step::Force(false)));
+    apply(&mut state, &|it| step(it, 2, 63, Step::Force(Forced::default())));
     apply(&mut state, &|_| named(64, "one"));
     apply(&mut state, &|_| named(65, "two"));
     apply(&mut state, &|it| release(it, "two", 66).unwrap());

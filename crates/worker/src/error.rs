@@ -40,10 +40,7 @@ impl From<Error> for Stop {
             Error::CatalogLost(_) | Error::NoCatalog(_) => Self::Never(format!(
                 "{error}. If the store was emptied or put back in time, back up with --new-series"
             )),
-            Error::OtherOwner(_) => Self::TakenOver(format!(
-                "{error} now, which was promoted. Stop this volume's hosts, and have it follow: \
-                 `ballastctl volume follow`. To keep both, back it up with --new-series"
-            )),
+            Error::OtherOwner(_) => Self::TakenOver(error.to_string()),
             _ => Self::Never(error.to_string()),
         }
     }

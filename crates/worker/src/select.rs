@@ -20,7 +20,9 @@ pub enum SelectError {
     #[error("{0}")]
     Unknown(String),
     /// What it names is not known.
-    #[error("{0}, and may have listed a later backup: give a number")]
+    #[error(
+        "{0}, and may have listed a later backup: put it back, or name an older backup by its number"
+    )]
     CatalogLost(Damage),
     /// The repository can't be read.
     #[error(transparent)]

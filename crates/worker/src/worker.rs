@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use ballast_cluster::backups::protocol::{Assignment, Call, Offer};
-use ballast_cluster::backups::{Finish, Outcome, Work};
+use ballast_cluster::backups::{Finish, Job, Outcome, Work};
 use ballast_repository::Repository;
 use futures_util::future::{Either, select};
 use uuid::Uuid;
@@ -109,6 +109,13 @@ impl Worker {
                 .await;
             }
             Err(Stop::TakenOver(problem)) => {
+                let Job { name, repository, series, .. } = attempt.job();
+                let problem = format!(
+                    "{problem} now, which was promoted. Stop this volume's hosts, and run \
+                     `ballastctl volume follow {name} {repository}/{}`. To keep both, back it up \
+                     with --new-series",
+                    series.uuid()
+                );
                 let failed = attempt.end(Outcome::Failed, problem);
                 finish_with(attempt, Finish { is_taken_over: true, ..failed }).await;
             }

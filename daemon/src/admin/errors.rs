@@ -98,6 +98,8 @@ fn of_backup(error: &BackupError) -> Code {
         | BackupError::WouldBePlain(_)
         | BackupError::NotFinal { .. }
         | BackupError::MovedOn(_)
+        | BackupError::InUse(..)
+        | BackupError::Unrelated { .. }
         | BackupError::Older { .. }
         | BackupError::Foreign(_) => Code::FailedPrecondition,
         BackupError::NoWorker(_)

@@ -81,7 +81,8 @@ impl ClusterState {
             Some(source) => self.choose_beside(source, &create)?,
             None => placement::choose(self, &create)?,
         };
-        let source_name = if snapshot.is_listed() { &snapshot.name } else { &parent.name }.clone();
+        let is_of_snapshot = matches!(source, Source::Snapshot(_));
+        let source_name = if is_of_snapshot { &snapshot.name } else { &parent.name }.clone();
         if !snapshot.is_listed() {
             self.ask_group(snapshot);
         }

@@ -184,12 +184,12 @@ impl VolumeClient {
         self.throttle.as_ref()
     }
 
-    /// Whether its volume is in the trash. The volume's group goes on there, and would not stop a
-    /// host without a lease.
-    pub(super) fn is_in_trash(&self) -> bool {
+    /// Whether its volume is in the trash, or a standby. The volume's group goes on then, and would
+    /// not stop every host without a lease.
+    pub(super) fn is_taken_away(&self) -> bool {
         let state = self.hosts.cluster.state();
         let volume = state.volume_of_group(self.group_id).filter(|_| self.snapshot.is_none());
-        volume.is_some_and(|it| it.trashed.is_some())
+        volume.is_some_and(|it| it.trashed.is_some() || it.following().is_some())
     }
 
     /// The largest size reported to a client here ahead of this node's cluster state; 0 if none.

@@ -288,7 +288,7 @@ impl Connection {
         if self.revision_seen != revision || client.size_told() > 0 {
             self.revision_seen = revision;
             self.session.grow(client.size_now());
-            if client.is_in_trash() {
+            if client.is_taken_away() {
                 self.session.end();
             }
         }

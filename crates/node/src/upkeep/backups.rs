@@ -10,7 +10,8 @@ use std::time::Duration;
 use ballast_block::VolumeId;
 use ballast_cluster::backups::calendar::Due;
 use ballast_cluster::backups::{
-    Ask, BackupCommand, CheckWork, End, Finish, Job, Outcome, Work, schedules, together,
+    Ask, BackupCommand, BackupWork, CheckWork, End, Finish, Job, Outcome, Work, schedules, standby,
+    together,
 };
 use ballast_cluster::snapshot_groups::{Delete, SnapshotGroupCommand};
 use ballast_cluster::{Command, Volume};
@@ -26,7 +27,7 @@ use crate::limits::BACKUP_UPKEEP_COMMANDS_MAX;
 /// over a day, so that a nightly backup comes first.
 const IDLE_MS: u64 = 25 * 3_600_000;
 
-/// Rounds between two looks for those.
+/// Rounds between two looks for those, and for takeovers that have failed.
 const IDLE_ROUNDS: u64 = 60;
 
 /// Longest wait for a volume's leader. The next round asks again.
@@ -50,6 +51,7 @@ pub(super) async fn round(upkeep: &Upkeep, rounds: &mut Rounds) {
     let mut commands = expired_snapshots(upkeep, rounds);
     if rounds.count.is_multiple_of(IDLE_ROUNDS) {
         commands.extend(idle_series(upkeep));
+        commands.extend(failed_takeovers(upkeep));
     }
     commands.extend(settled_doubt(upkeep, rounds.count).await);
     for command in commands {
@@ -117,6 +119,25 @@ fn idle_series(upkeep: &Upkeep) -> Vec<Command> {
         ..Job::default()
     });
     check.map(|job| BackupCommand::Ask(Ask { job, ..Ask::default() }).into()).collect()
+}
+
+/// The other site goes on until one of these backups has succeeded, so none waits for a schedule.
+fn failed_takeovers(upkeep: &Upkeep) -> Vec<Command> {
+    let state = upkeep.cluster.state();
+    let busy = BTreeSet::from_iter(state.backups().open().filter_map(|it| it.volume));
+    let idle = standby::takeovers(&state).filter(|(it, _)| !busy.contains(&it.id.0.into()));
+    let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| {
+        let job = Job {
+            id: VolumeId::from_random(upkeep.env.random_16()).0.into(),
+            repository: series.repository.clone(),
+            volume: Some(volume.id.0.into()),
+            work: Some(Work::Backup(BackupWork::default())),
+            asked_ms: upkeep.env.wall_ms(),
+            ..Job::default()
+        };
+        Ask { job, absent: backups::absent(&upkeep.admin), begins_anew: false }
+    });
+    ask.map(|ask| BackupCommand::Ask(ask).into()).collect()
 }
 
 /// Ends one restore that is in doubt, as its volume's log says. They take turns.

@@ -42,6 +42,12 @@ pub(super) async fn begin(
     })
     .await
     {
+        Ok(Some(volume)) if asked.standby && volume.following().is_none() => {
+            Err(Status::already_exists(format!(
+                "volume {:?} was promoted: `ballastctl volume follow` makes it a standby again",
+                volume.name
+            )))
+        }
         Ok(Some(volume)) => check_same(&volume, &new, asked.plain).map(|()| (volume, true)),
         Ok(None) => create(service, id, asked, new).await.map(|volume| (volume, false)),
         Err(refusal) => Err(refusal),

@@ -1,7 +1,7 @@
 //! The calls that demote and promote a volume, or have it follow backups.
 
 use ballast_api::v1 as api;
-use ballast_node::admin::backups::standby::{self, FollowAsk, Promotion};
+use ballast_node::admin::backups::standby::{self, FollowAsk, How, Promotion};
 use tonic::{Request, Status};
 
 use super::Service;
@@ -25,11 +25,16 @@ pub(super) async fn promote(
     service: &Service,
     request: Request<api::PromoteVolumeRequest>,
 ) -> Result<api::PromoteVolumeResponse, Status> {
-    let api::PromoteVolumeRequest { volume, force } = request.get_ref().clone();
+    let api::PromoteVolumeRequest { volume, force, new_series } = request.get_ref().clone();
+    let (how, force) = match (new_series, force) {
+        (true, _) => (How::Apart, true),
+        (false, true) => (How::Forced, true),
+        (false, false) => (How::Planned, false),
+    };
     let what = if force { "promote volume by force" } else { "promote volume" };
     let change = service.event(&request, what, &volume);
     let step = ask(service, async move |admin| {
-        let (job, time_ms) = match standby::promote(admin, &volume, force).await? {
+        let (job, time_ms) = match standby::promote(admin, &volume, how).await? {
             Promotion::Waits(job) => (jobs::shown(admin, [*job]).pop(), None),
             Promotion::Done(time_ms) => (None, time_ms),
         };
@@ -45,11 +50,11 @@ pub(super) async fn follow(
     service: &Service,
     request: Request<api::FollowBackupsRequest>,
 ) -> Result<api::FollowBackupsResponse, Status> {
-    let api::FollowBackupsRequest { volume, backups, plain, max_age_seconds } =
+    let api::FollowBackupsRequest { volume, backups, plain, max_age_seconds, replace } =
         request.get_ref().clone();
     let change = service.event(&request, "follow backups", &format!("{backups} with {volume}"));
     let max_age_seconds = jobs::max_age(max_age_seconds)?;
-    let asked = FollowAsk { volume, backups, is_plain: plain, max_age_seconds };
+    let asked = FollowAsk { volume, backups, is_plain: plain, replaces: replace, max_age_seconds };
     let volume = ask(service, async move |admin| standby::follow(admin, asked).await);
     let volume = change.came_to(volume.await)?;
     let is_kept = volume.standby().and_then(|it| it.whole).is_some_and(|it| it.is_kept);

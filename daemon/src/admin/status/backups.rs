@@ -28,6 +28,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         volume.series().iter().for_each(|series| of_series(volume, series, reasons));
     }
     reasons.extend(standby::behind(state, now_ms).into_iter().map(behind));
+    reasons.extend(standby::takeovers(state).map(takeover));
     for schedule in state.backups().schedules().values().filter(|it| !it.problem.is_empty()) {
         let (name, problem) = (&schedule.name, &schedule.problem);
         let message = format!("the last run of schedule {name} has left a volume out: {problem}");
@@ -78,6 +79,19 @@ fn behind((volume, why): (&Volume, Behind<'_>)) -> api::HealthReason {
         ),
     };
     degraded("standby-behind", name, message)
+}
+
+fn takeover((volume, series): (&Volume, &Series)) -> api::HealthReason {
+    let why = match series.problem.as_str() {
+        "" => "see `ballastctl job list`".to_owned(),
+        problem => format!("it is tried each minute, and has ended so: {problem}"),
+    };
+    let message = format!(
+        "volume {} was promoted by force, and the other site can't know that before its first backup \
+         to {}; {why}",
+        volume.name, series.repository
+    );
+    degraded("takeover-waits", &volume.name, message)
 }
 
 fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReason>) {

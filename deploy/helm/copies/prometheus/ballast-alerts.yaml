@@ -214,6 +214,14 @@ groups:
           summary: "A standby was promoted, and its source is no longer backed up"
           description: "Run ballastctl status, which names the volumes and says what to do."
           runbook: "docs/guide/trouble.md#series-taken-over-ballastseriestakenover"
+      - alert: BallastTakeoverWaits
+        expr: max by (job) (ballast_takeovers_waiting) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A volume was promoted by force, and has had no backup since"
+          description: "Run ballastctl status, which names the volumes and says what to do."
+          runbook: "docs/guide/trouble.md#takeover-waits-ballasttakeoverwaits"
       - alert: BallastDiskFailing
         expr: ballast_pool_disk_failing == 1
         labels: {severity: warning}

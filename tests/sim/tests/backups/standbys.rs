@@ -1,5 +1,6 @@
 //! Two volumes that take turns with one series. Both sites are in one cluster here: a standby
 //! learns of the other only from the repository.
+#![allow(clippy::single_range_in_vec_init, reason = "they are lists of ranges")]
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +10,7 @@ use ballast_cluster::Volume;
 use ballast_cluster::backups::standby::{self, Behind};
 use ballast_cluster::backups::{Job, Outcome};
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::backups::standby::{self as admin, FollowAsk, Promotion};
+use ballast_node::admin::backups::standby::{self as admin, FollowAsk, How, Promotion};
 use ballast_node::admin::backups::{self, RestoreAsk};
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, RollbackAsk};
 use ballast_node::node::Node;
@@ -160,16 +161,20 @@ impl<'a> Sites<'a> {
     }
 
     async fn follow(&self, volume: &str) {
+        self.try_to_follow(volume, false).await.unwrap();
+    }
+
+    async fn try_to_follow(&self, volume: &str, replaces: bool) -> Result<Volume, AdminError> {
         let (volume, backups) = (volume.to_owned(), self.series.clone());
-        let ask = FollowAsk { volume, backups, is_plain: false, max_age_seconds: AGE_SECONDS };
-        self.ask(async move |it| admin::follow(it.admin(), ask).await).await.unwrap();
+        let ask =
+            FollowAsk { volume, backups, is_plain: false, replaces, max_age_seconds: AGE_SECONDS };
+        self.ask(async move |it| admin::follow(it.admin(), ask).await).await
     }
 
     /// The error is in words.
-    async fn promote(&self, volume: &'static str, force: bool) -> Result<(), String> {
-        let step = async || {
-            self.ask(async move |it| admin::promote(it.admin(), volume, force).await).await
-        };
+    async fn promote(&self, volume: &'static str, how: How) -> Result<(), String> {
+        let step =
+            async || self.ask(async move |it| admin::promote(it.admin(), volume, how).await).await;
         while let Promotion::Waits(job) = step().await.map_err(|error| error.to_string())? {
             let job = ended(self.scene, job.number).await;
             if outcome(&job) != Outcome::Done {
@@ -234,7 +239,7 @@ impl<'a> Sites<'a> {
     async fn fail_over(&mut self, from: &'static str, to: &'static str, random: &Rng) {
         self.change(from, random).await;
         let had = self.has(to).unwrap();
-        self.promote(to, true).await.unwrap();
+        self.promote(to, How::Forced).await.unwrap();
         let right = self.backups[&had].clone();
         self.assert_has(to, &right).await;
         self.live = right;
@@ -265,11 +270,11 @@ async fn there_and_back(scene: Scene, rounds: u32) {
             sites.back_up(from).await;
             sites.fail_over(from, to, &random).await;
         } else {
-            assert!(sites.promote(to, false).await.unwrap_err().contains("is not final"));
+            assert!(sites.promote(to, How::Planned).await.unwrap_err().contains("is not final"));
             sites.change(from, &random).await;
             sites.demote(from).await;
             assert!(scene.host().open(N1, from).await.unwrap_err().contains("demoted"));
-            sites.promote(to, false).await.unwrap();
+            sites.promote(to, How::Planned).await.unwrap();
             sites.assert_has(to, &sites.live).await;
         }
         let changed = sites.change(to, &random).await;
@@ -302,7 +307,7 @@ async fn promoted_half_way(scene: Scene) {
     sites.clone_as("b", "drill").await;
     sites.assert_has("drill", &sites.backups[&1]).await;
     sites.site.bucket.failures.set(1_000_000);
-    sites.promote("b", true).await.unwrap();
+    sites.promote("b", How::Forced).await.unwrap();
     let host = scene.host();
     host.open(N1, "b@ro").await.unwrap();
     assert!(
@@ -331,7 +336,7 @@ fn a_job_that_was_cancelled_half_way_is_made_good_by_the_next() {
         sites.site.start(0);
         sites.write("a", [700..710], [100..900]).await;
         sites.demote("a").await;
-        sites.promote("b", false).await.unwrap();
+        sites.promote("b", How::Planned).await.unwrap();
         sites.assert_has("b", &sites.live).await;
     });
 }
@@ -347,10 +352,11 @@ fn of_those_that_are_promoted_with_one_final_backup_only_one_wins() {
         sites.caught_up("c").await;
         let mut names = ["a", "b", "c"];
         names.rotate_left(scene.world.rng("first", 0).below(3) as usize);
-        let all = futures_util::future::join_all(names.map(|it| sites.promote(it, false))).await;
+        let all =
+            futures_util::future::join_all(names.map(|it| sites.promote(it, How::Planned))).await;
         assert_eq!(all.iter().filter(|it| it.is_ok()).count(), 1, "{all:?}");
         for (name, first) in names.into_iter().zip(all) {
-            assert_eq!(sites.promote(name, false).await.is_ok(), first.is_ok());
+            assert_eq!(sites.promote(name, How::Planned).await.is_ok(), first.is_ok());
         }
     };
     seeds(6).for_each(|seed| play(seed, only_copy(), None, script));
@@ -371,7 +377,68 @@ fn a_standby_does_not_go_back_in_time_unless_it_is_told_to() {
         sites.follow("b").await;
         sites.backups.remove(&2);
         sites.caught_up("b").await;
-        sites.promote("b", true).await.unwrap();
+        sites.promote("b", How::Forced).await.unwrap();
+        sites.assert_has("b", &sites.backups[&1]).await;
+    });
+}
+
+#[test]
+fn a_volume_that_follows_the_wrong_series_gets_out_without_taking_it() {
+    for (how, has_taken_one) in [(How::Apart, true), (How::Forced, false)] {
+        play(0, only_copy(), None, async |scene| {
+            let mut sites = Sites::new(&scene, N1).await;
+            let right = std::mem::take(&mut sites.live);
+            sites.clone_as(&volume_name(0), "other").await;
+            sites.write("other", [7..9], []).await;
+            let refused = sites.try_to_follow("other", false).await.unwrap_err();
+            assert!(refused.to_string().contains("--replace"));
+            let reader = scene.host();
+            reader.open(N1, "other@ro").await.unwrap();
+            sites.try_to_follow("other", true).await.unwrap();
+            if has_taken_one {
+                sites.caught_up("other").await;
+                assert!(reader.ask(Command::Read { offset: 0, length: 4096 }).await.is_err());
+            }
+            sites.promote("other", how).await.unwrap();
+            sites.assert_has("other", if has_taken_one { &right } else { &sites.live }).await;
+            sites.back_up("other").await;
+            sites.back_up("a").await;
+        });
+    }
+}
+
+#[test]
+fn a_takeover_is_tried_until_it_succeeds() {
+    play(0, only_copy(), None, async |scene| {
+        let sites = Sites::new(&scene, N1).await;
+        sites.site.worker(0).crash(Crash::Kill);
+        sites.promote("b", How::Forced).await.unwrap();
+        let first = state(&scene).backups().open().next().unwrap().number;
+        sites.ask(async move |it| backups::cancel(it.admin(), first).await).await.unwrap();
+        assert_eq!(standby::takeovers(&state(&scene)).count(), 1);
+        sites.site.start(0);
+        until(&scene, "it is taken over", || standby::takeovers(&state(&scene)).count() == 0).await;
+        assert_ne!(
+            outcome(&ended(&scene, sites.ask_for_backup("a").await.unwrap().number).await),
+            Outcome::Done
+        );
+    });
+}
+
+#[test]
+fn a_half_written_standby_that_follows_again_after_a_recovery_can_still_be_promoted() {
+    play(0, sizes(), None, async |scene| {
+        let mut sites = Sites::new(&scene, N1).await;
+        sites.half_way().await;
+        recover(&scene, &[N2, N3]).await;
+        sites.site.start(0);
+        until(&scene, "a worker listens", || {
+            !backups::workers_of(scene.node(N1).admin(), REPOSITORY).is_empty()
+        })
+        .await;
+        sites.follow("b").await;
+        sites.site.worker(0).crash(Crash::Kill);
+        sites.promote("b", How::Forced).await.unwrap();
         sites.assert_has("b", &sites.backups[&1]).await;
     });
 }
@@ -388,14 +455,14 @@ fn a_recovery_that_has_lost_a_promotion_keeps_what_hosts_wrote_since() {
     play(0, sizes(), None, async |scene| {
         let mut sites = Sites::new(&scene, N2).await;
         freeze_cluster_state(&scene).await;
-        sites.promote("b", true).await.unwrap();
+        sites.promote("b", How::Forced).await.unwrap();
         sites.write("b", [5..9], []).await;
         scene.world.sleep_ms(1_000).await;
         recover(&scene, &[N2, N3]).await;
         sites.node = N1;
-        assert!(sites.promote("b", false).await.unwrap_err().contains("may have forgotten"));
+        assert!(sites.promote("b", How::Planned).await.unwrap_err().contains("may have forgotten"));
         scene.world.sleep_ms(40_000).await;
-        sites.promote("b", true).await.unwrap();
+        sites.promote("b", How::Forced).await.unwrap();
         sites.assert_has("b", &sites.live).await;
     });
 }
@@ -405,7 +472,7 @@ fn a_recovery_that_has_lost_a_follow_shows_no_host_half_a_backup() {
     play(0, sizes(), None, async |scene| {
         let mut sites = Sites::new(&scene, N2).await;
         sites.demote("a").await;
-        sites.promote("b", false).await.unwrap();
+        sites.promote("b", How::Planned).await.unwrap();
         sites.write("b", [0..500, 500..1000], []).await;
         sites.back_up("b").await;
         freeze_cluster_state(&scene).await;
@@ -413,7 +480,7 @@ fn a_recovery_that_has_lost_a_follow_shows_no_host_half_a_backup() {
         sites.until_half_written("a").await;
         recover(&scene, &[N2, N3]).await;
         sites.node = N1;
-        sites.promote("a", true).await.unwrap();
+        sites.promote("a", How::Forced).await.unwrap();
         let host = scene.host();
         assert!(host.open(N1, "a").await.is_err());
         host.open(N1, "a@ro").await.unwrap();
@@ -454,7 +521,7 @@ async fn only_the_standby_is_recovered(scene: Scene) {
     scene.start_node(left);
     sites.site.start(0);
     sites.caught_up("b").await;
-    sites.promote("b", true).await.unwrap();
+    sites.promote("b", How::Forced).await.unwrap();
     sites.assert_has("b", &sites.live).await;
     assert!(job(&scene, half).problem.contains("its volume was recovered"));
 }

@@ -23,6 +23,11 @@ With --force it takes the last backup that it has whole, and needs neither the r
 worker. Writes after that backup are left behind. Nothing stops the other site's hosts: see to that
 yourself.";
 
+const FORCED: &str = "\
+Nothing stops the other site, nor the promotion of another standby. This volume's next backup takes
+the series from whichever has it.
+";
+
 /// The commands of `ballastctl volume` for a second site.
 #[derive(Debug, Subcommand)]
 pub enum StandbyCommand {
@@ -42,6 +47,9 @@ pub enum StandbyCommand {
         /// After a disaster: do not wait for a final backup
         #[arg(long)]
         force: bool,
+        /// As --force, but the backups stay the other volume's, and this one begins its own
+        #[arg(long)]
+        new_series: bool,
     },
     /// Make a volume the standby of another; what it holds now is kept as a snapshot
     Follow(Follow),
@@ -60,6 +68,9 @@ pub struct Follow {
     /// Also if it is not encrypted, although the backups' volume is
     #[arg(long)]
     plain: bool,
+    /// Also if the backups were never this volume's
+    #[arg(long)]
+    replace: bool,
 }
 
 pub fn parse_age(text: &str) -> Result<u64, &'static str> {
@@ -73,12 +84,16 @@ pub async fn run(cli: &Cli, client: &Client, command: &StandbyCommand) -> Result
             let request = v1::DemoteVolumeRequest { request_id: request_id(), volume, repository };
             jobs::follow(cli, client, client.demote_volume(request).await?, true).await
         }
-        StandbyCommand::Promote { volume, force } => promote(cli, client, volume, *force).await,
-        StandbyCommand::Follow(Follow { volume, backups, max_age, plain }) => {
+        &StandbyCommand::Promote { ref volume, force, new_series } => {
+            let (volume, force) = (volume.clone(), force || new_series);
+            promote(cli, client, v1::PromoteVolumeRequest { volume, force, new_series }).await
+        }
+        StandbyCommand::Follow(Follow { volume, backups, max_age, plain, replace }) => {
             let request = v1::FollowBackupsRequest {
                 volume: volume.clone(),
                 backups: backups.clone(),
                 plain: *plain,
+                replace: *replace,
                 max_age_seconds: *max_age,
             };
             let v1::FollowBackupsResponse { volume, kept_as } =
@@ -89,17 +104,22 @@ pub async fn run(cli: &Cli, client: &Client, command: &StandbyCommand) -> Result
     }
 }
 
-async fn promote(cli: &Cli, client: &Client, volume: &str, force: bool) -> Result<String, Failure> {
+async fn promote(
+    cli: &Cli,
+    client: &Client,
+    request: v1::PromoteVolumeRequest,
+) -> Result<String, Failure> {
     let standby_of = |it: v1::Volume| it.backups.and_then(|it| it.standby);
-    let mut standby = standby_of(rewrites::get(cli, client, volume, true).await?);
+    let mut standby = standby_of(rewrites::get(cli, client, &request.volume, true).await?);
     let (volume, time_ms) = loop {
-        let request = v1::PromoteVolumeRequest { volume: volume.to_owned(), force };
-        let answer = afresh(cli, client).promote_volume(request).await?;
+        let answer = afresh(cli, client).promote_volume(request.clone()).await?;
         let volume = answer.volume.ok_or(Failure::AnswerIncomplete("volume"))?;
         let Some(job) = answer.job else {
             break (
                 volume,
-                answer.time_ms.or(standby.as_ref().filter(|_| !force).and_then(|it| it.time_ms)),
+                answer
+                    .time_ms
+                    .or(standby.as_ref().filter(|_| !request.force).and_then(|it| it.time_ms)),
             );
         };
         standby = standby_of(volume).or(standby);
@@ -110,7 +130,15 @@ async fn promote(cli: &Cli, client: &Client, volume: &str, force: bool) -> Resul
         Some(number) => rolled_back(cli, client, &volume.id, number).await?,
         None => volume,
     };
-    Ok(show(cli, &Promoted { volume: volume.into(), time_ms, was_standby: standby.is_some() }))
+    Ok(show(
+        cli,
+        &Promoted {
+            volume: volume.into(),
+            time_ms,
+            was_standby: standby.is_some(),
+            forced: request.force && !request.new_series,
+        },
+    ))
 }
 
 /// Waits until what a job has half written is undone.
@@ -137,6 +165,7 @@ struct Promoted {
     /// Of its data, if that is a backup's.
     time_ms: Option<u64>,
     was_standby: bool,
+    forced: bool,
 }
 
 #[derive(Serialize)]
@@ -192,12 +221,16 @@ impl Standby {
 impl Answer for Promoted {
     fn text(&self) -> String {
         let name = &self.volume.name;
+        let risk = if self.forced { FORCED } else { "" };
         match self.time_ms {
             _ if !self.was_standby => format!("volume {name} is no standby: hosts can have it\n"),
             Some(time_ms) => {
-                format!("volume {name} is promoted, with the data of {}\n", show_time(time_ms))
+                format!(
+                    "volume {name} is promoted, with the data of {}\n{risk}",
+                    show_time(time_ms)
+                )
             }
-            None => format!("volume {name} is promoted, with all that it holds\n"),
+            None => format!("volume {name} is promoted, with all that it holds\n{risk}"),
         }
     }
 }

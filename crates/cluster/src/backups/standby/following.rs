@@ -34,6 +34,8 @@ pub(super) fn update(
     let (id, repository, series) = (volume.id, series.repository.clone(), series.id);
     let job =
         Job { id: command.random, repository, series, asked_ms: command.at_ms, ..Job::default() };
+    // What a job has met is over only when one is done; what a look has met, now.
+    of(state, id).filter(|it| it.begun.is_empty()).into_iter().for_each(|it| it.problem.clear());
     add(state, id, job, work);
     Ok(true)
 }
@@ -98,6 +100,8 @@ pub(in crate::backups) fn end(state: &mut ClusterState, job: &Job, work: &Follow
     let series = jobs::series_of(state, Some(id), job).expect("a standby has one");
     series.last = Some(Last { backup: work.backup, snapshot });
     series.found.good_ms = Some(work.time_ms);
+    let backups = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut());
+    backups.expect("it is a standby").restored_number = work.backup.number;
     if let Some(before) = before.filter(|it| !it.is_kept) {
         discard(state, before.snapshot.snapshot());
     }

@@ -11,7 +11,9 @@ pub(crate) mod switching;
 use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
 
-pub use self::records::{FollowWork, Followed, PromoteWork, Standby, StandbyCommand, Step, Whole};
+pub use self::records::{
+    FollowWork, Followed, Forced, PromoteWork, Standby, StandbyCommand, Step, Whole,
+};
 use super::{BackupRefusal, Job, Series, Work, jobs, restores, shortened};
 use crate::error::Refusal;
 use crate::records::{Lease, LeaseMode, Volume, VolumePhase};
@@ -99,6 +101,15 @@ pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
     .collect()
 }
 
+/// The volumes that were promoted by force and have yet to take that series over. Until then the
+/// other site does not know of it.
+pub fn takeovers(state: &ClusterState) -> impl Iterator<Item = (&Volume, &Series)> {
+    let all = state.volumes().filter(|it| it.is_live() && it.standby().is_none());
+    all.flat_map(|volume| {
+        volume.series().iter().filter(|it| it.takes_over).map(move |it| (volume, it))
+    })
+}
+
 pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result<bool, Refusal> {
     let volume = state.usable(command.volume.volume())?;
     let step = command.step.clone().expect("decoding has checked it");
@@ -111,7 +122,7 @@ pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result
         Step::Update(work) => following::update(state, &command, work),
         Step::Cut(epoch) => following::cut(state, &command, epoch),
         Step::Promote(_) => switching::ask_to_promote(state, &command),
-        Step::Force(keeps_head) => switching::force(state, &command, keeps_head),
+        Step::Force(forced) => switching::force(state, &command, forced),
         Step::Note(problem) => {
             let (standby, problem) = (of(state, volume.id), shortened(&problem));
             Ok(standby

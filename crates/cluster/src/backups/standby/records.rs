@@ -116,9 +116,9 @@ pub enum Step {
     /// Asks for a job that promotes it, unless it has one.
     #[prost(message, tag = "9")]
     Promote(PromoteWork),
-    /// Promotes it now. `true` if its leader has said that the head is whole, and it is in doubt.
-    #[prost(bool, tag = "10")]
-    Force(bool),
+    /// Promotes it now.
+    #[prost(message, tag = "10")]
+    Force(Forced),
     /// Sets [`Standby::problem`].
     #[prost(string, tag = "11")]
     Note(String),
@@ -132,4 +132,17 @@ pub struct Followed {
     pub series: Id,
     #[prost(uint64, tag = "3")]
     pub max_age_seconds: u64,
+    /// It is in doubt, and its leader has said that a job has half written it.
+    #[prost(bool, tag = "4")]
+    pub is_half_written: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Forced {
+    /// It is in doubt, and its leader has said that the head is whole.
+    #[prost(bool, tag = "1")]
+    pub keeps_head: bool,
+    /// The series stays its owner's.
+    #[prost(bool, tag = "2")]
+    pub leaves_series: bool,
 }

@@ -6,11 +6,12 @@
 use ballast_block::VolumeId;
 
 use super::{
-    Followed, PromoteWork, Standby, StandbyCommand, Whole, cancel_job, cut_named, discard, guard,
-    job_of, of,
+    Followed, Forced, PromoteWork, Standby, StandbyCommand, Whole, cancel_job, cut_named, discard,
+    guard, job_of, of,
 };
 use crate::backups::{
-    Ask, BackupRefusal, BackupWork, Finish, Job, Outcome, Series, Work, jobs, restores, schedules,
+    Ask, BackupId, BackupRefusal, BackupWork, Finish, Found, Job, Outcome, Series, Work, jobs,
+    restores, schedules,
 };
 use crate::error::Refusal;
 use crate::records::Volume;
@@ -75,23 +76,28 @@ pub(super) fn demote(
 pub(super) fn follow(
     state: &mut ClusterState,
     command: &StandbyCommand,
-    Followed { repository, series, max_age_seconds }: Followed,
+    Followed { repository, series, max_age_seconds, is_half_written }: Followed,
 ) -> Result<bool, Refusal> {
     let id = command.volume.volume();
     let volume = &state.volumes[&id];
     state.backups.repository(&repository)?;
     check_unleased(volume)?;
     let known = volume.series().iter().find(|it| (&it.repository, it.id) == (&repository, series));
-    let before = volume.following().filter(|it| !it.is_in_doubt).cloned();
+    let before = volume.following().filter(|it| !it.is_in_doubt || is_half_written).cloned();
     let is_same = known.is_some() && before.as_ref().is_some_and(|it| it.repository == repository);
-    if is_same && before.as_ref().is_some_and(|it| it.problem.is_empty()) {
+    if is_same && before.as_ref().is_some_and(|it| it.problem.is_empty() && !it.is_in_doubt) {
         let age = &mut of(state, id).expect("it was found").max_age_seconds;
         return Ok(std::mem::replace(age, max_age_seconds) != max_age_seconds);
     }
     // A standby's head may be half written over. What it has of that is known only for its series.
     let last = known.and_then(|it| it.last).filter(|_| is_same || before.is_none());
+    let found = Found { good_ms: known.and_then(|it| it.found.good_ms), damaged: 0 };
     let (whole, begun) = match before {
-        Some(it) => (it.whole.map(|it| Whole { is_kept: true, ..it }), it.begun),
+        Some(it) => {
+            // No catalog has this backup, which stands for those that the lost log has begun.
+            let begun = if it.is_in_doubt { vec![BackupId::default()] } else { it.begun };
+            (it.whole.map(|it| Whole { is_kept: true, ..it }), begun)
+        }
         None => {
             let snapshot = cut_named(state, command, ("before-follow", 1))?.0.into();
             (Some(Whole { snapshot, time_ms: command.at_ms, is_kept: true }), Vec::new())
@@ -110,6 +116,7 @@ pub(super) fn follow(
         repository: repository.clone(),
         id: series,
         last,
+        found,
         ..Series::default()
     });
     backups.standby =
@@ -161,46 +168,42 @@ pub(in crate::backups) fn end(state: &mut ClusterState, job: &Job) {
     let end = job.end.expect("it has ended");
     if end.outcome() == Outcome::Done {
         let id = job.volume.expect("it has one").volume();
-        promote(state, id, end.at_ms.unwrap_or(job.asked_ms), How::Planned);
+        promote(state, id, end.at_ms.unwrap_or(job.asked_ms), None);
     }
 }
 
 pub(super) fn force(
     state: &mut ClusterState,
     command: &StandbyCommand,
-    keeps_head: bool,
+    forced: Forced,
 ) -> Result<bool, Refusal> {
     let id = command.volume.volume();
     let volume = &state.volumes[&id];
     if volume.standby().is_none() {
         return Ok(false);
     }
-    if !keeps_head {
+    if !forced.keeps_head {
         check_whole(volume)?;
     }
     cancel_job(state, id, "its volume was promoted");
-    promote(state, id, command.at_ms, if keeps_head { How::AsItIs } else { How::Forced });
+    promote(state, id, command.at_ms, Some(forced));
     Ok(true)
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum How {
-    /// The series is the volume's already.
-    Planned,
-    Forced,
-    /// Forced, and the head stays.
-    AsItIs,
-}
-
 /// A standby is always rolled back, which writes nothing unless a job was cut short.
-fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, how: How) {
+fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Forced>) {
+    let Forced { keeps_head, leaves_series } = forced.unwrap_or_default();
     let volume = state.volumes.get_mut(&id).expect("the caller found it");
-    let back_to = volume.whole_snapshot().filter(|_| how != How::AsItIs).cloned();
+    let back_to = volume.whole_snapshot().filter(|_| !keeps_head).cloned();
     restores::release(volume);
     let backups = volume.backups.as_mut().expect("it is a standby");
     let Standby { repository, whole, .. } = backups.standby.take().expect("it is one");
+    // One that shares no backup with the series would only replace it with other data.
+    let is_left =
+        |it: &Series| leaves_series || forced.is_some() && it.last.is_none() && whole.is_some();
+    backups.series.retain(|it| it.repository != repository || !is_left(it));
     for series in backups.series.iter_mut().filter(|it| it.repository == repository) {
-        (series.takes_over, series.is_taken_over) = (how != How::Planned, false);
+        (series.takes_over, series.is_taken_over) = (forced.is_some(), false);
         (series.problem, series.visited_ms) = (String::new(), at_ms);
     }
     backups.promoted_to = whole.filter(|it| !it.is_kept && back_to.is_some()).map(|it| it.snapshot);

@@ -1,7 +1,7 @@
 //! Why a request about backups was not carried out, where the cluster has not refused it.
 
-use ballast_block::IoError;
 use ballast_block::show::show_size;
+use ballast_block::{IoError, NodeId};
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
 use thiserror::Error;
 
@@ -58,8 +58,10 @@ pub enum BackupError {
     WouldBePlain(String),
     #[error("{}", match is_demoted {
         false => format!(
-            "the newest backup for {volume:?} is not final, so the other site may still write: run \
-             `ballastctl volume demote` there first. If that site is lost, give --force"
+            "the newest backup for {volume:?} is not final, so another volume may still be written: \
+             run `ballastctl volume demote` at its site. If you have, then another standby was \
+             promoted first, or a new series was begun: see `ballastctl backup list`. Give --force \
+             only if that site is lost"
         ),
         true => format!(
             "another volume was promoted since {volume:?} was demoted: `ballastctl volume follow` \
@@ -74,9 +76,16 @@ pub enum BackupError {
     MovedOn(String),
     #[error(
         "the standby has backup {has}, and the newest whole one in the repository is {newest}. It \
-         waits for a newer one; `ballastctl volume follow {volume}` lets it go back"
+         waits for a newer one; `ballastctl volume follow {volume} {series}` lets it go back"
     )]
-    Older { volume: String, has: u32, newest: u32 },
+    Older { volume: String, series: String, has: u32, newest: u32 },
+    #[error("volume {0:?} is open for writing through {1}: stop that client first")]
+    InUse(String, NodeId),
+    #[error(
+        "the backups of {series:?} were never those of volume {volume:?}, and would replace all \
+         that it holds: check both names, or give --replace"
+    )]
+    Unrelated { volume: String, series: String },
     #[error("this node has not heard of the job yet")]
     NotHeard,
     #[error(

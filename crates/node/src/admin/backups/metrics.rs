@@ -5,7 +5,7 @@ use metrics::gauge;
 
 use crate::admin::Admin;
 
-pub(in crate::admin) const GAUGES: [(&str, &str); 7] = [
+pub(in crate::admin) const GAUGES: [(&str, &str); 8] = [
     ("ballast_backups_overdue", "Volumes that lack a backup which a schedule should have made."),
     ("ballast_backups_damaged", "Backups of this cluster's volumes that may not be whole."),
     ("ballast_restore_tests_failed", "Volumes whose last restore test has failed."),
@@ -13,6 +13,7 @@ pub(in crate::admin) const GAUGES: [(&str, &str); 7] = [
     ("ballast_backup_jobs", "Backup, restore and other jobs that have not ended."),
     ("ballast_standbys_behind", "Standbys whose data is too old, or that can't take a backup."),
     ("ballast_series_taken_over", "Volumes whose backups stop because a standby was promoted."),
+    ("ballast_takeovers_waiting", "Volumes that were promoted by force, and have no backup since."),
 ];
 
 pub(in crate::admin) fn collect(admin: &Admin) {
@@ -27,6 +28,7 @@ pub(in crate::admin) fn collect(admin: &Admin) {
         state.backups().open().count(),
         standby::behind(&state, admin.env.wall_ms()).len(),
         series().filter(|it| it.is_taken_over).count(),
+        standby::takeovers(&state).count(),
     ];
     for ((name, _), count) in GAUGES.into_iter().zip(counts) {
         gauge!(name).set(count as f64);

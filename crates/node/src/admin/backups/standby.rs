@@ -6,7 +6,7 @@
 use ballast_block::Epoch;
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
 use ballast_cluster::backups::standby::{
-    self, FollowWork, Followed, PromoteWork, StandbyCommand, Step,
+    self, FollowWork, Followed, Forced, PromoteWork, StandbyCommand, Step,
 };
 use ballast_cluster::backups::{BackupCommand, BackupRefusal, Id, Job, Series};
 use ballast_cluster::{ClusterState, SnapshotPhase, Volume};
@@ -37,7 +37,13 @@ async fn as_it_is_now(admin: &Admin, volume: &str) -> Result<Volume, AdminError>
 /// Fails if a host writes to it without a lease. The cluster group refuses those with one.
 async fn check_unused(admin: &Admin, volume: &Volume) -> Result<(), AdminError> {
     admin.state_room.check(&admin.cluster_state())?;
-    if volume.leases.is_empty() { admin.check_unused(volume, false).await } else { Ok(()) }
+    if !volume.leases.is_empty() {
+        return Ok(());
+    }
+    admin.check_unused(volume, false).await.map_err(|error| match error {
+        AdminError::InUse { volume, node } => BackupError::InUse(volume, node).into(),
+        error => error,
+    })
 }
 
 /// Ends a volume's writes, and asks for its final backup. The same `id` gives the same job.
@@ -71,6 +77,8 @@ pub struct FollowAsk {
     pub backups: String,
     /// Also if the volume is plain, and the backups are of an encrypted one.
     pub is_plain: bool,
+    /// Also if the series was never the volume's.
+    pub replaces: bool,
     /// With older data it is behind.
     pub max_age_seconds: u64,
 }
@@ -86,8 +94,16 @@ pub async fn follow(admin: &Admin, ask: FollowAsk) -> Result<Volume, AdminError>
     if newest.cut.is_encrypted && volume.encryption.is_none() && !ask.is_plain {
         return Err(BackupError::WouldBePlain(volume.name).into());
     }
+    let is_known =
+        volume.series().iter().any(|it| (&it.repository, it.id) == (&repository, series.id));
+    if !is_known && !ask.replaces {
+        return Err(BackupError::Unrelated { volume: volume.name, series: series.name }.into());
+    }
     check_unused(admin, &volume).await?;
-    let followed = Followed { repository, series: series.id, max_age_seconds: ask.max_age_seconds };
+    let is_half_written = volume.standby().is_some_and(|it| it.is_in_doubt)
+        && restored::ask(&admin.groups, &volume).await?.is_half_written;
+    let (series, max_age_seconds) = (series.id, ask.max_age_seconds);
+    let followed = Followed { repository, series, max_age_seconds, is_half_written };
     take(admin, &volume, new_id(admin), Step::Follow(followed)).await?;
     let is_cut = |state: &ClusterState| {
         let whole = state.volume(volume.id).and_then(|it| it.standby()?.whole);
@@ -107,19 +123,31 @@ pub enum Promotion {
     Done(Option<u64>),
 }
 
+/// How a volume is promoted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum How {
+    /// With the final backup of a demoted volume.
+    Planned,
+    /// With what it has. Its next backup takes the series over.
+    Forced,
+    /// The same, but the series stays its owner's.
+    Apart,
+}
+
 /// Takes the next step of a promotion.
 ///
 /// # Errors
 /// [`AdminError`].
-pub async fn promote(admin: &Admin, volume: &str, force: bool) -> Result<Promotion, AdminError> {
+pub async fn promote(admin: &Admin, volume: &str, how: How) -> Result<Promotion, AdminError> {
     let volume = as_it_is_now(admin, volume).await?;
     let Some(standby) = volume.standby() else { return Ok(Promotion::Done(None)) };
-    if force {
+    if how != How::Planned {
         // Hosts may have written since a promotion that the recovery has lost.
         let keeps_head = standby.is_in_doubt
             && !restored::ask(&admin.groups, &volume).await?.is_half_written
             || admin.env.is_planted(PlantedBug::PromotedHalfWay);
-        take(admin, &volume, new_id(admin), Step::Force(keeps_head)).await?;
+        let forced = Forced { keeps_head, leaves_series: how == How::Apart };
+        take(admin, &volume, new_id(admin), Step::Force(forced)).await?;
         return Ok(Promotion::Done(standby.whole.filter(|_| !keeps_head).map(|it| it.time_ms)));
     }
     if standby.is_in_doubt {
@@ -163,11 +191,18 @@ fn has(volume: &Volume, backup: &ListedBackup) -> bool {
 /// Asks for the job that takes that backup. A standby goes back in time only if it is told to.
 async fn update(admin: &Admin, volume: &Volume, newest: &ListedBackup) -> Result<(), AdminError> {
     let is_taken = volume.standby().and_then(|it| it.whole).is_some_and(|it| !it.is_kept);
-    let last = volume.standby_series().and_then(|it| it.last).filter(|_| is_taken);
+    let Series { repository, id, last, .. } = volume.standby_series().expect("a standby has one");
+    let last = last.filter(|_| is_taken);
     let order = |it: ballast_cluster::backups::BackupId| (it.generation, it.number);
     if let Some(last) = last.filter(|it| order(it.backup) > order(newest.id)) {
         let (has, newest) = (last.backup.number, newest.id.number);
-        return Err(BackupError::Older { volume: volume.name.clone(), has, newest }.into());
+        return Err(BackupError::Older {
+            volume: volume.name.clone(),
+            series: format!("{repository}/{}", id.uuid()),
+            has,
+            newest,
+        }
+        .into());
     }
     let recoveries = restored::ask(&admin.groups, volume).await?.recoveries;
     take(admin, volume, new_id(admin), Step::Update(FollowWork { recoveries, ..work(newest) }))
