@@ -11,6 +11,8 @@ copies=$root/deploy/helm/copies
 originals=(
     kubernetes/{rbac,ballastd,csidriver,csi-controller,csi-node,storageclasses}.yaml
     snapshots/{rbac,csi-snapshotter,snapshotclass}.yaml
+    group-snapshots/{rbac,groupsnapshotclass}.yaml
+    backups/worker.yaml
     snapshot-controller/{crds,controller}.yaml
     file-pools/ballastd.yaml
     prometheus/ballast-alerts.yaml

@@ -3,10 +3,12 @@
 # the images that our manifests name, made of Debian's packages. No registry of images is asked. All of it is made once, until
 # something that it is made from changes; the layer with our own programs is made each time.
 #
-#   kubernetes.sh FOLDER PROGRAMS [conformance]
+#   kubernetes.sh FOLDER PROGRAMS [conformance | groups | velero]
 #
 # Needs root. Leaves FOLDER/bin and FOLDER/images; PROGRAMS is the folder with ballastd and the others.
-# `conformance` adds Kubernetes' own storage tests, and stand-ins for the images that their pods name.
+# `conformance` adds Kubernetes' own storage tests, and stand-ins for the images that their pods name. `groups` does the
+# same for the newer release that has its tests of group snapshots.
+# `velero` adds that program, and stand-ins for its image and for that of its plugin for S3.
 # A second run on the same FOLDER waits for the first.
 set -euo pipefail
 shopt -s inherit_errexit
@@ -18,12 +20,13 @@ export CGO_ENABLED=0 GOGC=400 GOFLAGS='-buildvcs=false -trimpath -gcflags=all=-d
 mkdir -p "${1:?a folder}"/{bin,images,layers}
 folder=$(realpath "$1")
 programs=$(realpath "${2:?the folder of the programs}")
+extra=${3:-}
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 kubernetes=v1.34.4
 packages=(containerd runc containernetworking-plugins debootstrap tini openssl jq binutils iproute2 busybox-static)
 parts=(etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl)
-own=(ballastd ballastctl ballast-inspect ballast-csi ballast-operator)
+own=(ballastd ballastctl ballast-inspect ballast-backup ballast-csi ballast-operator)
 
 log() { printf 'kubernetes: %s\n' "$*" >&2; }
 
@@ -157,8 +160,8 @@ make_own_image() {
 # suite_image NAME PATTERN ENTRYPOINT LAYER...: stands in for the suite's images whose short name matches.
 suite_image() {
     local names
-    names=$("$folder/bin/conformance.test" -list-images | grep -E "/($2):" | grep -v authenticated | sort -u)
-    image "$folder/images/suite-$1.tar" "$names" "${@:3}"
+    names=$("$folder/bin/$extra/suite.test" -list-images | grep -E "/($2):" | grep -v authenticated | sort -u)
+    image "$folder/images/$extra-$1.tar" "$names" "${@:3}"
 }
 
 make_busybox_layer() {
@@ -172,16 +175,35 @@ make_busybox_layer() {
 }
 
 make_suite() {
-    local layers=$folder/layers
-    build conformance -o "$folder/bin/" -ldflags "-s -w" ./agnhost tool
-    go test -C tests/e2e/kubernetes/conformance -c -vet=off -ldflags "-s -w" -o "$folder/bin/conformance.test" .
+    local layers=$folder/layers bin=$folder/bin/$extra
+    build "$extra" -o "$bin/" -ldflags "-s -w" ./agnhost tool
+    go test -C "tests/e2e/kubernetes/$extra" -c -vet=off -ldflags "-s -w" -o "$bin/suite.test" .
     make_busybox_layer
-    tar -C "$folder/bin" -cf "$layers/agnhost.tar" agnhost
+    tar -C "$bin" -cf "$layers/agnhost.tar" agnhost
     suite_image busybox busybox "" "$layers/busybox.tar"
     suite_image agnhost agnhost /agnhost "$layers/debian.tar" "$layers/agnhost.tar"
     # The storage tests use these two only for their shell and GNU dd.
     suite_image debian 'nginx|jessie-dnsutils' "" "$layers/debian.tar"
     suite_image pause pause /pause "$layers/pause.tar"
+}
+
+# velero_version MODULE: as tests/e2e/kubernetes/velero/go.mod locks it.
+velero_version() {
+    go list -C tests/e2e/kubernetes/velero -m -f '{{.Version}}' "github.com/vmware-tanzu/$1"
+}
+
+make_velero() {
+    local layers=$folder/layers plugin=velero-plugin-for-aws version
+    version=$(velero_version velero)
+    build velero -o "$folder/bin/" -ldflags "-s -w -X github.com/vmware-tanzu/velero/pkg/buildinfo.Version=$version" tool
+    tar -C "$folder/bin" -cf "$layers/velero.tar" velero
+    image "$folder/images/velero.tar" "docker.io/velero/velero:$version" "" "$layers/debian.tar" "$layers/velero.tar"
+    # A plugin's image runs before Velero's, and only copies its program for that.
+    printf '#!/bin/sh\nexec cp /%s /target/\n' "$plugin" >"$folder/bin/copy-plugin"
+    chmod 755 "$folder/bin/copy-plugin"
+    tar -C "$folder/bin" -cf "$layers/$plugin.tar" "$plugin" copy-plugin
+    image "$folder/images/$plugin.tar" "docker.io/velero/$plugin:$(velero_version "$plugin")" /copy-plugin \
+        "$layers/debian.tar" "$layers/$plugin.tar"
 }
 
 make_cluster() {
@@ -191,20 +213,23 @@ make_cluster() {
     make_images
 }
 
-# when_changed FUNCTION SOURCE...: calls it, unless it has run on the same sources.
+# when_changed NAME FUNCTION SOURCE...: calls it, unless it has run on the same sources.
 when_changed() {
     local sum
-    sum=$(find scripts/kubernetes.sh "${@:2}" -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum)
+    sum=$(find scripts/kubernetes.sh "${@:3}" -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum)
     [[ $(cat "$folder/$1.sum" 2>/dev/null) != "$sum" ]] || return 0
-    "$1"
+    "$2"
     echo "$sum" >"$folder/$1.sum"
 }
 
 lock_folder
 install_packages
 scripts/helm.sh "$folder"
-when_changed make_cluster tests/e2e/kubernetes/{kube,sidecars,postgres.sh} deploy/Containerfile deploy/check/sidecars.txt
-if [[ ${3:-} == conformance ]]; then
-    when_changed make_suite tests/e2e/kubernetes/conformance/{go.mod,suite_test.go,agnhost}
-fi
+when_changed cluster make_cluster tests/e2e/kubernetes/{kube,sidecars,postgres.sh} deploy/Containerfile deploy/check/sidecars.txt
+case $extra in
+    conformance | groups)
+        when_changed "$extra" make_suite tests/e2e/kubernetes/{"$extra"/go.mod,conformance/{suite_test.go,agnhost}}
+        ;;
+    velero) when_changed velero make_velero tests/e2e/kubernetes/velero ;;
+esac
 make_own_image

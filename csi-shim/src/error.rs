@@ -36,8 +36,11 @@ pub enum Refusal {
     #[error("{}", .0.join("; "))]
     ParametersUnknown(Vec<String>),
     /// A VolumeSnapshotClass parameter.
-    #[error("parameter {0:?} is unknown: remove it, a snapshot has no parameters")]
+    #[error("parameter {0:?} is unknown: remove it, a snapshot's only parameter is repository")]
     SnapshotParameterUnknown(String),
+    /// A VolumeGroupSnapshotClass parameter.
+    #[error("parameter {0:?} is unknown: remove it, a group has none and stays in the cluster")]
+    GroupParameterUnknown(String),
     /// A parameter with a value that it can't have.
     #[error("parameter {name} can't be {value:?}: use {allowed}")]
     ParameterInvalid {
@@ -258,6 +261,42 @@ pub enum Refusal {
     /// Another call for the same snapshot runs.
     #[error("another call for snapshot {0:?} is running: try again when it has ended")]
     SnapshotCallRunning(String),
+    /// No such group.
+    #[error("there is no group of snapshots {0:?}: see `ballastctl snapshot list`")]
+    GroupUnknown(String),
+    /// The caller has another group in mind.
+    #[error("snapshot {snapshot:?} is not of group {group}: name only its members")]
+    NotInGroup {
+        /// The snapshot's id.
+        snapshot: String,
+        /// The group's.
+        group: String,
+    },
+    /// The job of a backup has ended without one.
+    #[error("the backup has failed ({0}): delete this snapshot, and ask for another")]
+    BackupFailed(String),
+    /// The source of a restore is still being made.
+    #[error("{0} is not complete yet: see `ballastctl job list`, and try again")]
+    BackupNotReady(String),
+    /// The cluster does not delete a backup, usually because it is another cluster's.
+    #[error("{0}. To keep the backup, set `deletionPolicy: Retain` in its VolumeSnapshotContent")]
+    BackupKept(#[source] ClusterError),
+    /// A job is filling the volume.
+    #[error("volume {name:?} is being restored, so ask for it again: {progress}")]
+    Restoring {
+        /// Its name.
+        name: String,
+        /// How far the job has come, or what it waits for.
+        progress: String,
+    },
+    /// That job has ended, and its volume is gone.
+    #[error("the restore has failed (job {job}: {problem}): to try again, make the claim anew")]
+    RestoreFailed {
+        /// Its number.
+        job: u64,
+        /// Why.
+        problem: String,
+    },
     /// A size that no volume can have.
     #[error("{0}")]
     CapacityInvalid(String),
@@ -326,6 +365,8 @@ impl Refusal {
             | Refusal::Attribute(_)
             | Refusal::CapabilityUnsupported(_)
             | Refusal::SnapshotParameterUnknown(_)
+            | Refusal::GroupParameterUnknown(_)
+            | Refusal::NotInGroup { .. }
             | Refusal::ContextInvalid(_)
             | Refusal::EntriesInvalid(_)
             | Refusal::ResultsInvalid(_)
@@ -337,11 +378,15 @@ impl Refusal {
             | Refusal::StagedDiffers(_)
             | Refusal::PublishedDiffers { .. } => Code::AlreadyExists,
             Refusal::SnapshotUnknown(_)
+            | Refusal::GroupUnknown(_)
             | Refusal::HostUnknown(_)
             | Refusal::HostImpossible { .. }
             | Refusal::NotAt { .. } => Code::NotFound,
             Refusal::AddressMissing
             | Refusal::NodesOld
+            | Refusal::BackupFailed(_)
+            | Refusal::BackupKept(_)
+            | Refusal::RestoreFailed { .. }
             | Refusal::LeaseOld { .. }
             | Refusal::NotStaged(_)
             | Refusal::PublishedStill { .. }
@@ -353,10 +398,12 @@ impl Refusal {
             Refusal::DeviceHeld { .. }
             | Refusal::DeviceStacked { .. }
             | Refusal::ClassUnread(_)
+            | Refusal::BackupNotReady(_)
             | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
             Refusal::OffsetNegative(_) => Code::OutOfRange,
             Refusal::TokenInvalid(_)
             | Refusal::CallRunning(_)
+            | Refusal::Restoring { .. }
             | Refusal::SnapshotCallRunning(_) => Code::Aborted,
             Refusal::CallBroken(_) | Refusal::OptionsUnknown { .. } => Code::Internal,
             Refusal::Host(error) => match **error {

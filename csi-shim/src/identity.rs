@@ -33,6 +33,7 @@ impl IdentityService {
         let mut types = Vec::new();
         if self.with_controller {
             types.push(service(service::Type::ControllerService));
+            types.push(service(service::Type::GroupControllerService));
             types.push(service(service::Type::SnapshotMetadataService));
         }
         types.push(service(service::Type::VolumeAccessibilityConstraints));

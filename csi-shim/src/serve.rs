@@ -30,6 +30,7 @@ use crate::metadata::MetadataService;
 use crate::node::no_nbd::NoNbd;
 use crate::node::{Host, NodeService};
 use crate::v1::controller_server::ControllerServer;
+use crate::v1::group_controller_server::GroupControllerServer;
 use crate::v1::identity_server::IdentityServer;
 use crate::v1::node_server::NodeServer;
 use crate::v1::snapshot_metadata_server::SnapshotMetadataServer;
@@ -117,8 +118,7 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
             HostRule::Any => Hosts::Any,
             HostRule::Known => Hosts::Known(node_id.iter().cloned().collect::<BTreeSet<_>>()),
         };
-        let service = ControllerService::new(cluster.clone(), hosts, cli.nbd_port);
-        ControllerServer::new(service.with_kubernetes(kubernetes))
+        ControllerService::new(cluster.clone(), hosts, cli.nbd_port).with_kubernetes(kubernetes)
     });
     let metadata = cli.mode.controller().then(|| MetadataService(cluster.clone()));
     let node = match node_id {
@@ -129,7 +129,8 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = Server::builder()
         .add_service(IdentityServer::new(identity))
-        .add_optional_service(controller)
+        .add_optional_service(controller.clone().map(ControllerServer::new))
+        .add_optional_service(controller.map(GroupControllerServer::new))
         .add_optional_service(metadata.map(SnapshotMetadataServer::new))
         .add_optional_service(node.map(NodeServer::new))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), async {

@@ -26,7 +26,7 @@ func checkDefinition(definition *extensions.CustomResourceDefinition) (problems 
 // number or a string, which a schema says without a type.
 var schemaTypes = map[string]string{
 	"struct": "object", "map": "object", "string": "string", "bool": "boolean", "int64": "integer",
-	"Time": "string", "Quantity": "",
+	"slice": "array", "Time": "string", "Quantity": "",
 }
 
 func compare(path string, schema extensions.JSONSchemaProps, of reflect.Type) (problems []error) {
@@ -39,6 +39,9 @@ func compare(path string, schema extensions.JSONSchemaProps, of reflect.Type) (p
 	}
 	if schema.Type != wanted {
 		return []error{fmt.Errorf("%s has type %q, and the API has %q", path, schema.Type, wanted)}
+	}
+	if of.Kind() == reflect.Slice && schema.Items != nil && schema.Items.Schema != nil {
+		return compare(path+"[]", *schema.Items.Schema, of.Elem())
 	}
 	if special || of.Kind() != reflect.Struct {
 		return nil

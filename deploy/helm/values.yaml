@@ -64,6 +64,14 @@ filePools: false
 # removed, and a snapshot controller.
 snapshots: false
 
+# Whether VolumeGroupSnapshots are served too, with the VolumeGroupSnapshotClass ballast. Their API
+# comes with `snapshots: with-api`. If the cluster lacks it, this stops all snapshots.
+groupSnapshots: false
+
+# The Secret with backup.toml and the files that it names. If given, a worker does the cluster's
+# backups and restores (docs/guide/kubernetes-backups.md).
+backupSecret: ""
+
 # Replaces ballastd's resources as a whole, which are 1 CPU and 3Gi of memory, and 768Mi more for
 # each further entry of `disks`. Add as much for other further pools (docs/guide/memory.md). To
 # change only one, use pods.storage.resources.
@@ -83,7 +91,7 @@ sysResource: true
 # The kubelet's folder on the nodes (its --root-dir).
 kubeletDir: /var/lib/kubelet
 
-# Changes to the pods of storage, nodePlugin, controller and snapshotter. For example:
+# Changes to the pods of storage, nodePlugin, controller, snapshotter and backup. For example:
 #   controller:
 #     nodeSelector: {pool: system}        # added to the manifest's
 #     affinity: {nodeAffinity: ...}       # the same

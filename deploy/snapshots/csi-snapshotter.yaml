@@ -48,8 +48,17 @@ spec:
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: csi-snapshotter
           image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
-          # The election keeps the old and the new pod of an update apart.
-          args: [--csi-address=/csi/csi.sock, --leader-election, --extra-create-metadata, --timeout=60s]
+          args:
+            - --csi-address=/csi/csi.sock
+            # Keeps the old and the new pod of an update apart.
+            - --leader-election
+            - --extra-create-metadata
+            - --timeout=60s
+            # It asks whether a backup is done at growing intervals, by default up to five minutes.
+            - --retry-interval-max=30s
+            - --feature-gates=CSIVolumeGroupSnapshot=$(GROUP_SNAPSHOTS)
+          # deploy/group-snapshots sets it. Without their API, the sidecar would wait for ever.
+          env: [{name: GROUP_SNAPSHOTS, value: "false"}]
           # It keeps every VolumeSnapshotContent of the cluster in memory.
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 512Mi}}
           securityContext: *locked-down

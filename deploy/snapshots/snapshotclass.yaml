@@ -1,4 +1,4 @@
-# Snapshots have no parameters, and the driver rejects any.
+# Without parameters, snapshots stay in the cluster. deploy/examples/backup-class.yaml makes backups.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:

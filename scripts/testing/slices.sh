@@ -4,10 +4,11 @@
 
 slices=(
     simulator processes kubernetes seeds faults conformance fuzz csi kubernetes-faults guest conformance-multi release
-    sources packages long-run volumes scale kubernetes-life kubernetes-turnover kubernetes-tls
+    sources packages long-run volumes scale kubernetes-life kubernetes-turnover kubernetes-tls kubernetes-backups
+    conformance-groups
 )
-of_operator=(kubernetes-life kubernetes-turnover kubernetes-tls)
-of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conformance-multi)
+of_operator=(kubernetes-life kubernetes-turnover kubernetes-tls kubernetes-backups)
+of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conformance-multi conformance-groups)
 
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
@@ -34,7 +35,7 @@ slices_for() {
         tests/sim/src/scale.rs) echo simulator scale ;;
         tests/sim/*) echo simulator seeds ;;
         tests/fuzz/*) echo fuzz ;;
-        tests/e2e/*conformance*) echo conformance conformance-multi ;;
+        tests/e2e/*conformance*) echo conformance conformance-multi conformance-groups ;;
         tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo "${of_kubernetes[@]}" ;;
         scripts/helm.sh | scripts/chart.sh) echo kubernetes-faults "${of_operator[@]}" ;;
         tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults "${of_operator[@]}" ;;
@@ -123,14 +124,18 @@ run_guest() {
 on_kubernetes() {
     local target=${CARGO_TARGET_DIR:-target} parts=()
     run_build
-    [[ $2 != conformance ]] || parts=(conformance)
+    case $1 in
+        conformance-groups) parts=(groups) ;;
+        conformance*) parts=(conformance) ;;
+        kubernetes-backups) parts=(velero) ;;
+    esac
     stage kubernetes-build scripts/kubernetes.sh "$target/kubernetes" "$target/debug" "${parts[@]}"
     test_stage "$1" cargo test --locked -p ballast-e2e --test "$2" -- "${@:3}"
 }
 
 kubernetes_faults=(kubelet-gone all-killed installed-again power-loss)
 
-run_kubernetes() { on_kubernetes kubernetes kubernetes "${kubernetes_faults[@]/#/--skip=}" --skip=life-; }
+run_kubernetes() { on_kubernetes kubernetes kubernetes "${kubernetes_faults[@]/#/--skip=}" --skip=life- --skip=backup-; }
 
 kubernetes_turnover=(life-reinstalled life-all-replaced life-in-files)
 
@@ -146,9 +151,16 @@ run_kubernetes_turnover() { on_kubernetes kubernetes-turnover kubernetes "${kube
 
 run_kubernetes_faults() { on_kubernetes kubernetes-faults kubernetes "${kubernetes_faults[@]}" nothing-left; }
 
+run_kubernetes_backups() {
+    stage kubernetes-s3 scripts/install-test-tools.sh --seaweedfs
+    on_kubernetes kubernetes-backups kubernetes backup-
+}
+
 run_conformance() { on_kubernetes conformance conformance topology growth sources mounts serial capacity; }
 
 run_conformance_multi() { on_kubernetes conformance-multi conformance attributes several; }
+
+run_conformance_groups() { on_kubernetes conformance-groups conformance groups groups-serial; }
 
 run_fuzz() {
     local target targets cores fuzz=(env RUSTC_BOOTSTRAP=1 cargo fuzz) # The sanitizer's flags are unstable.

@@ -1,5 +1,5 @@
-//! Keeps the cluster's CA and the controller's certificate in Secrets, and signs the pods'
-//! requests (docs/decisions/0038-issuer.md). Never needs a storage node.
+//! Keeps the cluster's CA and the certificates of controller and worker in Secrets, and signs the
+//! pods' requests (docs/decisions/0038-issuer.md). Never needs a storage node.
 
 use std::sync::Arc;
 
@@ -21,6 +21,9 @@ pub const AUTHORITY: &str = "ballast-ca";
 
 /// The Secret with the folder of the driver's controller, which the operator uses too.
 const CONTROLLER: &str = "ballast-controller";
+
+/// The Secret with the folder of the worker for backups.
+const WORKER: &str = "ballast-worker";
 
 pub struct Issuer<'a> {
     pub api: &'a Kubernetes,
@@ -57,14 +60,23 @@ impl Issuer<'_> {
 
     /// Does what is due for the cluster of that id. Each object is stored before anything is made
     /// from it, so two operators never sign with different CAs.
-    pub async fn round(&self, cluster: &str, nodes: &[StorageNode]) -> Result<(), Problem> {
+    pub async fn round(
+        &self,
+        cluster: &str,
+        nodes: &[StorageNode],
+        has_worker: bool,
+    ) -> Result<(), Problem> {
         let id = uuid::Uuid::try_parse(cluster).map_err(|_| Problem::NoId(cluster.to_owned()))?;
         let authority = self.keep_authority(ClusterId(id)).await?;
         let stored = Stored::read(self.api, self.config_maps, TRUST).await?;
         let mut trust = trust_in(&stored);
         trust.follow(&authority, now());
         stored.write(trust.data()).await?;
-        self.keep_controller(&authority, &trust).await?;
+        self.keep(CONTROLLER, Role::Controller, &authority, &trust).await?;
+        // Only a chart with a worker is sure to let the operator read that Secret.
+        if has_worker {
+            self.keep(WORKER, Role::Backup, &authority, &trust).await?;
+        }
         self.answer_all(&authority, nodes).await
     }
 
@@ -83,11 +95,17 @@ impl Issuer<'_> {
         Ok(authority)
     }
 
-    async fn keep_controller(&self, authority: &Authority, trust: &Trust) -> Result<(), Problem> {
-        let stored = Stored::read(self.api, self.secrets, CONTROLLER).await?;
+    async fn keep(
+        &self,
+        secret: &'static str,
+        role: Role,
+        authority: &Authority,
+        trust: &Trust,
+    ) -> Result<(), Problem> {
+        let stored = Stored::read(self.api, self.secrets, secret).await?;
         let mut files = files_in(&stored);
         if !matches!(trust.need(Some(&files), now()), Need::Nothing | Need::Waits) {
-            let identity = Identity::new(Role::Controller, "kubernetes").expect("it is a name");
+            let identity = Identity::new(role, "kubernetes").expect("it is a name");
             files = authority.issue(&order(identity, Vec::new()), &Key::generate()?)?;
         }
         let data = json!({

@@ -105,7 +105,8 @@ impl Operator {
         // must be on record.
         let is_changed = stored.write(record.data()).await?;
         if settings.tls != Tls::Off {
-            round.problems.extend(self.issuer().round(&record.cluster, &nodes).await.err());
+            let issued = self.issuer().round(&record.cluster, &nodes, settings.has_worker).await;
+            round.problems.extend(issued.err());
         }
         if is_changed {
             return Ok(());

@@ -19,6 +19,8 @@ pub struct Settings {
     /// The Deployment of a guard, without its node.
     pub guard: Value,
     pub tls: Tls,
+    /// Whether the chart runs a worker for backups.
+    pub has_worker: bool,
 }
 
 /// The value `tls`: the steps of a migration, in their order.
@@ -50,6 +52,7 @@ impl Settings {
         };
         Ok(Settings {
             tls,
+            has_worker: text("worker") == "true",
             cluster: cluster.map(|id| id.to_string()),
             shared: shared.map_err(|it| it.to_string()),
             revision: text("revision").to_owned(),

@@ -1,12 +1,12 @@
-//! CreateVolume: an empty volume, or a clone of a snapshot or of another volume.
+//! CreateVolume: an empty volume, a clone of a snapshot or of another volume, or a restored backup.
 
 use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::steps::{self, Step};
 use ballast_block::attributes::{self, AttributeChanges};
 
-use super::ControllerService;
 use super::source::Source;
+use super::{ControllerService, backups};
 use crate::error::{Refusal, required};
 use crate::modes::{self, Access, Use};
 use crate::names;
@@ -46,21 +46,20 @@ impl ControllerService {
                     preferred_nodes,
                     disks: parameters.disks.map(|it| it.to_string()).unwrap_or_default(),
                     encryption_key: parameters.key.clone().unwrap_or_default(),
-                    source: source.map(Source::into_api),
+                    source: None,
                     attributes: attributes::to_text(&parameters.attributes),
                     schedules: parameters.schedules.clone(),
                     claim: claim(request, &restriction.class, &parameters, &uses),
                 };
-                let create = |client: Client| {
-                    let request = request.clone();
-                    async move { client.create_volume(request).await }
-                };
-                let volume = asking.ask(create).await.map_err(Refusal::or_nodes_old)?.volume;
+                let volume = make(asking, request, source.as_ref()).await?;
                 steps::reached(Step::VolumeCreated);
                 volume.ok_or(ClusterError::AnswerIncomplete("volume"))?
             }
         };
-        let volume = asking.ready(volume).await?;
+        let volume = match source.as_ref().and_then(Source::backup) {
+            Some(_) => backups::filled(asking, volume).await?,
+            None => asking.ready(volume).await?,
+        };
         let volume = Volume {
             volume_context: parameters.volume_context(),
             accessible_topology: restriction.terms,
@@ -92,6 +91,23 @@ impl ControllerService {
         self.delete(asking, &id).await?;
         Ok(None)
     }
+}
+
+async fn make(
+    asking: &Asking,
+    request: api::CreateVolumeRequest,
+    source: Option<&Source>,
+) -> Result<Option<api::Volume>, Refusal> {
+    if let Some(handle) = source.and_then(Source::backup) {
+        return backups::restore(asking, handle, request).await;
+    }
+    let request =
+        api::CreateVolumeRequest { source: source.cloned().map(Source::into_api), ..request };
+    let create = |client: Client| {
+        let request = request.clone();
+        async move { client.create_volume(request).await }
+    };
+    Ok(asking.ask(create).await.map_err(Refusal::or_nodes_old)?.volume)
 }
 
 /// What `ballastctl volume manifest` needs, if the provisioner names the claim.
@@ -136,10 +152,10 @@ pub(super) fn attribute_differs(volume: &api::Volume, asked: &AttributeChanges) 
 
 /// Whether a volume lost a replica's disk before it became ready. Such a volume was never used, and
 /// usually would never become ready. A clone never counts: it needs only a majority, and may be all
-/// that is left of its source.
+/// that is left of its source. Nor does a restore, which may have come far.
 fn is_stranded(volume: &api::Volume, replicas: &[api::Replica]) -> bool {
     let is_lost = |replica: &api::Replica| replica.state() == api::ReplicaState::Lost;
-    let is_empty = volume.origin.is_none();
+    let is_empty = Source::of(volume).is_none();
     is_empty && volume.phase() == api::VolumePhase::Creating && replicas.iter().any(is_lost)
 }
 

@@ -3,9 +3,11 @@
 //! Stateless: every answer comes from the cluster. Calls for one volume run one at a time, and
 //! mutating calls run to completion even if their caller has gone.
 
+mod backups;
 mod capacity;
 mod create;
 mod expand;
+mod groups;
 mod list;
 mod modify;
 mod publish;

@@ -9,7 +9,7 @@ use ballast_attach::names::is_volume_id;
 use ballast_attach::steps::{self, Step};
 use tonic::Code;
 
-use super::ControllerService;
+use super::{ControllerService, backups};
 use crate::error::{Refusal, required};
 use crate::locks::Held;
 use crate::size::to_wire;
@@ -29,7 +29,7 @@ const NOTHING_RECORDED: [Code; 5] = [
 ];
 
 impl ControllerService {
-    /// Takes the snapshot, or finds it, and returns once it is ready.
+    /// Takes the snapshot, or finds it, and returns once it is ready. A backup is only cut by then.
     pub(super) async fn snapshot(
         &self,
         asking: &Asking,
@@ -37,11 +37,18 @@ impl ControllerService {
     ) -> Result<CreateSnapshotResponse, Refusal> {
         let name = names::volume_name(required("name", &request.name)?);
         let volume = required("source_volume_id", &request.source_volume_id)?;
-        parameters::check_for_snapshot(&request.parameters)?;
+        let repository = parameters::repository_of(&request.parameters)?;
         if !is_volume_id(volume) {
             return Err(ClusterError::VolumeUnknown(volume.to_owned()).into());
         }
         let _held = self.hold_snapshot(&name)?;
+        if let Some(repository) = repository {
+            let volume = volume.to_owned();
+            let request = api::CreateNamedBackupRequest { name: name.clone(), volume, repository };
+            let created = backups::create(asking, request).await;
+            let snapshot = created.map_err(|refusal| undecided_unless_refused(name, refusal))?;
+            return Ok(CreateSnapshotResponse { snapshot: Some(snapshot) });
+        }
         let request = api::CreateSnapshotRequest { volume: volume.to_owned(), name: name.clone() };
         let create = |client: Client| {
             let request = request.clone();
@@ -64,7 +71,9 @@ impl ControllerService {
         id: &str,
     ) -> Result<DeleteSnapshotResponse, Refusal> {
         let id = required("snapshot_id", id)?;
-        if is_volume_id(id) {
+        if backups::is_handle(id) {
+            backups::delete(asking, id).await?;
+        } else if is_volume_id(id) {
             let _held = self.hold_snapshot(id)?;
             let request = api::DeleteSnapshotRequest { snapshot: id.to_owned(), force: false };
             let delete = |client: Client| {
@@ -78,7 +87,7 @@ impl ControllerService {
     }
 
     /// Snapshots and volumes may have the same name, and no volume's name has a slash.
-    fn hold_snapshot(&self, snapshot: &str) -> Result<Held, Refusal> {
+    pub(super) fn hold_snapshot(&self, snapshot: &str) -> Result<Held, Refusal> {
         let held = self.locks.hold(&format!("snapshot/{snapshot}"));
         held.map_err(|_| Refusal::SnapshotCallRunning(snapshot.to_owned()))
     }
@@ -108,7 +117,7 @@ pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, Ref
 
 /// After a final code the orchestrator drops the snapshot, and one that is still taken would stay
 /// for ever. So every failure that leaves the outcome open asks for a retry.
-fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
+pub(super) fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
     match NOTHING_RECORDED.contains(&refusal.code()) {
         true => refusal,
         false => Refusal::SnapshotUndecided { name, seen: Box::new(refusal) },
@@ -117,12 +126,15 @@ fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
 
 /// One snapshot, ready or not.
 pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse, Refusal> {
-    let snapshot = find(asking, required("snapshot_id", id)?).await?;
-    Ok(GetSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
+    let snapshot = match backups::is_handle(required("snapshot_id", id)?) {
+        true => backups::find(asking, id).await?,
+        false => to_csi(&find(asking, id).await?),
+    };
+    Ok(GetSnapshotResponse { snapshot: Some(snapshot) })
 }
 
 /// One page of the snapshots that are cut; all when no length is given. An unknown id matches
-/// nothing.
+/// nothing. A backup is found only by its id.
 pub(super) async fn list(
     asking: &Asking,
     request: &ListSnapshotsRequest,
@@ -135,14 +147,18 @@ pub(super) async fn list(
     }
     let found = match request.snapshot_id.as_str() {
         "" => pages(asking, volume, wanted, request.starting_token.clone()).await,
+        id if backups::is_handle(id) => {
+            backups::find(asking, id).await.map(|it| (vec![it], String::new()))
+        }
         id => find(asking, id).await.map(|it| (cut([it]).collect(), String::new())),
     };
     let (snapshots, next_token) = match found {
         Err(refusal) if refusal.code() == Code::NotFound => Default::default(),
         found => found?,
     };
-    let of_volume = snapshots.iter().filter(|it| volume.is_empty() || it.volume_id == volume);
-    let entry = |snapshot| list_snapshots_response::Entry { snapshot: Some(to_csi(snapshot)) };
+    let of_volume =
+        snapshots.into_iter().filter(|it| volume.is_empty() || it.source_volume_id == volume);
+    let entry = |snapshot| list_snapshots_response::Entry { snapshot: Some(snapshot) };
     Ok(ListSnapshotsResponse { entries: of_volume.map(entry).collect(), next_token })
 }
 
@@ -152,7 +168,7 @@ async fn pages(
     volume: &str,
     wanted: usize,
     mut token: String,
-) -> Result<(Vec<api::Snapshot>, String), Refusal> {
+) -> Result<(Vec<Snapshot>, String), Refusal> {
     let mut snapshots = Vec::new();
     loop {
         let page = api::ListSnapshotsRequest {
@@ -182,17 +198,20 @@ async fn pages(
 }
 
 /// The specification forbids listing a snapshot whose contents are not fixed yet.
-fn cut(all: impl IntoIterator<Item = api::Snapshot>) -> impl Iterator<Item = api::Snapshot> {
-    all.into_iter().filter(|it| it.phase() != api::SnapshotPhase::Cutting)
+fn cut(all: impl IntoIterator<Item = api::Snapshot>) -> impl Iterator<Item = Snapshot> {
+    all.into_iter().filter(|it| it.phase() != api::SnapshotPhase::Cutting).map(|it| to_csi(&it))
 }
 
-fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
-    let since_epoch = std::time::Duration::from_millis(snapshot.created_at_ms);
+pub(super) fn time_of(unix_ms: u64) -> prost_types::Timestamp {
+    (std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms)).into()
+}
+
+pub(super) fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
     Snapshot {
         size_bytes: to_wire(snapshot.size_bytes),
         snapshot_id: snapshot.id.clone(),
         source_volume_id: snapshot.volume_id.clone(),
-        creation_time: Some((std::time::UNIX_EPOCH + since_epoch).into()),
+        creation_time: Some(time_of(snapshot.created_at_ms)),
         ready_to_use: snapshot.phase() == api::SnapshotPhase::Ready,
         group_snapshot_id: String::new(),
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use ballast_api::v1 as api;
 use ballast_attach::cluster::Asking;
 
-use super::snapshots;
+use super::{backups, snapshots};
 use crate::error::{Refusal, required};
 use crate::v1::VolumeContentSource;
 use crate::v1::volume_content_source::{SnapshotSource, Type, VolumeSource};
@@ -33,15 +33,28 @@ impl Source {
 
     /// What an existing volume was made from. The source itself may be gone.
     pub(super) fn of(volume: &api::Volume) -> Option<Source> {
+        let restored = volume.backups.as_ref().map(|it| &it.restored_from);
+        if let Some(handle) = restored.filter(|it| backups::is_handle(it)) {
+            return Some(Source::Snapshot(handle.clone()));
+        }
         volume.origin.as_ref().map(|origin| match origin.snapshot_id.as_str() {
             "" => Source::Volume(origin.volume_id.clone()),
             id => Source::Snapshot(id.to_owned()),
         })
     }
 
+    /// The handle, if it is a backup.
+    pub(super) fn backup(&self) -> Option<&str> {
+        match self {
+            Source::Snapshot(id) if backups::is_handle(id) => Some(id),
+            _ => None,
+        }
+    }
+
     /// The source's size in bytes; NOT_FOUND if there is no such source.
     pub(super) async fn size(&self, asking: &Asking) -> Result<u64, Refusal> {
         Ok(match self {
+            Source::Snapshot(id) if backups::is_handle(id) => backups::size(asking, id).await?,
             Source::Snapshot(id) => snapshots::find(asking, id).await?.size_bytes,
             Source::Volume(id) => asking.volume_now(id).await?.0.size_bytes,
         })

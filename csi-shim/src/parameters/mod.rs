@@ -1,4 +1,4 @@
-//! The parameters of a StorageClass, a VolumeAttributesClass and a VolumeSnapshotClass.
+//! The parameters of a StorageClass, a VolumeAttributesClass, and the classes of snapshots.
 //!
 //! An unknown parameter is refused by name, so that a typo can't silently create a volume with
 //! unintended properties.
@@ -7,6 +7,7 @@ mod unknown;
 
 use std::collections::BTreeMap;
 
+use ballast_attach::names::is_label;
 use ballast_block::DiskClass;
 use ballast_block::attributes::{Attribute, AttributeChanges, parse_disks};
 use ballast_block::key::{DEFAULT_KEY, is_key_name};
@@ -31,6 +32,7 @@ const PLACEMENT: &str = "placement";
 const ENCRYPTED: &str = "encrypted";
 const ENCRYPTION_KEY: &str = "encryptionKey";
 const SCHEDULES: &str = "schedules";
+const REPOSITORY: &str = "repository";
 
 /// The key of the claim's name.
 pub const CLAIM_NAME: &str = "csi.storage.k8s.io/pvc/name";
@@ -46,6 +48,14 @@ const ABOUT_THE_SNAPSHOT: [&str; 3] = [
     "csi.storage.k8s.io/volumesnapshot/name",
     "csi.storage.k8s.io/volumesnapshot/namespace",
     "csi.storage.k8s.io/volumesnapshotcontent/name",
+];
+
+/// The same for a group. Kubernetes' own tests repeat their class's policy among its parameters.
+const ABOUT_THE_GROUP: [&str; 4] = [
+    "deletionPolicy",
+    "csi.storage.k8s.io/volumegroupsnapshot/name",
+    "csi.storage.k8s.io/volumegroupsnapshot/namespace",
+    "csi.storage.k8s.io/volumegroupsnapshotcontent/name",
 ];
 
 /// Where the first replica goes.
@@ -215,14 +225,29 @@ impl Parameters {
     }
 }
 
-/// Checks what a VolumeSnapshotClass says. A snapshot has no parameters of its own.
+/// Checks what a VolumeSnapshotClass says, and returns the repository if it makes backups.
 ///
 /// # Errors
-/// INVALID_ARGUMENT, with the name of the first that is not the sidecar's metadata.
-pub fn check_for_snapshot(given: &BTreeMap<String, String>) -> Result<(), Refusal> {
-    match given.keys().find(|name| !ABOUT_THE_SNAPSHOT.contains(&name.as_str())) {
+/// INVALID_ARGUMENT, with the name of the first other parameter that is not the sidecar's metadata.
+pub fn repository_of(given: &BTreeMap<String, String>) -> Result<Option<String>, Refusal> {
+    let is_known = |name: &str| name == REPOSITORY || ABOUT_THE_SNAPSHOT.contains(&name);
+    if let Some(name) = given.keys().find(|name| !is_known(name)) {
+        return Err(Refusal::SnapshotParameterUnknown(name.clone()));
+    }
+    match given.get(REPOSITORY) {
+        Some(name) if !is_label(name) => invalid(REPOSITORY, name, "its name in backup.toml"),
+        name => Ok(name.cloned()),
+    }
+}
+
+/// Checks what a VolumeGroupSnapshotClass says.
+///
+/// # Errors
+/// INVALID_ARGUMENT, with the name of the first parameter that is not the sidecar's metadata.
+pub fn check_for_group(given: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    match given.keys().find(|name| !ABOUT_THE_GROUP.contains(&name.as_str())) {
         None => Ok(()),
-        Some(name) => Err(Refusal::SnapshotParameterUnknown(name.clone())),
+        Some(name) => Err(Refusal::GroupParameterUnknown(name.clone())),
     }
 }
 

@@ -131,7 +131,7 @@ async fn invalid_snapshots_are_refused_and_the_sidecars_metadata_is_accepted() {
     }
     let mut wrong = with.clone();
     wrong.parameters.insert("replicas".to_owned(), "3".to_owned());
-    let refused = take(&it, wrong).await.expect_err("a snapshot has no parameters");
+    let refused = take(&it, wrong).await.expect_err("a snapshot has no such parameter");
     assert!(refused.code() == Code::InvalidArgument && refused.message().contains("replicas"));
     assert!(fake.snapshot_names().is_empty());
     take(&it, with).await.expect("it is taken");

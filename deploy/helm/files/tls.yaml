@@ -32,10 +32,10 @@ metadata:
   name: ballast-issuer
   namespace: ballast-system
 rules:
-  # The CA, and the controller's certificate.
+  # The CA, and the certificates of the controller and of the worker for backups.
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [ballast-ca, ballast-controller]
+    resourceNames: [ballast-ca, ballast-controller, ballast-worker]
     verbs: [get, update]
   # The CAs that all pods trust.
   - apiGroups: [""]

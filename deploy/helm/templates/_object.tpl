@@ -20,6 +20,7 @@
 {{- include "ballast.metrics" . -}}
 {{- include "ballast.checksum" . -}}
 {{- include "ballast.snapshotApi" . -}}
+{{- include "ballast.backups" . -}}
 {{- end -}}
 
 {{- /* Applies `image` and `sidecars`. */ -}}
@@ -77,7 +78,7 @@
 
 {{- /* Applies `pods`. */ -}}
 {{- define "ballast.pod" -}}
-{{- $parts := dict "ballastd" "storage" "ballast-csi-node" "nodePlugin" "ballast-csi-controller" "controller" "ballast-csi-snapshotter" "snapshotter" "ballast-snapshot-controller" "snapshotter" "ballast-operator" "controller" -}}
+{{- $parts := dict "ballastd" "storage" "ballast-csi-node" "nodePlugin" "ballast-csi-controller" "controller" "ballast-csi-snapshotter" "snapshotter" "ballast-snapshot-controller" "snapshotter" "ballast-operator" "controller" "ballast-backup" "backup" -}}
 {{- $given := dig "pods" (get $parts .object.metadata.name) dict .root.Values.AsMap | deepCopy -}}
 {{- /* These two only run where the others do. */ -}}
 {{- if has .object.metadata.name (list "ballast-operator" "ballast-snapshot-controller") }}{{ $_ := unset $given "resources" }}{{ end -}}
@@ -135,7 +136,7 @@
 {{- /* Deleting one would delete the snapshots of every driver. */ -}}
 {{- $_ := set $metadata.annotations "helm.sh/resource-policy" "keep" -}}
 {{- $_ := set $metadata.annotations "argocd.argoproj.io/sync-options" "Prune=false,Delete=false" -}}
-{{- else if eq .object.kind "VolumeSnapshotClass" -}}
+{{- else if has .object.kind (list "VolumeSnapshotClass" "VolumeGroupSnapshotClass") -}}
 {{- /* Helm can make it only once its kind exists. With the release's marks, `snapshots: true` can take it over. */ -}}
 {{- $_ := set $metadata.annotations "helm.sh/hook" "post-install,post-upgrade,post-rollback" -}}
 {{- $_ := merge $metadata.annotations (dict "meta.helm.sh/release-name" .root.Release.Name "meta.helm.sh/release-namespace" .root.Release.Namespace) -}}
@@ -144,5 +145,15 @@
 {{- /* The provisioner looks for the API only at its start. */ -}}
 {{- $_ := mergeOverwrite .object.spec.template.metadata (dict "annotations" (dict "ballast.storage/snapshots" "with-api")) -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Applies `backupSecret` and `groupSnapshots`. */ -}}
+{{- define "ballast.backups" -}}
+{{- $values := .root.Values -}}
+{{- $pod := dig "spec" "template" "spec" dict .object -}}
+{{- range $pod.volumes }}{{ if eq .name "repositories" }}{{ $_ := set .secret "secretName" $values.backupSecret }}{{ end }}{{ end -}}
+{{- range $pod.containers -}}
+{{- range .env }}{{ if and (eq .name "GROUP_SNAPSHOTS") $values.groupSnapshots }}{{ $_ := set . "value" "true" }}{{ end }}{{ end -}}
 {{- end -}}
 {{- end -}}

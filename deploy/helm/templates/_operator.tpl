@@ -45,6 +45,7 @@ level = {{ toJson . }}
 endpoints: file:/etc/ballast/endpoints
 cluster: {{ toJson .Values.cluster }}
 tls: {{ include "ballast.tls" . | toJson }}
+worker: {{ empty .Values.backupSecret | not | toString | toJson }}
 revision: {{ include "ballast.revision" . | toJson }}
 guard: {{ toJson $guard | toJson }}
 shared: |

@@ -23,8 +23,9 @@
 {{- include "ballast.renewal" (dict "pod" $pod "role" "host") -}}
 {{- $folder = print $folder "/current" -}}
 {{- else -}}
+{{- $role := eq $name "ballast-backup" | ternary "ballast-worker" "ballast-controller" -}}
 {{- /* A release whose operator never ran can be uninstalled too. */ -}}
-{{- $secret := dict "secretName" "ballast-controller" "optional" (eq .object.kind "Job") -}}
+{{- $secret := dict "secretName" $role "optional" (eq .object.kind "Job") -}}
 {{- $_ := set $pod "volumes" (append ($pod.volumes | default list) (dict "name" "tls" "secret" $secret)) -}}
 {{- $_ := set $container "volumeMounts" (append ($container.volumeMounts | default list) (dict "name" "tls" "mountPath" $folder "readOnly" true)) -}}
 {{- include "ballast.onStorageNodes" $pod -}}

@@ -12,6 +12,9 @@
 {{- if and .Values.nodes (not .Values.cluster) }}
 {{- fail "cluster: a list of nodes needs the cluster's id. Make one with uuidgen" }}
 {{- end }}
+{{- if and .Values.groupSnapshots (not .Values.snapshots) }}
+{{- fail "groupSnapshots: set snapshots too, to true or with-api" }}
+{{- end }}
 {{- range $key := list "id" "name" "address" }}
 {{- $seen := list }}
 {{- range $.Values.nodes }}

@@ -12,6 +12,12 @@
 {{- if .Values.snapshots }}
 {{- $files = concat $files (list "copies/snapshots/rbac.yaml" "copies/snapshots/csi-snapshotter.yaml" "copies/snapshots/snapshotclass.yaml") }}
 {{- end }}
+{{- if .Values.groupSnapshots }}
+{{- $files = concat $files (list "copies/group-snapshots/rbac.yaml" "copies/group-snapshots/groupsnapshotclass.yaml") }}
+{{- end }}
+{{- if .Values.backupSecret }}
+{{- $files = append $files "copies/backups/worker.yaml" }}
+{{- end }}
 {{- if eq (toString .Values.snapshots) "with-api" }}
 {{- $files = concat $files (list "copies/snapshot-controller/crds.yaml" "copies/snapshot-controller/controller.yaml") }}
 {{- end }}

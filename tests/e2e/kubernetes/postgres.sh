@@ -17,6 +17,7 @@ if [[ ! -s $PGDATA/PG_VERSION ]]; then
     initdb -D "$PGDATA" --username=postgres --auth-local=trust --auth-host=scram-sha-256 \
         --pwfile=<(echo "$POSTGRES_PASSWORD")
 fi
+chmod 700 "$PGDATA"
 exec postgres -D "$PGDATA" -c listen_addresses='*'
 END
 chmod 755 /usr/local/bin/entrypoint

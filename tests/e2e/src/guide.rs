@@ -37,6 +37,12 @@ impl Section {
         Section::read(page, heading, is_for_kubernetes)
     }
 
+    /// Reads a section, with all its commands.
+    #[track_caller]
+    pub fn whole(page: &str, heading: &str) -> Section {
+        Section::read(page, heading, |_| true)
+    }
+
     #[track_caller]
     fn read(page: &str, heading: &str, is_wanted: fn(&str) -> bool) -> Section {
         let path = crate::repository().join(format!("docs/guide/{page}.md"));

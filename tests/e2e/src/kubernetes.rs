@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 
 use crate::guide::Shell;
 use crate::repository;
+use crate::s3::S3;
 use crate::scratch::{self, Scratch};
 use control::Control;
 pub use install::{NEW_TAG, SYSTEM, build_check};
@@ -32,6 +33,9 @@ pub const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
 
 /// Further nodes, which a test can [add](Cluster::add_nodes).
 pub const MORE_NODES: [&str; 4] = ["node-d", "node-e", "node-f", "worker"];
+
+/// Where pods reach the server of [`Cluster::start_s3`].
+pub const S3_ENDPOINT: &str = "http://10.0.0.100:8333";
 
 /// All nodes that a cluster may have, each with the last part of its address.
 fn all_nodes() -> impl Iterator<Item = (usize, &'static str)> {
@@ -58,6 +62,7 @@ pub fn until_true(what: &str, seconds: u64, mut poll: impl FnMut() -> bool) {
 #[derive(Debug)]
 pub struct Cluster {
     nodes: BTreeMap<&'static str, OnceLock<Node>>,
+    s3: OnceLock<S3>,
     place: Place,
     control: Control,
     _leftovers: Leftovers,
@@ -85,16 +90,12 @@ struct Place {
 }
 
 impl Cluster {
-    /// Starts it and waits until all nodes are ready.
+    /// Starts it and waits until all nodes are ready. `parts` are further arguments of
+    /// `scripts/kubernetes.sh`.
     ///
     /// # Panics
     /// When a part of it does not come up; its log is in the scratch folder.
-    pub fn start(scratch: &Scratch) -> Cluster {
-        Cluster::start_with(scratch, &[])
-    }
-
-    /// `parts` are further arguments of `scripts/kubernetes.sh`.
-    fn start_with(scratch: &Scratch, parts: &[&str]) -> Cluster {
+    pub fn start(scratch: &Scratch, parts: &[&str]) -> Cluster {
         let target = scratch::binaries().parent().expect("it lies in target").to_path_buf();
         let place = Place {
             made: target.join("kubernetes"),
@@ -108,7 +109,7 @@ impl Cluster {
         let leftovers = Leftovers(place.prefix.clone());
         let control = Control::start(&place);
         let nodes = all_nodes().map(|(_, name)| (name, OnceLock::new())).collect();
-        let cluster = Cluster { nodes, place, control, _leftovers: leftovers };
+        let cluster = Cluster { nodes, s3: OnceLock::new(), place, control, _leftovers: leftovers };
         cluster.add_nodes(&NODES);
         cluster
     }
@@ -125,6 +126,12 @@ impl Cluster {
             let listed = self.try_kubectl(&[&["get", "nodes", "--no-headers"], names].concat());
             String::from_utf8_lossy(&listed.stdout).matches(" Ready").count() == names.len()
         });
+    }
+
+    /// Starts an S3 server beside the control plane, unless there is one. It dies with this thread.
+    pub fn start_s3(&self) {
+        let (network, address) = (self.control.network(), self.control.address());
+        self.s3.get_or_init(|| S3::start_in(&self.place.folder, &network, address));
     }
 
     /// Stops the cluster and keeps its logs, but deletes the nodes' gigabytes of data.

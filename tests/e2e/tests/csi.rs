@@ -12,16 +12,16 @@ use tonic::{Code, Status};
 
 /// Name fragments of the tests that csi-sanity may skip: exactly the features that the driver does
 /// not advertise, and two tests that need information a driver does not report.
-const NOT_ADVERTISED: [&str; 4] = [
-    "snapshot with accessibility requirements",
-    "GroupController",
-    "VolumeGroupSnapshot",
-    "node max attach limit",
-];
+const NOT_ADVERTISED: [&str; 2] =
+    ["snapshot with accessibility requirements", "node max attach limit"];
 
 #[test]
 fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
-    let csi = Csi::with_snapshots("csi-sanity");
+    assert_sane(&Csi::with_snapshots("csi-sanity"), &[], &[]);
+}
+
+/// Runs csi-sanity with `more` arguments, and without the tests whose names have these fragments.
+pub fn assert_sane(csi: &Csi, more: &[&str], left_out: &[&str]) {
     let report = csi.file("sanity.xml");
     let (endpoint, staging, target) = (csi.endpoint(), csi.file("staging"), csi.file("target"));
     let class = csi.file("class.yaml");
@@ -43,7 +43,8 @@ fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
         &report,
         "--ginkgo.v",
     ];
-    let ended = output("csi-sanity", &arguments);
+    let skips = Vec::from_iter(left_out.iter().flat_map(|it| ["--ginkgo.skip", it]));
+    let ended = output("csi-sanity", &[&arguments, more, &skips].concat());
     let text = String::from_utf8_lossy(&ended.stdout);
     let tail: Vec<&str> = text.lines().rev().take(150).collect();
     let tail: Vec<&str> = tail.into_iter().rev().collect();
@@ -64,7 +65,7 @@ fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
     }
     let unknown: Vec<&String> = skipped
         .iter()
-        .filter(|name| !NOT_ADVERTISED.iter().any(|what| name.contains(what)))
+        .filter(|name| !NOT_ADVERTISED.iter().chain(left_out).any(|what| name.contains(what)))
         // Specs that csi-sanity itself marks as pending.
         .filter(|name| !name.contains("pagination should detect volumes added between pages"))
         .collect();

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::OnceLock;
 
-use ballast_csi_shim::{DRIVER_NAME, parameters::Parameters};
+use ballast_csi_shim::DRIVER_NAME;
+use ballast_csi_shim::parameters::{Parameters, repository_of};
 use ballast_e2e::cluster::Cluster;
 use ballast_e2e::kubernetes::build_check;
 use ballast_e2e::process::{output, run};
@@ -15,11 +16,13 @@ use ballast_e2e::repository;
 use ballast_e2e::scratch::{self, Scratch};
 use serde_json::Value;
 
-/// The first three have a Kustomization.
-const FOLDERS: [&str; 5] = [
+/// The first five have a Kustomization.
+const FOLDERS: [&str; 7] = [
     "deploy/kubernetes",
     "deploy/file-pools",
+    "deploy/backups",
     "deploy/snapshots",
+    "deploy/group-snapshots",
     "deploy/snapshot-controller",
     "deploy/examples",
 ];
@@ -84,7 +87,9 @@ pub fn objects_of(files: &[String]) -> Vec<(String, Value)> {
 /// The complete objects: no Kustomizations and no patches.
 pub fn whole_objects() -> Vec<(String, Value)> {
     let whole = |(file, object): &(String, Value)| {
-        !file.starts_with("deploy/file-pools/") && object["kind"] != "Kustomization"
+        let patches =
+            ["deploy/file-pools/ballastd.yaml", "deploy/group-snapshots/csi-snapshotter.yaml"];
+        !patches.contains(&file.as_str()) && object["kind"] != "Kustomization"
     };
     objects().into_iter().filter(whole).collect()
 }
@@ -252,6 +257,7 @@ fn the_image_has_the_programs_that_the_node_plugin_starts() {
     let installed = recipe.split("--no-install-recommends").nth(1).expect("what is installed");
     let installed: Vec<&str> = installed.lines().next().unwrap_or_default().split(' ').collect();
     assert!(installed.contains(&"curl"), "the driver asks Kubernetes with it");
+    assert!(installed.contains(&"ca-certificates"), "the worker checks S3 servers with them");
     let source = ["csi-shim/src", "crates/attach/src"]
         .map(|it| sources_below(&repository().join(it)))
         .concat();
@@ -272,7 +278,7 @@ mod long {
     fn every_field_is_known_to_the_api_that_the_manifest_names() {
         let objects = objects();
         assert!(objects.len() > 25, "only {} objects", objects.len());
-        for folder in &FOLDERS[..3] {
+        for folder in &FOLDERS[..5] {
             let file = format!("{folder}/kustomization.yaml");
             let (_, list_of) = objects.iter().find(|(path, _)| *path == file).expect("it is there");
             let resources = texts(&list_of["resources"]);
@@ -313,6 +319,7 @@ mod long {
                 "readyToUse: {type: string",
                 "readyToUse has type",
             ),
+            (definitions, "operator: {type: string", "op: {type: string", "[] lacks operator"),
             ("deploy/examples/snapshot.yaml", "source:", "from:", "spec.from"),
             (daemon, "hostNetwork:", "hostNetwrok:", "hostNetwrok"),
             (daemon, "hostNetwork:", "hostnetwork:", "hostnetwork"),
@@ -369,7 +376,7 @@ mod long {
         }
         assert_eq!(
             seen.into_iter().collect::<Vec<_>>(),
-            ["ballast-csi", "ballastd", "sh", "sleep"]
+            ["ballast-backup", "ballast-csi", "ballastd", "sh", "sleep"]
         );
     }
 
@@ -491,21 +498,22 @@ mod long {
                 let role = &object["roleRef"];
                 assert!(is_there(&text(&role["kind"]), &role["name"]), "{file}: {role}");
             }
+            let given = object["parameters"].as_object().into_iter().flatten();
+            let given = given.map(|(key, value)| (key.clone(), text(value))).collect();
             match text(&object["kind"]).as_str() {
                 "StorageClass" => {
                     assert!(is_there("CSIDriver", &object["provisioner"]), "{file}");
-                    let given = object["parameters"].as_object().expect("it has parameters");
-                    let given =
-                        given.iter().map(|(key, value)| (key.clone(), text(value))).collect();
                     Parameters::parse(&given).unwrap_or_else(|refused| panic!("{file}: {refused}"));
                 }
-                "VolumeSnapshotClass" => {
+                "VolumeSnapshotClass" | "VolumeGroupSnapshotClass" => {
                     assert!(is_there("CSIDriver", &object["driver"]), "{file}");
-                    assert!(object["parameters"].is_null(), "{file}: the driver refuses any");
+                    repository_of(&given).unwrap_or_else(|refused| panic!("{file}: {refused}"));
                 }
                 "VolumeSnapshot" => {
                     let class = &object["spec"]["volumeSnapshotClassName"];
-                    assert!(is_there("VolumeSnapshotClass", class), "{file}: {class}");
+                    let is_static =
+                        object["spec"]["source"]["volumeSnapshotContentName"].is_string();
+                    assert!(is_static || is_there("VolumeSnapshotClass", class), "{file}: {class}");
                 }
                 "CSIDriver" => assert_eq!(object["metadata"]["name"], DRIVER_NAME),
                 "PodDisruptionBudget" => {
@@ -528,7 +536,7 @@ mod long {
         for (file, object) in &objects {
             let is_definition = object["kind"] == "CustomResourceDefinition";
             assert_eq!(is_definition, file == "deploy/snapshot-controller/crds.yaml", "{file}");
-            if FOLDERS[..2].iter().any(|folder| file.starts_with(&format!("{folder}/"))) {
+            if FOLDERS[..3].iter().any(|folder| file.starts_with(&format!("{folder}/"))) {
                 assert!(!object.to_string().contains("snapshot"), "{file}: {object}");
             }
         }
@@ -536,6 +544,8 @@ mod long {
             let file = format!("{folder}/kustomization.yaml");
             &objects.iter().find(|(path, _)| *path == file).expect("it is there").1["images"]
         };
-        assert_eq!(images("deploy/snapshots"), images("deploy/kubernetes"));
+        for folder in ["deploy/snapshots", "deploy/backups"] {
+            assert_eq!(images(folder), images("deploy/kubernetes"));
+        }
     }
 }

@@ -129,7 +129,7 @@ fn a_page_of_the_guide_calls_for_the_slices_that_read_it() {
 #[test]
 fn tests_name_their_pages_of_the_guide_literally() {
     for file in rust_files().iter().filter(|file| file.path.starts_with("tests/e2e/")) {
-        for call in ["Section::of(", "Section::for_kubernetes("] {
+        for call in ["Section::of(", "Section::for_kubernetes(", "Section::whole("] {
             let is_literal = |rest: &str| rest.trim_start().starts_with('"');
             assert!(file.text.split(call).skip(1).all(is_literal), "{}: {call}", file.path);
         }

@@ -89,6 +89,8 @@ spec:
             - --kube-api-capacity-qps=50
             - --kube-api-capacity-burst=100
             - --capacity-threads=4
+            # It asks whether a restore is done at growing intervals, by default up to five minutes.
+            - --retry-interval-max=30s
             - --timeout=60s
           env:
             - name: NAMESPACE

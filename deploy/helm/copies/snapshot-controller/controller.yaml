@@ -13,10 +13,10 @@ kind: ClusterRole
 metadata:
   name: ballast-snapshot-controller
 rules:
-  # What users ask for; finalizers and the default class on it.
+  # What users ask for; finalizers and the default class on it. It makes and deletes a group's own.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
-    verbs: [get, list, watch, update, patch]
+    verbs: [get, list, watch, create, update, patch, delete]
   # Tells users how far a snapshot has come.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots/status]
@@ -28,6 +28,30 @@ rules:
   # The driver and the deletion policy of a snapshot.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]
+    verbs: [get, list, watch]
+  # The ids of a group's members.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents/status]
+    verbs: [patch]
+  # The groups that users ask for; finalizers and the default class on them.
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshots]
+    verbs: [get, list, watch, update, patch]
+  # Tells users how far a group has come.
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshots/status]
+    verbs: [update, patch]
+  # It makes one for each VolumeGroupSnapshot, and deletes it in the end.
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents]
+    verbs: [get, list, watch, create, update, patch, delete]
+  # Binds a content to its group.
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents/status]
+    verbs: [patch]
+  # The driver and the deletion policy of a group.
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotclasses]
     verbs: [get, list, watch]
   # A finalizer guards the claim while its snapshot is taken.
   - apiGroups: [""]
@@ -93,7 +117,7 @@ spec:
         - name: snapshot-controller
           image: registry.k8s.io/sig-storage/snapshot-controller:v8.6.0
           # The election keeps the old and the new pod of an update apart.
-          args: [--leader-election]
+          args: [--leader-election, --feature-gates=CSIVolumeGroupSnapshot=true]
           # It keeps every snapshot, claim and volume of the cluster in memory.
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 1Gi}}
           securityContext:

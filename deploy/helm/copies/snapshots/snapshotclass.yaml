@@ -1,5 +1,5 @@
 # Made by scripts/chart.sh. Edit deploy/snapshots/snapshotclass.yaml instead.
-# Snapshots have no parameters, and the driver rejects any.
+# Without parameters, snapshots stay in the cluster. deploy/examples/backup-class.yaml makes backups.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:

@@ -1,7 +1,7 @@
 //! Runs Kubernetes' own tests for storage drivers ("External Storage"), and judges their results.
 //!
 //! `tests/e2e/kubernetes/conformance` has the suite's Go module, the capabilities that Ballast
-//! claims, and the tests that it is known to fail.
+//! claims, and the tests that it is known to fail. `groups` beside it has a newer release.
 
 use std::fs::{self, File};
 
@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::Cluster;
 use super::install::{path, read};
+use crate::guide::Section;
 use crate::scratch::Scratch;
 
 const FOLDER: &str = "tests/e2e/kubernetes/conformance";
@@ -25,11 +26,19 @@ const NEVER: [&str; 4] = [
     "should support volume limits",
 ];
 
+/// The release of the suite that matches the cluster, by its folder.
+pub const MATCHING: &str = "conformance";
+
+/// The one that can test an external driver's group snapshots.
+pub const FOR_GROUPS: &str = "groups";
+
 /// Some of the suite's tests, and how they run.
 #[derive(Debug, Clone, Copy)]
 pub struct Selection {
     /// The name of its log and report.
     pub name: &'static str,
+    /// [`MATCHING`] or [`FOR_GROUPS`].
+    pub suite: &'static str,
     /// A regular expression for the tests' names.
     pub focus: &'static str,
     /// Regular expressions for tests to leave out.
@@ -53,11 +62,16 @@ pub struct Outcome {
 }
 
 /// Starts a cluster that has Ballast with snapshots, and the suite's images.
-pub fn start(scratch: &Scratch) -> Cluster {
-    let cluster = Cluster::start_with(scratch, &["conformance"]);
+pub fn start(scratch: &Scratch, suite: &str) -> Cluster {
+    let cluster = Cluster::start(scratch, &[suite]);
     cluster.install();
     cluster.raise_level();
     cluster.install_snapshots();
+    if suite == FOR_GROUPS {
+        let guide = Section::whole("kubernetes-backups", "Several claims at one moment");
+        let [_helm, kustomize, ..] = guide.all::<5>();
+        cluster.shell("default").run(&kustomize);
+    }
     cluster.kubectl(&["apply", "-f", &path(&format!("{FOLDER}/classes.yaml"))]);
     cluster.kubectl(&["apply", "-f", &path("deploy/examples/attributes-classes.yaml")]);
     cluster
@@ -68,8 +82,8 @@ pub fn start(scratch: &Scratch) -> Cluster {
 /// # Panics
 /// When the suite leaves no report.
 pub fn run(cluster: &Cluster, selection: &Selection) -> Vec<Outcome> {
-    let Selection { name, focus, class, .. } = selection;
-    let driver = read(&format!("{FOLDER}/driver.yaml"));
+    let Selection { name, suite, focus, class, .. } = selection;
+    let driver = read(&format!("tests/e2e/kubernetes/{suite}/driver.yaml"));
     let lines = driver.lines().filter(|it| selection.has_topology || !it.contains("TopologyKeys:"));
     let with_class = |line: &str| match line.starts_with("StorageClass:") {
         true => format!("{}\n", line.replace("ballast", class)),
@@ -79,13 +93,14 @@ pub fn run(cluster: &Cluster, selection: &Selection) -> Vec<Outcome> {
     let log = File::create(cluster.control.file(&format!("{name}.log"))).expect("a new file");
     let mut ginkgo = cluster.control.as_administrator();
     ginkgo
-        .args(["ginkgo", "--no-color", "--silence-skips", "--seed=1"])
+        .arg(cluster.control.program(&format!("{suite}/ginkgo")))
+        .args(["--no-color", "--silence-skips", "--seed=1"])
         .arg(format!("--procs={}", selection.at_once))
         .arg(format!("--output-dir={}", cluster.control.file("")))
         .arg(format!("--json-report={name}.json"))
         .arg(format!("--focus=External.Storage.*({focus})"))
         .args(NEVER.iter().chain(selection.skip).map(|skip| format!("--skip={skip}")))
-        .arg(cluster.control.program("conformance.test"))
+        .arg(cluster.control.program(&format!("{suite}/suite.test")))
         .args(["--", "-provider=skeleton", &format!("-storage.testdriver={driver}")])
         .arg(format!("-kubeconfig={}", cluster.control.access_of("admin")))
         .current_dir(cluster.control.file(""))

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use ballast_e2e::kubernetes::Cluster;
-use ballast_e2e::kubernetes::conformance::{self, Selection};
+use ballast_e2e::kubernetes::conformance::{self, FOR_GROUPS, MATCHING, Selection};
 use ballast_e2e::scratch::Scratch;
 use serde_json::json;
 
@@ -19,12 +19,21 @@ const SOURCES: &str = " provisioning | snapshottable";
 const SEVERAL: &str = " multiVolume ";
 const ATTRIBUTES: &str = " volume-modify";
 const SERIAL: &str = r"\[Serial\]";
+const GROUPS: &str = " volumegroupsnapshot";
+const GROUPS_SERIAL: &str = r" volumegroupsnapshot.*\[Serial\]";
 
-const USUAL: Selection =
-    Selection { name: "", focus: "", skip: &[], class: "ballast", has_topology: false, at_once: 8 };
+const USUAL: Selection = Selection {
+    name: "",
+    suite: MATCHING,
+    focus: "",
+    skip: &[],
+    class: "ballast",
+    has_topology: false,
+    at_once: 8,
+};
 
 /// Each with the number of its tests that apply to Ballast, in the order in which they run.
-const SELECTIONS: [(Selection, usize); 8] = [
+const SELECTIONS: [(Selection, usize); 10] = [
     (Selection { name: "topology", focus: TOPOLOGY, has_topology: true, at_once: 4, ..USUAL }, 4),
     // The driver can't grow a mounted ext4 on this cluster.
     (Selection { name: "growth", focus: GROWTH, class: "ballast-xfs", ..USUAL }, 11),
@@ -43,6 +52,17 @@ const SELECTIONS: [(Selection, usize); 8] = [
     ),
     (Selection { name: "serial", focus: SERIAL, at_once: 1, ..USUAL }, 4),
     (Selection { name: "capacity", focus: CAPACITY, has_topology: true, at_once: 1, ..USUAL }, 1),
+    (Selection { name: "groups", suite: FOR_GROUPS, focus: GROUPS, skip: &[SERIAL], ..USUAL }, 4),
+    (
+        Selection {
+            name: "groups-serial",
+            suite: FOR_GROUPS,
+            focus: GROUPS_SERIAL,
+            at_once: 1,
+            ..USUAL
+        },
+        4,
+    ),
 ];
 
 fn main() -> ExitCode {
@@ -54,8 +74,10 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     assert_eq!(wanted.len(), names.len(), "not all of {names:?} are selections");
+    let suite = wanted[0].0.suite;
+    assert!(wanted.iter().all(|it| it.0.suite == suite), "run those of groups by themselves");
     let scratch = Scratch::new("conformance");
-    let cluster = conformance::start(&scratch);
+    let cluster = conformance::start(&scratch, suite);
     let known = conformance::known_failures();
     let (mut passed, mut failed) = (0, 0);
     for (selection, expected) in wanted {

@@ -18,7 +18,7 @@ fn job(heading: &str) -> Section {
     Section::for_kubernetes("kubernetes", heading)
 }
 
-fn installation() -> [String; 4] {
+pub fn installation() -> [String; 4] {
     Section::for_kubernetes("install", "The cluster").all()
 }
 
@@ -57,7 +57,7 @@ pub fn await_guards(cluster: &Cluster, nodes: &[&str]) {
     });
 }
 
-fn cluster_id(cluster: &Cluster) -> String {
+pub fn cluster_id(cluster: &Cluster) -> String {
     cluster.ballast(&["status"])["cluster_id"].as_str().expect("it has one").to_owned()
 }
 

@@ -6,10 +6,12 @@
 //! leaves the cluster running after them, until Ctrl-C, and says how to reach it.
 
 mod attributes;
+mod backups;
 mod database;
 mod faults;
 mod installation;
 mod life;
+mod pgbench;
 mod snapshots;
 mod space;
 mod tls;
@@ -57,6 +59,7 @@ const ALONE: &[Test] = &[
     ("at-rest", installation::at_rest),
     ("zones", topology::zones),
     ("restore", snapshots::restore),
+    ("backup-manifests", backups::manifests),
     ("drain", faults::drain),
     ("kubelet-gone", faults::kubelet_gone),
     ("all-killed", faults::all_killed),
@@ -83,6 +86,13 @@ const LIFE: &[Test] = &[
     ("life-migrated", tls::migrated),
 ];
 
+/// The same on one that also has a worker for backups, and Velero.
+const BACKUPS: &[Test] = &[
+    ("backup-claim", backups::of_a_claim),
+    ("backup-group", backups::of_a_group),
+    ("backup-namespace", backups::of_a_namespace),
+];
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     // Ignore the options of cargo's standard test harness.
@@ -90,16 +100,17 @@ fn main() -> ExitCode {
     let is_named = |name: &str| names.is_empty() || names.iter().any(|it| name.contains(&**it));
     let skipped = Vec::from_iter(arguments.iter().filter_map(|it| it.strip_prefix("--skip=")));
     let is_wanted = |name: &str| is_named(name) && !skipped.iter().any(|it| name.starts_with(it));
-    let [together, alone, life] = [TOGETHER, ALONE, LIFE].map(|tests| {
+    let [together, alone, life, backups] = [TOGETHER, ALONE, LIFE, BACKUPS].map(|tests| {
         tests.iter().copied().filter(|(name, _)| is_wanted(name)).collect::<Vec<Test>>()
     });
-    let wanted = [&together[..], &alone, &life].concat();
+    let wanted = [&together[..], &alone, &life, &backups].concat();
     if arguments.iter().any(|it| it == "--list") {
         wanted.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
-    let passed = run_cluster("kubernetes", Cluster::install, &together, &alone)
-        + run_cluster("kubernetes-life", life::install, &[], &life);
+    let passed = run_cluster("kubernetes", &[], Cluster::install, &together, &alone)
+        + run_cluster("kubernetes-life", &[], life::install, &[], &life)
+        + run_cluster("kubernetes-backups", &["velero"], backups::install, &[], &backups);
     let failed = wanted.len() - passed;
     let word = if failed == 0 { "ok" } else { "FAILED" };
     println!("test result: {word}. {passed} passed; {failed} failed");
@@ -107,12 +118,18 @@ fn main() -> ExitCode {
 }
 
 /// Starts a cluster, unless there is no test for it. Returns how many tests passed.
-fn run_cluster(name: &str, install: fn(&Cluster), together: &[Test], alone: &[Test]) -> usize {
+fn run_cluster(
+    name: &str,
+    parts: &[&str],
+    install: fn(&Cluster),
+    together: &[Test],
+    alone: &[Test],
+) -> usize {
     if together.is_empty() && alone.is_empty() {
         return 0;
     }
     let scratch = Scratch::new(name);
-    let cluster = Cluster::start(&scratch);
+    let cluster = Cluster::start(&scratch, parts);
     let start = Instant::now();
     let mut passed = 0;
     if catch_unwind(AssertUnwindSafe(|| install(&cluster))).is_ok() {

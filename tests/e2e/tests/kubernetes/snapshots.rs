@@ -1,15 +1,14 @@
 //! Snapshots, restores and clones, from the files in `deploy/examples`.
 
-use std::collections::BTreeSet;
-
 use ballast_e2e::guide::Section;
 use ballast_e2e::kubernetes::{Cluster, SYSTEM, until_true};
 use serde_json::json;
 
-use crate::database::{Database, POD};
-use crate::space::{READY, Space, claim, example, pod};
+use crate::database::POD;
+use crate::pgbench::{self, Pgbench};
+use crate::space::{Space, claim, example, pod};
 
-const RESTORED: &str = "restored-0";
+pub const RESTORED: &str = "restored-0";
 const SNAPSHOT: &str = "volumesnapshot/postgresql";
 
 /// Clones a claim that is in use, on a cluster without the snapshot API.
@@ -40,27 +39,14 @@ pub fn restore(space: &Space) {
     let (mut guide, mut reader) =
         (Section::for_kubernetes("snapshots", "Kubernetes"), space.reader());
     reader.follow(&mut guide, 2);
-    Database::fill(space);
-    space.shell(POD, "pgbench -U postgres -q --initialize --scale=1 2>&1");
-    ask(space, POD, "alter table pgbench_history add number bigserial");
-    space.shell(POD, "pgbench -U postgres -n --client=4 --time=3600 >/dev/null 2>&1 &");
-    let before = await_transactions(space, 500);
+    let load = Pgbench::start(space);
+    let before = load.more();
     reader.follow(&mut guide, 2);
     assert_eq!(space.field(SNAPSHOT, ".status.restoreSize"), "20Gi");
-    // Some of these began after the snapshot was ready, so pgbench ran through it.
-    let after = await_transactions(space, transactions(space, POD).len() + 100);
-    ask(
-        space,
-        POD,
-        "select pg_terminate_backend(pid) from pg_stat_activity where application_name = $$pgbench$$",
-    );
+    let after = load.stop();
 
     reader.follow(&mut guide, 1);
-    let restored = await_restored(space);
-    let missing: Vec<_> = before.difference(&restored).collect();
-    assert!(missing.is_empty(), "committed before the request, and not restored: {missing:?}");
-    assert!(restored.is_subset(&after) && restored.len() < after.len());
-    println!("  {} transactions before the request, {} restored", before.len(), restored.len());
+    let restored = pgbench::assert_cut_between(space, RESTORED, &before, &after);
     let size = "df -BG --output=size /var/lib/postgresql/data | tail -n 1 | tr -dc 0-9";
     assert_eq!([POD, RESTORED].map(|pod| space.shell(pod, size)), ["20", "22"]);
     assert_rights_suffice(space.cluster);
@@ -79,7 +65,7 @@ pub fn restore(space: &Space) {
     space.delete(SNAPSHOT);
     space.gone(&format!("volumesnapshotcontent/{content}"));
     space.delete(&format!("pod/{RESTORED}"));
-    assert_eq!(await_restored(space), restored);
+    assert_eq!(pgbench::recovered(space, RESTORED), restored);
     space.cluster.delete_snapshotter();
 }
 
@@ -123,42 +109,13 @@ fn deploy(path: &str) -> String {
     example(&format!("../{path}"))
 }
 
-fn ask(space: &Space, pod: &str, query: &str) -> String {
-    space.shell(pod, &format!("psql -U postgres -Atc '{query}'"))
-}
-
-/// The numbers of pgbench's transactions. A commit is visible before it returns to its client, so
-/// these include all that have returned.
-fn transactions(space: &Space, pod: &str) -> BTreeSet<u64> {
-    let numbers = ask(space, pod, "select number from pgbench_history");
-    numbers.lines().map(|line| line.parse().expect("a number")).collect()
-}
-
-fn await_transactions(space: &Space, count: usize) -> BTreeSet<u64> {
-    let mut seen = BTreeSet::new();
-    until_true("transactions of pgbench", READY, || {
-        seen = transactions(space, POD);
-        seen.len() >= count
-    });
-    seen
-}
-
-/// Waits for the restored database, checks that no transaction is torn, and returns them all.
-fn await_restored(space: &Space) -> BTreeSet<u64> {
-    space.kubectl(&["wait", "--for=create", &format!("pod/{RESTORED}"), "--timeout=120s"]);
-    space.ready(RESTORED);
-    let sums = "select sum(delta) from pgbench_history \
-                union select sum(abalance) from pgbench_accounts \
-                union select sum(tbalance) from pgbench_tellers \
-                union select sum(bbalance) from pgbench_branches";
-    let sums = ask(space, RESTORED, sums);
-    assert_eq!(sums.lines().count(), 1, "the books do not balance: {sums}");
-    transactions(space, RESTORED)
-}
-
-fn assert_rights_suffice(cluster: &Cluster) {
+pub fn assert_rights_suffice(cluster: &Cluster) {
+    // The chart has the snapshot controller in Ballast's namespace.
+    let controller = "--selector=app.kubernetes.io/name=ballast-snapshot-controller";
+    let path = "-o=jsonpath={.items[0].metadata.namespace}";
+    let home = cluster.kubectl(&["get", "pods", "-A", controller, path]);
     for (namespace, name) in [
-        ("kube-system", "ballast-snapshot-controller"),
+        (home.as_str(), "ballast-snapshot-controller"),
         (SYSTEM, "ballast-csi-snapshotter"),
         (SYSTEM, "ballast-csi-controller"),
     ] {

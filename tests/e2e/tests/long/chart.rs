@@ -72,6 +72,9 @@ fn the_chart_renders_the_same_objects_as_the_manifests() {
     assert_same(made(&scratch, &format!("{EXAMPLE}\nnvme: true")), &["deploy/kubernetes/"]);
     let with_snapshots = made(&scratch, &format!("{EXAMPLE}\nnvme: true\nsnapshots: true"));
     assert_same(with_snapshots, &["deploy/kubernetes/", "deploy/snapshots/"]);
+    let with_worker =
+        made(&scratch, &format!("{EXAMPLE}\nnvme: true\nbackupSecret: ballast-backup"));
+    assert_same(with_worker, &["deploy/kubernetes/", "deploy/backups/"]);
 }
 
 #[track_caller]
@@ -170,6 +173,8 @@ fn wrong_values_are_refused_with_their_reason() {
         (EXAMPLE.replace("10.0.0.1", "a.example, listen: a.example"), "'/nodes/0/listen'"),
         (format!("{EXAMPLE}\nimage: {{name: 'ballast:next'}}"), "'/image/name'"),
         (format!("{EXAMPLE}\nsettings:"), "missing property 'settings'"),
+        (format!("{EXAMPLE}\ngroupSnapshots: true"), "set snapshots too"),
+        (format!("{EXAMPLE}\nbackupSecret: true"), "'/backupSecret'"),
         ("nvme: true".to_owned(), "say where the data goes"),
         (format!("{EXAMPLE}\ndisks: [/dev/x]"), "disks and nodes: give only one"),
         (EXAMPLE.replace("cluster: 0f", "# "), "needs the cluster's id"),
@@ -334,7 +339,7 @@ fn the_operator_gets_a_file_that_ballastd_reads_and_pods_get_the_operators() {
     let definitions = objects.values().filter(|it| it["kind"] == "CustomResourceDefinition");
     let kept =
         definitions.map(|it| it["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep");
-    assert_eq!(Vec::from_iter(kept), [true; 3]);
+    assert_eq!(Vec::from_iter(kept), [true; 6]);
 }
 
 #[test]
@@ -360,5 +365,35 @@ fn each_step_of_tls_gives_more_pods_a_certificate_and_the_default_is_the_last() 
         assert_eq!(count("ballast-ca"), renewing.min(1), "only the operator's role names the CA");
         let storage = pod_of(&objects, "DaemonSet", "ballastd")["containers"][0].to_string();
         assert!(!storage.contains("serviceaccount"), "{storage}");
+    }
+}
+
+#[test]
+fn only_the_worker_gets_the_repositories_and_its_certificate_is_its_own() {
+    let values =
+        "disks: [/x]\nbackupSecret: far-away\npods: {backup: {nodeSelector: {uplink: fast}}}";
+    let objects = made(&Scratch::new("chart-worker"), values);
+    let count = |words| objects.values().filter(|it| it.to_string().contains(words)).count();
+    assert_eq!([count("far-away"), count(r#""secretName":"ballast-worker""#)], [1, 1]);
+    let worker = pod_of(&objects, "Deployment", "ballast-backup");
+    let volumes = worker["volumes"].as_array().expect("a list").iter();
+    let secrets = Vec::from_iter(volumes.filter_map(|it| it["secret"]["secretName"].as_str()));
+    assert_eq!(secrets, ["far-away", "ballast-worker"]);
+    assert_eq!(worker["nodeSelector"]["uplink"], "fast");
+    assert_eq!(find(&objects, "ConfigMap", "ballast")["data"]["worker"], "true");
+}
+
+#[test]
+fn groups_are_served_only_if_asked_for_and_their_class_waits_for_its_api() {
+    for (values, gate, class) in [
+        ("snapshots: with-api", "false", None),
+        ("snapshots: true\ngroupSnapshots: true", "true", Some(false)),
+        ("snapshots: with-api\ngroupSnapshots: true", "true", Some(true)),
+    ] {
+        let objects = made_with("chart-groups", values);
+        let sidecar = &pod_of(&objects, "Deployment", "ballast-csi-snapshotter")["containers"][1];
+        assert_eq!(sidecar["env"][0]["value"], gate, "{values}");
+        let found = objects.values().find(|it| it["kind"] == "VolumeGroupSnapshotClass");
+        assert_eq!(found.map(|it| it.to_string().contains("helm.sh/hook")), class, "{values}");
     }
 }

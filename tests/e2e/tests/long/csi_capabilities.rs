@@ -93,14 +93,6 @@ fn what_the_driver_does_not_advertise_it_refuses() {
     assert_eq!(code(csi.stage(&with_group)), Code::InvalidArgument);
 
     csi.finish(&used);
-
-    // Group snapshots are a service of their own.
-    let of_groups = csi.through(async |channel| {
-        let mut it = group_controller_client::GroupControllerClient::new(channel);
-        let request = GroupControllerGetCapabilitiesRequest::default();
-        it.group_controller_get_capabilities(request).await.map(drop)
-    });
-    assert_eq!(code(of_groups), Code::Unimplemented);
     csi.assert_nothing_left();
 }
 
@@ -118,6 +110,12 @@ fn a_driver_serves_the_services_of_its_mode() {
         it.get_metadata_allocated(GetMetadataAllocatedRequest::default()).await.map(drop)
     });
     assert_eq!(code(blocks), Code::Unimplemented);
+    let of_groups = node.through(async |channel| {
+        let mut it = group_controller_client::GroupControllerClient::new(channel);
+        let request = GroupControllerGetCapabilitiesRequest::default();
+        it.group_controller_get_capabilities(request).await.map(drop)
+    });
+    assert_eq!(code(of_groups), Code::Unimplemented);
     let info = node.node(async |mut it| it.node_get_info(NodeGetInfoRequest::default()).await);
     assert_eq!(info.expect("it has a name").node_id, "node-2");
 

@@ -10,6 +10,7 @@ use ballast_secure::Files;
 use super::*;
 
 const AUTHORITY: &str = "/api/v1/namespaces/test/secrets/ballast-ca";
+const WORKER: &str = "/api/v1/namespaces/test/secrets/ballast-worker";
 const TRUST: &str = "/api/v1/namespaces/test/configmaps/ballast-trust";
 
 /// The sidecar of a node's storage pod. Its clock runs fast, so that it never holds back.
@@ -71,6 +72,21 @@ fn restart(bed: &mut Bed, node: u8) {
     });
 }
 
+fn assert_worker_gets_its_role(bed: &Bed) {
+    assert!(bed.api.get(WORKER).is_null(), "no worker was asked for");
+    let mut settings = bed.api.get(SETTINGS);
+    settings["data"]["worker"] = "true".into();
+    bed.api.put(SETTINGS, settings);
+    bed.round();
+    let mut shell = Shell::new(&bed.scratch, "");
+    shell.run("mkdir worker");
+    for (name, text) in bed.api.get(WORKER)["data"].as_object().unwrap() {
+        shell.run(&format!("base64 -d <<<{text} >worker/{name}"));
+    }
+    let files = Files::read(&bed.scratch.path().join("worker")).unwrap();
+    assert_eq!(files.certified().unwrap().identity.to_string(), "backup/kubernetes");
+}
+
 #[test]
 fn a_new_cluster_gets_tls_and_a_lost_ca_is_replaced() {
     let mut bed = Bed::new("operator-tls");
@@ -119,6 +135,7 @@ fn a_new_cluster_gets_tls_and_a_lost_ca_is_replaced() {
     assert!(stolen.certified().is_err());
     restart(&mut bed, 1);
     assert!(bed.round().is_empty(), "the operator's own certificate has followed");
+    assert_worker_gets_its_role(&bed);
     assert_survives_mistakes(&bed);
 
     let id = bed.record("cluster");

@@ -1,0 +1,156 @@
+//! The GroupController service: snapshots of several volumes at one moment.
+//!
+//! A member is an ordinary snapshot, which DeleteSnapshot deletes alone. Only the answers here name
+//! its group: the sidecar never deletes a snapshot that ListSnapshots shows in a group, and Velero
+//! deletes nothing but members.
+
+use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::{Asking, ClusterError};
+use ballast_attach::names::is_volume_id;
+use tonic::{Code, Request, Response, Status};
+
+use super::ControllerService;
+use super::snapshots::{self, time_of, undecided_unless_refused};
+use crate::answer::answer;
+use crate::error::{Refusal, required};
+use crate::v1::group_controller_server::GroupController;
+use crate::v1::group_controller_service_capability::{Rpc, Type, rpc};
+use crate::v1::*;
+use crate::{names, parameters};
+
+impl ControllerService {
+    async fn create_group(
+        &self,
+        asking: &Asking,
+        request: CreateVolumeGroupSnapshotRequest,
+    ) -> Result<CreateVolumeGroupSnapshotResponse, Refusal> {
+        let name = names::volume_name(required("name", &request.name)?);
+        let volumes = request.source_volume_ids;
+        if volumes.is_empty() {
+            return Err(Refusal::FieldMissing("source_volume_ids"));
+        }
+        parameters::check_for_group(&request.parameters)?;
+        for volume in &volumes {
+            if !is_volume_id(required("source_volume_ids", volume)?) {
+                return Err(ClusterError::VolumeUnknown(volume.clone()).into());
+            }
+        }
+        let _held = self.hold_snapshot(&format!("group/{name}"))?;
+        let request = api::CreateSnapshotGroupRequest { name: name.clone(), volumes };
+        let create = |client: Client| {
+            let request = request.clone();
+            async move { client.create_snapshot_group(request).await }
+        };
+        let created = asking.ask(create).await.map_err(Refusal::or_nodes_old);
+        let group = created
+            .and_then(|it| Ok(it.group.ok_or(ClusterError::AnswerIncomplete("group"))?))
+            .map_err(|refusal| undecided_unless_refused(name, refusal))?;
+        Ok(CreateVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(&group)) })
+    }
+}
+
+/// Deletes the members that are left, if there are any.
+async fn delete(
+    asking: &Asking,
+    request: &DeleteVolumeGroupSnapshotRequest,
+) -> Result<DeleteVolumeGroupSnapshotResponse, Refusal> {
+    if let Some(group) = find(asking, &request.group_snapshot_id, &request.snapshot_ids).await? {
+        let delete = |client: Client| {
+            let request = api::DeleteSnapshotGroupRequest { group: group.id.clone(), force: false };
+            async move { client.delete_snapshot_group(request).await }
+        };
+        asking.ask(delete).await?;
+    }
+    Ok(DeleteVolumeGroupSnapshotResponse {})
+}
+
+async fn get(
+    asking: &Asking,
+    request: &GetVolumeGroupSnapshotRequest,
+) -> Result<GetVolumeGroupSnapshotResponse, Refusal> {
+    let id = &request.group_snapshot_id;
+    let group = find(asking, id, &request.snapshot_ids).await?;
+    let group = group.ok_or_else(|| Refusal::GroupUnknown(id.clone()))?;
+    Ok(GetVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(&group)) })
+}
+
+/// A group by its id, never by its name. All of `members` must be its own, or have been.
+async fn find(
+    asking: &Asking,
+    id: &str,
+    members: &[String],
+) -> Result<Option<api::SnapshotGroup>, Refusal> {
+    if !is_volume_id(required("group_snapshot_id", id)?) {
+        return Ok(None);
+    }
+    let get = |client: Client| {
+        let request = api::GetSnapshotGroupRequest { group: id.to_owned(), fresh: true };
+        async move { client.get_snapshot_group(request).await }
+    };
+    let group = match asking.ask(get).await {
+        Err(error) if error.is(Code::NotFound) => return Ok(None),
+        found => found.map_err(Refusal::or_nodes_old)?.group,
+    };
+    let group = group.ok_or(ClusterError::AnswerIncomplete("group"))?;
+    let own = || group.snapshots.iter().map(|it| &it.id).chain(&group.deleted_snapshot_ids);
+    match members.iter().find(|member| !own().any(|it| it == *member)) {
+        None => Ok(Some(group)),
+        Some(other) => {
+            let snapshot = required("snapshot_ids", other)?.to_owned();
+            Err(Refusal::NotInGroup { snapshot, group: group.id })
+        }
+    }
+}
+
+fn to_csi(group: &api::SnapshotGroup) -> VolumeGroupSnapshot {
+    let member = |it| Snapshot { group_snapshot_id: group.id.clone(), ..snapshots::to_csi(it) };
+    let snapshots: Vec<Snapshot> = group.snapshots.iter().map(member).collect();
+    VolumeGroupSnapshot {
+        group_snapshot_id: group.id.clone(),
+        creation_time: Some(time_of(group.created_at_ms)),
+        ready_to_use: snapshots.iter().all(|it| it.ready_to_use),
+        snapshots,
+    }
+}
+
+#[tonic::async_trait]
+impl GroupController for ControllerService {
+    async fn group_controller_get_capabilities(
+        &self,
+        _: Request<GroupControllerGetCapabilitiesRequest>,
+    ) -> Result<Response<GroupControllerGetCapabilitiesResponse>, Status> {
+        let all = Rpc { r#type: rpc::Type::CreateDeleteGetVolumeGroupSnapshot as i32 };
+        let capabilities = vec![GroupControllerServiceCapability { r#type: Some(Type::Rpc(all)) }];
+        Ok(Response::new(GroupControllerGetCapabilitiesResponse { capabilities }))
+    }
+
+    async fn create_volume_group_snapshot(
+        &self,
+        request: Request<CreateVolumeGroupSnapshotRequest>,
+    ) -> Result<Response<CreateVolumeGroupSnapshotResponse>, Status> {
+        let about = request.get_ref().name.clone();
+        self.work("CreateVolumeGroupSnapshot", request, about, |it, asking, request| async move {
+            it.create_group(&asking, request).await
+        })
+        .await
+    }
+
+    async fn delete_volume_group_snapshot(
+        &self,
+        request: Request<DeleteVolumeGroupSnapshotRequest>,
+    ) -> Result<Response<DeleteVolumeGroupSnapshotResponse>, Status> {
+        let about = request.get_ref().group_snapshot_id.clone();
+        self.work("DeleteVolumeGroupSnapshot", request, about, |_, asking, request| async move {
+            delete(&asking, &request).await
+        })
+        .await
+    }
+
+    async fn get_volume_group_snapshot(
+        &self,
+        request: Request<GetVolumeGroupSnapshotRequest>,
+    ) -> Result<Response<GetVolumeGroupSnapshotResponse>, Status> {
+        let (asking, request) = (self.cluster.asked_by(&request), request.into_inner());
+        answer("GetVolumeGroupSnapshot", &request.group_snapshot_id, get(&asking, &request).await)
+    }
+}

@@ -1,0 +1,1 @@
+../../conformance/agnhost/main.go

@@ -1,0 +1,1 @@
+../conformance/suite_test.go
