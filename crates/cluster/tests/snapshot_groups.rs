@@ -232,11 +232,13 @@ fn run(state: &mut ClusterState) {
 /// Runs the schedule, and cuts its group at the time of that number. Returns the confirmation.
 fn run_and_cut(state: &mut ClusterState, group: u8) -> Command {
     run(state);
-    let (volumes, at_ms) = (vec![id(1), id(2)], group.into());
+    let numbers = (1..=2).filter(|it| state.volume(volume_id(*it)).is_some_and(|it| it.is_live()));
+    let numbers = Vec::from_iter(numbers);
+    let (volumes, at_ms) = (numbers.iter().copied().map(id).collect(), group.into());
     let is_for_backups = schedule(state).repository.is_some();
     let begin = Begin { id: id(group), volumes, at_ms, absent: Vec::new(), is_for_backups };
     checked(state, SnapshotGroupCommand::Begin(begin).into());
-    (1..=2).for_each(|volume| take(state, volume, 5));
+    numbers.into_iter().for_each(|volume| take(state, volume, 5));
     let mut confirmation = confirmation(state, group, &format!("s-{group}"));
     confirmation.cuts.iter_mut().for_each(|it| it.at_ms = at_ms);
     confirm(Confirm { schedule: Some(schedule(state).seen()), ..confirmation })
@@ -311,6 +313,38 @@ fn backups_of_a_group_share_its_time_and_count_once_all_are_made() {
     assert_eq!((uncounted(&state), gaps(&state).len()), (vec![11, 12, 14], 2));
     assert!(state.snapshots().all(|(_, it)| it.phase == SnapshotPhase::Deleting));
     assert_eq!(state.snapshot_groups().listed().count(), 0);
+}
+
+#[test]
+fn backups_with_a_deleted_volume_are_not_displaced_until_the_schedule_is_set() {
+    let mut state = with_schedule(Some("offsite"));
+    let set = |state: &mut ClusterState, joining| {
+        let schedule = Schedule { is_for_all: false, ..schedule(state) };
+        let set = SetSchedule { schedule, joining, leaving: Vec::new() };
+        checked(state, BackupCommand::SetSchedule(set).into());
+    };
+    let counts = |state: &mut ClusterState, group: u8| {
+        let confirmation = run_and_cut(state, group);
+        checked(state, confirmation);
+        end_jobs(state, Outcome::Done);
+        !schedule(state).together.unwrap().gaps().iter().any(|it| it.has(group.into()))
+    };
+    set(&mut state, vec![id(1), id(2)]);
+    assert!(counts(&mut state, 10));
+    checked(&mut state, delete_volume(2));
+    assert!(!counts(&mut state, 11) && !counts(&mut state, 12));
+    assert!(schedule(&state).problem.contains("`ballastctl schedule set s`"));
+    set(&mut state, Vec::new());
+    assert!(counts(&mut state, 13) && schedule(&state).problem.is_empty());
+}
+
+#[test]
+fn a_group_is_cut_again_if_another_backup_has_overtaken_it() {
+    let mut state = with_schedule(Some("offsite"));
+    let overtaken = run_and_cut(&mut state, 10);
+    checked(&mut state, crate::backups::back_up(60));
+    assert!(refusal_of(&mut state, overtaken).starts_with("Aborted"));
+    assert!(schedule(&state).owes_group());
 }
 
 #[test]

@@ -9,15 +9,17 @@ use ballast_cluster::backups::{
     BackupCommand, BackupId, BackupWork, Content, Job, Outcome, Release, RestoreVolume, Work,
 };
 use ballast_cluster::trash::{self, TrashCommand};
-use ballast_cluster::{ClusterState, Command, LeaseMode, Reply, Source, VolumePhase};
+use ballast_cluster::{
+    ClusterState, Command, LeaseMode, Reply, SnapshotsApplied, Source, VolumePhase,
+};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
 use crate::attributes::set;
 use crate::backups::{BACKUP, ask, back_up, finish, hand_out, id, job, taking, with_repository};
 use crate::common::snapshots::{
-    checked, clone_of, delete, delete_volume, end_rewrite, form, refusal_of, rollback, snapshot_of,
-    take, volume,
+    all_taken, checked, clone_of, delete, delete_volume, end_rewrite, form, ready_snapshot,
+    refusal_of, rollback, snapshot_of, take, volume,
 };
 use crate::common::{MIB, acquire, create, volume_id};
 use crate::golden::compare_both;
@@ -42,7 +44,16 @@ fn new_standby(request: u8) -> Command {
 fn step(state: &ClusterState, volume: u8, request: u8, step: Step) -> Command {
     let lease_revision = state.volume(volume_id(volume)).map_or(0, |it| it.lease_revision);
     let (volume, random, step) = (id(volume), id(request), Some(step));
-    BackupCommand::Standby(StandbyCommand { volume, lease_revision, random, at_ms: 7, step }).into()
+    let absent = Vec::new();
+    BackupCommand::Standby(StandbyCommand {
+        volume,
+        lease_revision,
+        random,
+        at_ms: 7,
+        absent,
+        step,
+    })
+    .into()
 }
 
 fn follow(series: u8) -> Step {
@@ -118,6 +129,67 @@ fn a_named_backup_is_never_cut_twice() {
     let deletes =
         |it: &Job| matches!(it.what(), Work::Edit(it) if it.snapshots == [first.snapshot]);
     assert!(state.backups().named("snapshot-1").is_none() && state.backups().open().any(deletes));
+}
+
+/// Volume 1 is demoted, and has made its final backup.
+fn demote(state: &mut ClusterState) {
+    let command = step(state, 1, 63, Step::Demote("offsite".to_owned()));
+    checked(state, command);
+    take(state, 1, 20);
+    let job = state.backups().open().next().unwrap().number;
+    let epoch = hand_out(state, job);
+    checked(state, finish(job, epoch, Outcome::Done));
+}
+
+#[test]
+fn a_job_ends_with_a_volume_whose_deletion_a_recovery_had_lost() {
+    let mut state = with_repository();
+    ready_snapshot(&mut state, 1, "keeps-it", 5);
+    demote(&mut state);
+    let promote = step(&state, 1, 64, Step::Promote(PromoteWork {}));
+    checked(&mut state, promote);
+    let epoch = hand_out(&mut state, 2);
+    let report = SnapshotsApplied { ended: true, ..all_taken(&volume(&state, 1), 20) };
+    checked(&mut state, Command::SnapshotsApplied(report));
+    checked(&mut state, finish(2, epoch, Outcome::Done));
+    assert_eq!(state.backups().job(2).unwrap().end.unwrap().outcome(), Outcome::Cancelled);
+}
+
+#[test]
+fn the_founder_of_a_series_can_leave_it() {
+    let mut state = with_repository();
+    demote(&mut state);
+    let apart = step(&state, 1, 64, Step::Force(Forced { keeps_head: false, leaves_series: true }));
+    checked(&mut state, apart);
+    checked(&mut state, back_up(65));
+    assert_ne!(state.backups().job(2).unwrap().series, state.backups().job(1).unwrap().series);
+}
+
+#[test]
+fn a_recovery_spares_the_snapshot_that_a_standby_was_about_to_take() {
+    let mut state = with_standby();
+    let update = step(&state, 2, 62, Step::Update(work(2)));
+    checked(&mut state, update);
+    let epoch = hand_out(&mut state, 2);
+    let cut = step(&state, 2, 63, Step::Cut(epoch));
+    checked(&mut state, cut);
+    take(&mut state, 2, 20);
+    checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
+    assert!(state.snapshot_by_name("standby-standby-2").is_some());
+}
+
+#[test]
+fn a_site_deletes_no_backup_of_a_series_that_it_has_given_up() {
+    let mut state = with_repository();
+    checked(&mut state, named(60, "snapshot-1"));
+    take(&mut state, 1, 10);
+    let epoch = hand_out(&mut state, 1);
+    checked(&mut state, finish(1, epoch, Outcome::Done));
+    demote(&mut state);
+    let command = release(&state, "snapshot-1", 64).unwrap();
+    checked(&mut state, command);
+    assert!(state.backups().named("snapshot-1").is_none());
+    assert_eq!(state.backups().open().count(), 0);
 }
 
 /// Also checks that a refusal and a repetition change nothing.

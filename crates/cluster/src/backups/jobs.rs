@@ -287,6 +287,13 @@ pub(crate) fn note_lost(state: &mut ClusterState, snapshot: SnapshotId) {
 /// Ends the open jobs, because the lost log may have. A restore may have given its volume to hosts
 /// there, so it is neither repeated nor undone.
 pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
+    // That log may have made a standby's result its only whole snapshot, so failing must spare it.
+    for number in Vec::from_iter(state.backups.open.keys().copied()) {
+        let job = state.backups.open.get_mut(&number).expect("it was found");
+        if let Some(Work::Follow(work)) = &mut job.work {
+            work.result = None;
+        }
+    }
     let is_kept = |job: &Job| job.restore().is_some_and(|it| it.tested_by.is_none());
     fail_all(state, "the cluster was recovered: ask again", |_, job| !is_kept(job));
     for number in Vec::from_iter(state.backups.open.keys().copied()) {

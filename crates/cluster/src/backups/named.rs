@@ -9,7 +9,9 @@ use std::fmt;
 use prost::Message;
 use uuid::Uuid;
 
-use super::{BackupRefusal, Edit, EditWork, End, Finish, Id, Job, Outcome, Work, jobs, shortened};
+use super::{
+    BackupRefusal, Edit, EditWork, End, Finish, Id, Job, Outcome, Series, Work, jobs, shortened,
+};
 use crate::error::Refusal;
 use crate::snapshots::Snapshot;
 use crate::state::ClusterState;
@@ -152,8 +154,13 @@ pub(super) fn release(state: &mut ClusterState, release: &Release) -> Result<boo
     let Some(named) = state.backups.named_by(handle).map(|it| it.now(state)) else {
         return Ok(false);
     };
-    // A repository that was forgotten keeps all that it has.
-    let repository = state.backups.repository_by(handle.repository).filter(|_| named.was_begun);
+    let is_its = |it: &Series| it.id == handle.series;
+    let is_given_up = state
+        .volume(named.volume.volume())
+        .is_some_and(|it| it.series().iter().any(is_its) && !it.own_series().any(is_its));
+    // A repository that was forgotten keeps all that it has, and so does another site's series.
+    let repository = state.backups.repository_by(handle.repository);
+    let repository = repository.filter(|_| named.was_begun && !is_given_up);
     if let Some(repository) = repository.map(str::to_owned) {
         let (edit, snapshots) = (Edit::Delete.into(), vec![handle.snapshot]);
         let work = Some(Work::Edit(EditWork { backups: Vec::new(), edit, snapshots }));

@@ -94,7 +94,8 @@ pub enum BackupRefusal {
     )]
     OfStandby { name: String, volume: String },
     #[error(
-        "volume {0:?} is a standby of backups there, or demoted: promote it or delete it first"
+        "volume {0:?} is a standby of backups there, or demoted: promote it first, or delete it \
+         and purge it from the trash"
     )]
     Followed(String),
     #[error("there is no job {0}, or it ended long ago: see `ballastctl job list`")]

@@ -83,6 +83,7 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
     if let Some(together) = &mut schedule.together {
         // Its runs change that without a new revision.
         *together = before.and_then(|it| it.together.clone()).unwrap_or_default();
+        together.members.clear();
     }
     if before.is_none() && state.backups.schedules.len() >= SCHEDULES_MAX {
         return Err(BackupRefusal::TooManySchedules.into());

@@ -7,10 +7,10 @@ use prost::Message;
 
 use super::{BackupWork, Id, Job, Outcome, Schedule, Seen, Work, jobs, schedules};
 use crate::error::Refusal;
-use crate::limits::SCHEDULE_GAPS_MAX;
+use crate::limits::{GROUP_VOLUMES_MAX, SCHEDULE_GAPS_MAX};
 use crate::records::Volume;
 use crate::snapshot_groups::SnapshotGroup;
-use crate::snapshots::Snapshot;
+use crate::snapshots::{Snapshot, SnapshotPhase};
 use crate::state::ClusterState;
 
 /// What such a schedule remembers of its runs. Protobuf, frozen like `crate::wire`.
@@ -31,6 +31,9 @@ pub struct Together {
     /// No whole group lies between the last gap and the last group.
     #[prost(bool, tag = "5")]
     follows_gap: bool,
+    /// The volumes that it has backed up since it was last set, unless it is for all.
+    #[prost(message, repeated, tag = "6")]
+    pub(super) members: Vec<Id>,
 }
 
 /// The times of groups, one after the other, that each lack a backup. Both ends belong to it.
@@ -109,6 +112,7 @@ pub(crate) fn settle(
 ) -> Result<(), Refusal> {
     let mut schedule = state.backups.schedules[name].clone();
     let together = schedule.together.as_mut().expect("it owes a group");
+    let mut gone = Vec::<Id>::new();
     if let Some(repository) = &schedule.repository {
         state.backups.repository(repository)?;
         for member in &group.members {
@@ -123,12 +127,46 @@ pub(crate) fn settle(
             };
             jobs::add(state, jobs::of_volume(job, &state.volumes[&member.volume.volume()]));
         }
-        together.note_backups(group.created_at_ms, group.members.len() as u32);
+        let cut = Vec::from_iter(group.members.iter().map(|it| it.volume));
+        gone.extend(together.members.iter().filter(|it| !cut.contains(it)));
+        // No job ends for those, so the older groups, which have them, are not displaced.
+        together.note_backups(group.created_at_ms, (cut.len() + gone.len()) as u32);
+        if !schedule.is_for_all {
+            together.members = [cut, gone.clone()].concat();
+            together.members.truncate(GROUP_VOLUMES_MAX + 1);
+        }
     }
     together.is_owed = false;
-    schedule.problem.clear();
+    schedule.problem = gone.first().map(|&id| left_out(state, name, id)).unwrap_or_default();
     state.backups.schedules.insert(schedule.name.clone(), schedule);
     Ok(())
+}
+
+fn left_out(state: &ClusterState, schedule: &str, id: Id) -> String {
+    let volume = state.volume(id.volume()).map_or(id.uuid().to_string(), |it| it.name.clone());
+    format!(
+        "volume {volume} is deleted or demoted, so the backups that were made with it all stay. \
+         `ballastctl schedule set {schedule}` lets them expire"
+    )
+}
+
+/// Whether each member of a schedule's group can still be backed up after those of its series.
+/// Another backup, or a demotion, may have come between the cut and its confirmation.
+pub(crate) fn is_in_turn(state: &ClusterState, schedule: &Schedule, group: &SnapshotGroup) -> bool {
+    let Some(repository) = &schedule.repository else { return true };
+    group.snapshots(state).all(|(volume, member)| {
+        let open = state.backups.open().filter(|it| it.repository == *repository);
+        let made = volume.series().iter().filter(|it| it.repository == *repository);
+        let made = made.filter_map(|it| Some(it.last?.snapshot.snapshot()));
+        // A backup that is made has had its snapshot deleted, which has the later revision then.
+        let is_later = |it: &Snapshot| match it.phase {
+            SnapshotPhase::Deleting => it.sequence > member.sequence,
+            _ => it.revision > member.revision,
+        };
+        let mut others = open.filter_map(Job::snapshot).chain(made);
+        volume.standby().is_none()
+            && !others.any(|id| volume.snapshots.get(id).is_some_and(is_later))
+    })
 }
 
 /// Counts a job that has ended towards its group.
@@ -150,9 +188,9 @@ pub fn expired(state: &ClusterState, schedule: &Schedule) -> Vec<Id> {
     let mut all = Vec::from_iter(own.map(|it| (it, readable(it) == it.members.len())));
     all.sort_by_key(|(it, _)| it.revision);
     let whole = Vec::from_iter(all.iter().copied().filter(|(_, is_whole)| *is_whole));
-    // A deleted volume keeps its snapshots, which are of no use without the others.
+    // A deleted or demoted volume keeps its snapshots, which are of no use without the others.
     let may_go = |(volume, it): (&Volume, &Snapshot)| {
-        volume.is_live() && it.check_may_go(volume, false).is_ok()
+        volume.is_live() && volume.standby().is_none() && it.check_may_go(volume, false).is_ok()
     };
     let among = |some: &[(&SnapshotGroup, bool)], are_whole: bool| {
         let times = Vec::from_iter(some.iter().map(|(it, _)| it.created_at_ms));

@@ -200,7 +200,10 @@ fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Refusal> 
     };
     let is_confirmed = |group: &&SnapshotGroup| {
         group.snapshots(state).map(as_reported).eq(cuts.iter().copied().map(Some))
-            && schedule.as_ref().is_none_or(|seen| together::owing(state, seen).is_some())
+            && schedule.as_ref().is_none_or(|seen| {
+                together::owing(state, seen)
+                    .is_some_and(|it| together::is_in_turn(state, it, group))
+            })
     };
     let Some(group) = state.snapshot_groups.pending.get(&id).filter(is_confirmed).cloned() else {
         return Err(SnapshotGroupRefusal::NotAsConfirmed(name).into());

@@ -154,6 +154,8 @@ fn restore(
             (volume.name, volume.trashed) = (name, None);
             let created_at_ms = volume.created_at_ms;
             standby::guard(state, id, created_at_ms);
+            // A promotion's rollback may have ended in the trash.
+            standby::switching::after_rollback(state, id, created_at_ms);
             Ok(Outcome { reply: Reply::Volume(state.volumes[&id].clone()), changed: true })
         }
     }

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::VolumeId;
 use ballast_cluster::backups::calendar::Due;
 use ballast_cluster::backups::{
     Ask, BackupCommand, BackupWork, CheckWork, End, Finish, Job, Outcome, Work, schedules, standby,
@@ -109,7 +108,7 @@ fn idle_series(upkeep: &Upkeep) -> Vec<Command> {
             && !busy.contains(&(&it.repository, it.id))
     });
     let check = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| Job {
-        id: VolumeId::from_random(upkeep.env.random_16()).0.into(),
+        id: backups::new_id(&upkeep.admin),
         repository: series.repository.clone(),
         series: series.id,
         volume: Some(volume.id.0.into()),
@@ -128,7 +127,7 @@ fn failed_takeovers(upkeep: &Upkeep) -> Vec<Command> {
     let idle = standby::takeovers(&state).filter(|(it, _)| !busy.contains(&it.id.0.into()));
     let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| {
         let job = Job {
-            id: VolumeId::from_random(upkeep.env.random_16()).0.into(),
+            id: backups::new_id(&upkeep.admin),
             repository: series.repository.clone(),
             volume: Some(volume.id.0.into()),
             work: Some(Work::Backup(BackupWork::default())),

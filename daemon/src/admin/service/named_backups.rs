@@ -1,9 +1,10 @@
 //! The calls about backups by name and handle, which the CSI driver makes.
 
 use ballast_api::v1 as api;
-use ballast_node::admin::Admin;
-use ballast_node::admin::backups::named;
-use ballast_node::cluster::backups::{Handle, NamedBackup, Outcome};
+use ballast_node::admin::backups::{BackupError, named};
+use ballast_node::admin::{Admin, AdminError};
+use ballast_node::cluster::Refusal;
+use ballast_node::cluster::backups::{BackupRefusal, Handle, NamedBackup, Outcome};
 use tonic::{Request, Status};
 
 use super::Service;
@@ -41,6 +42,23 @@ fn shown(admin: &Admin, it: NamedBackup) -> api::NamedBackup {
     }
 }
 
+/// Answers UNAVAILABLE for what passes by itself, since a driver only asks again or gives up.
+async fn patiently<T: Send + 'static>(
+    service: &Service,
+    question: impl AsyncFnOnce(&Admin) -> Result<T, AdminError> + Send + 'static,
+) -> Result<T, Status> {
+    let answered = ask(service, async move |admin| match question(admin).await {
+        Err(
+            passing @ (AdminError::Backup(BackupError::NoAnswer(_) | BackupError::Store(..))
+            | AdminError::Refused(Refusal::Backup(BackupRefusal::BeingRestored {
+                ..
+            }))),
+        ) => Ok(Err(Status::unavailable(passing.to_string()))),
+        other => other.map(Ok),
+    });
+    answered.await.flatten()
+}
+
 pub(super) async fn create(
     service: &Service,
     request: Request<api::CreateNamedBackupRequest>,
@@ -59,7 +77,7 @@ pub(super) async fn get(
     request: Request<api::HandleRequest>,
 ) -> Result<api::NamedBackup, Status> {
     let handle = handle(&request)?;
-    ask(service, async move |admin| Ok(shown(admin, named::find(admin, handle).await?))).await
+    patiently(service, async move |admin| Ok(shown(admin, named::find(admin, handle).await?))).await
 }
 
 pub(super) async fn delete(
@@ -68,6 +86,6 @@ pub(super) async fn delete(
 ) -> Result<api::ExistedResponse, Status> {
     let handle = handle(&request)?;
     let change = service.event(&request, "delete backups", &handle.to_string());
-    let existed = ask(service, async move |admin| named::delete(admin, handle).await).await;
+    let existed = patiently(service, async move |admin| named::delete(admin, handle).await).await;
     Ok(api::ExistedResponse { existed: change.came_to_if(existed, |it| *it)? })
 }

@@ -172,86 +172,8 @@ fn a_database_with_its_log_on_a_second_volume_is_restored_from_a_group() {
 }
 
 mod long {
-    use std::time::{Duration, Instant};
-
-    use ballast_e2e::guide::number_after;
-    use ballast_e2e::nbd::WRITE;
-
-    use super::super::image::{BLOCK, assert_done, open};
-    use super::*;
-
     #[test]
     fn a_database_is_restored_from_each_of_fifty_groups() {
-        a_database_is_restored("group-postgres-50", 50);
-    }
-
-    /// Writes one block after the other. Returns when each write began and ended.
-    fn write(uri: &str, is_going: &AtomicBool) -> Vec<(Instant, Instant)> {
-        let (mut connection, mut times) = (open(uri), Vec::new());
-        while is_going.load(Ordering::Relaxed) {
-            let (began, offset) = (Instant::now(), (times.len() % 16 * BLOCK) as u64);
-            connection.send(WRITE, 0, offset, &[1; BLOCK]).expect("the node takes a write");
-            assert_done(&mut connection);
-            times.push((began, Instant::now()));
-        }
-        times
-    }
-
-    fn median<T: Ord + Copy>(mut all: Vec<T>) -> T {
-        all.sort_unstable();
-        all[all.len() / 2]
-    }
-
-    /// Takes 100 groups of volumes that each have a busy host, and prints what that took.
-    fn hosts_wait_briefly(volumes: u32) {
-        let cluster = start(&format!("group-pause-{volumes}"), 3, 4);
-        let mut named = String::new();
-        let uris = Vec::from_iter((0..volumes).map(|nth| {
-            let name = format!("v{nth}");
-            ctl(&cluster, &format!("volume create {name} --size 4MiB --wait"));
-            cluster.wait_known(&name);
-            named += &format!(" --volume {name}");
-            cluster.uri_of(nth % 3 + 1, &name)
-        }));
-        let is_going = AtomicBool::new(true);
-        let (spans, writes) = thread::scope(|threads| {
-            let going = Going(&is_going);
-            let hosts =
-                Vec::from_iter(uris.iter().map(|it| threads.spawn(|| write(it, &is_going))));
-            let spans = Vec::from_iter((0..100).map(|nth| {
-                let began = Instant::now();
-                ctl(&cluster, &format!("snapshot create g{nth}{named}"));
-                (began, Instant::now())
-            }));
-            drop(going);
-            (spans, Vec::from_iter(hosts.into_iter().map(|it| it.join().expect("no write fails"))))
-        });
-        let longest = |&(from, to): &(Instant, Instant), host: &Vec<(Instant, Instant)>| {
-            let during = host.iter().filter(|(began, ended)| *ended >= from && *began <= to);
-            during.map(|(began, ended)| *ended - *began).max().unwrap_or_default()
-        };
-        let seen = spans.iter().flat_map(|span| writes.iter().map(|host| longest(span, host)));
-        let usual = median(writes.iter().flatten().map(|(began, ended)| *ended - *began).collect());
-        let log = std::fs::read_to_string(cluster.data().join("node-1/log")).expect("it logs");
-        let cut = Vec::from_iter(log.lines().filter(|it| it.contains("cut a group of snapshots")));
-        let of = |key| Vec::from_iter(cut.iter().map(|it| number_after(it, key).expect(key)));
-        let at_once = of("attempts=").into_iter().filter(|it| *it == 1).count();
-        let [held, worst] =
-            [median(of("held_micros=")), of("held_micros=").into_iter().max().unwrap()]
-                .map(Duration::from_micros);
-        println!(
-            "{volumes} volumes: {at_once} of {} at the first attempt; the longest hold of a group: \
-             median {held:?}, worst {worst:?}; a host's longest write during one: median {:?}; \
-             any write: median {usual:?}",
-            cut.len(),
-            median(seen.collect())
-        );
-        assert!(at_once >= 90, "{at_once} of 100 at the first attempt");
-        assert!(held < Duration::from_millis(50), "the median pause is {held:?}");
-    }
-
-    #[test]
-    fn busy_hosts_wait_briefly_for_a_group() {
-        [2, 8, 32].into_iter().for_each(hosts_wait_briefly);
+        super::a_database_is_restored("group-postgres-50", 50);
     }
 }

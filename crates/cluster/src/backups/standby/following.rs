@@ -5,7 +5,9 @@
 
 use ballast_block::VolumeId;
 
-use super::{FollowWork, Standby, StandbyCommand, Whole, cut_named, discard, guard, job_of, of};
+use super::{
+    FollowWork, Standby, StandbyCommand, Whole, cut_named, discard, guard, job_of, standby_mut,
+};
 use crate::backups::{Finish, Job, Last, Outcome, Work, jobs};
 use crate::error::Refusal;
 use crate::limits::STANDBY_BEGUN_MAX;
@@ -35,14 +37,17 @@ pub(super) fn update(
     let job =
         Job { id: command.random, repository, series, asked_ms: command.at_ms, ..Job::default() };
     // What a job has met is over only when one is done; what a look has met, now.
-    of(state, id).filter(|it| it.begun.is_empty()).into_iter().for_each(|it| it.problem.clear());
+    standby_mut(state, id)
+        .filter(|it| it.begun.is_empty())
+        .into_iter()
+        .for_each(|it| it.problem.clear());
     add(state, id, job, work);
     Ok(true)
 }
 
 /// Opens the job, and grows the volume for it.
 pub(in crate::backups) fn add(state: &mut ClusterState, id: VolumeId, job: Job, work: FollowWork) {
-    let begun = &mut of(state, id).expect("the caller found it").begun;
+    let begun = &mut standby_mut(state, id).expect("the caller found it").begun;
     if !begun.contains(&work.backup) && begun.len() < STANDBY_BEGUN_MAX {
         begun.push(work.backup);
     }
@@ -82,7 +87,7 @@ pub(in crate::backups) fn judge(state: &ClusterState, job: &Job, finish: &mut Fi
 pub(in crate::backups) fn end(state: &mut ClusterState, job: &Job, work: &FollowWork) {
     let (id, end) = (job.volume.expect("it has one").volume(), job.end.expect("it has ended"));
     guard(state, id, end.at_ms.unwrap_or(job.asked_ms));
-    let standby = of(state, id).expect("a standby stays one until its job has ended");
+    let standby = standby_mut(state, id).expect("a standby stays one until its job has ended");
     let Some(snapshot) = work.result.filter(|_| end.outcome() == Outcome::Done) else {
         if end.outcome() != Outcome::Cancelled {
             standby.problem.clone_from(&job.problem);

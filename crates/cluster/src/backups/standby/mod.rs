@@ -1,8 +1,9 @@
 //! Standbys: volumes that follow a series of backups, until they are promoted and continue it
 //! (docs/decisions/0048-standbys.md).
 //!
-//! A standby always has a lease that no host holds, so the volume's own log fences every writer.
-//! `following.rs` has its jobs, and `switching.rs` how a volume becomes one and stops being one.
+//! Once it is ready, a standby has a lease that no host holds, so the volume's own log fences every
+//! writer. `following.rs` has its jobs, and `switching.rs` how a volume becomes one and stops being
+//! one.
 
 pub(super) mod following;
 mod records;
@@ -124,14 +125,14 @@ pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result
         Step::Promote(_) => switching::ask_to_promote(state, &command),
         Step::Force(forced) => switching::force(state, &command, forced),
         Step::Note(problem) => {
-            let (standby, problem) = (of(state, volume.id), shortened(&problem));
+            let (standby, problem) = (standby_mut(state, volume.id), shortened(&problem));
             Ok(standby
                 .is_some_and(|it| std::mem::replace(&mut it.problem, problem.clone()) != problem))
         }
     }
 }
 
-fn of(state: &mut ClusterState, volume: VolumeId) -> Option<&mut Standby> {
+fn standby_mut(state: &mut ClusterState, volume: VolumeId) -> Option<&mut Standby> {
     state.volumes.get_mut(&volume)?.backups.as_mut()?.standby.as_mut()
 }
 
@@ -200,6 +201,8 @@ pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
 
 /// Deletes the snapshot that a standby has made for itself, which would keep its space.
 pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
+    // One that a recovery has brought back goes without being deleted again.
+    cancel_job(state, id, "its volume was deleted");
     let Some(backups) = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut()) else {
         return;
     };
@@ -222,7 +225,7 @@ pub(super) fn doubt_all(state: &mut ClusterState) {
     for (id, is_live, at_ms) in
         Vec::from_iter(all.map(|it| (it.id, it.is_live(), it.created_at_ms)))
     {
-        let standby = of(state, id).expect("it was found");
+        let standby = standby_mut(state, id).expect("it was found");
         standby.is_in_doubt = !standby.is_demoted;
         // A lease from before the recovery would be taken for one that the volume has ended.
         is_live.then(|| guard(state, id, at_ms));

@@ -94,6 +94,9 @@ pub struct StandbyCommand {
     pub random: Id,
     #[prost(uint64, tag = "4")]
     pub at_ms: u64,
+    /// For a demotion: the nodes whose pools' fill is not known to be current.
+    #[prost(uint32, repeated, tag = "12")]
+    pub absent: Vec<u32>,
     /// Always present.
     #[prost(oneof = "Step", tags = "5, 6, 7, 8, 9, 10, 11")]
     pub step: Option<Step>,

@@ -7,7 +7,7 @@ use ballast_block::VolumeId;
 
 use super::{
     Followed, Forced, PromoteWork, Standby, StandbyCommand, Whole, cancel_job, cut_named, discard,
-    guard, job_of, of,
+    guard, job_of, standby_mut,
 };
 use crate::backups::{
     Ask, BackupId, BackupRefusal, BackupWork, Finish, Found, Job, Outcome, Series, Work, jobs,
@@ -59,7 +59,7 @@ pub(super) fn demote(
         asked_ms: command.at_ms,
         ..Job::default()
     };
-    if !jobs::ask(state, Ask { job, ..Ask::default() })? {
+    if !jobs::ask(state, Ask { job, absent: command.absent.clone(), begins_anew: false })? {
         return Ok(false);
     }
     // They would come after the final one.
@@ -86,7 +86,7 @@ pub(super) fn follow(
     let before = volume.following().filter(|it| !it.is_in_doubt || is_half_written).cloned();
     let is_same = known.is_some() && before.as_ref().is_some_and(|it| it.repository == repository);
     if is_same && before.as_ref().is_some_and(|it| it.problem.is_empty() && !it.is_in_doubt) {
-        let age = &mut of(state, id).expect("it was found").max_age_seconds;
+        let age = &mut standby_mut(state, id).expect("it was found").max_age_seconds;
         return Ok(std::mem::replace(age, max_age_seconds) != max_age_seconds);
     }
     // A standby's head may be half written over. What it has of that is known only for its series.
@@ -193,6 +193,7 @@ pub(super) fn force(
 /// A standby is always rolled back, which writes nothing unless a job was cut short.
 fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Forced>) {
     let Forced { keeps_head, leaves_series } = forced.unwrap_or_default();
+    let revision = state.revision;
     let volume = state.volumes.get_mut(&id).expect("the caller found it");
     let back_to = volume.whole_snapshot().filter(|_| !keeps_head).cloned();
     restores::release(volume);
@@ -201,8 +202,14 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
     // One that shares no backup with the series would only replace it with other data.
     let is_left =
         |it: &Series| leaves_series || forced.is_some() && it.last.is_none() && whole.is_some();
-    backups.series.retain(|it| it.repository != repository || !is_left(it));
     for series in backups.series.iter_mut().filter(|it| it.repository == repository) {
+        if is_left(series) {
+            // Without a record it would go back to the series of its own id, which may be this one.
+            let id = schedules::derive(id.0.into(), &format!("series {revision} {at_ms}"));
+            let repository = repository.clone();
+            *series = Series { repository, id, visited_ms: at_ms, ..Series::default() };
+            continue;
+        }
         (series.takes_over, series.is_taken_over) = (forced.is_some(), false);
         (series.problem, series.visited_ms) = (String::new(), at_ms);
     }

@@ -42,7 +42,7 @@ async fn need(admin: &Admin) -> Result<(), AdminError> {
     admin.need(Feature::Backups, "backups and schedules").await
 }
 
-fn new_id(admin: &Admin) -> Id {
+pub(crate) fn new_id(admin: &Admin) -> Id {
     VolumeId::from_random(admin.env.random_16()).0.into()
 }
 

@@ -23,6 +23,7 @@ async fn take(admin: &Admin, volume: &Volume, random: Id, step: Step) -> Result<
         lease_revision: volume.lease_revision,
         random,
         at_ms: admin.env.wall_ms(),
+        absent: super::absent(admin),
         step: Some(step),
     };
     admin.decide(BackupCommand::Standby(command).into()).await

@@ -84,6 +84,10 @@ async fn checked(
     Wanted { volumes, schedule, end, .. }: Wanted<'_>,
 ) -> Result<(Begin, Vec<Volume>), AdminError> {
     admin.state_room.check(&admin.cluster_state())?;
+    if let Some(name) = schedule.and_then(|it| it.repository.as_ref()) {
+        // Or hosts would be held each minute, for a group that is then refused.
+        admin.cluster_state().backups().repository(name).map_err(ballast_cluster::Refusal::from)?;
+    }
     let limit = end.since(admin.env.now()) / 2;
     let absent = join_all(volumes.iter().map(|&it| admin.before_snapshot(it, limit))).await;
     let mut absent = Vec::from_iter(absent.into_iter().flatten().map(|node| node.0));

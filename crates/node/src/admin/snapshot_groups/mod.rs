@@ -116,7 +116,7 @@ async fn take(admin: &Admin, wanted: Wanted<'_>) -> Result<(Id, Effort), AdminEr
     let (name, mut attempts) = (wanted.name, 0);
     loop {
         attempts += 1;
-        let id = VolumeId::from_random(admin.env.random_16()).0.into();
+        let id = super::backups::new_id(admin);
         let outcome = cut_and_confirm(admin, id, wanted).await;
         if admin.cluster_state().snapshot_groups().pending().any(|it| it.id == id) {
             // If this fails, the cluster group's leader does it later.
@@ -143,9 +143,17 @@ async fn cut_and_confirm(admin: &Admin, id: Id, wanted: Wanted<'_>) -> Result<At
     let Wanted { name, volumes, schedule, end } = wanted;
     let attempt = cut::attempt(admin, id, wanted).await?;
     if let Attempt::Cut { cuts, .. } = &attempt {
-        let schedule = schedule.map(Schedule::seen);
+        let (is_owed, schedule) = (schedule.is_some(), schedule.map(Schedule::seen));
         let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone(), schedule };
-        admin.decide(SnapshotGroupCommand::Confirm(confirm).into()).await?;
+        match admin.decide(SnapshotGroupCommand::Confirm(confirm).into()).await {
+            // Another backup was cut in between, so these must be cut again.
+            Err(AdminError::Refused(it)) if is_owed && it.code() == RefusalCode::Aborted => {
+                let state = admin.cluster_state();
+                let name = state.volume(volumes[0]).map(|it| it.name.clone());
+                return Ok(Attempt::Missed(name.unwrap_or_default()));
+            }
+            confirmed => confirmed?,
+        }
         // The reply may be ahead of this node's state.
         let is_heard = |it: &ClusterState| it.snapshot_groups().pending().all(|it| it.id != id);
         if !admin.cluster.until(&admin.env, end.since(admin.env.now()), is_heard).await {
