@@ -1,6 +1,7 @@
 # What each rule must say, and when it must be silent: `promtool test rules`, run by the daemon's
 # tests.
-rule_files: [ballast-alerts.yaml]
+rule_files: [ballast-docs.yaml, ballast-alerts.yaml]
+group_eval_order: [ballast-docs, ballast]
 evaluation_interval: 1m
 tests:
   - name: the whole cluster is gone, and another one is well
@@ -23,6 +24,7 @@ tests:
               summary: "No storage node of a answers: all hosts wait"
               description: "The nodes are down, or Prometheus can't reach their port 7432. Start them: the cluster serves as soon as a majority runs."
               runbook: "docs/guide/trouble.md#no-answer-at-all-ballastclusterdown"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#no-answer-at-all-ballastclusterdown"
       - {eval_time: 25h, alertname: BallastClusterDown, exp_alerts: *cluster-down}
   - name: one node of three is gone
     interval: 1m
@@ -41,6 +43,7 @@ tests:
               summary: "Storage node n1 does not answer"
               description: "Its volumes have one replica less, and those with no other replica are not served. Start the node."
               runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
   - name: a node is down for maintenance, and stays down after it
     interval: 1m
     input_series:
@@ -71,6 +74,7 @@ tests:
               summary: "Volume db has no leader that a majority follows: its hosts wait"
               description: "No majority of its replicas is up and connected. Start their nodes, and check the network between them."
               runbook: "docs/guide/trouble.md#volume-unavailable-ballastvolumewithoutleader"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#volume-unavailable-ballastvolumewithoutleader"
   - name: the only copy of a volume is gone with its node, and comes back
     interval: 1m
     input_series:
@@ -99,6 +103,7 @@ tests:
               summary: "No replica of volume db runs: its hosts wait"
               description: "Every node or pool with one of its replicas is down. `ballastctl volume show` names them. Start them."
               runbook: "docs/guide/trouble.md#volume-unavailable-ballastvolumegone"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#volume-unavailable-ballastvolumegone"
   - name: a pool is full for a while
     interval: 1m
     input_series:
@@ -114,6 +119,7 @@ tests:
               summary: "Pool 0 of n1 is full: writes that add blocks to its volumes wait"
               description: "Delete volumes or snapshots, or run fstrim, and the writes resume. NVMe hosts, pods and mapped devices wait without a time limit. Other NBD clients get errors after four minutes (volumes.no_space_seconds). Reads continue, and so do overwrites of blocks that no snapshot holds."
               runbook: "docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
   - name: writes are held for a while
     interval: 1m
     input_series:
@@ -129,6 +135,7 @@ tests:
               summary: "Writes that add blocks to volumes led by n1 wait for space"
               description: "A pool of these volumes is full, or they have used their share of its last free space. Find it with `ballastctl pool list`. Delete volumes or snapshots, or run fstrim."
               runbook: "docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
   - name: hosts get errors, and those of a namesake in another cluster none
     interval: 1m
     input_series:
@@ -145,6 +152,7 @@ tests:
               summary: "Hosts of volume db get I/O errors"
               description: "The serving node's log gives the cause."
               runbook: "docs/guide/trouble.md#ballasthosterrors"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballasthosterrors"
   - name: replicas differ until the blocks are overwritten
     interval: 1m
     input_series:
@@ -160,6 +168,7 @@ tests:
               summary: "Replicas of db hold different blocks: n1 and another"
               description: "Ballast can't tell which copy is right, so it repairs nothing. Keep the pools and logs of all the volume's nodes."
               runbook: "docs/guide/trouble.md#replicas-differ-ballastreplicasdiffer"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#replicas-differ-ballastreplicasdiffer"
   - name: no peer gives damaged blocks
     interval: 1m
     input_series:
@@ -175,6 +184,7 @@ tests:
               summary: "Disk 0 of n1 has damaged blocks that no other replica could supply"
               description: "Start the nodes that are down, so that the blocks can be repaired. If no node has a good copy, the log lists the blocks."
               runbook: "docs/guide/trouble.md#blocks-damaged-ballastblocksnotmended"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#blocks-damaged-ballastblocksnotmended"
   - name: the start of a pool is not accepted
     interval: 1m
     input_series:
@@ -190,6 +200,7 @@ tests:
               summary: "Shard 0 of n1 does not serve"
               description: "The cluster has not accepted its pool, the shard hangs, or its pool has failed. The node's log gives the cause."
               runbook: "docs/guide/trouble.md#a-node-or-pool-is-down"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#a-node-or-pool-is-down"
   - name: a further shard has ended
     interval: 1m
     input_series:
@@ -205,6 +216,7 @@ tests:
               summary: "Shard 1 of n1 does not serve"
               description: "The cluster has not accepted its pool, the shard hangs, or its pool has failed. The node's log gives the cause."
               runbook: "docs/guide/trouble.md#a-node-or-pool-is-down"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#a-node-or-pool-is-down"
   - name: a link is cut
     interval: 1m
     input_series:
@@ -220,6 +232,7 @@ tests:
               summary: "n1 has no link to shard 0 of n2"
               description: "That node or shard is down, or the network between the two has failed. Volumes on both have one replica less."
               runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
   - name: a replica stays suspect
     interval: 1m
     input_series:
@@ -235,6 +248,7 @@ tests:
               summary: "n1 has replicas that may have lost acknowledged writes"
               description: "They normally catch up by themselves under a leader of a newer term. If not, the node's log says what is missing. A volume's replica is replaced once the others are in sync. A member of the cluster group needs `ballastctl pool replace`, and an only copy needs `ballastd recover`."
               runbook: "docs/guide/trouble.md#ballastreplicasuspect"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastreplicasuspect"
   - name: a replica lags
     interval: 1m
     input_series:
@@ -250,6 +264,7 @@ tests:
               summary: "The replica of db on n2 lags"
               description: "Its disk or network is too slow, or it is catching up after an outage."
               runbook: "docs/guide/trouble.md#volume-degraded-ballastreplicalags"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#volume-degraded-ballastreplicalags"
   - name: a damaged block is told for an hour
     interval: 1m
     input_series:
@@ -265,6 +280,7 @@ tests:
               summary: "Disk 0 of n1 returned damaged blocks"
               description: "They are repaired from another replica (ballast_repaired_blocks_total). Check the disk."
               runbook: "docs/guide/trouble.md#ballastdamagedblocks"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastdamagedblocks"
   - name: a scrub is overdue
     interval: 1m
     input_series:
@@ -284,6 +300,7 @@ tests:
               summary: "Pool 0 of n1 was not scrubbed within its period"
               description: "Its disk is too slow or too busy for volumes.scrub_days, or part of a map is unreadable. See the node's log."
               runbook: "docs/guide/trouble.md#ballastpoolnotscrubbed"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastpoolnotscrubbed"
   - name: a pool is nearly full
     interval: 1m
     input_series:
@@ -300,6 +317,7 @@ tests:
               summary: "Pool 0 of n1 is nearly full"
               description: "Once it is full, writes that add blocks wait, and fail for some NBD clients. Delete volumes or snapshots, or run fstrim."
               runbook: "docs/guide/trouble.md#pool-nearly-full-ballastpoolnearlyfull"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#pool-nearly-full-ballastpoolnearlyfull"
   - name: all nodes tell of the same trouble with backups
     interval: 1m
     input_series:
@@ -321,6 +339,7 @@ tests:
               summary: "Volumes lack the backup that a schedule should have made"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#backup-overdue-job-waits-ballastbackupoverdue"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#backup-overdue-job-waits-ballastbackupoverdue"
       - {eval_time: 5m, alertname: BallastBackupDamaged}
       - eval_time: 7m
         alertname: BallastBackupDamaged
@@ -330,6 +349,7 @@ tests:
               summary: "Backups may not be whole"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#backup-damaged-ballastbackupdamaged"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#backup-damaged-ballastbackupdamaged"
       - {eval_time: 5m, alertname: BallastRestoreTestFailed}
       - eval_time: 7m
         alertname: BallastRestoreTestFailed
@@ -339,6 +359,7 @@ tests:
               summary: "A restore test has failed"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#restore-test-failed-ballastrestoretestfailed"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#restore-test-failed-ballastrestoretestfailed"
       - {eval_time: 5m, alertname: BallastScheduleFailing}
       - eval_time: 7m
         alertname: BallastScheduleFailing
@@ -348,6 +369,7 @@ tests:
               summary: "A schedule has left a volume out"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#schedule-failing-ballastschedulefailing"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#schedule-failing-ballastschedulefailing"
       - {eval_time: 5m, alertname: BallastStandbyBehind}
       - eval_time: 7m
         alertname: BallastStandbyBehind
@@ -357,6 +379,7 @@ tests:
               summary: "A standby is behind"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#standby-behind-ballaststandbybehind"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#standby-behind-ballaststandbybehind"
       - {eval_time: 5m, alertname: BallastSeriesTakenOver}
       - eval_time: 7m
         alertname: BallastSeriesTakenOver
@@ -366,6 +389,7 @@ tests:
               summary: "A standby was promoted, and its source is no longer backed up"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#series-taken-over-ballastseriestakenover"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#series-taken-over-ballastseriestakenover"
       - {eval_time: 5m, alertname: BallastTakeoverWaits}
       - eval_time: 7m
         alertname: BallastTakeoverWaits
@@ -375,6 +399,7 @@ tests:
               summary: "A volume was promoted by force, and has had no backup since"
               description: "Run ballastctl status, which names the volumes and says what to do."
               runbook: "docs/guide/trouble.md#takeover-waits-ballasttakeoverwaits"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#takeover-waits-ballasttakeoverwaits"
   - name: a disk is marked as failing
     interval: 1m
     input_series:
@@ -389,6 +414,7 @@ tests:
               summary: "The disk of pool 1 of n1 is failing"
               description: "Its reads have failed in several places. Check it, and replace it."
               runbook: "docs/guide/trouble.md#disk-failing-ballastdiskfailing"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#disk-failing-ballastdiskfailing"
   - name: a rebuild runs out of space again and again
     interval: 1m
     input_series:
@@ -403,6 +429,7 @@ tests:
               summary: "The replica of db on n3 has no space for its rebuild"
               description: "Delete or trim volumes on its pool, or enlarge or replace the pool."
               runbook: "docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
   - name: writes are slow through one node, only reads through another
     interval: 1m
     input_series:
@@ -425,6 +452,7 @@ tests:
               summary: "One write in a hundred through n1 takes longer than 100 ms"
               description: "ballast_stage_seconds on the leaders shows which stage is slow."
               runbook: "docs/guide/trouble.md#ballastwritesslow"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastwritesslow"
   - name: a volume lacks a replica, in one cluster because of maintenance
     interval: 1m
     input_series:
@@ -442,6 +470,7 @@ tests:
               summary: "Volumes have lacked a replica for an hour: 1 now"
               description: "`ballastctl status` names them, and `ballastctl plan` says what their repair waits for."
               runbook: "docs/guide/trouble.md#volume-degraded-ballastvolumesdegraded"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#volume-degraded-ballastvolumesdegraded"
   - name: one volume is at its limit, and another only now and then
     interval: 1m
     input_series:
@@ -457,3 +486,4 @@ tests:
               summary: "Volume db waits for its iops limit most of the time"
               description: "If it needs more, give its claim another VolumeAttributesClass, or use `ballastctl volume set`."
               runbook: "docs/guide/trouble.md#ballastvolumethrottled"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#ballastvolumethrottled"
