@@ -59,7 +59,8 @@ for program in "${programs[@]}"; do
 done
 install -m 755 deploy/package/kubectl-ballast "$root/usr/bin/"
 install -m 644 deploy/package/ballastd.service "$root/usr/lib/systemd/system/"
-install -m 644 deploy/package/ballastd.toml LICENSE deploy/prometheus/ballast-alerts.yaml "$share/doc/ballast/"
+install -m 644 deploy/package/ballastd.toml LICENSE deploy/prometheus/ballast-{alerts,docs}.yaml \
+    deploy/grafana/*.json "$share/doc/ballast/"
 "$from/ballastctl" completions bash >"$share/bash-completion/completions/ballastctl"
 "$from/ballastctl" completions zsh >"$share/zsh/vendor-completions/_ballastctl"
 "$from/ballastctl" completions fish >"$share/fish/vendor_completions.d/ballastctl.fish"

@@ -21,6 +21,7 @@ slices_for() {
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
         deploy/udev/*) echo guest ;;
         deploy/prometheus/*) echo simulator sources ;;
+        deploy/grafana/*) echo sources ;;
         deploy/*) echo sources "${of_kubernetes[@]}" ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
         crates/repository/* | crates/worker/*) echo simulator fuzz processes ;;

@@ -115,6 +115,45 @@ fn each_alert_and_each_reason_of_a_status_is_in_the_guide() {
     assert!(missing.is_empty(), "docs/guide/trouble.md has nothing on {missing:?}");
 }
 
+/// Whether `page.md` or `page.md#anchor` is in `docs`, with anchors as Git hosts make them.
+fn is_in_the_documents(link: &str) -> bool {
+    let (page, anchor) = link.split_once('#').map_or((link, None), |(page, it)| (page, Some(it)));
+    let Ok(text) = std::fs::read_to_string(root().join("docs").join(page)) else { return false };
+    let headings = text.lines().filter(|line| line.starts_with('#'));
+    let mut anchors = headings.map(|heading| {
+        let kept = heading.replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "");
+        kept.trim().to_lowercase().replace(' ', "-")
+    });
+    anchor.is_none_or(|wanted| anchors.any(|it| it == wanted))
+}
+
+#[test]
+fn each_alert_links_to_its_section_of_the_guide() {
+    let rules = std::fs::read_to_string(root().join("deploy/prometheus/ballast-alerts.yaml"));
+    let rules = rules.expect("it is there");
+    let alerts = Vec::from_iter(rules.split("- alert: ").skip(1));
+    assert!(alerts.len() > 20, "only {} alerts", alerts.len());
+    for alert in alerts {
+        let name = alert.lines().next().unwrap_or_default();
+        let path = alert.split("runbook: \"docs/").nth(1).and_then(|it| it.split('"').next());
+        let path = path.unwrap_or_else(|| panic!("{name} has no runbook"));
+        assert!(path.contains('#') && is_in_the_documents(path), "{name}: no section {path}");
+        let base = r#"{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}"#;
+        let link = ["runbook_url: '", base, "/", path, "{{ end }}'\n"].concat();
+        assert!(alert.contains(&link), "{name} lacks {link}");
+    }
+}
+
+#[test]
+fn the_dashboards_link_to_sections_that_exist() {
+    let is_dashboard =
+        |it: &SourceFile| it.path.starts_with("deploy/grafana/") && it.has_extension("json");
+    let text = String::from_iter(files().into_iter().filter(is_dashboard).map(|it| it.text));
+    let links = text.split("${docs:raw}/").skip(1).filter_map(|rest| rest.split('"').next());
+    let (good, broken): (Vec<_>, Vec<_>) = links.partition(|link| is_in_the_documents(link));
+    assert!(broken.is_empty() && good.len() > 20, "broken links: {broken:?}");
+}
+
 #[test]
 fn paths_are_told_from_other_words() {
     assert_eq!(split_item("crates/env/src/disk.rs"), Some(("crates/env/src/disk.rs", None)));
