@@ -16,13 +16,18 @@ originals=(
     snapshot-controller/{crds,controller}.yaml
     file-pools/ballastd.yaml
     prometheus/ballast-alerts.yaml
+    grafana/ballast-{cluster,volume}.json
 )
 
 copy_to() {
     local file
     for file in "${originals[@]}"; do
         mkdir -p "$1/${file%/*}"
-        { echo "# Made by scripts/chart.sh. Edit deploy/$file instead."; cat "$root/deploy/$file"; } >"$1/$file"
+        {
+            # JSON has no comments.
+            [[ $file == *.json ]] || echo "# Made by scripts/chart.sh. Edit deploy/$file instead."
+            cat "$root/deploy/$file"
+        } >"$1/$file"
     done
 }
 

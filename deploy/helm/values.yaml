@@ -117,6 +117,15 @@ controllers: 2
 # Prometheus selects such objects.
 prometheus: {podMonitor: false, rules: false, labels: {}}
 
+# Whether to make ConfigMaps with the dashboards, for Grafana's sidecar. `labels` are those that it
+# looks for; if empty, grafana_dashboard: "1". `namespace` is one that it watches; if empty, the
+# release's. `annotations` can name a folder, if the sidecar is set up for that.
+grafana: {dashboards: false, namespace: "", labels: {}, annotations: {}}
+
+# Where a browser finds the folder `docs` of your copy of the repository. The alerts' runbook_url
+# and the dashboards' links to the guide begin with it (docs/guide/monitoring.md).
+docsUrl: ""
+
 # With `nodes`: whether an upgrade that changes the configuration replaces the pods that read it. As
 # with a new image, ballastd's go one at a time, a minute apart, without waiting for replicas to
 # catch up. With `disks` or `directory` they are always replaced, each once the last is in sync.

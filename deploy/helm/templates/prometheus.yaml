@@ -21,6 +21,12 @@ spec:
 {{- end }}
 {{- end }}
 {{- if $given.rules }}
+{{- $rules := .Files.Get "copies/prometheus/ballast-alerts.yaml" | fromYaml }}
+{{- with $docs := .Values.docsUrl }}
+{{- range $rules.groups }}{{ range .rules }}
+{{- $_ := set .annotations "runbook_url" (print (trimSuffix "/" $docs) (trimPrefix "docs" .annotations.runbook)) }}
+{{- end }}{{ end }}
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -29,5 +35,5 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels: {{ $given.labels | default dict | toJson }}
 spec:
-  {{- .Files.Get "copies/prometheus/ballast-alerts.yaml" | fromYaml | toYaml | nindent 2 }}
+  {{- toYaml $rules | nindent 2 }}
 {{- end }}

@@ -175,6 +175,8 @@ fn wrong_values_are_refused_with_their_reason() {
         (format!("{EXAMPLE}\nsettings:"), "missing property 'settings'"),
         (format!("{EXAMPLE}\ngroupSnapshots: true"), "set snapshots too"),
         (format!("{EXAMPLE}\nbackupSecret: true"), "'/backupSecret'"),
+        (format!("{EXAMPLE}\ngrafana: {{dashboard: true}}"), "'dashboard' not allowed"),
+        (format!("{EXAMPLE}\ndocsUrl: git.example/docs"), "'/docsUrl'"),
         ("nvme: true".to_owned(), "say where the data goes"),
         (format!("{EXAMPLE}\ndisks: [/dev/x]"), "disks and nodes: give only one"),
         (EXAMPLE.replace("cluster: 0f", "# "), "needs the cluster's id"),
@@ -298,6 +300,48 @@ fn monitors_name_ports_that_exist_and_the_rule_has_all_alerts() {
     let rule = find(&objects, "PrometheusRule", "ballast").to_string();
     assert_eq!(rule.matches("\"alert\":").count(), alerts.matches("- alert:").count());
     assert!(rule.contains("{{ $labels.job }}"), "{rule}");
+}
+
+#[test]
+fn dashboards_are_labelled_for_the_sidecar_and_are_those_of_the_kustomization() {
+    // `null` takes a default away, as `--reuse-values` from a chart without it does.
+    let none = made_with("chart-no-dashboards", "grafana: null\ndocsUrl: null");
+    assert!(none.keys().all(|(_, name)| !name.contains("dashboard")));
+    let values = "grafana: {dashboards: true, namespace: null, labels: null, annotations: null}";
+    let plain = made_with("chart-dashboards", values);
+    let values =
+        "grafana: {dashboards: true, namespace: seen, labels: {a: b}, annotations: {c: d}}";
+    let placed = made_with("chart-dashboards-placed", values);
+    let kustomization = include_str!("../../../../deploy/grafana/kustomization.yaml");
+    for board in ["cluster", "volume"] {
+        let (name, file) = (format!("ballast-dashboard-{board}"), format!("ballast-{board}.json"));
+        assert!(kustomization.contains(&format!("{{name: {name}, files: [{file}]}}")));
+        let map = find(&plain, "ConfigMap", &name);
+        let original = fs::read_to_string(repository().join("deploy/grafana").join(&file));
+        assert_eq!(map["data"][&file], original.expect("it is there"));
+        assert_eq!(map["metadata"]["namespace"], "ballast-system");
+        assert_eq!(map["metadata"]["labels"], json!({"grafana_dashboard": "1"}));
+        let metadata = &find(&placed, "ConfigMap", &name)["metadata"];
+        assert_eq!(metadata["namespace"], "seen");
+        assert_eq!(metadata["labels"], json!({"a": "b"}));
+        assert_eq!(metadata["annotations"], json!({"c": "d"}));
+    }
+}
+
+#[test]
+fn alerts_and_dashboards_link_to_the_given_documents() {
+    let values = "docsUrl: https://git.example/docs/\nprometheus: {rules: true}\n\
+        grafana: {dashboards: true}";
+    let objects = made_with("chart-docs", values);
+    let rules = &find(&objects, "PrometheusRule", "ballast")["spec"]["groups"][0]["rules"];
+    for rule in rules.as_array().expect("a list") {
+        let link = format!("https://git.example/{}", text(&rule["annotations"]["runbook"]));
+        assert_eq!(rule["annotations"]["runbook_url"], link);
+    }
+    for name in ["ballast-dashboard-cluster", "ballast-dashboard-volume"] {
+        let data = find(&objects, "ConfigMap", name)["data"].to_string();
+        assert!(data.contains("https://git.example/docs/guide/") && !data.contains("${docs"));
+    }
 }
 
 #[test]
