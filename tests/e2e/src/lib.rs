@@ -25,6 +25,7 @@ pub mod plain;
 pub mod ports;
 pub mod postgres;
 pub mod process;
+pub mod prometheus;
 pub mod s3;
 pub mod scratch;
 pub mod skip;

@@ -21,6 +21,7 @@ mod csi_metadata;
 mod csi_modes;
 mod csi_snapshots;
 mod damage;
+mod dashboards;
 mod demo;
 mod deploy;
 mod dev;
