@@ -331,6 +331,7 @@ fn backups_with_a_deleted_volume_are_not_displaced_until_the_schedule_is_set() {
     };
     set(&mut state, vec![id(1), id(2)]);
     assert!(counts(&mut state, 10));
+    set(&mut state, Vec::new());
     checked(&mut state, delete_volume(2));
     assert!(!counts(&mut state, 11) && !counts(&mut state, 12));
     assert!(schedule(&state).problem.contains("`ballastctl schedule set s`"));

@@ -300,7 +300,7 @@ fn standbys_v11() {
     apply(&mut state, &|it| step(it, 1, 67, Step::Demote("offsite".to_owned())));
     apply(&mut state, &|it| step(it, 1, 68, follow(1)));
     take(&mut state, 1, 10);
-    apply(&mut state, &|it| step(it, 1, 69, Step::Note("away".to_owned())));
-    apply(&mut state, &|it| step(it, 1, 70, Step::Update(work(2))));
+    apply(&mut state, &|it| step(it, 1, 69, Step::Update(work(2))));
+    apply(&mut state, &|it| step(it, 1, 70, Step::Note("away".to_owned())));
     compare_both(include_str!("golden/standbys-v11.txt"), commands, state);
 }

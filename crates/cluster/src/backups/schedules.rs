@@ -83,7 +83,6 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
     if let Some(together) = &mut schedule.together {
         // Its runs change that without a new revision.
         *together = before.and_then(|it| it.together.clone()).unwrap_or_default();
-        together.members.clear();
     }
     if before.is_none() && state.backups.schedules.len() >= SCHEDULES_MAX {
         return Err(BackupRefusal::TooManySchedules.into());
@@ -108,6 +107,11 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
             true => volume.profile.schedules.insert(name.clone()),
             false => volume.profile.schedules.remove(&name),
         };
+    }
+    if let Some(mut together) = schedule.together.take() {
+        let stays = |it: &Volume| !schedule.is_for_all && schedule.is_for(it);
+        together.members.retain(|id| state.volume(id.volume()).is_some_and(stays));
+        schedule.together = Some(together);
     }
     schedule.revision = state.revision + 1;
     state.backups.schedules.insert(name, schedule);

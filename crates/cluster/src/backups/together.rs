@@ -31,7 +31,7 @@ pub struct Together {
     /// No whole group lies between the last gap and the last group.
     #[prost(bool, tag = "5")]
     follows_gap: bool,
-    /// The volumes that it has backed up since it was last set, unless it is for all.
+    /// The volumes that it has backed up, unless it is for all. A `set` forgets those gone.
     #[prost(message, repeated, tag = "6")]
     pub(super) members: Vec<Id>,
 }

@@ -31,7 +31,9 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     reasons.extend(standby::takeovers(state).map(takeover));
     for schedule in state.backups().schedules().values().filter(|it| !it.problem.is_empty()) {
         let (name, problem) = (&schedule.name, &schedule.problem);
-        let message = format!("the last run of schedule {name} has left a volume out: {problem}");
+        let what =
+            schedule.together.as_ref().map_or("left a volume out", |_| "made no whole group");
+        let message = format!("the last run of schedule {name} has {what}: {problem}");
         reasons.push(degraded("schedule-failing", name, message));
     }
 }

@@ -37,7 +37,7 @@ fn a_volume_is_backed_up_and_restored_as_the_guide_says() {
     db.write(&cluster, 1, 0, 4 * MIB);
     define(shell, scratch, None);
     shell.follow(&mut Section::of("backups", "Make a repository"), 1);
-    let _worker = start_worker(shell, "$BALLAST_ENDPOINT");
+    let worker = start_worker(shell, "$BALLAST_ENDPOINT");
 
     let first = db.clone();
     assert!(
@@ -69,6 +69,10 @@ fn a_volume_is_backed_up_and_restored_as_the_guide_says() {
     shell.follow(&mut Section::of("backups", "Change the key"), 3);
     ends(shell, "ballast-backup list", 1, "does not open it");
     is_of(shell, "db@2 --key-file new.key", "db.raw");
+
+    drop(worker);
+    shell.run("ballastctl schedule run nightly");
+    ends(shell, "ballastctl schedule run nightly", 3, "jobs of an earlier run are still open");
 }
 
 pub(super) mod long {

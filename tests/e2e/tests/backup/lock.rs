@@ -180,6 +180,28 @@ mod long {
     }
 
     #[test]
+    fn a_renewed_lock_hides_nothing_from_an_earlier_time() {
+        let scratch = Scratch::new("backup-lock-renewed");
+        let (shell, s3) = (&mut Shell::new(&scratch, ""), S3::start(&scratch));
+        define_with_curl(shell, &scratch, &s3);
+        lock_bucket(shell, Some(("COMPLIANCE", 40)));
+        add_line(shell, LOCK);
+        scribble(shell, "a", 0, 256);
+        shell.run("ballast-backup init && ballast-backup import db a");
+        let time = next_second(shell);
+        shell.run("ballast-backup import other a && ballast-backup delete db@all --now");
+        let until = "<RetainUntilDate>2999-01-01T00:00:00Z</RetainUntilDate>";
+        let longer = format!("<Retention><Mode>COMPLIANCE</Mode>{until}</Retention>");
+        for [name, id, _] in versions(shell) {
+            shell.run(&format!(
+                "$s3 -X PUT -d '{longer}' \"$bucket/{name}?retention=&versionId={id}\""
+            ));
+        }
+        is_of(shell, &format!("db@1 --as-of {time}"), "a");
+        assert!(!shell.run(&format!("ballast-backup list --as-of {time}")).contains("other"));
+    }
+
+    #[test]
     fn a_bucket_that_would_not_lock_a_backup_is_refused_with_what_to_set() {
         let scratch = Scratch::new("backup-lock-refused");
         let (shell, s3) = (&mut Shell::new(&scratch, ""), S3::start(&scratch));

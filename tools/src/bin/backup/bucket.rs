@@ -25,6 +25,9 @@ use crate::place::Place;
 const TRIES_MAX: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
+/// The start of 2026. No repository is older, so an id that says so is no time.
+const FIRST_PUT_MS: i64 = 1_767_225_600_000;
+
 /// The mode in which nobody can shorten a lock.
 const COMPLIANCE: &str = "COMPLIANCE";
 
@@ -47,8 +50,20 @@ pub struct Stored {
     pub key: String,
     pub version_id: String,
     pub size: u64,
-    pub last_modified: DateTime<Utc>,
+    last_modified: DateTime<Utc>,
     pub e_tag: Option<String>,
+}
+
+impl Stored {
+    /// When it was put, in ms since 1970. SeaweedFS counts the renewal of a lock as a modification,
+    /// but begins its ids with the nanoseconds that were left until the end of an `i64`.
+    pub fn put_ms(&self) -> i64 {
+        let (id, modified_ms) = (&self.version_id, self.last_modified.timestamp_millis());
+        let is_such = id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit());
+        let left = is_such.then(|| i64::from_str_radix(&id[..16], 16).ok()).flatten();
+        let put_ms = left.map(|it| (i64::MAX - it) / 1_000_000);
+        put_ms.filter(|it| (FIRST_PUT_MS..modified_ms).contains(it)).unwrap_or(modified_ms)
+    }
 }
 
 #[derive(Deserialize)]

@@ -63,7 +63,7 @@ impl View {
     }
 
     fn has(&self, version: &Stored) -> bool {
-        version.last_modified.timestamp_millis() < self.before_ms
+        version.put_ms() < self.before_ms
     }
 
     pub async fn version_of(&self, name: &str) -> Result<Option<Stored>> {

@@ -45,7 +45,7 @@ pub enum ScheduleCommand {
     /// List the schedules
     #[command(visible_alias = "ls")]
     List,
-    /// Run one now, beside its times
+    /// Run one now, beside its times. Exit code 3: it has left a volume out
     Run {
         /// Its name
         name: String,
@@ -141,17 +141,7 @@ pub async fn run(cli: &Cli, client: &Client, command: &ScheduleCommand) -> Resul
             }
             vec![set(settings, new, remove.clone()).await?]
         }
-        ScheduleCommand::Run { name } => {
-            let request =
-                v1::RunScheduleRequest { name: name.clone(), revision: find(name)?.revision };
-            let ran = client.run_schedule(request).await?;
-            let list = if ran.repository.is_some() { "job" } else { "snapshot" };
-            eprintln!(
-                "It has run, for {} of the volumes: see `ballastctl {list} list`.",
-                ran.volumes
-            );
-            vec![ran]
-        }
+        ScheduleCommand::Run { name } => return run_now(cli, client, find(name)?).await,
         ScheduleCommand::Delete { name } => {
             let existed =
                 client.delete_schedule(v1::ByNameRequest { name: name.clone() }).await?.existed;
@@ -159,6 +149,34 @@ pub async fn run(cli: &Cli, client: &Client, command: &ScheduleCommand) -> Resul
         }
     };
     Ok(show(cli, &Schedules { schedules: all(schedules) }))
+}
+
+/// Fails unless each of its volumes was cut, or has got a job.
+async fn run_now(cli: &Cli, client: &Client, schedule: v1::Schedule) -> Result<String, Failure> {
+    let v1::Schedule { name, revision, .. } = schedule;
+    let jobs = async || {
+        let all = client.list_jobs(v1::ListJobsRequest {}).await?.jobs.into_iter();
+        Ok::<_, Status>(Vec::from_iter(all.filter(|it| it.schedule == name && it.kind == "backup")))
+    };
+    let before = jobs().await?;
+    let ran = client.run_schedule(v1::RunScheduleRequest { name: name.clone(), revision }).await?;
+    let mut problem = Some(ran.problem.clone()).filter(|it| !it.is_empty());
+    if problem.is_none() && before.iter().any(|it| it.ended_ms.is_none()) {
+        let last = before.last().map_or(0, |it| it.number);
+        let asked = jobs().await?.iter().filter(|it| it.number > last).count();
+        problem = (asked < ran.volumes as usize).then(|| {
+            format!(
+                "only {asked} of {} volumes have got a job, because jobs of an earlier run are still \
+                 open: wait for those in `ballastctl job list`",
+                ran.volumes
+            )
+        });
+    }
+    if problem.is_none() {
+        let list = if ran.repository.is_some() { "job" } else { "snapshot" };
+        eprintln!("It has run, for {} of the volumes: see `ballastctl {list} list`.", ran.volumes);
+    }
+    crate::jobs::with_damage(show(cli, &Schedules { schedules: vec![ran.into()] }), problem)
 }
 
 /// Warns of a typing error: the cluster takes the name, because a class may come before its
@@ -247,7 +265,8 @@ impl Answer for Schedules {
         };
         let header = ["NAME", "CRON", "ZONE", "MAKES", "KEEPS", "VOLUMES", "TESTS", "NEXT"];
         let problem = |it: &Schedule| {
-            Some(format!("{} left a volume out: {}\n", it.name, printable(it.problem.as_ref()?)))
+            let what = if it.together { "made no whole group" } else { "left a volume out" };
+            Some(format!("{} {what}: {}\n", it.name, printable(it.problem.as_ref()?)))
         };
         let problems: String = self.schedules.iter().filter_map(problem).collect();
         table(header, &Vec::from_iter(self.schedules.iter().map(row))) + &problems

@@ -25,7 +25,7 @@ pub enum SnapshotCommand {
         /// 1 to 63 of a-z, 0-9 and '-'; unique in the cluster
         name: String,
         /// The volume's name or id; several are cut at one moment, as a group
-        #[arg(long, required = true)]
+        #[arg(long, required = true, value_delimiter = ',')]
         volume: Vec<String>,
         /// Fail if there is a snapshot or group of that name already
         #[arg(long)]

@@ -130,9 +130,12 @@ async fn promote(
         Some(number) => rolled_back(cli, client, &volume.id, number).await?,
         None => volume,
     };
+    let mut series = volume.backups.iter().flat_map(|it| &it.series);
+    let has_left = standby.as_ref().is_some_and(|was| series.all(|it| it.id != was.series));
     Ok(show(
         cli,
         &Promoted {
+            has_left,
             volume: volume.into(),
             time_ms,
             was_standby: standby.is_some(),
@@ -166,6 +169,8 @@ struct Promoted {
     time_ms: Option<u64>,
     was_standby: bool,
     forced: bool,
+    /// Its backups begin a new series.
+    has_left: bool,
 }
 
 #[derive(Serialize)]
@@ -221,7 +226,11 @@ impl Standby {
 impl Answer for Promoted {
     fn text(&self) -> String {
         let name = &self.volume.name;
-        let risk = if self.forced { FORCED } else { "" };
+        let risk = match self.has_left {
+            true => "Its backups begin a new series, and the other site keeps its own.\n",
+            false if self.forced => FORCED,
+            false => "",
+        };
         match self.time_ms {
             _ if !self.was_standby => format!("volume {name} is no standby: hosts can have it\n"),
             Some(time_ms) => {
