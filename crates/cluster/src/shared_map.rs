@@ -8,6 +8,8 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Index;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// A chunk is split above this size, but has at least and at most these numbers of entries then.
 const CHUNK_BYTES_MAX: usize = 4096;
@@ -20,11 +22,23 @@ pub(crate) struct SharedMap<K, V> {
     /// Sorted by key throughout. No chunk is empty.
     chunks: Arc<Vec<Chunk<K, V>>>,
     len: usize,
+    last_found: Hint,
+}
+
+/// The chunk of the last search. A question about one volume looks it up dozens of times, and its
+/// replicas have neighbouring ids. Any value is correct, since it is checked.
+#[derive(Default)]
+struct Hint(AtomicUsize);
+
+impl Clone for Hint {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Arc::default(), len: 0 }
+        Self { chunks: Arc::default(), len: 0, last_found: Hint::default() }
     }
 }
 
@@ -51,7 +65,13 @@ impl<K, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let at = self.chunks.partition_point(|chunk| chunk[0].0.borrow() <= key).saturating_sub(1);
+        let is_reached = |chunk: &Chunk<K, V>| chunk[0].0.borrow() <= key;
+        let has_reached = |at: usize| self.chunks.get(at).is_some_and(is_reached);
+        let mut at = self.last_found.0.load(Relaxed);
+        if !has_reached(at) || has_reached(at + 1) {
+            at = self.chunks.partition_point(is_reached).saturating_sub(1);
+            self.last_found.0.store(at, Relaxed);
+        }
         let found = self.chunks.get(at)?.binary_search_by(|(other, _)| other.borrow().cmp(key));
         Some((at, found))
     }

@@ -77,25 +77,28 @@ impl Observation {
     /// What its leader says about a replica that answers, and whose resync gets nowhere.
     pub fn stall(&self, replica: &Replica) -> Option<&StallV1> {
         let (_, leader) = self.leader(replica.group_id)?;
-        let lags = self.report(replica).is_some() && !self.in_sync(replica);
-        leader.stalls.iter().find(|it| lags && it.replica == replica.id.0)
+        let stall = leader.stalls.iter().find(|it| it.replica == replica.id.0);
+        stall.filter(|_| self.report(replica).is_some() && !self.in_sync(replica))
     }
 
     /// Whether a replica answers, is behind, and gets no further.
     pub fn is_stalled(&self, replica: &Replica) -> bool {
-        let live = self.report(replica).filter(|_| !self.in_sync(replica));
-        live.is_some_and(|live| {
+        let is_stuck = |live: &ReplicaReportV1| {
             live.cramped
                 || live.diverged
                 || self.standing_still.contains_key(&replica.id)
                 || self.stall(replica).is_some()
-        })
+        };
+        self.report(replica).is_some_and(|live| is_stuck(live) && !self.says_in_sync(live))
     }
 
     /// Whether the voters that answer are a majority only with a stalled one. That one keeps the
     /// leader in office, but takes no entry, so nothing commits.
     pub fn needs_stalled_voter(&self, volume: &Volume) -> bool {
         let Some((_, leader)) = self.leader(volume.group_id) else { return false };
+        if !self.counted(volume).any(|it| self.is_stalled(it)) {
+            return false;
+        }
         let answers = |it: &&Replica| leader.voters.contains(&it.id.0) && self.report(it).is_some();
         let (stalled, working): (Vec<&Replica>, Vec<&Replica>) =
             self.counted(volume).filter(answers).partition(|it| self.is_stalled(it));

@@ -49,6 +49,9 @@ pub struct Observation {
     reports: BTreeMap<ShardId, Reports>,
     /// Where each group's leader is among `reports`. Nearly every question begins with it.
     leaders: OnceLock<BTreeMap<GroupId, Position>>,
+    /// Where each replica is there, sorted by its id. A search of the reports themselves would miss
+    /// the cache at each step.
+    replicas: OnceLock<(Vec<u64>, Vec<Position>)>,
     /// The replicas that are behind and get no further, and for how long. Only for a status.
     pub standing_still: BTreeMap<ReplicaId, Duration>,
 }
@@ -56,8 +59,8 @@ pub struct Observation {
 impl Observation {
     /// An observation without reports yet.
     pub fn new(own: NodeId, nodes: usize, state: ClusterState) -> Self {
-        let (ended, reports, leaders, standing_still) = Default::default();
-        Self { own, nodes, state, ended, reports, leaders, standing_still }
+        let (ended, reports, leaders, replicas, standing_still) = Default::default();
+        Self { own, nodes, state, ended, reports, leaders, replicas, standing_still }
     }
 
     /// Adds the reports of the shards that answered.
@@ -82,6 +85,7 @@ impl Observation {
     /// The same, to change them. Each report's replicas must stay sorted by group.
     pub fn reports_mut(&mut self) -> &mut BTreeMap<ShardId, Reports> {
         self.leaders.take();
+        self.replicas.take();
         &mut self.reports
     }
 
@@ -102,9 +106,23 @@ impl Observation {
 
     /// A replica's report from its own node.
     pub fn report(&self, replica: &Replica) -> Option<&ReplicaReportV1> {
-        let mut here =
-            self.reports_of(replica.node).filter_map(|it| of_group(it, replica.group_id));
-        here.find(|live| live.replica == replica.id.0)
+        let (ids, places) = self.replicas.get_or_init(|| self.find_replicas());
+        let first = ids.partition_point(|id| *id < replica.id.0);
+        let same = ids[first..].iter().zip(&places[first..]).take_while(|it| *it.0 == replica.id.0);
+        let mut here = same.filter(|(_, place)| place.1 == replica.node).map(|it| self.at(*it.1));
+        here.find(|live| live.group_id == replica.group_id.0)
+    }
+
+    fn find_replicas(&self) -> (Vec<u64>, Vec<Position>) {
+        let mut all = Vec::new();
+        for (&shard, reports) in &self.reports {
+            for (&node, report) in reports {
+                let replicas = report.replicas.iter().enumerate();
+                all.extend(replicas.map(|(position, it)| (it.replica, (shard, node, position))));
+            }
+        }
+        all.sort_unstable();
+        all.into_iter().unzip()
     }
 
     /// A group's leader and its replica report. If two nodes claim to lead, the newer term wins. A

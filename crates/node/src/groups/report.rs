@@ -18,7 +18,8 @@ use super::{Groups, keys, linking};
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
-const COUNT_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long such a count is used again: this for each group, and a second at least.
+const COUNT_AGE_PER_GROUP: Duration = Duration::from_millis(1);
 
 /// A pool's space as reported to users, placement and schedulers: the capacity available to
 /// volumes, and how much of it they use.
@@ -87,10 +88,11 @@ impl Groups {
     }
 
     /// Every list of the nodes has this count, and the CSI driver lists them for every volume that
-    /// it creates. So with many groups, a count is reused for a second.
+    /// it creates. So with many groups, a count is reused for a while.
     fn led_volumes(&self) -> u64 {
-        let (now, is_many) = (self.env.now(), self.volume_groups.borrow().len() > MANY_GROUPS);
-        let known = self.led.get().filter(|&(at, _)| is_many && now.since(at) < COUNT_AGE_MAX);
+        let (now, groups) = (self.env.now(), self.volume_groups.borrow().len());
+        let age_max = COUNT_AGE_PER_GROUP * groups.max(1000) as u32;
+        let known = self.led.get().filter(|it| groups > MANY_GROUPS && now.since(it.0) < age_max);
         let (at, count) = known.unwrap_or_else(|| (now, self.count_led_volumes()));
         self.led.set(Some((at, count)));
         count

@@ -30,10 +30,10 @@ impl Standstills {
                 (status_report.report(replica)?, status_report.leader(replica.group_id)?);
             let lacks = own.last_index < leader.last_index && !status_report.in_sync(replica);
             // Between two attempts of a resync the log has stood still, but the replica has not.
-            let is_resynced = status_report.rebuild(replica).is_some();
+            let is_resynced = || status_report.rebuild(replica).is_some();
             let same = known.get(&replica.id).filter(|(last, _)| *last == own.last_index);
             let seen = same.copied().unwrap_or((own.last_index, now));
-            (lacks && !is_resynced).then_some((replica.id, seen))
+            (lacks && !is_resynced()).then_some((replica.id, seen))
         });
         *known = behind.collect();
         let lasts = known.iter().map(|(&id, &(_, since))| (id, now.duration_since(since)));
