@@ -7,9 +7,12 @@
 #   benches/run.sh --steady PART [...]       cleaner, neighbour, floor or pgbench
 #   benches/run.sh --counts [...]            system calls, allocations and waits per request
 #   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
+#   benches/run.sh --page 10000 [...]        what `ballastctl ui` costs with many volumes
+#   benches/run.sh --groups [...]            how long a group of snapshots holds hosts back
 #   benches/run.sh --drain [...]             the hosts' 99th percentile in a drain
 #   benches/run.sh --backup [...]            speed and memory of ballast-backup
 #   benches/run.sh --backup-jobs [...]       the same for a cluster's backups and restores
+#   benches/run.sh --standby [...]           a standby's age, promotion and way back
 #
 # `benches/run.sh --help` lists all options. Needs root for the peers' packages. Takes about
 # 9 works x 6 targets x 5 rounds x (seconds + 2), and some minutes more to set up: about
@@ -24,7 +27,10 @@ fi
 [[ " $* " != *" --before"* ]] || exec python3 benches/compare.py "$@"
 [[ " $* " != *" --counts "* ]] || exec python3 benches/counts.py "$@"
 [[ " $* " != *" --many"* ]] || exec python3 benches/volumes.py "$@"
+[[ " $* " != *" --page"* ]] || exec python3 benches/page.py "$@"
+[[ " $* " != *" --groups "* ]] || exec python3 benches/groups.py "$@"
 [[ " $* " != *" --drain "* ]] || exec python3 benches/drain.py "$@"
 [[ " $* " != *" --backup "* ]] || exec python3 benches/backup.py "$@"
 [[ " $* " != *" --backup-jobs "* ]] || exec python3 benches/backup_jobs.py "$@"
+[[ " $* " != *" --standby "* ]] || exec python3 benches/standby.py "$@"
 exec python3 benches/bench.py "$@"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds Ballast, starts three nodes on this machine, kills one under load, checks every acknowledged write, and stays up
-# until Ctrl-C. Needs Linux 5.15 and Rust, and no root.
+# until Ctrl-C, with a page for the browser. Needs Linux 5.15 and Rust, and no root.
 #
 #   demo.sh [FOLDER]     where the cluster keeps its 3 GiB of data (target/demo); a second run continues there
 #
@@ -18,7 +18,7 @@ esac
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repository/target}")
 data=$(realpath -m "${1:-$target/demo}")
 programs=${BALLAST_PROGRAMS:-$target/debug}
-work='' cluster='' restarted='' verify=''
+work='' cluster='' restarted='' verify='' page=''
 
 build() {
     command -v cargo >/dev/null || fail "cargo is missing: install Rust from https://rustup.rs"
@@ -35,6 +35,7 @@ build() {
 
 clean_up() {
     [[ -z $verify ]] || kill "$verify" 2>/dev/null || true
+    [[ -z $page ]] || kill "$page" 2>/dev/null || true
     [[ -z $restarted ]] || kill "$restarted" 2>/dev/null || true
     # `ballastd dev` stops the nodes of its folder.
     [[ -z $cluster ]] || kill "$cluster" 2>/dev/null || true
@@ -112,6 +113,11 @@ restart_node() {
     cat "$work/status"
 }
 
+start_page() {
+    BALLAST_ENDPOINT=$(field grpc 1),$(field grpc 2),$(field grpc 3) "$programs/ballastctl" ui &
+    page=$!
+}
+
 say_how_to_connect() {
     local lease
     # An earlier run may have left the lease with another host.
@@ -130,6 +136,12 @@ By NVMe/TCP, the volume "leased" becomes a device of this machine (as root, with
 Administration:
 
   $(printf %q "$programs/ballastctl") --endpoint $BALLAST_ENDPOINT volume list
+
+To lose node 2, and to bring it back:
+
+  kill -KILL $(field pid 2)
+  $(printf '%q dev-node --data %q' "$programs/ballastd" "$data") --id 2
+
 END
 }
 
@@ -141,4 +153,5 @@ start_cluster
 kill_under_load
 restart_node
 say_how_to_connect
+start_page
 wait "$cluster"

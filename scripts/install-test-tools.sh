@@ -23,11 +23,13 @@ packages=(
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
     python3-cryptography python3-zstandard strace  # the second reader of backups, and what they sync
     udev systemd iputils-ping                      # the guide's rule, units and MTU check
+    chromium chromium-driver fonts-inter           # the page of `ballastctl ui`
 )
 bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf python3)
 # Where tools go that Debian does not have; /usr/local/bin gets links.
 own=/usr/local/lib/ballast-tests
 
+axe=4.14.1
 nextest=0.9.132
 cargo_deny=0.20.2
 cargo_fuzz=0.13.2
@@ -134,11 +136,25 @@ install_csi_sanity() {
     GOBIN=${there%/*} GOGC=400 GOFLAGS='-mod=mod -gcflags=all=-dwarf=false' go install "$module/cmd/csi-sanity@$csi_sanity"
 }
 
+# The accessibility checker, which Debian does not have. It is one file.
+install_axe() {
+    local work
+    grep -qs "axe v$axe" "$own/axe.min.js" && return
+    command -v npm >/dev/null || install_packages npm
+    log "installing axe-core $axe"
+    work=$(mktemp -d)
+    npm pack --silent --pack-destination "$work" "axe-core@$axe" >/dev/null
+    mkdir -p "$own"
+    tar -xzf "$work/axe-core-$axe.tgz" -C "$own" --strip-components=1 package/axe.min.js
+    rm -r "$work"
+}
+
 cd / # away from the project's toolchain file
 install_packages "${packages[@]}"
 install_nextest
 install_go
 install_csi_sanity
+install_axe
 case ${1:-} in
     '') ;;
     --bench) install_packages "${bench_packages[@]}" ;;

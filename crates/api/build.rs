@@ -4,7 +4,8 @@ use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
-    let services = ["ballast/v1/backups.proto", "ballast/v1/snapshot_groups.proto"];
+    let services =
+        ["backups", "snapshot_groups", "survey"].map(|name| format!("ballast/v1/{name}.proto"));
     let files = protox::compile(services, ["proto"])?;
     // Ordered maps keep labels sorted in tables and JSON.
     let builder = tonic_prost_build::configure().btree_map(".").bytes(".ballast.v1.WorkerMessage");

@@ -5,7 +5,7 @@
 slices=(
     simulator processes kubernetes seeds faults conformance fuzz csi kubernetes-faults guest conformance-multi release
     sources packages long-run volumes scale kubernetes-life kubernetes-turnover kubernetes-tls kubernetes-backups
-    conformance-groups
+    conformance-groups page
 )
 of_operator=(kubernetes-life kubernetes-turnover kubernetes-tls kubernetes-backups)
 of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conformance-multi conformance-groups)
@@ -30,6 +30,8 @@ slices_for() {
         crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;
         raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes long-run ;;
         crates/env/src/linux/*) echo faults processes release ;;
+        tools/src/bin/ballastctl/ui/* | benches/page.py) echo processes page ;;
+        tests/e2e/tests/ui/*) echo processes ;;
         tools/src/bin/ballastctl/map.rs) echo csi guest ;;
         crates/api/* | crates/pattern/* | daemon/* | tools/*) echo processes faults ;;
         crates/*) echo simulator seeds faults ;;
@@ -202,6 +204,11 @@ run_volumes() {
     check volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
     check nodes python3 benches/nodes.py --nodes 30
     check drain python3 benches/drain.py
+}
+
+run_page() {
+    build_release
+    check page python3 benches/page.py --page 10000
 }
 
 run_scale() {

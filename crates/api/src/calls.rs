@@ -9,6 +9,7 @@ use crate::v1;
 use crate::v1::admin_client::AdminClient;
 use crate::v1::backups_client::BackupsClient;
 use crate::v1::snapshot_groups_client::SnapshotGroupsClient;
+use crate::v1::surveys_client::SurveysClient;
 use crate::v1::workers_client::WorkersClient;
 
 /// The generated client of a service.
@@ -210,6 +211,10 @@ calls! {
     /// Deletes a group's members. After a retry, `deleted` may be false although the first try did
     /// it.
     delete_snapshot_group(DeleteSnapshotGroupRequest) -> DeleteSnapshotGroupResponse;
+}
+
+calls! {
+    SurveysClient:
 }
 
 calls! {

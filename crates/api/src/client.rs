@@ -16,6 +16,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::calls::Stub;
 use crate::endpoints::{EndpointError, Endpoints, Node};
 use crate::v1::admin_client::AdminClient;
+use crate::v1::surveys_client::SurveysClient;
 use crate::{probe, v1};
 
 /// Default time that one node may take to answer: longer than the node itself waits for a new
@@ -176,6 +177,20 @@ impl Client {
         };
         let answer = self.call(request, method).await;
         answer.or_else(|error| ignorant.into_inner().ok_or(error))
+    }
+
+    /// The whole cluster in one answer, from the first node that is new enough to give it.
+    ///
+    /// # Errors
+    /// As the other calls.
+    pub async fn get_survey(&self) -> Result<v1::GetSurveyResponse, Status> {
+        let method = |mut surveys: SurveysClient<Channel>, request| async move {
+            surveys.get_survey(request).await.map_err(|status| match status.code() {
+                Code::Unimplemented => Status::unavailable("ballastd is older than ballastctl"),
+                _ => status,
+            })
+        };
+        self.call(v1::GetSurveyRequest {}, method).await
     }
 
     /// Creates a volume, or returns an identical existing one. A request with a source goes out as

@@ -33,6 +33,7 @@ use std::time::Duration;
 use ballast_api::v1::admin_server::AdminServer;
 use ballast_api::v1::backups_server::BackupsServer;
 use ballast_api::v1::snapshot_groups_server::SnapshotGroupsServer;
+use ballast_api::v1::surveys_server::SurveysServer;
 use ballast_api::v1::workers_server::WorkersServer;
 use tokio::net::UnixListener;
 
@@ -86,6 +87,8 @@ pub async fn serve(
         BackupsServer::from_arc(service.clone()).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
     let groups = SnapshotGroupsServer::from_arc(service.clone())
         .max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
+    let surveys =
+        SurveysServer::from_arc(service.clone()).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
     let workers = WorkersServer::from_arc(service.clone())
         .max_decoding_message_size(WORKER_REQUEST_BYTES_MAX);
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
@@ -99,6 +102,7 @@ pub async fn serve(
         .add_service(errors::Brief(roles::Guarded(service)))
         .add_service(errors::Brief(roles::Guarded(backups)))
         .add_service(errors::Brief(roles::Guarded(groups)))
+        .add_service(errors::Brief(roles::Guarded(surveys)))
         .add_service(errors::Brief(roles::Guarded(workers)))
         .serve_with_incoming(incoming)
         .await;

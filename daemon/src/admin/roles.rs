@@ -39,6 +39,7 @@ const TABLE: [(&[Role], &[&str]); 7] = [
             "GetSecurity",
             "GetSnapshot",
             "GetSnapshotGroup",
+            "GetSurvey",
             "ListBackups",
             "ListEvents",
             "ListJobs",
@@ -119,6 +120,11 @@ const TABLE: [(&[Role], &[&str]); 7] = [
     ),
 ];
 
+/// The calls that need a role, and that this one may make.
+pub fn calls_of(role: Role) -> impl Iterator<Item = &'static str> {
+    TABLE.iter().filter(move |(roles, _)| roles.contains(&role)).flat_map(|it| it.1).copied()
+}
+
 fn check(visitor: &Visitor, method: &str) -> Result<(), Status> {
     let Visitor { caller, security, .. } = visitor;
     if method == OPEN {
@@ -176,7 +182,8 @@ mod tests {
         let proto = concat!(
             include_str!("../../../crates/api/proto/ballast/v1/admin.proto"),
             include_str!("../../../crates/api/proto/ballast/v1/backups.proto"),
-            include_str!("../../../crates/api/proto/ballast/v1/snapshot_groups.proto")
+            include_str!("../../../crates/api/proto/ballast/v1/snapshot_groups.proto"),
+            include_str!("../../../crates/api/proto/ballast/v1/survey.proto")
         );
         let calls = proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next());
         let mut calls = Vec::from_iter(calls);

@@ -15,6 +15,7 @@ mod security;
 mod snapshot_groups;
 mod standby;
 mod stops;
+mod survey;
 mod trash;
 
 use ballast_api::v1::admin_server::Admin;

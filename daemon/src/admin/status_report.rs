@@ -270,6 +270,7 @@ impl StatusReport {
             live: live.is_some(),
             rebuild: self.rebuild(replica),
             chosen: volume.is_some_and(|it| it.chosen_nodes.contains(&replica.node)),
+            chosen_to_lead: volume.is_some_and(|it| it.chosen_leader == Some(replica.node)),
         }
     }
 

@@ -1,6 +1,6 @@
-//! A GET over plain HTTP, and Prometheus text.
+//! Requests in plain HTTP, and Prometheus text.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -23,6 +23,46 @@ pub fn get(url: &str) -> io::Result<(u16, String)> {
     let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(|| bad("no header"))?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     Ok((status.ok_or_else(|| bad("no status"))?, body.to_string()))
+}
+
+/// An answer to [`send`].
+#[allow(missing_docs, reason = "they are HTTP's")]
+pub struct Answer {
+    pub status: u16,
+    head: String,
+    pub body: String,
+}
+
+impl Answer {
+    /// The value of a header.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        let mut all = self.head.lines().filter_map(|line| line.split_once(':'));
+        all.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
+    }
+}
+
+/// Any request, for a server that may be slow and says how long its answer is. `headers` may
+/// replace `Host`.
+///
+/// # Errors
+/// As [`get`].
+pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> io::Result<Answer> {
+    let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("{url}: not HTTP"));
+    let (host, path) =
+        url.strip_prefix("http://").and_then(|it| it.split_once('/')).ok_or_else(bad)?;
+    let mut request = format!("{method} /{path} HTTP/1.1\r\nContent-Length: {}\r\n", body.len());
+    let own = headers.iter().all(|it| it.0 != "Host").then_some(("Host", host));
+    request.extend(headers.iter().chain(&own).map(|(name, value)| format!("{name}: {value}\r\n")));
+    let mut stream = BufReader::new(TcpStream::connect(host)?);
+    stream.get_ref().set_read_timeout(Some(24 * TIMEOUT))?;
+    stream.get_mut().write_all(format!("{request}\r\n{body}").as_bytes())?;
+    let mut head = String::new();
+    while stream.read_line(&mut head)? > 2 {}
+    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(bad)?;
+    let mut answer = Answer { status, head, body: String::new() };
+    let length = answer.header("content-length").and_then(|it| it.parse().ok()).ok_or_else(bad)?;
+    stream.take(length).read_to_string(&mut answer.body)?;
+    Ok(answer)
 }
 
 /// The sum of a metric over all its label sets; none when it is not there.

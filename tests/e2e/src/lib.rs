@@ -7,6 +7,7 @@
 //! Needs root (mounts, loop devices, packet filter) and the tools of
 //! `scripts/install-test-tools.sh`; the binaries must have been built.
 
+pub mod browser;
 pub mod certificates;
 pub mod clients;
 pub mod cluster;

@@ -14,13 +14,19 @@ fn the_demo_survives_a_killed_node_and_stays_up_until_it_is_stopped() {
     let mut demo = Running::start(&log, &["env", &programs, &script, &data], false);
     until_true("the end of the demo's text", 120, || {
         assert!(demo.is_running(), "{}", demo.log());
-        demo.log().contains("volume list")
+        demo.log().contains("?token=")
     });
     let text = demo.log();
     assert!(text.contains("Every block holds its last acknowledged write"), "{text}");
     assert!(text.contains("nvme connect -t tcp"), "{text}");
     let pasted = text.lines().find(|line| line.starts_with("  qemu-io ")).expect("a line for NBD");
     assert!(run("bash", &["-c", pasted]).contains("read 1048576/1048576 bytes"));
+
+    let link = text.lines().find(|line| line.contains("?token=")).expect("it was awaited").trim();
+    let jar = scratch.file("cookies");
+    assert!(
+        run("curl", &["-fsSL", "--noproxy", "*", "-c", &jar, link]).contains("<h1>Overview</h1>")
+    );
 
     run("kill", &[&demo.pid().to_string()]);
     until_true("the demo's end", 60, || !demo.is_running());

@@ -57,5 +57,6 @@ mod stops;
 mod stored;
 mod top;
 mod trash;
+mod ui;
 mod upgrade;
 mod vm;

@@ -34,7 +34,10 @@ pub fn seen(scene: &Scene) -> Observation {
 }
 
 fn may_stop(scene: &Scene, id: NodeId) -> bool {
-    seen(scene).shortfalls(&[id].into()).is_empty()
+    let seen = seen(scene);
+    let all = seen.shortfalls(&[id].into());
+    assert_eq!(seen.needs().remove(&id), all.first().map(|first| (all.len(), first.clone())));
+    all.is_empty()
 }
 
 fn rests(scene: &Scene, id: NodeId) -> bool {

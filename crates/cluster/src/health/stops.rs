@@ -1,6 +1,6 @@
 //! Whether nodes may stop: every group must keep a majority in sync without them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use ballast_block::{GroupId, NodeId};
@@ -34,29 +34,58 @@ impl fmt::Display for Shortfall {
     }
 }
 
+/// A group's members: the node of each, and whether it is in sync.
+struct Quorum<'a> {
+    /// `None` for the cluster group.
+    volume: Option<&'a Volume>,
+    now: Vec<(NodeId, bool)>,
+    /// Those after its open change; empty without one.
+    after: Vec<(NodeId, bool)>,
+}
+
 impl Observation {
     /// The groups that need one of `nodes`. Nodes in maintenance count as stopped, and so do the
     /// replicas of a shard that the observing node does not serve, and those without their key.
     pub fn shortfalls(&self, nodes: &BTreeSet<NodeId>) -> Vec<Shortfall> {
+        self.quorums().filter_map(|it| self.shortfall_of(&it, nodes)).collect()
+    }
+
+    /// For each node that has [`Self::shortfalls`] by itself, their number and the first. Unlike a
+    /// call of that for each node, this takes no longer with more nodes.
+    pub fn needs(&self) -> BTreeMap<NodeId, (usize, Shortfall)> {
+        let mut needs = BTreeMap::new();
+        for quorum in self.quorums() {
+            let members = quorum.now.iter().chain(&quorum.after);
+            for node in BTreeSet::from_iter(members.map(|&(node, _)| node)) {
+                if let Some(shortfall) = self.shortfall_of(&quorum, &[node].into()) {
+                    needs.entry(node).or_insert((0, shortfall)).0 += 1;
+                }
+            }
+        }
+        needs
+    }
+
+    fn quorums(&self) -> impl Iterator<Item = Quorum<'_>> {
         let voters = self.state.nodes().filter(|it| it.votes);
-        let voters = voters.map(|it| (it.id, self.is_member_in_sync(it.id)));
-        let mut all = Vec::from_iter(self.shortfall(None, voters.collect(), nodes));
+        let now = voters.map(|it| (it.id, self.is_member_in_sync(it.id))).collect();
         let ready = self.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
-        all.extend(ready.filter_map(|volume| {
+        let of_volumes = ready.map(|volume| {
             let member = |it: &Replica| {
                 let key = self.report(it).and_then(|report| report.key.as_ref());
                 let has_key = key.is_none_or(|key| !key.is_missing);
                 (it.node, has_key && self.is_good_when_it_votes(volume, it))
             };
-            let now = self.counted(volume).map(member).collect();
-            self.shortfall(Some(volume), now, nodes).or_else(|| {
-                volume.change().filter(|_| volume.changes.cancelled.is_none())?;
-                let after = volume.replicas_after().into_iter();
-                let after = after.filter_map(|id| self.state.replica(id)).map(member);
-                self.shortfall(Some(volume), after.collect(), nodes)
-            })
-        }));
-        all
+            let changes = volume.change().filter(|_| volume.changes.cancelled.is_none());
+            let after = changes.into_iter().flat_map(|_| volume.replicas_after());
+            let after = after.filter_map(|id| self.state.replica(id)).map(member).collect();
+            Quorum { volume: Some(volume), now: self.counted(volume).map(member).collect(), after }
+        });
+        [Quorum { volume: None, now, after: Vec::new() }].into_iter().chain(of_volumes)
+    }
+
+    fn shortfall_of(&self, quorum: &Quorum<'_>, nodes: &BTreeSet<NodeId>) -> Option<Shortfall> {
+        let of = |members| self.shortfall(quorum.volume, members, nodes);
+        of(&quorum.now).or_else(|| of(&quorum.after))
     }
 
     /// A switch waits for the replicas that join. Once it has begun, they may vote already.
@@ -68,11 +97,10 @@ impl Observation {
         !volume.is_switching() || leader.is_some_and(|(_, it)| it.caught_up.contains(&replica.id.0))
     }
 
-    /// `members` has the node of each, and whether it is in sync.
     fn shortfall(
         &self,
         volume: Option<&Volume>,
-        members: Vec<(NodeId, bool)>,
+        members: &[(NodeId, bool)],
         nodes: &BTreeSet<NodeId>,
     ) -> Option<Shortfall> {
         let others = || members.iter().filter(|(node, _)| !nodes.contains(node));

@@ -27,7 +27,7 @@ pub struct Service {
     /// How to reach the node.
     pub access: Access,
     pub(super) diagnostics: Diagnostics,
-    watcher: Arc<Watcher>,
+    pub(super) watcher: Arc<Watcher>,
 }
 
 impl Service {
@@ -98,7 +98,7 @@ impl Service {
     /// The cluster's status, with the time at which each reason first appeared.
     pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
         let watcher = self.watcher.clone();
-        Ok(self.status_report().await?.study(move |it| watcher.status(it)).await)
+        Ok(self.status_report().await?.study(move |mut it| watcher.status(&mut it)).await)
     }
 
     pub(super) async fn status_report(&self) -> Result<StatusReport, Status> {

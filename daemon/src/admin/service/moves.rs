@@ -65,7 +65,8 @@ pub(super) async fn plan(
     status_report.study(move |seen| wanted(seen, &request)).await
 }
 
-fn wanted(
+/// The part of the plan that a request asks for.
+pub(super) fn wanted(
     mut seen: StatusReport,
     request: &api::GetPlanRequest,
 ) -> Result<api::GetPlanResponse, Status> {

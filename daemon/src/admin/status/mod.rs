@@ -40,9 +40,9 @@ pub struct Watcher {
 
 impl Watcher {
     /// The answer to `GetStatus`, with the time at which each reason first appeared.
-    pub fn status(&self, mut status_report: StatusReport) -> api::GetStatusResponse {
-        status_report.standing_still = self.standstills.watch(&status_report, Instant::now());
-        let mut status = status(&status_report);
+    pub fn status(&self, status_report: &mut StatusReport) -> api::GetStatusResponse {
+        status_report.standing_still = self.standstills.watch(status_report, Instant::now());
+        let mut status = status(status_report);
         let now_ms = status_report.wall_ms();
         self.onsets.date(&mut status, now_ms);
         for reason in status.reasons.iter_mut().chain(&mut status.notes) {
@@ -150,9 +150,8 @@ fn counts(status_report: &StatusReport) -> api::Counts {
     let state = &status_report.state;
     let shown = state.volumes().filter(|volume| !volume.is_deleted()).count();
     let living = || state.volumes().filter(|volume| volume.is_live());
-    let health = |wanted: VolumeHealth| {
-        count(living().filter(|volume| status_report.health(volume) == wanted).count())
-    };
+    let healths = Vec::from_iter(living().map(|volume| status_report.health(volume)));
+    let health = |wanted: VolumeHealth| count(healths.iter().filter(|it| **it == wanted).count());
     let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
     let missing = status_report.members.all().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();

@@ -1,5 +1,6 @@
 //! Ballast's own pods and objects: their reports to Kubernetes, reinstallation and cleanup.
 
+use ballast_e2e::guide::Section;
 use ballast_e2e::kubernetes::{Cluster, NODES, SYSTEM, loop_devices_below, until_true};
 use serde_json::Value;
 
@@ -185,4 +186,22 @@ pub fn nothing_left(space: &Space) {
     }
     // Kubelets hold raw volumes through these loop devices.
     assert_eq!(loop_devices_below("/var/lib/kubelet/"), [""; 0]);
+}
+
+/// `kubectl ballast ui` shows the cluster on the workstation, and leaves nothing behind in its pod.
+pub fn page(space: &Space) {
+    let [command] = Section::for_kubernetes("ui", "Open it").all();
+    let mut shell = space.reader();
+    let mut plugin = shell.start(&command, "ui.log");
+    until_true("the link", READY, || {
+        assert!(plugin.is_running(), "{}", plugin.log());
+        plugin.log().contains("?token=")
+    });
+    let shown = shell.run("curl -fsSL --noproxy '*' -c cookies $(grep -m 1 token= ui.log)");
+    assert!(shown.contains("<h1>Overview</h1>") && shown.contains(" of 3 up"), "{shown}");
+    let pages = || ballast_e2e::process::with_argument_below("--secret-from-stdin".as_ref());
+    assert_ne!(pages(), [0; 0]);
+    plugin.signal(nix::sys::signal::Signal::SIGTERM);
+    assert_eq!(plugin.wait(READY), 0);
+    until_true("the end of the page", READY, || pages().is_empty());
 }

@@ -39,6 +39,7 @@ const TOGETHER: &[Test] = &[
     ("class-changed", attributes::class_changed),
     ("trash", attributes::trash),
     ("health", uses::health),
+    ("page", installation::page),
     ("one-pod", uses::one_pod),
     ("growth", uses::growth),
     ("failed-growth", uses::failed_growth),

@@ -65,7 +65,7 @@ impl Flags {
 #[derive(Debug, Serialize)]
 pub struct Profile {
     /// Those that do not have their defaults.
-    attributes: BTreeMap<String, String>,
+    pub attributes: BTreeMap<String, String>,
     /// `null` = unlimited.
     pub iops_limit: Option<Limit>,
     pub throughput_limit: Option<Limit>,

@@ -289,8 +289,8 @@ pub struct Removed {
 /// What the cluster knows of a volume's backups.
 #[derive(Debug, Serialize)]
 pub struct OfVolume {
-    series: Vec<Series>,
-    schedules: Vec<String>,
+    pub series: Vec<Series>,
+    pub schedules: Vec<String>,
     restored_from: Option<String>,
     restored_number: Option<u32>,
     pub restoring_job: Option<u64>,
@@ -298,9 +298,9 @@ pub struct OfVolume {
 }
 
 #[derive(Debug, Serialize)]
-struct Series {
-    repository: String,
-    id: String,
+pub struct Series {
+    pub repository: String,
+    pub id: String,
     /// The cut of its newest good backup.
     good_ms: Option<u64>,
     damaged: u32,
@@ -381,9 +381,14 @@ impl From<v1::VolumeBackups> for OfVolume {
 }
 
 impl OfVolume {
-    /// The time of its newest good backup in any repository.
+    /// The cut of its newest good backup in any repository.
+    pub fn last_ms(&self) -> Option<u64> {
+        self.series.iter().filter_map(|it| it.good_ms).max()
+    }
+
+    /// The same in words.
     pub fn last(&self) -> String {
-        self.series.iter().filter_map(|it| it.good_ms).max().map_or("never".to_owned(), show_time)
+        self.last_ms().map_or("never".to_owned(), show_time)
     }
 
     /// Its lines in `volume show`.

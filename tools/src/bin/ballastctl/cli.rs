@@ -13,6 +13,7 @@ const EXAMPLES: &str = "\
 Examples:
   export BALLAST_ENDPOINT=http://10.0.0.1:7431,http://10.0.0.2:7431
   ballastctl status
+  ballastctl ui
   ballastctl volume create db --size 100GiB --replicas 3 --wait
   ballastctl volume show db
   ballastctl -o json volume list
@@ -131,6 +132,8 @@ pub enum Command {
         #[command(subcommand)]
         command: Option<crate::notices::StatusCommand>,
     },
+    /// Show the cluster in a browser, until Ctrl-C
+    Ui(crate::ui::Ui),
     /// What each attached volume reads and writes now, and how long it waits
     Top(crate::top::Top),
     /// Which replicas are moving, and which come next

@@ -7,6 +7,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use crate::cli::Cli;
+use crate::names::node_name;
 use crate::plan::Plan;
 use crate::record::{Reason, Status, Volume};
 use crate::render::{Answer, or_dash, reason_table};
@@ -26,26 +27,31 @@ pub enum ExplainCommand {
 #[derive(Serialize)]
 struct Explanation {
     volume: Volume,
+    why_leader: Option<&'static str>,
     replicas: Vec<Place>,
     reasons: Vec<Reason>,
     plan: Plan,
 }
 
 #[derive(Serialize)]
-struct Place {
-    node: String,
-    zone: Option<String>,
-    rack: Option<String>,
-    in_sync: bool,
-    why: &'static str,
+pub struct Place {
+    #[serde(skip)]
+    pub replica: u64,
+    pub node: String,
+    pub zone: Option<String>,
+    pub rack: Option<String>,
+    pub in_sync: bool,
+    pub why: &'static str,
 }
 
 impl Answer for Explanation {
     fn text(&self) -> String {
+        let leader = self.volume.leader_node.zip(self.why_leader);
         let head = fields(&[
             ("Name", self.volume.name.clone()),
             ("Phase", self.volume.phase.into()),
             ("Health", self.volume.health.into()),
+            ("Leader", or_dash(leader.map(|(node, why)| format!("{}: {why}", node_name(node))))),
         ]);
         let row = |it: &Place| {
             let in_sync = if it.in_sync { "yes" } else { "no" }.to_owned();
@@ -69,20 +75,48 @@ pub async fn run(cli: &Cli, client: &Client, command: &ExplainCommand) -> Result
         client.get_volume(v1::GetVolumeRequest { volume: volume.clone(), fresh: false }).await?;
     let volume = found.volume.ok_or(Failure::AnswerIncomplete("volume"))?;
     let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.nodes;
-    let of =
-        |it: &v1::Replica| Some(place(&volume, it, nodes.iter().find(|node| node.id == it.node)?));
-    let replicas: Vec<Place> = found.replicas.iter().filter_map(of).collect();
     let status = Status::from(client.get_status(v1::GetStatusRequest {}).await?);
-    let concerns = |reason: &Reason| {
-        [&volume.name, &volume.id].contains(&&reason.object)
-            || replicas.iter().any(|it| it.node == reason.object)
-            || found.replicas.iter().any(|it| it.pool_id == reason.object)
-    };
-    let reasons = status.reasons.into_iter().chain(status.notes).filter(concerns).collect();
+    let replicas = places(&volume, &found.replicas, &nodes);
+    let reasons = reasons(&status, &volume, &found.replicas, &replicas).cloned().collect();
+    let why_leader = why_leader(&volume, &found.replicas, &found.writers);
     let request = v1::GetPlanRequest { volume: volume.id.clone(), ..Default::default() };
     let plan = client.get_plan(request).await?.into();
-    Ok(show_named(cli, client, &Explanation { volume: volume.into(), replicas, reasons, plan })
-        .await)
+    let explanation = Explanation { volume: volume.into(), why_leader, replicas, reasons, plan };
+    Ok(show_named(cli, client, &explanation).await)
+}
+
+/// Where a volume's replicas are, and why.
+pub fn places(volume: &v1::Volume, replicas: &[v1::Replica], nodes: &[v1::Node]) -> Vec<Place> {
+    let node_of = |it: &v1::Replica| nodes.iter().find(|node| node.id == it.node);
+    replicas.iter().filter_map(|it| Some(place(volume, it, node_of(it)?))).collect()
+}
+
+/// The reasons and notes about a volume, its nodes and its pools.
+pub fn reasons<'a>(
+    status: &'a Status,
+    volume: &v1::Volume,
+    replicas: &[v1::Replica],
+    places: &[Place],
+) -> impl Iterator<Item = &'a Reason> {
+    status.reasons.iter().chain(&status.notes).filter(move |reason| {
+        [&volume.name, &volume.id].contains(&&reason.object)
+            || places.iter().any(|it| it.node == reason.object)
+            || replicas.iter().any(|it| it.pool_id == reason.object)
+    })
+}
+
+/// Why a volume is led where it is, if it has a leader.
+pub fn why_leader(
+    volume: &v1::Volume,
+    replicas: &[v1::Replica],
+    writers: &[v1::Writer],
+) -> Option<&'static str> {
+    let leader = replicas.iter().find(|it| it.node == volume.leader_node)?;
+    Some(match writers.iter().any(|it| it.node == leader.node) {
+        _ if leader.chosen_to_lead => "a user chose it",
+        true => "its host writes through that node",
+        false => "its replicas elected it",
+    })
 }
 
 fn place(volume: &v1::Volume, replica: &v1::Replica, node: &v1::Node) -> Place {
@@ -94,5 +128,12 @@ fn place(volume: &v1::Volume, replica: &v1::Replica, node: &v1::Node) -> Place {
         _ => "the cluster chose the node, and may move it",
     };
     let [zone, rack] = [ZONE_LABEL, RACK_LABEL].map(|key| node.labels.get(key).cloned());
-    Place { node: node.name.clone(), zone, rack, in_sync: replica.in_sync, why }
+    Place {
+        replica: replica.id,
+        node: node.name.clone(),
+        zone,
+        rack,
+        in_sync: replica.in_sync,
+        why,
+    }
 }

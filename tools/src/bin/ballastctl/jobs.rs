@@ -59,7 +59,7 @@ pub enum JobFailure {
 pub struct Job {
     pub number: u64,
     kind: String,
-    state: &'static str,
+    pub state: &'static str,
     repository: String,
     name: String,
     series: String,
@@ -227,7 +227,7 @@ impl From<v1::Job> for Job {
 }
 
 impl Job {
-    fn progress(&self) -> String {
+    pub fn progress(&self) -> String {
         let (copied, rate) = (show_size(self.copied_bytes), show_size(self.bytes_per_second));
         match self.state {
             "done" | "damaged" if self.size_bytes > 0 => format!("{copied} copied, {rate}/s"),

@@ -22,6 +22,7 @@ mod keys;
 mod kinds;
 mod leases;
 mod line;
+mod load;
 mod manifest;
 mod map;
 mod names;
@@ -41,6 +42,7 @@ mod standby;
 mod stops;
 mod top;
 mod trash;
+mod ui;
 mod verify;
 
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! Node names for tables. Responses identify nodes by number, but users know them by name.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use ballast_api::{Client, v1};
@@ -13,20 +13,26 @@ const NAMES_MAX: Duration = Duration::from_secs(3);
 const NAMES_LISTED: usize = 5;
 
 /// Global, because each invocation talks to one cluster.
-static NODES: OnceLock<BTreeMap<u32, String>> = OnceLock::new();
+static NODES: Mutex<BTreeMap<u32, String>> = Mutex::new(BTreeMap::new());
 
 /// Asks the cluster what its nodes are called.
 pub async fn learn(client: &Client) {
     let client = client.clone().with_deadline(Instant::now() + NAMES_MAX);
     if let Ok(answer) = client.list_nodes(v1::ListNodesRequest {}).await {
-        NODES.get_or_init(|| answer.nodes.into_iter().map(|node| (node.id, node.name)).collect());
+        remember(&answer.nodes);
     }
+}
+
+/// Takes the names from a list that the caller has.
+pub fn remember(nodes: &[v1::Node]) {
+    let names = nodes.iter().map(|node| (node.id, node.name.clone()));
+    NODES.lock().expect("nobody panics with it").extend(names);
 }
 
 /// A node's name, or its number if the name is unknown.
 pub fn node_name(id: u32) -> String {
-    let name = NODES.get().and_then(|nodes| nodes.get(&id));
-    name.cloned().unwrap_or_else(|| format!("node {id}"))
+    let name = NODES.lock().expect("nobody panics with it").get(&id).cloned();
+    name.unwrap_or_else(|| format!("node {id}"))
 }
 
 /// Sorts `pvc-2` before `pvc-10`: runs of digits compare by their length first.

@@ -170,7 +170,7 @@ pub struct Level {
 }
 
 /// A reason why the cluster is unhealthy.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Reason {
     pub severity: &'static str,
     pub code: String,

@@ -1,6 +1,6 @@
 //! Human-readable tables. They may change at any time; programs should read the JSON.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::show::{show_seconds, show_size};
 use serde::Serialize;
@@ -296,42 +296,61 @@ pub fn reason_table(lists: &[&[Reason]], detail: bool) -> String {
     text
 }
 
+/// One reason, or several that are alike.
+pub struct ReasonLine {
+    /// The first of them, with an object and a message that stand for all if they are pools.
+    pub reason: Reason,
+    /// How many more it stands for.
+    pub more: usize,
+}
+
 /// Lists causes first: a node that is down precedes the volumes that wait for it, although they are
 /// more severe. Unless `detail` is set, a reason shared by many objects takes one line.
-fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
-    let mut reasons: Vec<&Reason> =
-        reasons.iter().filter(|it| detail || it.muted_until_ms.is_none()).collect();
+pub fn reason_lines<'a>(
+    reasons: impl IntoIterator<Item = &'a Reason>,
+    detail: bool,
+) -> Vec<ReasonLine> {
+    let shown = reasons.into_iter().filter(|it| detail || it.muted_until_ms.is_none());
+    let mut reasons = Vec::from_iter(shown);
     reasons.sort_by_key(|it| !CAUSES.iter().any(|cause| it.code.starts_with(cause)));
-    let kind = |it: &Reason| (it.severity, it.code.clone());
-    let mut rows = Vec::new();
-    let mut told: Vec<(&str, String)> = Vec::new();
-    for reason in &reasons {
-        let alike: Vec<_> = reasons.iter().filter(|other| kind(other) == kind(reason)).collect();
-        let of_pools = pools_in_one(&alike).filter(|_| !detail);
-        let (alike, is_one) =
-            (alike.len(), detail || alike.len() <= REASONS_ALIKE && of_pools.is_none());
-        if !is_one && told.contains(&kind(reason)) {
-            continue;
-        }
-        told.push(kind(reason));
-        let object = if reason.object.is_empty() { "-" } else { &reason.object };
-        let (object, message) = match of_pools {
-            Some(message) => (format!("{alike} pools"), message),
-            None if is_one => (object.to_owned(), reason.message.clone()),
-            None => {
-                let more = alike - 1;
-                let message = format!("{}; likewise {more} more: --detail", reason.message);
-                (format!("{object} +{more}"), message)
-            }
-        };
-        let since = or_dash(reason.since_ms.map(show_time));
-        rows.push([reason.severity.to_owned(), reason.code.clone(), object, since, message]);
+    let mut kinds = BTreeMap::<_, Vec<&Reason>>::new();
+    for &reason in &reasons {
+        kinds.entry((reason.severity, &reason.code)).or_default().push(reason);
     }
-    rows
+    let mut lines = Vec::new();
+    for reason in reasons {
+        let kind = (reason.severity, &reason.code);
+        let Some(alike) = kinds.get(&kind) else { continue };
+        let (mut reason, mut more) = (reason.clone(), 0);
+        if !detail && let Some(message) = pools_in_one(alike) {
+            (reason.object, reason.message) = (format!("{} pools", alike.len()), message);
+            kinds.remove(&kind);
+        } else if !detail && alike.len() > REASONS_ALIKE {
+            more = alike.len() - 1;
+            kinds.remove(&kind);
+        }
+        lines.push(ReasonLine { reason, more });
+    }
+    lines
+}
+
+fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
+    let row = |ReasonLine { reason, more }| {
+        let Reason { severity, code, mut object, mut message, since_ms, .. } = reason;
+        if object.is_empty() {
+            object.push('-');
+        }
+        if more > 0 {
+            object += &format!(" +{more}");
+            message += &format!("; likewise {more} more: --detail");
+        }
+        [severity.to_owned(), code, object, or_dash(since_ms.map(show_time)), message]
+    };
+    reason_lines(reasons, detail).into_iter().map(row).collect()
 }
 
 /// One message for several pools that are short of space, as those of a volume are together.
-fn pools_in_one(alike: &[&&Reason]) -> Option<String> {
+fn pools_in_one(alike: &[&Reason]) -> Option<String> {
     let [first, _, ..] = alike else { return None };
     let what = match first.code.as_str() {
         "pool-full" => "full",
@@ -471,7 +490,7 @@ fn use_of(used: u64, capacity: u64) -> String {
     format!("{} of {} ({})", show_size(used), show_size(capacity), percent(used, capacity))
 }
 
-fn percent(used: u64, capacity: u64) -> String {
+pub fn percent(used: u64, capacity: u64) -> String {
     match u128::from(used) * 100 {
         _ if capacity == 0 => "-".to_owned(),
         hundredfold => format!("{}%", hundredfold / u128::from(capacity)),

@@ -147,7 +147,7 @@ pub struct LastRollback {
 /// How far a rollback or a flatten has come.
 #[derive(Debug, Serialize)]
 pub struct Progress {
-    percent: u32,
+    pub percent: u32,
     written_bytes: u64,
     damaged_offset: Option<u64>,
     waits_for_space: bool,
@@ -311,7 +311,7 @@ impl From<v1::RewriteProgress> for Progress {
 }
 
 impl Progress {
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let stop = match self.damaged_offset {
             Some(offset) => format!("; no replica can read the block at byte {offset}"),
             None if self.waits_for_space => "; waits for space".to_owned(),

@@ -19,7 +19,7 @@ use crate::snapshots::{self, SnapshotCommand};
 use crate::trash::{self, TrashCommand};
 use crate::{
     backups, bundle, certificates, create, explain, find, history, jobs, keys, leases, manifest,
-    names, notices, plan, record, replicas, rewrites, schedules, security, top, verify,
+    names, notices, plan, record, replicas, rewrites, schedules, security, top, ui, verify,
 };
 
 /// Why a command failed.
@@ -172,6 +172,9 @@ pub enum Failure {
     /// A volume was not mapped, or not unmapped.
     #[error(transparent)]
     Map(#[from] ballast_attach::map::MapError),
+    /// The page can't be served.
+    #[error(transparent)]
+    Ui(#[from] ui::UiFailure),
     /// The async runtime could not be started.
     #[error("runtime can't be started ({0}); free some memory or file descriptors")]
     Runtime(#[source] std::io::Error),
@@ -216,9 +219,17 @@ fn completions(shell: clap_complete::Shell) -> String {
 pub async fn run(cli: &Cli) -> Result<String, Failure> {
     let client = Client::with_certificates(endpoints(cli), own(cli)?)?;
     confirm_first(&cli.command)?;
-    // Time spent at the confirmation prompt does not count towards the timeout.
+    let client = client.with_reason(cli.why.as_deref().unwrap_or_default());
+    match &cli.command {
+        Command::Ui(it) => ui::serve(cli, client, it).await,
+        _ => confirmed(cli, client).await,
+    }
+}
+
+/// Runs a command that needs no more confirmation. Its time-out begins now.
+pub async fn confirmed(cli: &Cli, client: Client) -> Result<String, Failure> {
     let deadline = Instant::now() + cli.timeout;
-    let client = client.with_deadline(deadline).with_reason(cli.why.as_deref().unwrap_or_default());
+    let client = client.with_deadline(deadline);
     match ask(cli, &client, deadline).await {
         Err(failure) => Err(kinds::explain(&client, &cli.command, failure).await),
         answer => answer,
@@ -242,7 +253,7 @@ fn own(cli: &Cli) -> Result<Option<Arc<Certificates>>, CertificateError> {
     }
 }
 
-/// Runs a command that needs no more confirmation.
+/// Sends a command's requests.
 pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Failure> {
     match &cli.command {
         Command::Volume(command) => volume(cli, client, deadline, command).await,
@@ -290,6 +301,7 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
         }
         Command::Events { check, .. } => history::run(cli, client, check.as_ref()).await,
         Command::Top(it) => top::run(cli, client, it).await,
+        Command::Ui(_) => unreachable!("it has no deadline, so `run` starts it"),
         Command::SupportBundle => bundle::collect(cli, client).await,
         Command::Status { command: Some(command), .. } => notices::mute(cli, client, command).await,
         Command::Status { exit_code, detail, command: None } => {

@@ -1,6 +1,6 @@
-//! `ballastctl top`: what each volume does now, from the difference of two sets of counters.
+//! `ballastctl top`: what each volume does now.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use serde::Serialize;
 use crate::amounts::parse_seconds;
 use crate::attributes::{Limit, Profile};
 use crate::cli::{Cli, Format};
+use crate::load::{Load, Loads, Rates, Throttled, between, show_bucket};
 use crate::names::{self, node_name, some_names};
 use crate::record::{Volume, VolumeDetail};
 use crate::render::{Answer, or_dash};
@@ -19,12 +20,6 @@ use ballast_tools::table::table;
 
 /// Clears a terminal, and moves its cursor to the top.
 const CLEAR: &str = "\x1b[2J\x1b[H";
-
-/// A pool holds a volume back if, on average, this many of its requests wait there.
-const WAITING_MIN: f64 = 0.5;
-
-/// A limit holds a volume back if its hosts wait for this share of the time.
-const THROTTLED_MIN: f64 = 0.01;
 
 /// How often claims, limits and health are read anew. That takes the reports of all replicas.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
@@ -57,24 +52,28 @@ enum Order {
 }
 
 #[derive(Debug, Serialize)]
-struct Loads {
-    volumes: Vec<Load>,
+struct Rows {
+    volumes: Vec<Row>,
     /// All or some volumes of these nodes are missing.
     silent_nodes: Vec<u32>,
 }
 
-/// What hosts did with a volume through one node.
 #[derive(Debug, Serialize)]
-struct Load {
-    volume: String,
-    volume_id: String,
-    node: u32,
-    reads: Rates,
-    writes: Rates,
-    held_back_by: Option<Crowd>,
-    throttled: Option<Throttled>,
+struct Row {
+    #[serde(flatten)]
+    load: Load,
     #[serde(flatten)]
     about: About,
+}
+
+impl Rows {
+    fn of(Loads { volumes, silent_nodes }: Loads, about: &BTreeMap<String, About>) -> Self {
+        let row = |load: Load| Row {
+            about: about.get(&load.volume_id).cloned().unwrap_or_default(),
+            load,
+        };
+        Self { volumes: volumes.into_iter().map(row).collect(), silent_nodes }
+    }
 }
 
 /// What the list of volumes says of one. All `null` if it is not in there yet.
@@ -86,26 +85,6 @@ struct About {
     throughput_limit: Option<Limit>,
     #[serde(skip)]
     limits: Option<String>,
-}
-
-/// The limit that has held a volume's hosts back longest.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub struct Throttled {
-    limit: &'static str,
-    /// Of the time, from 0 to 1.
-    share: f64,
-}
-
-impl Throttled {
-    fn text(self) -> String {
-        format!("{} limit, {:.0}%", self.limit, self.share * 100.0)
-    }
-
-    fn of([iops_us, throughput_us]: [u64; 2], micros: f64) -> Option<Self> {
-        let (waited, limit) = (iops_us, "iops").max((throughput_us, "throughput"));
-        Some(Self { limit, share: (waited as f64 / micros).min(1.0) })
-            .filter(|it| it.share >= THROTTLED_MIN)
-    }
 }
 
 /// `ballastctl volume show`
@@ -157,46 +136,21 @@ async fn about_all(cli: &Cli, client: &Client) -> BTreeMap<String, About> {
         .collect()
 }
 
-#[derive(Debug, Serialize)]
-struct Rates {
-    per_second: f64,
-    bytes_per_second: f64,
-    /// `null` without commands.
-    p99: Option<Bucket>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-struct Bucket {
-    above_us: u64,
-    /// `null` for the last bucket.
-    at_most_us: Option<u64>,
-}
-
-/// The pool on which a volume has waited longest for its turns.
-#[derive(Clone, Copy, Debug, Serialize)]
-struct Crowd {
-    node: u32,
-    shard: u32,
-    /// Its requests that waited there, on average.
-    waiting: f64,
-}
-
-impl Answer for Loads {
+impl Answer for Rows {
     fn text(&self) -> String {
-        let row = |it: &Load| {
-            let crowd = |it: Crowd| format!("shares pool {} of {}", it.shard, node_name(it.node));
+        let row = |Row { load: it, about }: &Row| {
             [
                 it.volume.clone(),
-                or_dash(it.about.claim.as_ref()),
+                or_dash(about.claim.as_ref()),
                 node_name(it.node),
                 format!("{:.0}", it.reads.per_second),
                 format!("{:.0}", it.writes.per_second),
                 format!("{:.1}", it.key(Order::Throughput) / f64::from(1 << 20)),
                 show_bucket(it.reads.p99),
                 show_bucket(it.writes.p99),
-                or_dash(it.about.health),
-                or_dash(it.about.limits.as_ref()),
-                or_dash(it.throttled.map(Throttled::text).or(it.held_back_by.map(crowd))),
+                or_dash(about.health),
+                or_dash(about.limits.as_ref()),
+                or_dash(it.held_back()),
             ]
         };
         let header = [
@@ -228,14 +182,6 @@ impl Answer for Loads {
     }
 }
 
-fn show_bucket(bucket: Option<Bucket>) -> String {
-    match bucket {
-        None => "-".to_owned(),
-        Some(Bucket { at_most_us: Some(us), .. }) => format!("<{} ms", us as f64 / 1e3),
-        Some(Bucket { above_us, .. }) => format!(">{} ms", above_us as f64 / 1e3),
-    }
-}
-
 impl Load {
     fn key(&self, order: Order) -> f64 {
         let p99 = |rates: &Rates| rates.p99.map_or(-1.0, |it| it.above_us as f64);
@@ -245,95 +191,6 @@ impl Load {
             Order::P99 => p99(&self.reads).max(p99(&self.writes)),
         }
     }
-}
-
-/// Commands that were answered between two measurements.
-#[derive(Default)]
-struct Done {
-    bytes: u64,
-    buckets: Vec<u64>,
-}
-
-impl Done {
-    /// Counts start anew with each attachment, so `before` may be missing or of an earlier one.
-    fn add(&mut self, before: Option<&v1::CommandCounts>, after: &v1::CommandCounts) {
-        let before = before.filter(|it| {
-            let mut pairs = it.buckets.iter().zip(&after.buckets);
-            it.bytes <= after.bytes && pairs.all(|(old, new)| old <= new)
-        });
-        self.bytes += after.bytes - before.map_or(0, |it| it.bytes);
-        self.buckets.resize(after.buckets.len(), 0);
-        for (at, (sum, new)) in self.buckets.iter_mut().zip(&after.buckets).enumerate() {
-            *sum += new - before.and_then(|it| it.buckets.get(at)).unwrap_or(&0);
-        }
-    }
-
-    fn rates(&self, bounds: &[u64], seconds: f64) -> Rates {
-        let (count, mut within) = (self.buckets.iter().sum::<u64>(), 0);
-        let reaches = |more: &u64| {
-            within += more;
-            within > 0 && within * 100 >= count * 99
-        };
-        let p99 = self.buckets.iter().position(reaches).map(|at| Bucket {
-            above_us: at.checked_sub(1).and_then(|it| bounds.get(it)).copied().unwrap_or(0),
-            at_most_us: bounds.get(at).copied(),
-        });
-        let (per_second, bytes_per_second) = (count as f64 / seconds, self.bytes as f64 / seconds);
-        Rates { per_second, bytes_per_second, p99 }
-    }
-}
-
-fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loads {
-    let mut loads = Loads { volumes: Vec::new(), silent_nodes: after.silent_nodes.clone() };
-    let mut crowds = BTreeMap::<&str, Crowd>::new();
-    for now in &after.nodes {
-        // A node that has restarted counts from zero again.
-        let is_same = |it: &&v1::NodeLoad| it.node == now.node && it.uptime_us < now.uptime_us;
-        let Some(then) = before.nodes.iter().find(is_same) else {
-            loads.silent_nodes.push(now.node);
-            continue;
-        };
-        if BTreeSet::from_iter(&then.shards) != BTreeSet::from_iter(&now.shards) {
-            loads.silent_nodes.push(now.node);
-        }
-        let micros = (now.uptime_us - then.uptime_us) as f64;
-        let old =
-            BTreeMap::from_iter(then.volumes.iter().map(|it| ((&it.volume_id, it.shard), it)));
-        let mut attached = BTreeMap::<_, ([Done; 2], [u64; 2])>::new();
-        for new in now.volumes.iter().filter(|it| then.shards.contains(&it.shard)) {
-            let old = old.get(&(&new.volume_id, new.shard));
-            let waited = new.turn_wait_us.saturating_sub(old.map_or(0, |it| it.turn_wait_us));
-            let crowd = Crowd { node: now.node, shard: new.shard, waiting: waited as f64 / micros };
-            if crowd.waiting >= crowds.get(&*new.volume_id).map_or(WAITING_MIN, |it| it.waiting) {
-                crowds.insert(&new.volume_id, crowd);
-            }
-            let (Some(reads), Some(writes)) = (&new.reads, &new.writes) else { continue };
-            let (done, waits) = attached.entry((&new.volume, &new.volume_id)).or_default();
-            done[0].add(old.and_then(|it| it.reads.as_ref()), reads);
-            done[1].add(old.and_then(|it| it.writes.as_ref()), writes);
-            waits[0] += new.iops_wait_us.saturating_sub(old.map_or(0, |it| it.iops_wait_us));
-            waits[1] +=
-                new.throughput_wait_us.saturating_sub(old.map_or(0, |it| it.throughput_wait_us));
-        }
-        loads.volumes.extend(attached.into_iter().map(|((volume, volume_id), (done, waits))| {
-            let [reads, writes] = done.map(|it| it.rates(&after.bucket_bounds_us, micros / 1e6));
-            let (volume, volume_id) = (volume.clone(), volume_id.clone());
-            Load {
-                volume,
-                volume_id,
-                node: now.node,
-                reads,
-                writes,
-                held_back_by: None,
-                throttled: Throttled::of(waits, micros),
-                about: About::default(),
-            }
-        }));
-    }
-    for load in &mut loads.volumes {
-        load.held_back_by = crowds.get(&*load.volume_id).copied();
-    }
-    loads
 }
 
 pub async fn run(cli: &Cli, client: &Client, top: &Top) -> Result<String, Failure> {
@@ -352,11 +209,9 @@ pub async fn run(cli: &Cli, client: &Client, top: &Top) -> Result<String, Failur
         tokio::time::sleep(top.interval).await;
         let after = counters_now(cli, client).await?;
         let mut loads = between(&before, &after);
-        for load in &mut loads.volumes {
-            load.about = about.get(&load.volume_id).cloned().unwrap_or_default();
-        }
         loads.volumes.retain(|it| only.is_none_or(|node| it.node == node));
         loads.volumes.sort_by(|one, other| other.key(top.sort).total_cmp(&one.key(top.sort)));
+        let loads = Rows::of(loads, &about);
         let text = match cli.output {
             _ if top.once => return Ok(show(cli, &loads)),
             Format::Json => serde_json::to_string(&loads).expect("keys are strings"),
@@ -374,6 +229,10 @@ pub async fn run(cli: &Cli, client: &Client, top: &Top) -> Result<String, Failur
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn text_of(loads: Loads) -> String {
+        Rows::of(loads, &BTreeMap::new()).text()
+    }
 
     /// Node 1 serves the volume, and node 2 has a replica.
     fn counters(seconds: u64, buckets: [u64; 3], waited_seconds: u64) -> v1::GetLoadResponse {
@@ -395,7 +254,7 @@ mod tests {
     #[test]
     fn only_what_happened_between_two_measurements_counts() {
         let before = counters(10, [5, 5, 500], 7);
-        let text = between(&before, &counters(12, [985, 20, 505], 13)).text();
+        let text = text_of(between(&before, &counters(12, [985, 20, 505], 13)));
         let cells = Vec::from_iter(text.lines().nth(1).unwrap().split("  ").map(str::trim));
         let cells = Vec::from_iter(cells.into_iter().filter(|it| !it.is_empty()));
         assert_eq!(
@@ -445,7 +304,7 @@ mod tests {
             (node.volumes, node.shards) = (vec![], vec![]);
             let loads = between(&both[0], &both[1]);
             assert_eq!(loads.silent_nodes, [1]);
-            assert!(!loads.text().contains("No volume is attached"));
+            assert!(!text_of(loads).contains("No volume is attached"));
         }
     }
 

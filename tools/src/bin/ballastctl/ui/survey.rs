@@ -1,0 +1,91 @@
+//! One survey of the cluster, in the words and the order of the other commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_api::{Client, v1};
+use tonic::{Code, Status};
+
+use super::limits::OVERVIEW_ROWS_MAX;
+use super::pace::now_ms;
+use crate::names::{self, natural_key};
+use crate::record;
+use crate::render::{ReasonLine, reason_lines};
+use crate::run::all;
+
+pub struct Survey {
+    /// When it was asked for.
+    pub at_ms: u64,
+    pub status: record::Status,
+    /// Its reasons and then its notes, as `ballastctl status` lists them.
+    pub lines: Vec<ReasonLine>,
+    pub nodes: Vec<v1::Node>,
+    pub needed_nodes: BTreeMap<u32, v1::Need>,
+    pub pools: Vec<record::Pool>,
+    /// By name.
+    pub volumes: Vec<record::Volume>,
+    sources: BTreeSet<String>,
+    pub rebuilding: Vec<v1::Replica>,
+    pub plan: Result<v1::GetPlanResponse, String>,
+    /// The newest few, newest first.
+    pub events: Vec<v1::Event>,
+    pub repositories: Vec<v1::Repository>,
+    pub schedules: Vec<v1::Schedule>,
+    pub caller: String,
+    pub allowed_calls: Vec<String>,
+}
+
+/// A cluster under feature level 6 has no events, jobs, repositories or schedules.
+pub fn unless_too_old<T: Default>(answer: Result<T, Status>) -> Result<T, Status> {
+    match answer {
+        Err(it) if matches!(it.code(), Code::FailedPrecondition | Code::Unimplemented) => {
+            Ok(T::default())
+        }
+        answer => answer,
+    }
+}
+
+impl Survey {
+    pub async fn take(client: &Client) -> Result<Self, Status> {
+        let at_ms = now_ms();
+        let found = client.get_survey().await?;
+        let events = unless_too_old(client.list_events(v1::ListEventsRequest { after: 0 }).await)?;
+        let repositories = client.list_repositories(v1::ListRepositoriesRequest {}).await;
+        let schedules = client.list_schedules(v1::ListSchedulesRequest {}).await;
+        names::remember(&found.nodes);
+        let status = record::Status::from(found.status.unwrap_or_default());
+        let lines = [&status.reasons, &status.notes].map(|it| reason_lines(it, false));
+        let mut volumes: Vec<record::Volume> = all(found.volumes);
+        volumes.sort_by_cached_key(|it| natural_key(&it.name));
+        Ok(Self {
+            at_ms,
+            lines: lines.into_iter().flatten().collect(),
+            status,
+            nodes: found.nodes,
+            needed_nodes: found.needed_nodes,
+            pools: all(found.pools),
+            sources: volumes
+                .iter()
+                .filter_map(|it| it.source.as_ref()?.volume_id.clone())
+                .collect(),
+            volumes,
+            rebuilding: found.rebuilding,
+            plan: found.plan.ok_or(found.plan_problem),
+            events: events.events.into_iter().rev().take(OVERVIEW_ROWS_MAX).collect(),
+            repositories: unless_too_old(repositories)?.repositories,
+            schedules: unless_too_old(schedules)?.schedules,
+            caller: found.caller,
+            allowed_calls: found.allowed_calls,
+        })
+    }
+
+    /// Whether the volume with that id has clones.
+    pub fn is_source(&self, id: &str) -> bool {
+        self.sources.contains(id)
+    }
+
+    /// The volume with that id, or that name. One that is being deleted may share its name.
+    pub fn volume(&self, wanted: &str) -> Option<&record::Volume> {
+        let found = self.volumes.iter().filter(|it| it.id == wanted || it.name == wanted);
+        found.min_by_key(|it| it.phase == "deleting")
+    }
+}

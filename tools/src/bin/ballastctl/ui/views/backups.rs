@@ -1,0 +1,180 @@
+//! Repositories, schedules and what lacks a backup; and the backups in one repository.
+
+use ballast_api::v1;
+use ballast_block::show::show_size;
+use ballast_tools::time::show_time;
+use maud::{Markup, html};
+
+use super::parts::{
+    actions, ago, answered, badge, card, count, more, nothing, or_dash, prose, reasons, table,
+    text, volume_link,
+};
+use super::volumes::last_backup;
+use super::{View, work};
+use crate::jobs::Job;
+use crate::render::reason_lines;
+use crate::ui::Site;
+use crate::ui::limits::{OVERVIEW_ROWS_MAX, ROWS_MAX};
+use crate::ui::query::{Query, link};
+use crate::ui::watch::Seen;
+
+/// What the codes of the status begin with that are about backups.
+const CODES: [&str; 7] =
+    ["backup-", "job-", "restore-", "schedule-", "series-", "standby-", "takeover-"];
+
+pub fn view(seen: &Seen) -> View {
+    let status = &seen.survey.status;
+    let all = status.reasons.iter().chain(&status.notes);
+    let lines =
+        reason_lines(all.filter(|it| CODES.iter().any(|code| it.code.starts_with(code))), true);
+    let body = html! {
+        h1 { "Backups" }
+        (card("overdue", "Overdue or in trouble", html! {
+            @if lines.is_empty() { (nothing("Nothing is overdue.")) }
+            @else { (reasons(seen, &lines[..lines.len().min(OVERVIEW_ROWS_MAX)])) }
+            (more(lines.len(), OVERVIEW_ROWS_MAX, "status --detail"))
+        }))
+        div.columns {
+            (card("repositories", "Repositories", repositories(seen)))
+            (card("never", "Never backed up", never(seen)))
+        }
+        (card("schedules", "Schedules", schedules(&seen.survey.schedules)))
+        (card("jobs", "Jobs", jobs(seen)))
+    };
+    View::live("Backups", body)
+}
+
+fn repositories(seen: &Seen) -> Markup {
+    let row = |it: &v1::Repository| {
+        let workers =
+            if it.workers.is_empty() { badge("no worker") } else { text(&it.workers.join(", ")) };
+        [html! { a href=(link("repository", &[("name", &it.name)])) { (text(&it.name)) } }, workers]
+    };
+    match &seen.survey.repositories[..] {
+        [] => {
+            nothing("There is none, so nothing can be backed up. `ballast-backup run` brings one.")
+        }
+        all => table(["Repository", "Workers"], &Vec::from_iter(all.iter().map(row))),
+    }
+}
+
+fn never(seen: &Seen) -> Markup {
+    let ready = seen.survey.volumes.iter().filter(|it| it.phase != "deleting");
+    let all = Vec::from_iter(ready.filter(|it| last_backup(it).is_none()));
+    html! {
+        @if all.is_empty() { (nothing("Every volume has a backup.")) } @else {
+            ul.work {
+                @for it in all.iter().take(OVERVIEW_ROWS_MAX) {
+                    li.line {
+                        (volume_link(&it.id, &it.name))
+                        span.faint { (text(it.profile.claim.as_deref().unwrap_or_default())) }
+                        (actions(&seen.survey, &["back-up"], (&it.id, &it.name)))
+                    }
+                }
+            }
+        }
+        @if all.len() > OVERVIEW_ROWS_MAX {
+            p {
+                a href="volumes?backup=never" {
+                    "All " (count(all.len() as u64)) " volumes without a backup"
+                }
+            }
+        }
+    }
+}
+
+fn schedules(all: &[v1::Schedule]) -> Markup {
+    let row = |it: &v1::Schedule| {
+        let makes =
+            it.repository.as_ref().map_or("snapshots".to_owned(), |to| format!("backups to {to}"));
+        [
+            text(&it.name),
+            html! { (text(&makes)) @if it.together { ", together" } },
+            html! { code { (text(&it.cron)) } " " (text(&it.zone)) },
+            text(&it.keep),
+            html! { (count(it.volumes.into())) @if it.all_volumes { " (all)" } },
+            or_dash(it.next_ms.map(show_time)),
+        ]
+    };
+    match all {
+        [] => nothing("There is none: see `ballastctl schedule create --help`."),
+        _ => table(
+            ["Schedule", "Makes", "When", "Keeps", "Volumes", "Next"],
+            &Vec::from_iter(all.iter().map(row)),
+        ),
+    }
+}
+
+fn jobs(seen: &Seen) -> Markup {
+    let open = Vec::from_iter(work::jobs(seen).take(OVERVIEW_ROWS_MAX));
+    let is_open =
+        |it: &&v1::Job| matches!(it.state(), v1::JobState::Waiting | v1::JobState::Running);
+    let row = |it: &v1::Job| {
+        let job = Job::from(it.clone());
+        [
+            html! { (it.number) },
+            text(&format!("{} of {}", it.kind, it.name)),
+            badge(job.state),
+            it.ended_ms.map_or(or_dash(None), |at_ms| ago(seen, at_ms)),
+            if it.problem.is_empty() { text(&job.progress()) } else { prose(&it.problem) },
+        ]
+    };
+    let ended = seen.jobs.iter().rev().filter(|it| !is_open(it)).take(OVERVIEW_ROWS_MAX);
+    let ended = Vec::from_iter(ended.map(row));
+    html! {
+        @if seen.jobs.is_empty() { (nothing("There has been no job.")) }
+        (work::list(seen, &open))
+        @if !ended.is_empty() { (table(["Job", "What", "State", "Ended", "Outcome"], &ended)) }
+        (more(seen.jobs.len(), open.len() + ended.len(), "job list"))
+    }
+}
+
+/// All backups in a repository, also those of volumes and clusters that are gone.
+pub(in crate::ui) async fn repository(site: &Site, seen: &Seen, query: &Query) -> View {
+    let (name, search) = (query.get("name"), query.get("search"));
+    if !seen.survey.repositories.iter().any(|it| it.name == name) {
+        return View::missing("The cluster knows no such repository.");
+    }
+    let stored = site.details.backups(&site.client, seen, name).await;
+    let body = html! {
+        h1 { span.faint { "Repository " } (text(name)) }
+        form #filters.filters role="search" action="repository" {
+            input type="hidden" name="name" value=(name);
+            label { "Volume or claim" input type="search" name="search" value=(search); }
+        }
+        (card("list", "Its backups",
+            answered(&stored, |it| list(seen, it, &search.to_lowercase()))))
+    };
+    View::live(name, body)
+}
+
+/// The newest of the backups whose volume or claim has `search` in its name.
+pub fn list(seen: &Seen, stored: &v1::ListBackupsResponse, search: &str) -> Markup {
+    let is_wanted = |it: &&v1::Backup| {
+        it.state != "deleted" && (it.name.contains(search) || it.claim.contains(search))
+    };
+    let found = Vec::from_iter(stored.backups.iter().filter(is_wanted));
+    let row = |it: &&v1::Backup| {
+        // Several series may have that name, but only one has the id.
+        let [name, id] =
+            [&it.name, &it.series].map(|of| format!("{}/{of}@{}", it.repository, it.number));
+        [
+            html! {
+                (text(&name)) @if !it.claim.is_empty() { " " span.faint { (text(&it.claim)) } }
+            },
+            text(&show_time(it.time_ms)),
+            text(&show_size(it.size_bytes)),
+            text(&show_size(it.added_bytes)),
+            html! {
+                div.line { (badge(&it.state)) (actions(&seen.survey, &["restore"], (&id, &name))) }
+            },
+        ]
+    };
+    let rows = Vec::from_iter(found.iter().take(ROWS_MAX).map(row));
+    html! {
+        @for warning in &stored.warnings { p.notice.warn { (prose(warning)) } }
+        @if rows.is_empty() { (nothing("There is no backup.")) }
+        @else { (table(["Backup", "Time", "Size", "Added", "State"], &rows)) }
+        (more(found.len(), ROWS_MAX, "backup list"))
+    }
+}

@@ -1,0 +1,146 @@
+//! The work that is under way, with its progress: rebuilds, moves, rewrites and jobs.
+
+use ballast_api::v1;
+use ballast_block::show::show_size;
+use maud::{Markup, html};
+
+use super::parts::{badge, more, nothing, prose, text, volume_link};
+use crate::jobs::Job;
+use crate::names::node_name;
+use crate::record::Volume;
+use crate::rewrites::phase_of;
+use crate::ui::watch::Seen;
+
+/// One piece of work.
+pub struct Item {
+    what: String,
+    /// The volume's name or id.
+    volume: String,
+    /// How much is done, and of how much.
+    share: Option<(u64, u64)>,
+    progress: String,
+    is_blocked: bool,
+}
+
+fn of_rebuild(replica: &v1::Replica) -> Option<Item> {
+    let it = replica.rebuild.as_ref()?;
+    Some(Item {
+        what: format!("Rebuild on {}", node_name(replica.node)),
+        volume: replica.volume.clone(),
+        share: Some((it.done_bytes, it.done_bytes.saturating_add(it.left_bytes))),
+        progress: it.to_string(),
+        is_blocked: it.stall.is_some(),
+    })
+}
+
+/// A move, with the share that its new replica has copied if that is among `rebuilding`.
+pub fn of_move(it: &v1::PlannedMove, rebuilding: &[v1::Replica]) -> Item {
+    let end =
+        |word, node| if node == 0 { String::new() } else { format!(" {word} {}", node_name(node)) };
+    let copy =
+        rebuilding.iter().find(|copy| it.running && is_of_move(copy, it)).and_then(of_rebuild);
+    Item {
+        what: format!(
+            "Move{}{} ({}, {})",
+            end("from", it.from_node),
+            end("to", it.to_node),
+            it.reason,
+            show_size(it.bytes)
+        ),
+        volume: it.volume.clone(),
+        share: copy.and_then(|it| it.share),
+        progress: it.progress.clone(),
+        is_blocked: it.blocked,
+    }
+}
+
+fn is_of_move(replica: &v1::Replica, it: &v1::PlannedMove) -> bool {
+    replica.state() == v1::ReplicaState::Filling
+        && [&replica.volume, &replica.volume_id].contains(&&it.volume)
+}
+
+fn of_rewrite(volume: &Volume) -> Option<Item> {
+    let it = volume.progress.as_ref()?;
+    let what = match phase_of(volume) {
+        "rolling-back" => "Rollback",
+        _ if volume.flattening => "Flatten",
+        _ => "Rekey",
+    };
+    let (what, share) = (what.to_owned(), Some((it.percent.into(), 100)));
+    Some(Item { what, volume: volume.name.clone(), share, progress: it.text(), is_blocked: false })
+}
+
+fn of_job(it: &v1::Job) -> Item {
+    let progress = Job::from(it.clone()).progress();
+    Item {
+        what: format!("Job {}: {}, {}", it.number, it.kind, it.repository),
+        volume: it.name.clone(),
+        share: (it.size_bytes > 0).then_some((it.done_bytes, it.size_bytes)),
+        progress: if it.problem.is_empty() {
+            progress
+        } else {
+            format!("{progress}: {}", it.problem)
+        },
+        is_blocked: !it.problem.is_empty(),
+    }
+}
+
+/// The open jobs, those that run first.
+pub fn jobs(seen: &Seen) -> impl Iterator<Item = Item> {
+    let states = [v1::JobState::Running, v1::JobState::Waiting].into_iter();
+    states.flat_map(|state| seen.jobs.iter().filter(move |it| it.state() == state)).map(of_job)
+}
+
+/// All work, or one volume's. At most `most` items are shown.
+pub fn all(seen: &Seen, volume: Option<&str>, most: usize) -> Markup {
+    let (survey, is_wanted) = (&seen.survey, |name: &str| volume.is_none_or(|it| it == name));
+    let moves = survey.plan.iter().flat_map(|it| &it.moves).filter(|it| is_wanted(&it.volume));
+    let (running, planned): (Vec<_>, Vec<_>) = moves.partition(|it| it.running);
+    let repairs =
+        survey.rebuilding.iter().filter(|it| !running.iter().any(|one| is_of_move(it, one)));
+    let under_way = (repairs.filter_map(of_rebuild))
+        .chain(running.iter().map(|it| of_move(it, &survey.rebuilding)))
+        .chain(survey.volumes.iter().filter_map(of_rewrite))
+        .chain(jobs(seen));
+    let mut items = Vec::from_iter(under_way.filter(|it| is_wanted(&it.volume)));
+    let count = items.len() + planned.len();
+    items.extend(planned.iter().take(most).map(|it| of_move(it, &[])));
+    items.truncate(most);
+    html! {
+        @if items.is_empty() { (nothing("Nothing is being repaired, moved or copied.")) }
+        (list(seen, &items))
+        (more(count, most, "plan; ballastctl job list"))
+        @match &survey.plan {
+            Err(why) => (nothing(&format!("Moves are not known: {why}"))),
+            Ok(plan) if plan.paused => (nothing("The planner is paused: `ballastctl plan resume`")),
+            Ok(plan) if !running.is_empty() && count > most && volume.is_none() =>
+                (nothing(&plan.to_string())),
+            Ok(_) => {}
+        }
+    }
+}
+
+pub fn list(seen: &Seen, items: &[Item]) -> Markup {
+    html! {
+        @if !items.is_empty() {
+            ul.work {
+                @for Item { what, volume, share, progress, is_blocked } in items {
+                    li {
+                        div.line {
+                            @match seen.survey.volume(volume) {
+                                Some(it) => (volume_link(&it.id, &it.name)),
+                                None => span { (text(volume)) },
+                            }
+                            span { (text(what)) }
+                            @if *is_blocked { (badge("blocked")) }
+                        }
+                        @if let Some((done, all)) = share {
+                            progress aria-label=(what) value=(done) max=(all.max(&1)) {}
+                        }
+                        p.faint { (prose(progress)) }
+                    }
+                }
+            }
+        }
+    }
+}

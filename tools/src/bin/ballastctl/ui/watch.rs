@@ -1,0 +1,211 @@
+//! Asks the cluster while a page is open, once for all browsers, and knows how old each answer is.
+//!
+//! Every second it asks which nodes are up, which costs little. A survey is dear, so it comes at
+//! its pace, or when that answer has changed.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_api::{Client, v1};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::limits::{
+    CURRENT_MS_MAX, LIST_MS_PER_ITEM, LOOK_MAX, PULSE, PULSE_CALL_MAX, SURVEY_MS_PER_VOLUME,
+    WANTED_MS_MAX,
+};
+use super::pace::{Pace, now_ms};
+use super::samples::Samples;
+use super::survey::{Survey, unless_too_old};
+
+/// What the cluster has last said.
+pub struct Seen {
+    pub at_ms: u64,
+    pub survey: Rc<Survey>,
+    pub jobs: Rc<Vec<v1::Job>>,
+    pub samples: Samples,
+}
+
+/// The cluster says nothing, or refuses the caller.
+pub struct Silence {
+    pub heard_ms: u64,
+    /// The last round's error; `None` while the first is under way.
+    pub why: Option<Status>,
+}
+
+struct Latest {
+    seen: Rc<Seen>,
+    /// When and why the last round has failed, if it has.
+    failure: Option<(u64, Status)>,
+}
+
+/// What one round leaves for the next.
+#[derive(Default)]
+struct Rounds {
+    survey: Pace,
+    jobs: Pace,
+    load: Pace,
+    /// As they were listed just before the last survey. That one's own list may always differ: a
+    /// busy node that answers the one in time may be late for the other.
+    nodes: Vec<v1::Node>,
+}
+
+impl Rounds {
+    fn after(first: &Survey) -> Self {
+        let mut rounds = Self { nodes: first.nodes.clone(), ..Self::default() };
+        rounds.survey.note(now_ms(), pause_ms(first));
+        rounds
+    }
+}
+
+fn pause_ms(survey: &Survey) -> u64 {
+    survey.volumes.len() as u64 * SURVEY_MS_PER_VOLUME
+}
+
+pub struct Watch {
+    client: Client,
+    latest: watch::Sender<Latest>,
+    wanted_ms: Cell<u64>,
+    /// A survey that was begun before this time lacks an action's effect.
+    changed_ms: Cell<u64>,
+    /// When a rest or an action has last ended.
+    woken_at: Cell<Instant>,
+    wake: Notify,
+}
+
+fn is_recent(at_ms: u64, most_ms: u64) -> bool {
+    now_ms().abs_diff(at_ms) <= most_ms
+}
+
+/// What a user must learn of at once, whatever that costs.
+fn outline(nodes: &[v1::Node]) -> impl Iterator<Item = impl PartialEq> {
+    let duty = |it: &v1::Node| (it.cordoned, it.draining, it.leaving, it.maintenance_until_ms);
+    nodes.iter().map(move |it| (it.id, it.liveness, it.capacity_bytes, duty(it)))
+}
+
+/// What changes with volumes and elections.
+fn counts(nodes: &[v1::Node]) -> impl Iterator<Item = (u32, u32)> {
+    nodes.iter().map(|it| (it.replicas, it.leaders))
+}
+
+impl Watch {
+    /// Fails like any command if the cluster does not answer, or refuses the caller.
+    pub async fn begin(client: &Client, timeout: Duration) -> Result<Self, Status> {
+        let first = client.clone().with_deadline(std::time::Instant::now() + timeout);
+        let (survey, (jobs, samples)) = (Rc::new(Survey::take(&first).await?), Default::default());
+        let seen = Rc::new(Seen { at_ms: now_ms(), survey, jobs, samples });
+        Ok(Self {
+            client: client.clone(),
+            latest: watch::Sender::new(Latest { seen, failure: None }),
+            wanted_ms: now_ms().into(),
+            changed_ms: 0.into(),
+            woken_at: Instant::now().into(),
+            wake: Notify::new(),
+        })
+    }
+
+    /// What the cluster says now. Never what it said before it fell silent.
+    pub async fn look(&self) -> Result<Rc<Seen>, Silence> {
+        if !is_recent(self.wanted_ms.replace(now_ms()), WANTED_MS_MAX) {
+            self.wake_up();
+        }
+        let is_current = |it: &Latest| {
+            is_recent(it.failure.as_ref().map_or(it.seen.at_ms, |it| it.0), CURRENT_MS_MAX)
+        };
+        let is_settled = |it: &Latest| is_current(it) && (it.failure.is_some() || !self.lags(it));
+        let end = self.woken_at.get() + LOOK_MAX;
+        let _ = tokio::time::timeout_at(end, self.latest.subscribe().wait_for(is_settled)).await;
+        let latest = self.latest.borrow();
+        match &latest.failure {
+            None if is_current(&latest) => Ok(latest.seen.clone()),
+            failure => {
+                Err(Silence { heard_ms: latest.seen.at_ms, why: failure.clone().map(|it| it.1) })
+            }
+        }
+    }
+
+    /// Has the next view show what an action has just done.
+    pub fn hurry(&self) {
+        self.changed_ms.set(now_ms());
+        self.wake_up();
+    }
+
+    /// Ends when a round has failed, with its error.
+    pub async fn failure(&self) -> Status {
+        let mut latest = self.latest.subscribe();
+        let failed = latest.wait_for(|it| it.failure.is_some()).await.expect("it is the sender");
+        failed.failure.clone().expect("it was awaited").1
+    }
+
+    fn wake_up(&self) {
+        self.woken_at.set(Instant::now());
+        self.wake.notify_one();
+    }
+
+    fn lags(&self, latest: &Latest) -> bool {
+        (latest.seen.survey.at_ms..=now_ms()).contains(&self.changed_ms.get())
+    }
+
+    pub async fn run(&self) -> Infallible {
+        let mut rounds = Rounds::after(&self.latest.borrow().seen.survey);
+        loop {
+            let outcome = self.round(&mut rounds).await;
+            self.latest.send_modify(|latest| match outcome {
+                Ok(seen) => *latest = Latest { seen: Rc::new(seen), failure: None },
+                Err(status) => latest.failure = Some((now_ms(), status)),
+            });
+            let is_woken = tokio::time::timeout(PULSE, self.wake.notified()).await.is_ok();
+            if !is_woken && !is_recent(self.wanted_ms.get(), WANTED_MS_MAX) {
+                self.wake.notified().await;
+            }
+        }
+    }
+
+    /// Soon leaves a node that hangs, but gives all their time if none is quick.
+    async fn nodes(&self) -> Result<Vec<v1::Node>, Status> {
+        let quickly = self.client.clone().with_call_timeout(PULSE_CALL_MAX);
+        let answer = match quickly.list_nodes(v1::ListNodesRequest {}).await {
+            Err(_) => self.client.list_nodes(v1::ListNodesRequest {}).await,
+            answer => answer,
+        };
+        Ok(answer?.nodes)
+    }
+
+    async fn round(&self, rounds: &mut Rounds) -> Result<Seen, Status> {
+        let nodes = self.nodes().await?;
+        let (before, is_urgent) = {
+            let latest = self.latest.borrow();
+            (latest.seen.clone(), latest.failure.is_some() || self.lags(&latest))
+        };
+        let is_urgent = is_urgent || !outline(&nodes).eq(outline(&rounds.nodes));
+        let is_early =
+            !counts(&nodes).eq(counts(&rounds.nodes)) && rounds.survey.allows_early(now_ms());
+        let (mut survey, mut jobs) = (before.survey.clone(), before.jobs.clone());
+        if is_urgent || is_early || rounds.survey.is_due(now_ms()) {
+            survey = Rc::new(Survey::take(&self.client).await?);
+            rounds.survey.note(now_ms(), pause_ms(&survey));
+            rounds.nodes = nodes;
+        }
+        if is_urgent || rounds.jobs.is_due(now_ms()) {
+            jobs = unless_too_old(self.client.list_jobs(v1::ListJobsRequest {}).await)?.jobs.into();
+            rounds.jobs.note(now_ms(), jobs.len() as u64 * LIST_MS_PER_ITEM);
+        }
+        let mut samples = before.samples.clone();
+        samples.expire(now_ms());
+        // A node that has just fallen silent would hold this up, and with it the news.
+        if !is_urgent
+            && rounds.load.is_due(now_ms())
+            && let Ok(counters) = self.client.get_load(v1::GetLoadRequest {}).await
+        {
+            let listed = counters.nodes.iter().map(|it| it.volumes.len()).sum::<usize>();
+            // The nodes look at idle volumes too.
+            let items = (listed + survey.volumes.len()) as u64;
+            rounds.load.note(now_ms(), items * LIST_MS_PER_ITEM);
+            samples.add(now_ms(), counters, items * LIST_MS_PER_ITEM);
+        }
+        Ok(Seen { at_ms: now_ms(), survey, jobs, samples })
+    }
+}
