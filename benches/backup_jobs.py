@@ -2,13 +2,15 @@
 
 Each round reads a snapshot with `nbdcopy`, backs the volume up whole and with 1% changed, restores
 it, and runs a host alone and during two backups: in the second, the worker gets only idle CPU time.
-Figures are medians of the rounds. Fails if a restored volume differs.
+Further rounds have the repository in memory, as if it were elsewhere, and a `rate`. Figures are
+medians of the rounds. Fails if a restored volume differs.
 """
 
 import argparse
 import contextlib
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import tempfile
@@ -17,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 TARGET = Path(__file__).resolve().parent.parent / "target"
+RATE_MIB = 16
 
 
 def run(*words: str | Path) -> str:
@@ -119,6 +122,14 @@ def one_round(site: Site) -> dict[str, float]:
     }
 
 
+def gentle_round(site: Site) -> dict[str, float]:
+    alone = site.p99()
+    job = json.loads(site.ctl("backup create --volume db --new-series"))["job"]["number"]
+    during = site.p99()
+    site.ctl(f"job cancel {job}")
+    return {f"the same at {RATE_MIB} MiB/s, to a store elsewhere": during / alone}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--backup-jobs", action="store_true", help=argparse.SUPPRESS)
@@ -127,7 +138,8 @@ def main() -> None:
     parser.add_argument("--size-mib", type=int, default=512)
     parser.add_argument("--rounds", type=int, default=3)
     asked = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir=asked.work_dir.resolve()) as folder:
+    with (tempfile.TemporaryDirectory(dir=asked.work_dir.resolve()) as folder,
+          tempfile.TemporaryDirectory(dir="/dev/shm") as memory):
         data = Path(folder) / "data"
         words = [asked.programs / "ballastd", "dev", "--data", data, "--volume", "large=1TiB",
                  "--volume", f"db={asked.size_mib}MiB", "--pool-size", f"{6 * asked.size_mib}MiB"]
@@ -139,6 +151,16 @@ def main() -> None:
                 run("qemu-io", "-f", "raw", f"{site.node['nbd']}/large", *spread)
                 site.ctl("backup create --volume large --wait")
                 rounds = [one_round(site) for _ in range(asked.rounds)]
+            finally:
+                dev.terminate()
+        (data / "backups").symlink_to(shutil.move(data / "backups", memory))
+        (data / "backup.log").unlink()
+        with (data / "backup.toml").open("a") as config:
+            config.write(f'rate = "{RATE_MIB}MiB"\n')
+        with subprocess.Popen(words, stdout=subprocess.DEVNULL) as dev:
+            try:
+                site = Site(asked.programs, data, dev, asked.size_mib)
+                rounds = [it | gentle_round(site) for it in rounds]
             finally:
                 dev.terminate()
     print("| | |\n|---|--:|")
