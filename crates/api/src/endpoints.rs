@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ballast_secure::Certificates;
+use ballast_secure::{Certificates, Certified};
 use thiserror::Error;
 use tonic::transport::{Channel, Endpoint};
 
@@ -58,7 +58,8 @@ pub enum EndpointError {
 pub(crate) struct Endpoints {
     given: Vec<String>,
     pub(crate) own: Option<Arc<Certificates>>,
-    /// The nodes of the last call. One that stays listed keeps its connection.
+    /// The nodes of the last call. One that stays listed keeps its connection, until the
+    /// certificate is renewed.
     known: Mutex<Vec<Node>>,
 }
 
@@ -71,6 +72,8 @@ pub(crate) struct Node {
     /// `HOST:PORT`, if it is asked in plain text there.
     pub(crate) address: Option<String>,
     pub(crate) channel: Channel,
+    /// The certificate that was in use when the channel was made.
+    certified: Option<Certified>,
 }
 
 impl Endpoints {
@@ -104,6 +107,9 @@ impl Endpoints {
             return Err(EndpointError::NoneListed(self.given.join(",")));
         }
         let mut known = self.known.lock().expect("nobody panics with it");
+        // A node judges each call by the certificate that its connection was made with.
+        let certified = self.own.as_ref().map(|it| it.own());
+        known.retain(|it| it.certified == certified);
         let node = |endpoint: &String| match known.iter().find(|it| it.endpoint == *endpoint) {
             Some(node) => Ok(node.clone()),
             None => Node::new(endpoint, self.own.as_ref()),
@@ -186,7 +192,8 @@ impl Node {
             }
             (None, None) => (url, endpoint.connect_lazy(), Some(address)),
         };
-        Ok(Self { endpoint: written.to_owned(), url, address, channel })
+        let certified = own.map(|it| it.own());
+        Ok(Self { endpoint: written.to_owned(), url, address, channel, certified })
     }
 }
 

@@ -471,6 +471,26 @@ mod long {
     }
 
     #[test]
+    fn a_backup_worker_takes_a_new_certificate_while_it_runs() {
+        let (plain, mut shell) = secured("tls-worker", 1);
+        issue(&mut shell, "backup", "worker");
+        shell.write("backup.toml", "[repositories.offsite]\nurl = './store'\nkey_file = 'key'");
+        shell.run("ballast-backup --config backup.toml init");
+        let node = format!("127.0.0.1:{}", plain.ports(1).grpc);
+        let run =
+            format!("ballast-backup --config backup.toml run --tls-dir worker --cluster {node}");
+        let _worker = shell.start(&run, "worker.log");
+        let ctl = "ballastctl --tls-dir ops";
+        until_true("the worker", 60, || {
+            shell.run(&format!("{ctl} backup repositories")).contains("offsite")
+        });
+        shell.run(&format!("{ctl} cluster revoke backup/worker"));
+        issue(&mut shell, "backup", "worker");
+        shell.run(&format!("{ctl} cluster readmit backup/worker"));
+        shell.run(&format!("{ctl} backup create --volume db --wait --timeout 90"));
+    }
+
+    #[test]
     fn a_recovery_warns_of_a_revoked_survivor() {
         let (mut plain, mut shell) = secured("tls-recovery", 4);
         shell.run("ballastctl --tls-dir ops cluster revoke node/host-4");

@@ -12,6 +12,7 @@ use ballast_cluster::backups::protocol::{Answer, Call};
 use ballast_cluster::limits::REPOSITORIES_MAX;
 use ballast_repository::{Generation, Repository, SeriesId, Shape, System};
 use ballast_secure::Certificates;
+use ballast_secure::limits::REREAD_SECONDS;
 use ballast_tools::table::printable;
 use ballast_tools::time::show_time;
 use ballast_worker::limits::JOBS_MAX;
@@ -59,6 +60,9 @@ pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Out
         .map(Certificates::open)
         .transpose()
         .map_err(|it| it.to_string())?;
+    if let Some(own) = own.clone() {
+        std::thread::spawn(move || follow_renewals(&own));
+    }
     let client =
         Client::with_certificates(&asked.cluster, own).map_err(|it| format!("{it} (--cluster)"))?;
     let catch = |kind| signal(kind).map_err(|error| format!("can't catch signals: {error}"));
@@ -93,6 +97,25 @@ pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Out
         let _late = tokio::time::timeout(STOP_MAX, stop.closed()).await;
     });
     Ok(Outcome::Whole)
+}
+
+fn follow_renewals(own: &Certificates) {
+    loop {
+        std::thread::sleep(Duration::from_secs(REREAD_SECONDS));
+        let known = own.problem();
+        if own.reread() {
+            log("the certificate is renewed");
+        }
+        if let Some(problem) = own.problem().filter(|it| Some(it) != known.as_ref()) {
+            log(&format!(
+                "the files in --tls-dir are not taken, and the last ones stay: {problem}"
+            ));
+        }
+    }
+}
+
+fn log(text: &str) {
+    say(&format!("{} {}", show_time(Machine.now_ms()), printable(text)));
 }
 
 fn name(asked: &Run) -> Result<String, Failure> {
@@ -150,7 +173,7 @@ impl ballast_worker::Machine for Clock {
     }
 
     fn log(&self, text: &str) {
-        say(&format!("{} {}", show_time(Machine.now_ms()), printable(text)));
+        log(text);
     }
 }
 
