@@ -92,7 +92,11 @@ impl Plan {
         let outcome = match outcome {
             Ok(true) => {
                 print!("{}", guide::text(&self.folder, &self.folder.read()?, worker.is_some()));
-                self.watch(&mut children, &mut signals).await
+                tokio::select! {
+                    biased;
+                    outcome = self.watch(&mut children, &mut signals) => outcome,
+                    never = worker::tell_if_failed(worker.as_mut(), &self.folder) => match never {},
+                }
             }
             Ok(false) => Ok(()),
             Err(error) => Err(error),

@@ -1,5 +1,6 @@
 //! The backup worker of a development cluster, with a repository in the cluster's folder.
 
+use std::convert::Infallible;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -8,6 +9,8 @@ use tokio::process::{Child, Command};
 
 use super::folder::{Description, Folder};
 use crate::error::DaemonError;
+
+const LOG: &str = "backup.log";
 
 const CONFIG: &str = "# Written by `ballastd dev`, once. Yours to change while the cluster is stopped.\n\
                       [repositories.local]\nurl = \"./backups\"\nkey_file = \"backup.key\"\n";
@@ -26,7 +29,7 @@ pub async fn start(
     folder: &Folder,
     cluster: &Description,
 ) -> Result<Child, DaemonError> {
-    let (config, log) = (folder.path().join("backup.toml"), folder.path().join("backup.log"));
+    let (config, log) = (folder.path().join("backup.toml"), folder.path().join(LOG));
     let command = |name: &str| {
         let opened = File::options().create(true).append(true).open(&log);
         let output = opened
@@ -56,4 +59,19 @@ pub async fn start(
     ]);
     run.args(cluster.tls_dir.iter().flat_map(|dir| [Path::new("--tls-dir"), dir]));
     run.spawn().map_err(DaemonError::file("start", program))
+}
+
+/// The cluster goes on without it, so nothing else would show that.
+pub async fn tell_if_failed(worker: Option<&mut Child>, folder: &Folder) -> Infallible {
+    if let Some(worker) = worker
+        && let Ok(status) = worker.wait().await
+        && !status.success()
+    {
+        eprintln!(
+            "ballastd: the backup worker has ended ({status}), and jobs wait until the next start: \
+             see {}",
+            folder.path().join(LOG).display()
+        );
+    }
+    std::future::pending().await
 }

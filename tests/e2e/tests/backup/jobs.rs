@@ -61,3 +61,17 @@ fn a_development_cluster_backs_up_without_set_up_and_tells_of_damage() {
     ctl(&cluster, &format!("{restore} four"));
     db.assert_at(&cluster.uri_of(1, "four"));
 }
+
+#[test]
+fn a_development_cluster_says_that_its_worker_has_failed() {
+    let options = Options { nodes: 1, has_worker: true, ..Options::volume(4) };
+    let mut cluster = Cluster::with("backup-dev-fails", &options);
+    until_true("the worker", 60, || {
+        names(&cluster, "backup repositories", "repositories") == ["local"]
+    });
+    assert_eq!(cluster.interrupt(), 0);
+    assert!(!cluster.log().contains("worker has ended"));
+    Shell::new(&cluster.scratch, "").run("echo \"give_way = 'on'\" >>data/backup.toml");
+    cluster.start_again(&options);
+    until_true("its words", 60, || cluster.log().contains("the backup worker has ended"));
+}
