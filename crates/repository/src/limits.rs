@@ -67,8 +67,12 @@ pub const DAY_MS: u64 = 86_400_000;
 /// Milliseconds for which a deleted backup stays: it can come back, and a restore of it can end.
 pub const HIDDEN_MS: u64 = DAY_MS;
 
-/// Milliseconds between listings of all packs, which cost a request for each thousand.
-pub const SURVEY_EVERY_MS: u64 = DAY_MS;
+/// Names that one request of a listing returns: the most that S3 gives.
+pub const LIST_PAGE: usize = 1_000;
+
+/// Milliseconds between listings of all packs, which cost a request for each thousand. Less than
+/// a day, so that every nightly backup lists them.
+pub const SURVEY_EVERY_MS: u64 = DAY_MS / 24 * 20;
 
 /// Percent of the data that may change before all indexes are read to count what each pack shows.
 pub const RECOUNT_PERCENT: u64 = 5;

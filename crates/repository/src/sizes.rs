@@ -13,7 +13,7 @@ use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{FutureExt, StreamExt, future};
 use uuid::Uuid;
 
-use crate::limits::{DAY_MS, PACK_BLOCKS_MAX};
+use crate::limits::{DAY_MS, LIST_PAGE, PACK_BLOCKS_MAX};
 use crate::{
     Backup, Changes, Claim, Error, Generation, Listed, Pack, Part, Pending, Piece, Problem,
     Repository, Request, Secret, SeriesId, Shape, Source, Store, StoreError, System, Terms, Writer,
@@ -23,8 +23,6 @@ use crate::{
 const SERIES: SeriesId = SeriesId(Uuid::from_u128(7));
 const FIRST: Generation = Generation { number: 1, id: 0x0123_4567_89ab_cdef };
 const PACK_BLOCKS: u64 = PACK_BLOCKS_MAX as u64;
-/// Names in one answer of S3.
-const PAGE: u64 = 1_000;
 
 /// A number that looks random.
 fn mixed(seed: u64) -> u64 {
@@ -88,7 +86,7 @@ impl Store for World {
             Some(Listed { name, bytes: bytes.len() as u64 })
         }));
         let count = if folder == SERIES.packs() { self.made_up.get() } else { 0 };
-        let pages = (u64::from(count) + real.len() as u64).div_ceil(PAGE).max(1);
+        let pages = (u64::from(count) + real.len() as u64).div_ceil(LIST_PAGE as u64).max(1);
         self.requests.set(self.requests.get() + pages);
         let listed = |pack: Pack| Listed { name: pack.id.to_string(), bytes: pack.bytes.into() };
         stream::iter((0..count).map(made_up_pack).map(listed).chain(real)).map(Ok).boxed_local()
@@ -176,6 +174,8 @@ impl Volume {
 
     fn back_up(&mut self) -> Writer {
         let mut writer = self.writer();
+        // As for a schedule that gives its oldest backup up.
+        now(writer.find_missing_packs(writer.catalog().backups.first().map(|it| it.number)));
         let request = Request {
             job: Uuid::from_u128(writer.generation().id.into()),
             name: "db".to_owned(),
@@ -191,7 +191,7 @@ impl Volume {
 }
 
 #[test]
-fn an_unchanged_full_tebibyte_takes_twelve_requests_unless_its_packs_are_listed() {
+fn an_unchanged_full_tebibyte_takes_twelve_requests_but_for_the_daily_list_of_its_packs() {
     let mut volume = Volume::with_packs(16_384);
     let [listing, plain] = [(); 2].map(|()| {
         let before = volume.world.requests.get();

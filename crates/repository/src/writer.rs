@@ -15,7 +15,7 @@ use futures_util::TryStreamExt;
 
 use crate::catalog::{Catalog, Owner};
 use crate::error::Error;
-use crate::limits::{DELETES_MAX, OLD_CATALOGS, SURVEY_EVERY_MS};
+use crate::limits::{DELETES_MAX, LIST_PAGE, OLD_CATALOGS, SURVEY_EVERY_MS};
 use crate::names::{Generation, ObjectId, SeriesId};
 use crate::repository::Repository;
 use crate::sealed::seal_all;
@@ -276,6 +276,27 @@ impl Writer {
             pack.is_damaged |= !is_whole;
         }
         self.catalog.upkeep.surveyed_ms = self.repository.system.now_ms();
+        Ok(())
+    }
+
+    /// Looks for the packs that were added after the backup `given_up`: without one of them, that
+    /// backup may be whole and the newer ones not. It lists all packs if that takes fewer requests,
+    /// or only one.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn find_missing_packs(&mut self, given_up: Option<u32>) -> Result<(), Error> {
+        let packs = &mut self.catalog.packs;
+        let first = packs.partition_point(|it| given_up.is_none_or(|number| it.added <= number));
+        if packs.len() < LIST_PAGE || packs.len() - first > packs.len() / LIST_PAGE {
+            return self.survey().await;
+        }
+        for pack in &mut packs[first..] {
+            // It begins inside the object, because stores refuse a range beyond the end.
+            let around_end = u64::from(pack.bytes) - 1..u64::from(pack.bytes) + 1;
+            let last = self.repository.store.get(&self.series.pack(pack.id), around_end).await?;
+            pack.is_damaged |= !last.is_ok_and(|it| it.len() == 1);
+        }
         Ok(())
     }
 

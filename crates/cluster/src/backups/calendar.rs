@@ -150,6 +150,18 @@ impl Keep {
         }
         (0..times_ms.len()).filter(|nth| !is_kept[*nth]).collect()
     }
+
+    /// The same where each time says whether it is a good one. Good ones count among themselves, so
+    /// a bad one never displaces any. A bad one may still be the best of its time, so it stays for
+    /// as long as it would if it were good.
+    pub fn expired_of_mixed(self, zone: &str, all: &[(u64, bool)]) -> Vec<usize> {
+        let among = |places: Vec<usize>| {
+            let times_ms = Vec::from_iter(places.iter().map(|nth| all[*nth].0));
+            self.expired(zone, &times_ms).into_iter().map(move |nth| places[nth])
+        };
+        let good = among((0..all.len()).filter(|nth| all[*nth].1).collect());
+        good.chain(among((0..all.len()).collect()).filter(|nth| !all[*nth].1)).collect()
+    }
 }
 
 impl FromStr for Keep {

@@ -180,25 +180,18 @@ pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
     }
 }
 
-/// The groups that a schedule no longer keeps. Whole ones count among themselves, so one that lacks
-/// a member never displaces any, and stays for as long as it would if it were whole.
+/// The groups that a schedule no longer keeps. One that lacks a member is a bad one.
 pub fn expired(state: &ClusterState, schedule: &Schedule) -> Vec<Id> {
     let own = state.snapshot_groups().listed().filter(|it| it.schedule == schedule.name);
     let readable = |it: &SnapshotGroup| it.snapshots(state).filter(|it| it.1.is_readable()).count();
     let mut all = Vec::from_iter(own.map(|it| (it, readable(it) == it.members.len())));
     all.sort_by_key(|(it, _)| it.revision);
-    let whole = Vec::from_iter(all.iter().copied().filter(|(_, is_whole)| *is_whole));
     // A deleted or demoted volume keeps its snapshots, which are of no use without the others.
     let may_go = |(volume, it): (&Volume, &Snapshot)| {
         volume.is_live() && volume.standby().is_none() && it.check_may_go(volume, false).is_ok()
     };
-    let among = |some: &[(&SnapshotGroup, bool)], are_whole: bool| {
-        let times = Vec::from_iter(some.iter().map(|(it, _)| it.created_at_ms));
-        let expired =
-            schedule.keep.expired(&schedule.zone, &times).into_iter().map(|nth| some[nth]);
-        let unused = expired
-            .filter(|(it, is_whole)| *is_whole == are_whole && it.snapshots(state).all(may_go));
-        Vec::from_iter(unused.map(|(it, _)| it.id))
-    };
-    [among(&whole, true), among(&all, false)].concat()
+    let times = Vec::from_iter(all.iter().map(|(it, is_whole)| (it.created_at_ms, *is_whole)));
+    let expired = schedule.keep.expired_of_mixed(&schedule.zone, &times).into_iter();
+    let unused = expired.map(|nth| all[nth].0).filter(|it| it.snapshots(state).all(may_go));
+    unused.map(|it| it.id).collect()
 }
