@@ -1,9 +1,9 @@
 """Backup jobs on three nodes, with a directory: `benches/run.sh --backup-jobs`.
 
-Each round reads a snapshot with `nbdcopy`, backs the volume up whole and with 1% changed, restores
-it, and runs a host alone and during two backups: in the second, the worker gets only idle CPU time.
-Further rounds have the repository in memory, as if it were elsewhere, and a `rate`. Figures are
-medians of the rounds. Fails if a restored volume differs.
+Each round reads a snapshot with `nbdcopy`, backs the volume up whole and with 1% changed, and
+restores it. Further rounds run a host alone and during a whole first backup: with the repository on
+the pools' disk, then in memory as if it were elsewhere, and then with `give_way = "off"` too.
+Figures are medians of the rounds. Fails if a restored volume differs.
 """
 
 import argparse
@@ -11,15 +11,19 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 TARGET = Path(__file__).resolve().parent.parent / "target"
-RATE_MIB = 16
+# Two packs, so that a host meets their writes as often as in a large backup.
+BUSY_MIB = 128
+ALONE_SECONDS = 10
+HOST = ("--rw=randwrite", "--bs=4k", "--rate_iops=300", "--time_based", "--runtime=3600")
 
 
 def run(*words: str | Path) -> str:
@@ -47,29 +51,22 @@ class Site:
         return run(self.programs / "ballastctl", "--endpoint", self.node["grpc"], "-o", "json",
                    *line.split())
 
-    def fio(self, *options: str) -> dict:
-        printed = run("fio", "--name=db", "--ioengine=nbd", f"--uri={self.node['nbd']}/db",
-                      "--refill_buffers", "--randrepeat=0", "--output-format=json", *options)
-        return json.loads(printed[printed.index("{"):])["jobs"][0]
+    def fio(self, volume: str, *options: str) -> list[str]:
+        return ["fio", "--name=db", "--ioengine=nbd", f"--uri={self.node['nbd']}/{volume}",
+                "--refill_buffers", "--randrepeat=0", "--output-format=json", *options]
 
-    def p99(self) -> float:
-        job = self.fio("--rw=randwrite", "--bs=4k", "--rate_iops=300", "--runtime=3")
-        return job["write"]["clat_ns"]["percentile"]["99.000000"]
-
-    def p99_in_backup(self, policy: int) -> float:
-        """In the first seconds of a first backup, with this scheduling policy for the worker."""
-        self.schedule_worker(policy)
-        job = json.loads(self.ctl("backup create --volume db"))["job"]["number"]
-        during = self.p99()
-        self.schedule_worker(os.SCHED_OTHER)
-        self.ctl(f"job wait {job}")
-        self.ctl("backup delete local/db@all --now")
-        return during
-
-    def schedule_worker(self, policy: int) -> None:
-        for thread in (self.worker / "task").iterdir():
-            with contextlib.suppress(ProcessLookupError):
-                os.sched_setscheduler(int(thread.name), policy, os.sched_param(0))
+    def p99_during(self, work: Callable[[], object]) -> tuple[float, float]:
+        """A host's p99 in ms, and the seconds of the work."""
+        with subprocess.Popen(self.fio("busy", *HOST), stdout=subprocess.PIPE, text=True) as host:
+            try:
+                # fio takes a moment to start, and a backup must find it at work.
+                time.sleep(0.5)
+                seconds, _ = self.measure(work)
+            finally:
+                host.send_signal(signal.SIGINT)
+            printed = host.communicate()[0]
+        job = json.loads(printed[printed.index("{"):])["jobs"][0]
+        return job["write"]["clat_ns"]["percentile"]["99.000000"] / 1e6, seconds
 
     def sum_of(self, volume: str) -> str:
         line = f"nbdcopy {self.node['nbd']}/{volume}@ro - | cksum"
@@ -96,7 +93,8 @@ def one_round(site: Site) -> dict[str, float]:
     copy, _ = site.measure(lambda: run("nbdcopy", snapshot, "null:"))
     site.ctl("snapshot delete now --yes")
     first = site.measure(lambda: site.ctl(f"{back_up} --new-series"))
-    site.fio("--rw=randwrite", "--bs=8k", "--iodepth=8", f"--io_size={site.mib * 1024 // 100}k")
+    run(*site.fio("db", "--rw=randwrite", "--bs=8k", "--iodepth=8",
+                  f"--io_size={site.mib * 1024 // 100}k"))
     changed, _ = site.measure(lambda: site.ctl(back_up))
     again = "volume create db2 --from-backup local/db@latest --wait"
     restore = site.measure(lambda: site.ctl(again))
@@ -104,8 +102,6 @@ def one_round(site: Site) -> dict[str, float]:
         raise RuntimeError("the restored volume differs")
     site.ctl("volume delete db2 --yes")
     site.ctl("backup delete local/db@all --now")
-    alone = site.p99()
-    during, idle = map(site.p99_in_backup, [os.SCHED_OTHER, os.SCHED_IDLE])
     return {
         "first backup, MiB/s": site.mib / first[0],
         "first backup, to `nbdcopy`": copy / first[0],
@@ -115,19 +111,39 @@ def one_round(site: Site) -> dict[str, float]:
         "restore, MiB for a CPU second of the worker": site.mib / restore[1],
         "backup of an unchanged 1 TiB, seconds":
             site.measure(lambda: site.ctl("backup create --volume large --wait"))[0],
-        "a host's p99 alone, ms": alone / 1e6,
-        "a host's p99 in the 3 s after a first backup begins, to that alone": during / alone,
-        "the same with the worker at idle priority": idle / alone,
         "the worker's memory at most, MiB": site.peak_mib(),
     }
 
 
-def gentle_round(site: Site) -> dict[str, float]:
-    alone = site.p99()
-    job = json.loads(site.ctl("backup create --volume db --new-series"))["job"]["number"]
-    during = site.p99()
-    site.ctl(f"job cancel {job}")
-    return {f"the same at {RATE_MIB} MiB/s, to a store elsewhere": during / alone}
+def host_round(site: Site, case: str) -> dict[str, float]:
+    alone, _ = site.p99_during(lambda: time.sleep(ALONE_SECONDS))
+    during, seconds = site.p99_during(lambda: site.ctl("backup create --volume busy --wait"))
+    site.ctl("backup delete local/busy@all --now")
+    return {
+        f"{case}: a host's p99 alone, ms": alone,
+        f"{case}: its p99 during a first backup, to that alone": during / alone,
+        f"{case}: that backup, MiB/s": BUSY_MIB / seconds,
+    }
+
+
+@contextlib.contextmanager
+def started(programs: Path, data: Path, mib: int) -> Iterator[Site]:
+    (data / "backup.log").unlink(missing_ok=True)
+    words = [str(programs / "ballastd"), "dev", "--data", str(data), "--volume", "large=1TiB",
+             "--volume", f"db={mib}MiB", "--volume", f"busy={BUSY_MIB}MiB",
+             "--pool-size", f"{6 * mib}MiB"]
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL) as dev:
+        try:
+            yield Site(programs, data, dev, mib)
+        finally:
+            dev.terminate()
+
+
+def show(rounds: list[dict[str, float]]) -> None:
+    for name in rounds[0]:
+        values = [it[name] for it in rounds]
+        spread = f"{min(values):.3g} to {max(values):.3g}"
+        print(f"| {name} | {statistics.median(values):.3g} | {spread} |", flush=True)
 
 
 def main() -> None:
@@ -140,32 +156,23 @@ def main() -> None:
     asked = parser.parse_args()
     with (tempfile.TemporaryDirectory(dir=asked.work_dir.resolve()) as folder,
           tempfile.TemporaryDirectory(dir="/dev/shm") as memory):
-        data = Path(folder) / "data"
-        words = [asked.programs / "ballastd", "dev", "--data", data, "--volume", "large=1TiB",
-                 "--volume", f"db={asked.size_mib}MiB", "--pool-size", f"{6 * asked.size_mib}MiB"]
-        with subprocess.Popen(words, stdout=subprocess.DEVNULL) as dev:
-            try:
-                site = Site(asked.programs, data, dev, asked.size_mib)
-                site.fio("--rw=write", "--bs=1m", "--iodepth=4")
-                spread = [word for gib in range(1024) for word in ("-c", f"write {gib}G 4k")]
-                run("qemu-io", "-f", "raw", f"{site.node['nbd']}/large", *spread)
-                site.ctl("backup create --volume large --wait")
-                rounds = [one_round(site) for _ in range(asked.rounds)]
-            finally:
-                dev.terminate()
+        data, rounds = Path(folder) / "data", range(asked.rounds)
+        print("| | median | rounds |\n|---|--:|--:|")
+        with started(asked.programs, data, asked.size_mib) as site:
+            for volume in ("db", "busy"):
+                run(*site.fio(volume, "--rw=write", "--bs=1m", "--iodepth=4"))
+            spread = [word for gib in range(1024) for word in ("-c", f"write {gib}G 4k")]
+            run("qemu-io", "-f", "raw", f"{site.node['nbd']}/large", *spread)
+            site.ctl("backup create --volume large --wait")
+            show([one_round(site) for _ in rounds])
+            show([host_round(site, "on the pools' disk") for _ in rounds])
         (data / "backups").symlink_to(shutil.move(data / "backups", memory))
-        (data / "backup.log").unlink()
+        with started(asked.programs, data, asked.size_mib) as site:
+            show([host_round(site, "elsewhere") for _ in rounds])
         with (data / "backup.toml").open("a") as config:
-            config.write(f'rate = "{RATE_MIB}MiB"\n')
-        with subprocess.Popen(words, stdout=subprocess.DEVNULL) as dev:
-            try:
-                site = Site(asked.programs, data, dev, asked.size_mib)
-                rounds = [it | gentle_round(site) for it in rounds]
-            finally:
-                dev.terminate()
-    print("| | |\n|---|--:|")
-    for name in rounds[0]:
-        print(f"| {name} | {statistics.median(it[name] for it in rounds):.3g} |")
+            config.write('give_way = "off"\n')
+        with started(asked.programs, data, asked.size_mib) as site:
+            show([host_round(site, "without giving way") for _ in rounds])
 
 
 if __name__ == "__main__":

@@ -289,7 +289,6 @@ fn backups_v11() {
     apply(&mut state, taking(1, None));
     let epoch = state.revision();
     take(&mut state, 1, 10);
-    let note = "note".to_owned();
     let progress = Progress {
         position: 1,
         blocks: 2,
@@ -297,7 +296,8 @@ fn backups_v11() {
         lost: 4,
         bytes_per_second: 5,
         seconds_left: Some(6),
-        note,
+        note: "note".to_owned(),
+        gives_way: false,
     };
     apply(
         &mut state,

@@ -1,4 +1,5 @@
-//! How fast a shard copies for moves: as fast as leaves its hosts' 99th percentile about as it is.
+//! How fast a shard copies for moves and backups: as fast as leaves its hosts' 99th percentile
+//! about as it is.
 //!
 //! Only does the arithmetic; the caller waits. Hosts never do (docs/decisions/0029-planner.md).
 
@@ -102,6 +103,13 @@ impl Pace {
         })
     }
 
+    /// Notes that a backup reads, and returns how fast it may; `None` if hosts set no limit. Its
+    /// worker keeps to that, and has its own least rate.
+    pub(crate) fn rate_for_job(&self, now: Instant) -> Option<u64> {
+        self.paid_at.set(self.paid_at.get().max(Some(now)));
+        Some(self.rate_at(now, Copying::Move)).filter(|it| *it < self.rate_max).map(|it| it as u64)
+    }
+
     /// How large the next page should be at most. A command may have to wait for a whole one.
     pub(crate) fn page_bytes(&self, now: Instant, copying: Copying) -> usize {
         let rate = self.rate_at(now, copying).max(self.rate_min);
@@ -181,6 +189,24 @@ mod tests {
             pace.note_command(now, Duration::from_micros(micros), is_read);
         }
         assert!((15..=21).contains(&(pace.rate.get() as u64 >> 20)), "{}", pace.rate.get());
+    }
+
+    #[test]
+    fn a_backup_is_held_back_only_by_hosts_that_it_slows() {
+        let pace = Pace::new(1 << 20, 200 << 20);
+        let mut tick = 0;
+        let mut mib_after = |commands, micros| {
+            for _ in 0..commands {
+                tick += 1_000_000;
+                pace.note_command(Instant(tick), Duration::from_micros(micros), false);
+                pace.rate_for_job(Instant(tick));
+            }
+            pace.rate_for_job(Instant(tick)).map(|it| it >> 20)
+        };
+        assert_eq!(Pace::new(1 << 20, 200 << 20).rate_for_job(Instant(0)), None);
+        assert_eq!(mib_after(1, 1_000), Some(4));
+        assert_eq!(mib_after(2_000, 100), None);
+        assert_eq!(mib_after(30, 5_000), Some(0));
     }
 
     #[test]

@@ -25,6 +25,7 @@ use crate::groups::{
     TakeLeadV1, answer_forgotten, answer_log_end, answer_sleep, changed_blocks, lost_everywhere,
     restored, rewrite_cost, serve_append_stream,
 };
+use crate::hosts::job_rate::{self, JobRateAskV1};
 use crate::hosts::{OpenPathsV1, PortalAskV1};
 use crate::modules::Modules;
 use crate::peers::calls::{Call, CallReply, Tag, decode, refused};
@@ -285,6 +286,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
             call.try_answer(async |SnapshotBytesAskV1 {}| groups.snapshot_bytes_here(id)).await
         }
         Tag::ChangedBlocks => call.answer(|it| changed_blocks::answer(groups, id, it)).await,
+        Tag::JobRate => call.answer(async |JobRateAskV1 {}| job_rate::answer(hosts)).await,
         Tag::Restored => call.answer(|it| restored::answer(groups, id, it)).await,
         Tag::PrepareHold => call.answer(|it: PrepareHoldV1| holds::answer(groups, id, it)).await,
         Tag::Hold => call.answer(|it: HoldV1| holds::answer(groups, id, it)).await,

@@ -15,7 +15,7 @@ use ballast_repository::{
 use crate::error::Stop;
 use crate::limits::{PAUSE, UNANSWERED_MAX};
 use crate::worker::Worker;
-use crate::world::{Place, Purpose, Settings};
+use crate::world::{Machine, Place, Purpose, Settings};
 
 pub(crate) struct Attempt<'a> {
     worker: &'a Worker,
@@ -23,13 +23,21 @@ pub(crate) struct Attempt<'a> {
     pub(crate) progress: RefCell<Progress>,
     /// The time, and the position and the copied blocks then, from which rates are counted.
     begun: Cell<(Duration, u64, u64)>,
+    taken_at: Duration,
 }
 
 impl<'a> Attempt<'a> {
     pub(crate) fn new(worker: &'a Worker, assignment: Assignment) -> Self {
         let progress = assignment.job.progress.clone();
-        let begun = Cell::new((worker.machine.elapsed(), progress.position, progress.copied));
-        Self { worker, assignment, progress: RefCell::new(progress), begun }
+        let taken_at = worker.machine.elapsed();
+        let begun = Cell::new((taken_at, progress.position, progress.copied));
+        Self { worker, assignment, progress: RefCell::new(progress), begun, taken_at }
+    }
+
+    /// How long ago the job was asked for.
+    pub(crate) fn age(&self) -> Duration {
+        let held = self.worker.machine.elapsed() - self.taken_at;
+        Duration::from_millis(self.assignment.age_ms) + held
     }
 
     pub(crate) fn job(&self) -> &Job {
@@ -49,6 +57,10 @@ impl<'a> Attempt<'a> {
     pub(crate) fn owner(&self) -> Owner {
         let volume = self.job().volume.unwrap_or_default().volume();
         Owner::Volume(self.assignment.cluster.cluster(), volume)
+    }
+
+    pub(crate) fn machine(&self) -> &dyn Machine {
+        &*self.worker.machine
     }
 
     fn place(&self) -> Option<&dyn Place> {
@@ -125,8 +137,9 @@ impl<'a> Attempt<'a> {
     }
 
     pub(crate) fn report(&self, gives_up: Option<String>) -> Call {
-        let (job, epoch) = self.hold();
-        Call::Report(Report { job, epoch, progress: self.progress_now(), gives_up })
+        let ((job, epoch), progress) = (self.hold(), self.progress_now());
+        self.progress.borrow_mut().gives_way = false;
+        Call::Report(Report { job, epoch, progress, gives_up })
     }
 
     /// If the cluster does not hear it, it takes the silence for the same.

@@ -2,17 +2,19 @@
 //!
 //! The cluster hears of a backup only once its catalog is committed.
 
+use std::time::Duration;
+
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::show::show_size;
 use ballast_cluster::backups::protocol::{Assignment, Cut};
-use ballast_cluster::backups::{BackupWork, Finish, Keep, Outcome};
+use ballast_cluster::backups::{BackupWork, Finish, Outcome};
 use ballast_repository::checks::{self, Compared};
-use ballast_repository::{Backup, Origin, Request, State, Writer, back_up};
+use ballast_repository::{Backup, Catalog, Origin, Request, State, Writer, back_up};
 
 use crate::attempt::{Attempt, find, generation, id_of};
 use crate::edit::check_a_little;
 use crate::error::Stop;
-use crate::limits::PACKS_LISTED_MAX;
+use crate::give_way::Patience;
 use crate::source::{self, Snapshot};
 use crate::world::Purpose;
 
@@ -24,11 +26,11 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Fini
     // The last worker may have committed it, and ended before it could say so.
     let backup = match writer.catalog().backups.last().filter(is_own) {
         Some(backup) => backup.clone(),
-        None => make(attempt, &mut writer, request).await?,
+        None => make(attempt, work, &mut writer, request).await?,
     };
     let is_whole = writer.catalog().states().any(|it| it == (&backup, State::Stored));
-    if let Some(keep) = attempt.assignment.keep.filter(|_| is_whole) {
-        for number in expired(&writer, &attempt.assignment, &work.schedule, keep) {
+    if is_whole {
+        for number in expired(writer.catalog(), &attempt.assignment, &work.schedule, None) {
             writer.delete(number, false)?;
         }
     }
@@ -80,21 +82,26 @@ fn request(attempt: &Attempt<'_>, work: &BackupWork, cut: &Cut) -> Request {
 
 async fn make(
     attempt: &Attempt<'_>,
+    work: &BackupWork,
     writer: &mut Writer,
     request: Request,
 ) -> Result<Backup, Stop> {
-    let is_first = writer.catalog().backups.is_empty();
-    // Retention must not give an old backup up for one that lacks a pack.
-    if attempt.assignment.keep.is_some() || writer.catalog().packs.len() < PACKS_LISTED_MAX {
-        writer.survey().await?;
-    }
+    let last_ms = writer.catalog().backups.last().map(|it| it.time_ms);
     // A series that this job has begun to add to was checked then.
     if writer.catalog().unfinished.as_ref().is_none_or(|it| it.job != request.job) {
         check_a_little(attempt, writer).await?;
     }
-    let backup = copy(attempt, writer, request.clone()).await?;
-    let Some(period) = attempt.settings().check.filter(|_| !is_first) else { return Ok(backup) };
-    let mut snapshot = Snapshot::new(attempt, false);
+    // Retention must not give an old backup up for one that lacks a pack.
+    let to_go =
+        expired(writer.catalog(), &attempt.assignment, &work.schedule, Some(request.time_ms));
+    writer.find_missing_packs(to_go.into_iter().min()).await?;
+    let since_last = last_ms.map(|it| Duration::from_millis(request.time_ms.saturating_sub(it)));
+    let patience = Patience::of(attempt.settings().give_way, since_last, work.is_final);
+    let backup = copy(attempt, writer, request.clone(), patience).await?;
+    let Some(period) = attempt.settings().check.filter(|_| last_ms.is_some()) else {
+        return Ok(backup);
+    };
+    let mut snapshot = Snapshot::new(attempt, false, patience);
     let compared = checks::compare(writer, &backup, period.as_millis() as u64, &mut snapshot).await;
     let note = match compared.map_err(|error| snapshot.explain(error))? {
         Compared::Same => return Ok(backup),
@@ -109,15 +116,16 @@ async fn make(
     attempt.log(&format!("has found that {note}"));
     attempt.progress.borrow_mut().note = note;
     writer.delete(backup.number, true)?;
-    copy(attempt, writer, request).await
+    copy(attempt, writer, request, patience).await
 }
 
 async fn copy(
     attempt: &Attempt<'_>,
     writer: &mut Writer,
     mut request: Request,
+    patience: Patience,
 ) -> Result<Backup, Stop> {
-    let (catalog, mut snapshot) = (writer.catalog(), Snapshot::new(attempt, true));
+    let (catalog, mut snapshot) = (writer.catalog(), Snapshot::new(attempt, true, patience));
     let last = attempt.assignment.last;
     if last.is_some() {
         snapshot.first_changes = source::changes(attempt, 0, true).await?.map(|page| (0, page));
@@ -141,24 +149,23 @@ async fn copy(
     made.map_err(|error| snapshot.explain(error))
 }
 
-/// The numbers of the schedule's backups that it no longer keeps. Good ones count among themselves,
-/// so a bad one never displaces any. A bad one may still be the best of its time, so it stays for
-/// as long as it would if it were good. One whose group lacks a backup is a bad one here.
-fn expired(writer: &Writer, assignment: &Assignment, schedule: &str, keep: Keep) -> Vec<u32> {
+/// The numbers of the schedule's backups that it no longer keeps, also once it has a good one more
+/// of the time `next_ms`. One whose group lacks a backup counts as a bad one.
+fn expired(
+    catalog: &Catalog,
+    assignment: &Assignment,
+    schedule: &str,
+    next_ms: Option<u64>,
+) -> Vec<u32> {
+    let Some(keep) = assignment.keep else { return Vec::new() };
     let is_own = |it: &Backup| it.origin.as_ref().is_some_and(|it| it.schedule == schedule);
-    let all =
-        writer.catalog().states().filter(|(it, state)| is_own(it) && *state != State::Deleted);
+    let all = catalog.states().filter(|(it, state)| is_own(it) && *state != State::Deleted);
+    let all = Vec::from_iter(all);
     let lacks_others = |it: &Backup| assignment.gaps.iter().any(|gap| gap.has(it.time_ms));
-    let all =
-        Vec::from_iter(all.map(|(it, state)| (it, state == State::Stored && !lacks_others(it))));
-    let good = Vec::from_iter(all.iter().copied().filter(|(_, is_good)| *is_good));
-    let among = |some: &[(&Backup, bool)], are_good: bool| {
-        let times = Vec::from_iter(some.iter().map(|(it, _)| it.time_ms));
-        let expired = keep.expired(&assignment.zone, &times).into_iter().map(|nth| some[nth]);
-        let unused = expired.filter(|(it, is_good)| {
-            *is_good == are_good && !assignment.in_use.contains(&id_of(it))
-        });
-        Vec::from_iter(unused.map(|(it, _)| it.number))
-    };
-    [among(&good, true), among(&all, false)].concat()
+    let times =
+        all.iter().map(|(it, state)| (it.time_ms, *state == State::Stored && !lacks_others(it)));
+    let times = Vec::from_iter(times.chain(next_ms.map(|it| (it, true))));
+    let expired = keep.expired_of_mixed(&assignment.zone, &times).into_iter();
+    let expired = expired.filter_map(|nth| all.get(nth)).map(|(it, _)| *it);
+    expired.filter(|it| !assignment.in_use.contains(&id_of(it))).map(|it| it.number).collect()
 }

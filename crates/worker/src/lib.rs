@@ -7,6 +7,7 @@ mod attempt;
 mod backup;
 mod edit;
 mod error;
+mod give_way;
 pub mod limits;
 mod listener;
 mod restore;

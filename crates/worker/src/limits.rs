@@ -25,6 +25,23 @@ pub const READS_MAX: usize = 3;
 /// Blocks that a backup plans ahead of what it has read.
 pub const BLOCKS_AHEAD: u64 = (READS_MAX as u64 + 1) * JOB_CALL_BLOCKS_MAX;
 
+/// What a backup reads at first, however much that slows hosts, in bytes a second. With twice as
+/// much, nodes that share two cores with the worker add half to the 99th percentile.
+pub const LEAST_RATE: u64 = 2 << 20;
+
+/// How often that doubles while a backup gives way: to more than a worker can take.
+pub const LEAST_RATE_DOUBLINGS: u128 = 10;
+
+/// A backup gives way for at most the time since the last one, divided by this. That leaves most of
+/// a schedule's period for copying at full speed.
+pub const GIVE_WAY_DIVISOR: u32 = 4;
+
+/// Time between a backup's questions for its rate. A node takes a second without one for its end.
+pub const ASK_RATE_EVERY: Duration = Duration::from_millis(200);
+
+/// A read of a backup that gives way has what its rate allows in this time.
+pub const READ_TIME: Duration = Duration::from_millis(8);
+
 /// Catalogs that are read at once to find a name.
 pub const CATALOGS_AT_ONCE: usize = 8;
 
@@ -36,7 +53,3 @@ pub const PAGE_BACKUPS_MAX: usize = 5_000;
 
 /// Lost ranges that a restore names in its note. The worker's log has them all.
 pub const LOSSES_NOTED_MAX: usize = 8;
-
-/// Packs below which every backup lists them, to find missing ones: one request to S3. With more,
-/// only a schedule's does, and else one a day.
-pub const PACKS_LISTED_MAX: usize = 1_000;

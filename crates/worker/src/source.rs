@@ -13,6 +13,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::attempt::Attempt;
 use crate::error::Stop;
+use crate::give_way::{GiveWay, Patience};
 use crate::limits::{BLOCKS_AHEAD, READS_MAX};
 
 /// The changes from a block on. `None` if the volume does not know those since its last backup.
@@ -72,15 +73,17 @@ pub(crate) struct Snapshot<'a> {
     asked: VecDeque<Asked<'a>>,
     ready: VecDeque<(u64, Piece)>,
     is_counted: bool,
+    give_way: GiveWay<'a>,
     /// What an error that it has returned stands for.
     stop: Option<Stop>,
 }
 
 impl<'a> Snapshot<'a> {
     /// `is_counted` says whether its reads are the job's progress.
-    pub(crate) fn new(attempt: &'a Attempt<'a>, is_counted: bool) -> Self {
+    pub(crate) fn new(attempt: &'a Attempt<'a>, is_counted: bool, patience: Patience) -> Self {
         let (first_changes, map, expected, asked, ready, stop) = Default::default();
-        Self { attempt, first_changes, map, expected, asked, ready, is_counted, stop }
+        let give_way = GiveWay::new(attempt, patience);
+        Self { attempt, first_changes, map, expected, asked, ready, is_counted, give_way, stop }
     }
 
     /// The reason for an error of something that has read from it.
@@ -96,7 +99,8 @@ impl<'a> Snapshot<'a> {
     /// Asks for as many of the expected blocks as one call takes.
     async fn ask(&mut self) -> Result<(), Stop> {
         let (mut all, mut data, mut count) = (ChangedPage::default(), ChangedPage::default(), 0);
-        while count < JOB_CALL_BLOCKS_MAX
+        let count_max = self.give_way.blocks_max();
+        while count < count_max
             && (all.runs.len() as u64) < 2 * JOB_CALL_BLOCKS_MAX
             && let Some(Range { start, end }) = self.expected.pop_front()
         {
@@ -105,7 +109,7 @@ impl<'a> Snapshot<'a> {
                 true => self.map.at(self.attempt, start).await?,
                 false => (true, end),
             };
-            let room = if is_data { start + JOB_CALL_BLOCKS_MAX - count } else { end };
+            let room = if is_data { start + count_max - count } else { end };
             all.end = end.min(same).min(room);
             all.push(start..all.end, is_data);
             if is_data {
@@ -116,6 +120,7 @@ impl<'a> Snapshot<'a> {
                 self.expected.push_front(all.end..end);
             }
         }
+        self.give_way.wait(count).await;
         self.attempt.pace(count * BLOCK_SIZE_U64).await;
         let ((job, epoch), blocks) = (self.attempt.hold(), Page::of(&data, 0));
         let answer =

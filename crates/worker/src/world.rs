@@ -62,6 +62,8 @@ pub enum Purpose {
 pub struct Settings {
     /// The time in which each series is checked once; `None` for never.
     pub check: Option<Duration>,
+    /// The longest time for which a backup slows down for hosts.
+    pub give_way: Duration,
     /// Nothing in it may be changed.
     pub is_read_only: bool,
     /// How its packs are cut.

@@ -8,7 +8,7 @@ use ballast_node::admin::backups::{self, BackupError};
 use ballast_node::admin::{Admin, AdminError};
 use ballast_node::cluster::ClusterState;
 use ballast_node::cluster::backups::protocol::{ListedBackup, ListedSeries, Listing};
-use ballast_node::cluster::backups::{Edit, Handle, Id, Job, Outcome, Schedule, Work};
+use ballast_node::cluster::backups::{Edit, Handle, Id, Job, Outcome, Progress, Schedule, Work};
 use ballast_node::cluster::limits::STANDBY_AGE_SECONDS_DEFAULT;
 use tonic::Status;
 use uuid::Uuid;
@@ -78,6 +78,13 @@ fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
     ))
 }
 
+fn note(progress: &Progress, state: api::JobState) -> String {
+    let gives_way = (progress.gives_way && state == api::JobState::Running)
+        .then_some("it slows down for hosts: see `give_way` in the worker's file");
+    let own = Some(&*progress.note).filter(|it| !it.is_empty());
+    Vec::from_iter(own.into_iter().chain(gives_way)).join("; ")
+}
+
 fn job(job: Job) -> api::Job {
     let (kind, schedule, backup) = match job.what() {
         Work::Backup(it) => ("backup", it.schedule.clone(), job.end.and_then(|it| it.backup)),
@@ -99,6 +106,7 @@ fn job(job: Job) -> api::Job {
         Some(Outcome::Failed) => api::JobState::Failed,
         Some(Outcome::Cancelled) => api::JobState::Cancelled,
     };
+    let note = note(&job.progress, state);
     let bytes = |blocks: u64| blocks.saturating_mul(BLOCK_SIZE_U64);
     api::Job {
         number: job.number,
@@ -118,7 +126,7 @@ fn job(job: Job) -> api::Job {
         bytes_per_second: job.progress.bytes_per_second,
         seconds_left: job.progress.seconds_left.filter(|_| state == api::JobState::Running),
         problem: job.problem,
-        note: job.progress.note,
+        note,
         backup: backup.map(|it| it.number),
         series: job.series.uuid().to_string(),
     }

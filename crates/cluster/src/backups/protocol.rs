@@ -16,7 +16,7 @@ use super::{BackupId, Content, Finish, Id, Job, Keep, Report};
 
 #[derive(Clone, PartialEq, Message)]
 struct Request {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     call: Option<Call>,
 }
 
@@ -46,6 +46,9 @@ pub enum Call {
     /// Answers one, at that node.
     #[prost(message, tag = "9")]
     Tell(Listing),
+    /// Asks how fast the job may read its snapshot without slowing hosts.
+    #[prost(message, tag = "10")]
+    AskRate(AskRate),
 }
 
 impl Call {
@@ -64,6 +67,7 @@ impl Call {
             Self::Changes(Changes { job, .. })
             | Self::Read(Read { job, .. })
             | Self::Write(Write { job, .. })
+            | Self::AskRate(AskRate { job, .. })
             | Self::Finish(Finish { job, .. }) => Some(*job),
             _ => None,
         }
@@ -88,6 +92,9 @@ pub struct Answer {
     pub blocks: Option<Blocks>,
     #[prost(message, repeated, tag = "6")]
     pub questions: Vec<Question>,
+    /// Bytes a second; absent for any rate.
+    #[prost(uint64, optional, tag = "7")]
+    pub rate: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -140,6 +147,9 @@ pub struct Assignment {
     /// See [`super::Series::takes_over`].
     #[prost(bool, tag = "9")]
     pub takes_over: bool,
+    /// How long ago the job was asked for.
+    #[prost(uint64, tag = "10")]
+    pub age_ms: u64,
     /// The times of backups that don't count for that, because their groups lack another.
     #[prost(message, repeated, tag = "30")]
     pub gaps: Vec<Gap>,
@@ -192,6 +202,14 @@ pub struct Read {
     /// The blocks of the job's snapshot, from block 0.
     #[prost(message, required, tag = "3")]
     pub blocks: Page,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct AskRate {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -226,6 +226,9 @@ pub struct Progress {
     /// Why everything is copied, or which blocks are lost.
     #[prost(string, tag = "7")]
     pub note: String,
+    /// Hosts have held the backup back since the report before.
+    #[prost(bool, tag = "8")]
+    pub gives_way: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -76,6 +76,8 @@ pub struct VolumeClient {
     group_id: GroupId,
     /// The snapshot that it reads in place of the volume.
     snapshot: Option<OpenSnapshot>,
+    /// It works for no host, and its snapshot may be a hidden one.
+    is_for_job: bool,
     is_clone: bool,
     attachment: AttachmentId,
     /// `None` until the leader has answered, and for a reader without a lease, which does not ask.
@@ -143,6 +145,7 @@ impl VolumeClient {
         Self {
             group_id: volume.group_id,
             snapshot: None,
+            is_for_job: false,
             is_clone: volume.ancestry.is_some(),
             attachment: AttachmentId(hosts.env.random_u64() | 1),
             generation: None,
@@ -423,7 +426,7 @@ impl VolumeClient {
             return member.execute(origin, operation.clone()).await;
         }
         let (message, payload) = operate::encode(&origin, operation);
-        Box::pin(self.forward(target, operation, &message, payload)).await
+        Box::pin(self.forward(target, operation, message, payload)).await
     }
 
     /// Sends the encoded `operation` to another shard, and checks its reply.
@@ -431,11 +434,12 @@ impl VolumeClient {
         &self,
         target: NodeShard,
         operation: &Operation,
-        message: &OperateV1,
+        message: OperateV1,
         payload: Vec<Bytes>,
     ) -> Result<OperationReply, ExecuteError> {
+        let message = OperateV1 { is_for_job: self.is_for_job, ..message };
         let asked =
-            self.hosts.links.ask_with_payload(self.callee(target), message, payload, ATTEMPT_MAX);
+            self.hosts.links.ask_with_payload(self.callee(target), &message, payload, ATTEMPT_MAX);
         let (message, payload) = asked.await.map_err(|_| ExecuteError::Stopped)?;
         let reply = operate::decode_reply(operation, message, &payload)?;
         counter::add(&self.answered_elsewhere, 1);

@@ -6,6 +6,7 @@
 //! `crates/volume/src/volume_group.rs` (step 2 of a write).
 
 mod client;
+pub(crate) mod job_rate;
 mod meters;
 mod nbd_access;
 mod nbd_exports;
@@ -206,8 +207,10 @@ impl Hosts {
                 None => Err(ExecuteError::Stopped),
             }
         };
-        let now = self.env.now();
-        self.pace.note_command(now, now.since(start), is_read);
+        if !ask.is_for_job {
+            let now = self.env.now();
+            self.pace.note_command(now, now.since(start), is_read);
+        }
         Ok(operate::encode_reply(ask.start, result))
     }
 

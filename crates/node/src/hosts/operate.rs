@@ -86,6 +86,9 @@ pub struct OperateV1 {
     /// The snapshot's id, for operations 6 and 7.
     #[prost(bytes = "vec", tag = "11")]
     pub snapshot: Vec<u8>,
+    /// A job asks, and no host: its time says nothing of how hosts fare.
+    #[prost(bool, tag = "12")]
+    pub is_for_job: bool,
 }
 
 impl Call for OperateV1 {
@@ -168,6 +171,7 @@ pub fn encode(origin: &Origin, operation: &Operation) -> (OperateV1, Vec<Bytes>)
         epoch: Epoch::encode(origin.epoch),
         crcs: checksums,
         snapshot: Vec::new(),
+        is_for_job: false,
     };
     (message, payload)
 }

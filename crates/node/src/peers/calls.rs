@@ -139,6 +139,8 @@ pub enum Tag {
     Hold = 42,
     /// End a hold, at once or at a cut.
     EndHold = 43,
+    /// How fast a backup may read: see `crates/node/src/hosts/job_rate.rs`.
+    JobRate = 44,
 }
 
 impl Tag {
@@ -184,6 +186,7 @@ impl Tag {
             PrepareHold,
             Hold,
             EndHold,
+            JobRate,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

@@ -1,5 +1,6 @@
 //! Backup jobs while workers, nodes and the store fail (guarantee **restorable**).
 
+mod hosts;
 mod restores;
 mod schedules;
 mod site;
@@ -43,6 +44,11 @@ async fn head(scene: &Scene) -> Vec<u8> {
     image(scene, N1, &format!("{}@ro", volume_name(0))).await
 }
 
+async fn grow(scene: &Scene, bytes: u64) {
+    let grow = async move |node: Node| node.admin().resize_volume(&volume_name(0), bytes).await;
+    scene.ask(N1, grow).await.unwrap();
+}
+
 fn check_every(site: &Site, seconds: u64) {
     site.settings
         .set(Settings { check: Some(Duration::from_secs(seconds)), ..site.settings.get() });
@@ -55,8 +61,7 @@ async fn two_backups(scene: Scene) {
     write_blocks(&host, 100..110).await;
     assert_eq!(ended(&scene, asked).await.progress.copied, 600);
     must_trim(&host, 300..320).await;
-    let grow = async |node: Node| node.admin().resize_volume(&volume_name(0), 8 << 20).await;
-    scene.ask(N1, grow).await.unwrap();
+    grow(&scene, 8 << 20).await;
     let (second, before) = (head(&scene).await, site.blocks_read.get());
     site.back_up(&scene).await;
     assert!(site.check(&scene).await == [(1, first), (2, second)].into());
@@ -169,7 +174,10 @@ fn another_worker_goes_on_where_one_has_died_or_is_paused() {
             let (site, _host) = begin(&scene).await;
             site.bucket.put_ms.set(20_000);
             let asked = site.ask(N1).await.unwrap().unwrap();
-            until(&scene, "a part is committed", || site.bucket.names("/packs/").len() >= 7).await;
+            until(&scene, "it copies", || !site.bucket.names("/packs/").is_empty()).await;
+            while site.catalog().await.2.unfinished.expect("it has not ended").position < 128 {
+                scene.world.sleep_ms(500).await;
+            }
             end(&site);
             let before = site.blocks_read.get();
             site.bucket.put_ms.set(5);
@@ -306,7 +314,7 @@ fn every_reported_backup_restores_to_its_snapshots_bytes() {
         check_every(&site, 100);
         site.bucket.put_ms.set(100);
         let first = scene.snapshot().await;
-        for _ in 0..10 {
+        for round in 0..10 {
             host.attach(*random.pick(&scene.nodes())).await;
             for _ in 0..random.below(6) {
                 let range = BlockRange::new(random.below(950), 1 + random.below(60) as u32);
@@ -318,6 +326,7 @@ fn every_reported_backup_restores_to_its_snapshots_bytes() {
                 0 => scene.roll_back(&first).await,
                 1 => drop(scene.history().rekey(&scene.source()).await),
                 2 => crate::away::purge_logs(&scene).await,
+                3 => grow(&scene, (5 << 20) + (round << 16)).await,
                 _ => {}
             }
             site.ask(*random.pick(&scene.nodes())).await;

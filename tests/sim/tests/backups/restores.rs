@@ -133,17 +133,8 @@ fn a_recovery_of_the_cluster_ends_a_restore_as_its_volume_says() {
     }
 }
 
-/// The cluster group keeps its majority, and with it a position that the volume has lost.
-async fn only_the_volume_is_recovered(scene: Scene) {
-    let places = || {
-        let state = state(&scene);
-        Vec::from_iter(
-            state.replicas_of(state.volume_by_name("again").unwrap().group_id).map(|it| it.node),
-        )
-    };
-    let (site, restore) =
-        half_way(&scene, async || scene.machine(places()[0]).crash(Crash::Kill)).await;
-    let (left, lost) = (places()[0], places()[1..].to_vec());
+/// Replaces the pools of `lost`, and recovers their volume from `left`, which is down.
+pub async fn recover_volume_alone(scene: &Scene, left: NodeId, lost: &[NodeId]) {
     let pools = Vec::from_iter(lost.iter().map(|id| (*id, scene.node(*id).pool().id())));
     lost.iter().for_each(|&id| scene.machine(id).crash(Crash::PowerLoss));
     scene.start_node(left);
@@ -156,6 +147,20 @@ async fn only_the_volume_is_recovered(scene: Scene) {
     scene.machine(left).crash(Crash::Kill);
     scene.recover(left, &[]).await.unwrap();
     scene.start_node(left);
+}
+
+/// The cluster group keeps its majority, and with it a position that the volume has lost.
+async fn only_the_volume_is_recovered(scene: Scene) {
+    let places = || {
+        let state = state(&scene);
+        Vec::from_iter(
+            state.replicas_of(state.volume_by_name("again").unwrap().group_id).map(|it| it.node),
+        )
+    };
+    let (site, restore) =
+        half_way(&scene, async || scene.machine(places()[0]).crash(Crash::Kill)).await;
+    let (left, lost) = (places()[0], places()[1..].to_vec());
+    recover_volume_alone(&scene, left, &lost).await;
     site.start(1);
     let done = ended(&scene, restore).await;
     assert!(outcome(&done) == Outcome::Failed, "it lacks blocks, and is in use: {done:?}");

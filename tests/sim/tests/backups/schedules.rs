@@ -5,10 +5,11 @@ use ballast_cluster::backups::{Outcome, Schedule, Work, schedules};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::backups;
 use ballast_node::node::Node;
-use ballast_repository::State;
+use ballast_repository::{Shape, State};
 use ballast_sim::ballast::volume_name;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
+use ballast_worker::Settings;
 
 use super::site::{REPOSITORY, Site, ended, outcome, until};
 use super::{N1, begin};
@@ -151,6 +152,44 @@ fn a_damaged_pack_costs_no_backup_that_the_schedule_would_keep() {
         assert_eq!(site.states().await, states);
         let restored = ended(&scene, site.restore("3", "again", false).await).await;
         assert_eq!(outcome(&restored), Outcome::Done);
+    });
+}
+
+#[test]
+fn a_large_series_is_searched_only_for_packs_that_an_expiring_backup_does_without() {
+    play(0, only_copy(), None, async |scene| {
+        let (site, host) = begin(&scene).await;
+        write_blocks(&host, 600..1_010).await;
+        let shape = Shape { pack_blocks: 1, frame_blocks: 1, depth: 8 };
+        site.settings.set(Settings { shape, ..site.settings.get() });
+        hourly(&scene, &site, of_backups("last=2")).await;
+        let run = async |hour| {
+            let before = site.bucket.requests.get();
+            at_hour(&scene, &site, hour).await;
+            until(&scene, "it ends", || state(&scene).backups().open().count() == 0).await;
+            site.bucket.requests.get() - before
+        };
+        run(1).await;
+        run(2).await;
+        let shared = site.bucket.names("/packs/").remove(0);
+        let bytes = site.bucket.objects.borrow_mut().remove(&shared).unwrap();
+        assert!(run(3).await <= 12);
+        assert_eq!(site.states().await[2], (3, State::Stored), "all packs were listed");
+        site.bucket.objects.borrow_mut().insert(shared, bytes);
+
+        // One pack is asked for by its name; for more, all are listed.
+        for (hour, blocks) in [(4, 7..8), (10, 20..25)] {
+            write_blocks(&host, blocks).await;
+            run(hour).await;
+            let added = site.bucket.names("/packs/").pop().unwrap();
+            site.bucket.objects.borrow_mut().remove(&added);
+            run(hour + 1).await;
+            let states = site.states().await;
+            let newest = Vec::from_iter(states.iter().rev().take(3).map(|it| it.1));
+            assert_eq!(newest, [State::Stored, State::Suspect, State::Stored]);
+            run(hour + 2).await;
+            run(hour + 3).await;
+        }
     });
 }
 

@@ -51,6 +51,8 @@ pub struct Shared {
     /// No node hears that a job has ended.
     pub drops_ends: Cell<bool>,
     pub blocks_read: Cell<u64>,
+    /// The calls that those came in.
+    pub reads: Cell<u64>,
     asked: Cell<u64>,
     images: RefCell<BTreeMap<Id, Image>>,
 }
@@ -74,8 +76,9 @@ impl Site {
             (scene.world.clone(), scene.ballast.clone(), Bucket::new(&scene.world));
         Repository::create(bucket.clone(), bucket.clone(), key()).await.unwrap();
         let shape = Shape { pack_blocks: 64, frame_blocks: 8, depth: 8 };
-        let settings = Cell::new(Settings { shape, ..Settings::default() });
-        let (losses, drops_ends, blocks_read, asked, images) = Default::default();
+        let give_way = Duration::from_secs(3_600);
+        let settings = Cell::new(Settings { shape, give_way, ..Settings::default() });
+        let (losses, drops_ends, blocks_read, reads, asked, images) = Default::default();
         let site = Self(Rc::new(Shared {
             world,
             ballast,
@@ -84,6 +87,7 @@ impl Site {
             losses,
             drops_ends,
             blocks_read,
+            reads,
             asked,
             images,
         }));
@@ -293,6 +297,7 @@ impl Site {
                 Some(Ok(answer)) => {
                     let blocks = answer.blocks.as_ref().map_or(0, |it| it.data.len() / BLOCK_SIZE);
                     self.blocks_read.set(self.blocks_read.get() + blocks as u64);
+                    self.reads.set(self.reads.get() + u64::from(blocks > 0));
                     if let Some(assignment) = &answer.assignment {
                         self.note(assignment).await;
                     }

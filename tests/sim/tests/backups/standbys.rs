@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use ballast_block::{BLOCK_SIZE, NodeId, ShardId};
+use ballast_block::{BLOCK_SIZE, NodeId};
 use ballast_cluster::Volume;
 use ballast_cluster::backups::standby::{self, Behind};
 use ballast_cluster::backups::{Job, Outcome};
@@ -507,18 +507,7 @@ async fn only_the_standby_is_recovered(scene: Scene) {
     scene.machine(left).crash(Crash::Kill);
     sites.back_up("a").await;
     let half = sites.until_half_written("b").await;
-    let pools = Vec::from_iter(lost.iter().map(|id| (*id, scene.node(*id).pool().id())));
-    lost.iter().for_each(|&id| scene.machine(id).crash(Crash::PowerLoss));
-    scene.start_node(left);
-    scene.until("it serves", || scene.is_ready(left)).await;
-    for (id, pool) in pools {
-        scene.abandon_pool(id, ShardId(0), pool, true).await;
-        scene.start_node(id);
-        scene.until("it serves", || scene.is_ready(id)).await;
-    }
-    scene.machine(left).crash(Crash::Kill);
-    scene.recover(left, &[]).await.unwrap();
-    scene.start_node(left);
+    super::restores::recover_volume_alone(&scene, left, lost).await;
     sites.site.start(0);
     sites.caught_up("b").await;
     sites.promote("b", How::Forced).await.unwrap();

@@ -23,6 +23,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The time in which all backups are checked once, unless the file says otherwise.
 const CHECK_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
 
+/// The longest time for which a backup slows down for hosts, unless the file says otherwise.
+const GIVE_WAY_DEFAULT: Duration = Duration::from_secs(3_600);
+
 /// The lowest rate, in bytes a second. At less, one read would take half a minute.
 const RATE_MIN: u64 = 64 << 10;
 
@@ -49,6 +52,8 @@ pub struct Place {
     rate: Option<String>,
     /// For the worker: the time in which all backups are checked once, or "off".
     check: Option<String>,
+    /// For the worker: the longest time for which a backup slows down for hosts, or "off".
+    give_way: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -56,6 +61,22 @@ pub struct Place {
 struct Defined {
     #[serde(default)]
     repositories: BTreeMap<String, Place>,
+}
+
+fn time_or_off(
+    key: &str,
+    text: Option<&str>,
+    default: Duration,
+    example: &str,
+) -> Result<Option<Duration>, Failure> {
+    match text {
+        None => Ok(Some(default)),
+        Some("off") => Ok(None),
+        Some(text) => match parse_time(text).filter(|it| (1..=u32::MAX.into()).contains(it)) {
+            Some(seconds) => Ok(Some(Duration::from_secs(seconds))),
+            None => Err(format!("{key} {text:?}: write such as {example:?}, or \"off\"").into()),
+        },
+    }
 }
 
 /// What a URL names.
@@ -160,14 +181,12 @@ impl Place {
     }
 
     pub fn check(&self) -> Result<Option<Duration>, Failure> {
-        match self.check.as_deref() {
-            None => Ok(Some(CHECK_DEFAULT)),
-            Some("off") => Ok(None),
-            Some(text) => match parse_time(text).filter(|it| (1..=u32::MAX.into()).contains(it)) {
-                Some(seconds) => Ok(Some(Duration::from_secs(seconds))),
-                None => Err(format!("check {text:?}: write such as \"30d\", or \"off\"").into()),
-            },
-        }
+        time_or_off("check", self.check.as_deref(), CHECK_DEFAULT, "30d")
+    }
+
+    pub fn give_way(&self) -> Result<Duration, Failure> {
+        time_or_off("give_way", self.give_way.as_deref(), GIVE_WAY_DEFAULT, "1h")
+            .map(Option::unwrap_or_default)
     }
 
     pub fn is_read_only(&self) -> bool {
@@ -285,6 +304,16 @@ mod tests {
         ] {
             assert_eq!(*text_of(bytes), "aä");
         }
+    }
+
+    #[test]
+    fn the_time_to_give_way_has_a_unit_or_is_off() {
+        let seconds = |text: Option<&str>| {
+            let place = Place { give_way: text.map(str::to_owned), ..Place::default() };
+            place.give_way().map(|it| it.as_secs()).map_err(|it| it.to_string())
+        };
+        assert_eq!([None, Some("10m"), Some("off")].map(seconds), [3_600, 600, 0].map(Ok));
+        assert!(seconds(Some("soon")).unwrap_err().contains(r#"write such as "1h", or "off""#));
     }
 
     #[test]

@@ -196,6 +196,7 @@ impl Defined {
         };
         let settings = Settings {
             check: place.check()?,
+            give_way: place.give_way()?,
             is_read_only: place.is_read_only(),
             shape: Shape::default(),
         };

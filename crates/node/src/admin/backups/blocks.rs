@@ -6,7 +6,7 @@ use std::time::Duration;
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Epoch, IoError};
-use ballast_cluster::backups::protocol::{Answer, Blocks, Changes, Page, Read, Write};
+use ballast_cluster::backups::protocol::{Answer, AskRate, Blocks, Changes, Page, Read, Write};
 use ballast_cluster::backups::{Job, Last, Series};
 use ballast_cluster::limits::{JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX};
 use ballast_cluster::{ClusterState, Snapshot, SnapshotPhase, Volume};
@@ -14,7 +14,7 @@ use ballast_env::planted::PlantedBug;
 
 use super::BackupError;
 use crate::admin::{Admin, AdminError, changed_blocks};
-use crate::hosts::JobClient;
+use crate::hosts::{JobClient, job_rate};
 
 /// Longest wait until this node has heard what the worker was told by another.
 const HEARD_MAX: Duration = Duration::from_secs(3);
@@ -121,6 +121,12 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
     let mut restored = restored.blocks();
     let differs = read.blocks().find(|right| restored.next() != Some(*right)).map(|it| it.0);
     Ok(Answer { blocks: Some(Blocks { differs, ..Blocks::default() }), ..Answer::default() })
+}
+
+pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminError> {
+    let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
+    let (volume, _) = snapshot_of(admin, &job)?;
+    Ok(Answer { rate: job_rate::lowest(&admin.hosts, volume.group_id).await, ..Answer::default() })
 }
 
 pub(super) async fn write(admin: &Admin, ask: Write) -> Result<Answer, AdminError> {

@@ -48,6 +48,7 @@ pub async fn answer(admin: &Admin, call: Call) -> Result<Answer, AdminError> {
         Call::Finish(it) => finish(admin, it).await,
         Call::Changes(it) => blocks::changes(admin, it).await,
         Call::Read(it) => blocks::read(admin, it).await,
+        Call::AskRate(it) => blocks::rate(admin, it).await,
         Call::Write(it) => blocks::write(admin, it).await,
     }
 }
@@ -110,13 +111,13 @@ async fn offer(admin: &Admin, offer: Offer) -> Result<Answer, AdminError> {
         return Ok(Answer::default());
     }
     Ok(Answer {
-        assignment: assignment(&admin.cluster_state(), job).map(Box::new),
+        assignment: assignment(&admin.cluster_state(), job, at_ms).map(Box::new),
         ..Answer::default()
     })
 }
 
 /// `None` if the job has ended meanwhile.
-fn assignment(state: &ClusterState, job: Job) -> Option<Assignment> {
+fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment> {
     let backups = state.backups();
     backups.job(job.number).filter(|it| it.end.is_none())?;
     let cut = job.snapshot().and_then(|id| state.snapshot(id)).map(|(volume, snapshot)| Cut {
@@ -150,6 +151,7 @@ fn assignment(state: &ClusterState, job: Job) -> Option<Assignment> {
             .filter(|it| it.series == job.series)
             .filter_map(|it| Some(it.restore()?.backup))
             .collect(),
+        age_ms: now_ms.saturating_sub(job.asked_ms),
         job,
     })
 }

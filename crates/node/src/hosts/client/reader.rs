@@ -69,7 +69,7 @@ impl VolumeClient {
             timeout(env, ATTEMPT_MAX, told).await.and_then(|told| told.ok()?.ok())
         } else {
             let message = operate::encode_reader(epoch, range);
-            self.forward(place, &Operation::Read(range), &message, Vec::new()).await.ok()
+            self.forward(place, &Operation::Read(range), message, Vec::new()).await.ok()
         };
         if reply.is_none() {
             let until = env.now().after(env.now().since(start).min(ATTEMPT_MAX) * REST_FACTOR);

@@ -23,8 +23,6 @@ pub(super) struct OpenSnapshot {
     /// The other node that answered last, or that is to be asked first. An attempt at a silent
     /// node takes seconds.
     answered: Cell<Option<NodeShard>>,
-    /// A job reads it, so it may be hidden.
-    pub(super) is_for_job: bool,
 }
 
 /// Longest that a job's read is retried. Its worker asks again, and can say what it waits for.
@@ -45,8 +43,7 @@ impl VolumeClient {
         let first =
             readers::replica_for(&hosts.cluster.state(), volume, Some(hosts.config.node), rank);
         let mut client = Self::new(hosts, volume, true, epoch);
-        client.snapshot =
-            Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(first), is_for_job: false });
+        client.snapshot = Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(first) });
         client.size = snapshot.size_bytes;
         client
     }
@@ -88,7 +85,7 @@ impl VolumeClient {
                 return Err(error);
             }
             self.may_retry(start)?;
-            if snapshot.is_for_job && self.hosts.env.now().since(start) > JOB_READ_MAX {
+            if self.is_for_job && self.hosts.env.now().since(start) > JOB_READ_MAX {
                 return Err(IoError::TimedOut);
             }
             self.hosts.env.sleep(backoff.pause()).await;
@@ -99,7 +96,7 @@ impl VolumeClient {
     fn may_read(&self, open: &OpenSnapshot) -> Result<(), IoError> {
         let state = self.hosts.cluster.state();
         let ready = state.snapshot(open.id).filter(|(_, it)| {
-            it.is_readable() || (open.is_for_job && it.phase == SnapshotPhase::Ready)
+            it.is_readable() || (self.is_for_job && it.phase == SnapshotPhase::Ready)
         });
         let (_, snapshot) = ready.ok_or(IoError::ShuttingDown)?;
         match self.epoch {
@@ -114,7 +111,7 @@ impl VolumeClient {
         let (own, state) = (self.hosts.groups.place(), self.hosts.cluster.state());
         let mut all = Vec::from_iter(state.replicas_of(self.group_id).map(|it| state.place_of(it)));
         all.sort_by_key(|&it| (it != own, Some(it) != snapshot.answered.get(), it));
-        if snapshot.is_for_job {
+        if self.is_for_job {
             let leader = self.hosts.groups.leader_candidates(self.group_id).believed;
             all.sort_by_key(|&it| (it != own && !self.hosts.links.is_up(it), Some(it) == leader));
         }
@@ -131,7 +128,7 @@ impl VolumeClient {
             return self.hosts.query_here(self.group_id, snapshot.id, query).await;
         }
         let message = operate::encode_query(snapshot.id, query);
-        let reply = self.forward(target, &query.into(), &message, Vec::new()).await?;
+        let reply = self.forward(target, &query.into(), message, Vec::new()).await?;
         snapshot.answered.set(Some(target));
         Ok(reply)
     }

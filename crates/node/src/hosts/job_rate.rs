@@ -1,0 +1,51 @@
+//! How fast a backup may read a volume without slowing hosts: the lowest rate that a shard allows
+//! which has one of its replicas, or passes its blocks on.
+//!
+//! Holds no read back: the worker does that (`crates/worker/src/give_way.rs`).
+
+use std::time::Duration;
+
+use ballast_block::GroupId;
+use futures_util::future::join_all;
+use prost::Message;
+
+use super::Hosts;
+use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::links::Lane;
+
+/// Longest wait for a shard. The others must be asked again before they take the backup for ended.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+/// Says that a backup reads a volume of the receiver, and asks how fast it may.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct JobRateAskV1 {}
+
+/// The answer to a [`JobRateAskV1`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct JobRateV1 {
+    /// Bytes a second; none for any rate.
+    #[prost(uint64, optional, tag = "1")]
+    rate: Option<u64>,
+}
+
+impl Call for JobRateAskV1 {
+    const TAG: Tag = Tag::JobRate;
+    const LANE: Lane = Lane::Data;
+    type Reply = JobRateV1;
+}
+
+/// In bytes a second; `None` for any rate. A shard that does not answer has no say.
+pub(crate) async fn lowest(hosts: &Hosts, group_id: GroupId) -> Option<u64> {
+    let mut others = hosts.groups.recorded_places(group_id);
+    others.retain(|&it| it != hosts.groups.place() && hosts.links.is_up(it));
+    let ask = async |place| {
+        hosts.links.ask(Callee::group(place, group_id), &JobRateAskV1 {}, ANSWER_MAX).await.ok()
+    };
+    let answers = join_all(others.into_iter().map(ask)).await;
+    answers.into_iter().flatten().chain([answer(hosts)]).filter_map(|it| it.rate).min()
+}
+
+/// This shard's part in [`lowest`].
+pub(crate) fn answer(hosts: &Hosts) -> JobRateV1 {
+    JobRateV1 { rate: hosts.pace.rate_for_job(hosts.env.now()) }
+}

@@ -1,0 +1,101 @@
+//! A backup gives way to hosts, for a bounded time, and only while there are some.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_cluster::backups::Job;
+use ballast_cluster::backups::protocol::{Answer, AskRate, Call};
+use ballast_node::admin::backups;
+use ballast_sim::machine::Crash;
+use ballast_sim::scene::{Scene, ScriptHost, play};
+use ballast_worker::Settings;
+use futures_util::future::select;
+
+use super::site::{Site, ended, job, until};
+use super::{N1, begin};
+use crate::pools::writer;
+use crate::snapshots::{sizes, write_blocks};
+
+async fn beside_host(scene: &Scene, host: &ScriptHost, work: impl Future<Output = Job>) -> Job {
+    let load = async {
+        loop {
+            write_blocks(host, 599..600).await;
+            scene.world.sleep_ms(3).await;
+        }
+    };
+    select(pin!(work), pin!(load)).await.factor_first().0
+}
+
+/// The calls in which a backup reads, while a host at that node writes.
+async fn reads_beside_host(scene: &Scene, site: &Site, node: NodeId) -> u64 {
+    let host = writer(scene, node).await;
+    write_blocks(&host, 0..600).await;
+    let before = site.reads.get();
+    let made = beside_host(scene, &host, site.back_up(scene)).await;
+    let reads = site.reads.get() - before;
+    assert!(made.progress.gives_way || reads < 40, "it does not say why it is slow");
+    reads
+}
+
+#[test]
+fn a_backup_reads_in_small_steps_beside_a_host_wherever_that_is() {
+    for node in (1..=3).map(NodeId) {
+        play(0, sizes(), None, async move |scene| {
+            let site = Site::of(&scene).await;
+            scene.move_leader(node).await;
+            let reads = reads_beside_host(&scene, &site, node).await;
+            assert!(reads >= 40, "{reads}");
+            assert_eq!(site.check(&scene).await.len(), 1);
+        });
+    }
+}
+
+#[test]
+fn a_backup_does_not_take_its_own_reads_for_a_hosts() {
+    play(0, sizes(), None, async |scene| {
+        let (site, _host) = begin(&scene).await;
+        // Then a follower reads, for another node.
+        scene.move_leader(N1).await;
+        scene.world.sleep_ms(2_000).await;
+        site.bucket.put_ms.set(300);
+        let number = site.ask(N1).await.unwrap().unwrap();
+        until(&scene, "all is read", || site.blocks_read.get() == 600).await;
+        // Two large reads, and small ones until the first answer.
+        assert!(site.reads.get() <= 8, "{}", site.reads.get());
+        let epoch = job(&scene, number).holder.unwrap().epoch;
+        let call = Call::AskRate(AskRate { job: number, epoch });
+        let answer = site.at(N1, async |it| backups::answer(it.admin(), call).await).await;
+        assert_eq!(answer.unwrap().unwrap(), Answer::default());
+    });
+}
+
+#[test]
+fn the_time_that_a_job_has_waited_counts_as_given() {
+    play(0, sizes(), None, async |scene| {
+        let (site, host) = begin(&scene).await;
+        let give_way = Duration::from_secs(20);
+        site.settings.set(Settings { give_way, ..site.settings.get() });
+        site.worker(0).crash(Crash::Kill);
+        let number = site.ask(N1).await.unwrap().unwrap();
+        scene.world.sleep_ms(21_000).await;
+        site.start(0);
+        beside_host(&scene, &host, ended(&scene, number)).await;
+        assert_eq!(site.reads.get(), 2);
+    });
+}
+
+#[test]
+fn a_backup_gives_way_no_longer_than_it_is_told_or_the_time_since_the_last_allows() {
+    play(0, sizes(), None, async |scene| {
+        let site = Site::of(&scene).await;
+        let give_way = |give_way| site.settings.set(Settings { give_way, ..site.settings.get() });
+        give_way(Duration::ZERO);
+        assert_eq!(reads_beside_host(&scene, &site, N1).await, 2);
+        give_way(Duration::from_secs(3_600));
+        let soon = reads_beside_host(&scene, &site, N1).await;
+        scene.world.sleep_ms(60_000).await;
+        let later = reads_beside_host(&scene, &site, N1).await;
+        assert!(soon <= 20 && later >= 40, "{soon} and {later}");
+    });
+}
