@@ -19,6 +19,7 @@ use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{NODE_SHARDS_MAX, POOL_SEGMENTS_MIN, SEGMENT_BYTES_MIN};
 use ballast_node::cluster::limits::CLUSTER_NODES_MAX;
 use ballast_node::cluster::{check_volume_name, check_volume_size};
+use nix::sys::signal::{SigSet, Signal};
 
 use crate::cli::DevArguments;
 use crate::config::{Log, LogFormat};
@@ -65,6 +66,10 @@ impl FromStr for WantedVolume {
 pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
     let volumes = check(arguments)?;
     crate::logging::start(&Log { format: LogFormat::Text, level: "warn".into() });
+    // A signal now would leave half a CA or half a repository, with which no later start can work.
+    // So it waits, also in the programs that we start meanwhile.
+    let end_signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
+    end_signals.thread_block().expect("these signals can be blocked");
     let (nodes, pools) = (arguments.nodes, arguments.pools);
     let (folder, is_new) = match Folder::find(&arguments.data)? {
         Some(folder) => (folder, false),
@@ -96,6 +101,11 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
     }
     let _running = folder.lock_cluster()?;
     folder.complete(arguments.pool_size)?;
+    let worker = worker::program().filter(|_| !arguments.no_backups);
+    if let Some(program) = &worker {
+        worker::make_repository(program, &folder)?;
+    }
+    end_signals.thread_unblock().expect("they were blocked");
     let plan = Plan {
         folder,
         volumes,
@@ -103,7 +113,7 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
         respawn: arguments.respawn,
         log_level: arguments.log_level.clone(),
         is_new,
-        worker: worker::program().filter(|_| !arguments.no_backups),
+        worker,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

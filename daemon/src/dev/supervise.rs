@@ -80,7 +80,7 @@ impl Plan {
             }
             self.bring_up(&description, &mut children).await?;
             if let Some(program) = &self.worker {
-                worker = Some(worker::start(program, &self.folder, &description).await?);
+                worker = Some(worker::start(program, &self.folder, &description)?);
             }
             Ok(())
         };

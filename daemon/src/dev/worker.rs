@@ -3,14 +3,15 @@
 use std::convert::Infallible;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
 use super::folder::{Description, Folder};
 use crate::error::DaemonError;
 
 const LOG: &str = "backup.log";
+const CONFIG_FILE: &str = "backup.toml";
 
 const CONFIG: &str = "# Written by `ballastd dev`, once. Yours to change while the cluster is stopped.\n\
                       [repositories.local]\nurl = \"./backups\"\nkey_file = \"backup.key\"\n";
@@ -23,32 +24,35 @@ pub fn program() -> Option<PathBuf> {
         .filter(|it| it.exists())
 }
 
-/// Makes the repository if this is its first start. The worker ends with this process.
-pub async fn start(
-    program: &Path,
-    folder: &Folder,
-    cluster: &Description,
-) -> Result<Child, DaemonError> {
-    let (config, log) = (folder.path().join("backup.toml"), folder.path().join(LOG));
-    let command = |name: &str| {
-        let opened = File::options().create(true).append(true).open(&log);
-        let output = opened
-            .and_then(|it| Ok((it.try_clone()?, it)))
-            .map_err(DaemonError::file("open", &log))?;
-        let mut command = Command::new(program);
-        command.args([name, "--config"]).arg(&config).env_remove("BALLAST_TLS_DIR");
-        command.stdin(Stdio::null()).stdout(output.0).stderr(output.1).kill_on_drop(true);
-        Ok::<_, DaemonError>(command)
-    };
+fn command(program: &Path, folder: &Folder, name: &str) -> Result<Command, DaemonError> {
+    let log = folder.path().join(LOG);
+    let opened = File::options().create(true).append(true).open(&log);
+    let (out, err) =
+        opened.and_then(|it| Ok((it.try_clone()?, it))).map_err(DaemonError::file("open", &log))?;
+    let mut command = Command::new(program);
+    command.args([name, "--config"]).arg(folder.path().join(CONFIG_FILE));
+    command.env_remove("BALLAST_TLS_DIR").stdin(Stdio::null()).stdout(out).stderr(err);
+    Ok(command)
+}
+
+/// Makes the repository if this is its first start. The key comes first, and later starts take it
+/// for a sign that the rest is there.
+pub fn make_repository(program: &Path, folder: &Folder) -> Result<(), DaemonError> {
+    let config = folder.path().join(CONFIG_FILE);
     if !config.exists() {
         fs::write(&config, CONFIG).map_err(DaemonError::file("write", &config))?;
     }
     if !folder.path().join("backup.key").exists() {
         // If it fails, the worker's log says so, and the cluster is of use without backups.
-        command("init")?.status().await.map_err(DaemonError::file("start", program))?;
+        command(program, folder, "init")?.status().map_err(DaemonError::file("start", program))?;
     }
+    Ok(())
+}
+
+/// The worker ends with this process.
+pub fn start(program: &Path, folder: &Folder, cluster: &Description) -> Result<Child, DaemonError> {
     let nodes = Vec::from_iter(cluster.nodes.iter().map(|it| it.grpc.as_str())).join(",");
-    let mut run = command("run")?;
+    let mut run = command(program, folder, "run")?;
     run.args([
         "--cluster",
         &nodes,
@@ -58,7 +62,10 @@ pub async fn start(
         &std::process::id().to_string(),
     ]);
     run.args(cluster.tls_dir.iter().flat_map(|dir| [Path::new("--tls-dir"), dir]));
-    run.spawn().map_err(DaemonError::file("start", program))
+    tokio::process::Command::from(run)
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(DaemonError::file("start", program))
 }
 
 /// The cluster goes on without it, so nothing else would show that.

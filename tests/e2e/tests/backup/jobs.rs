@@ -2,20 +2,19 @@
 
 use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::guide::Shell;
+use ballast_e2e::scratch::{Scratch, lock, program};
 use ballast_e2e::wait::until_true;
 
 use super::ends;
 use crate::snapshots::image::Image;
-use crate::snapshots::{assert_refused, ctl, json, names};
+use crate::snapshots::{assert_refused, await_repository, ctl, json};
 
 #[test]
 fn a_development_cluster_backs_up_without_set_up_and_tells_of_damage() {
     let cluster =
         Cluster::with("backup-dev", &Options { nodes: 1, has_worker: true, ..Options::volume(4) });
     let shell = &mut Shell::beside(&cluster);
-    until_true("the worker", 60, || {
-        names(&cluster, "backup repositories", "repositories") == ["local"]
-    });
+    await_repository(&cluster);
     ctl(&cluster, "volume create db --size 8MiB --replicas 1 --encrypted --schedule later --wait");
     assert!(ctl(&cluster, "status").contains("schedule-missing"));
     assert!(ctl(&cluster, "volume list").contains("never"));
@@ -66,12 +65,31 @@ fn a_development_cluster_backs_up_without_set_up_and_tells_of_damage() {
 fn a_development_cluster_says_that_its_worker_has_failed() {
     let options = Options { nodes: 1, has_worker: true, ..Options::volume(4) };
     let mut cluster = Cluster::with("backup-dev-fails", &options);
-    until_true("the worker", 60, || {
-        names(&cluster, "backup repositories", "repositories") == ["local"]
-    });
+    await_repository(&cluster);
     assert_eq!(cluster.interrupt(), 0);
     assert!(!cluster.log().contains("worker has ended"));
     Shell::new(&cluster.scratch, "").run("echo \"give_way = 'on'\" >>data/backup.toml");
     cluster.start_again(&options);
     until_true("its words", 60, || cluster.log().contains("the backup worker has ended"));
+}
+
+#[test]
+fn a_signal_during_the_first_start_leaves_no_key_without_its_repository() {
+    let scratch = Scratch::new("backup-dev-interrupted");
+    let mut shell = Shell::new(&scratch, "");
+    // `ballastd` runs the program that lies beside it. Once there is a key, this one signals both.
+    let (daemon, real) = (program("ballastd"), program("ballast-backup"));
+    shell.write(
+        "ballast-backup",
+        &format!(
+            "#!/bin/bash\nhead -c 32 /dev/urandom >data/backup.key\nkill -TERM -- -$PPID\n\
+             exec '{}' \"$@\"\n",
+            real.display()
+        ),
+    );
+    shell.run(&format!("chmod +x ballast-backup && cp '{}' .", daemon.display()));
+    let starting = (lock("starting"), ballast_e2e::ports::shield_others());
+    shell.run("setsid --wait ./ballastd dev --data data --nodes 1 --pool-size 256MiB || true");
+    drop(starting);
+    assert!(shell.run("ballast-backup key list --config data/backup.toml").contains("in use"));
 }

@@ -59,6 +59,14 @@ pub fn names(cluster: &Cluster, line: &str, list: &str) -> Vec<String> {
     items.iter().map(|it| it["name"].as_str().expect("a name").to_owned()).collect()
 }
 
+/// Waits until the worker of `ballastd dev` has told the cluster of its repository.
+#[track_caller]
+pub fn await_repository(cluster: &Cluster) {
+    wait::until_true("the worker", 60, || {
+        names(cluster, "backup repositories", "repositories") == ["local"]
+    });
+}
+
 /// Waits until a number in what `ballastctl` prints has this value: space is counted late.
 #[track_caller]
 fn wait_for_number(cluster: &Cluster, line: &str, pointer: &str, wanted: u64) {

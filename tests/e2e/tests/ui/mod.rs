@@ -16,6 +16,7 @@ use ballast_e2e::wait::until;
 use serde_json::Value;
 
 use crate::csi_driver::snapshots::await_newest_level;
+use crate::snapshots::await_repository;
 
 /// Seconds within which the page must show what is no matter of time.
 const SOON: u64 = 60;
@@ -73,6 +74,7 @@ impl Scene {
         let mut shell = Shell::beside(&cluster);
         create_claimed(&cluster, "db", ("shop", "orders"));
         shell.run(&format!("qemu-io -f raw -c 'write -P 1 0 24M' {}", cluster.uri_of(1, "db")));
+        await_repository(&cluster);
         let [command] = Section::of("ui", "Open it").all();
         let page = Page::start(&shell, &command, "ui.log");
         let browser = Browser::start(&cluster.scratch);
