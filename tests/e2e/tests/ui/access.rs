@@ -154,6 +154,11 @@ fn the_page_acts_as_its_caller_and_a_reader_sees_no_action() {
     shell.run("ballastctl cluster revoke admin/ops");
     browser.await_text("h1", "The cluster refuses this page", SOON);
     assert_eq!(browser.accessibility_faults(), [""; 0]);
+
+    // It takes a new certificate while it runs.
+    shell.run("ballastctl cluster issue admin ops --ca ca --out admin");
+    shell.run("ballastctl cluster readmit admin/ops");
+    browser.await_text("#events", "cordon", SOON);
 }
 
 /// Its "pods" are this machine's nodes, and share one loopback with the workstation.

@@ -217,7 +217,10 @@ fn completions(shell: clap_complete::Shell) -> String {
 
 /// Does what the command line says; returns what to print.
 pub async fn run(cli: &Cli) -> Result<String, Failure> {
-    let client = Client::with_certificates(endpoints(cli), own(cli)?)?;
+    let own = own(cli)?;
+    // `ui` and `top` may run for longer than a certificate lasts.
+    ballast_attach::tls::follow_renewals(own.as_ref());
+    let client = Client::with_certificates(endpoints(cli), own)?;
     confirm_first(&cli.command)?;
     let client = client.with_reason(cli.why.as_deref().unwrap_or_default());
     match &cli.command {
