@@ -30,9 +30,10 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
             all.push((name.clone(), row, record(series, &catalog, backup, state)));
         }
         if catalog.unfinished.is_some() {
+            // By its id: the name may stand for another series, which has backups.
             say(&format!(
                 "A backup of {name} is running, or has failed. The next one, or `ballast-backup \
-                 delete {name}@unfinished`, frees what a failed one has left."
+                 delete {series}@unfinished`, frees what a failed one has left."
             ));
         }
     }
