@@ -8,11 +8,15 @@ use ballast_e2e::wait::until_true;
 use crate::csi_driver::{HOST, Used, mounted};
 use crate::guest_driver::{InGuest, Way, Writer};
 
-fn restart_with_certificate(host: &mut InGuest) {
+fn copy_certificate(host: &InGuest, folder: &str) {
     for name in ["ca.pem", "cert.pem", "key.pem"] {
-        let text = std::fs::read_to_string(host.cluster.scratch.file(&format!("host/{name}")));
+        let text = std::fs::read_to_string(host.cluster.scratch.file(&format!("{folder}/{name}")));
         host.run(&format!("mkdir -p /tmp/tls; echo '{}' >/tmp/tls/{name}", text.unwrap()));
     }
+}
+
+fn restart_with_certificate(host: &mut InGuest, folder: &str) {
+    copy_certificate(host, folder);
     host.kill_node();
     host.flags = "--tls-dir /tmp/tls";
     host.start_node();
@@ -42,7 +46,7 @@ fn migrates_and_fails_over(device: &str, paths: usize) {
     let mut shell = give_certificates(&mut host.cluster, HOST, "");
     let old = staged(&host, "old", device);
     Writer::start(&host, &old.staging);
-    restart_with_certificate(&mut host);
+    restart_with_certificate(&mut host, "host");
     require_tls(&mut shell);
     for id in 1..=ballast_e2e::times(1, 3) as u32 {
         until_paths(&host, paths);
@@ -77,7 +81,7 @@ mod long {
     fn secured(test: &str, has_nvme: bool) -> InGuest {
         let mut host = InGuest::start_by(test, &Way { has_nvme, ..Way::default() });
         require_tls(&mut give_certificates(&mut host.cluster, HOST, ""));
-        restart_with_certificate(&mut host);
+        restart_with_certificate(&mut host, "host");
         host
     }
 
@@ -135,6 +139,23 @@ mod long {
             host.finish(&used);
             host.end();
         }
+    }
+
+    #[test]
+    fn an_nbd_device_gets_tls_although_its_first_handshake_has_failed() {
+        let mut host = InGuest::start_by("vm-tls-later", &Way::default());
+        let mut shell = give_certificates(&mut host.cluster, HOST, "");
+        let used = staged(&host, "old", "nbd");
+        shell.run(&format!(
+            "ballastctl cluster init-ca --cluster $(jq -r .cluster data/dev.json) --out other
+            ballastctl cluster issue host {HOST} --ca other --out stranger"
+        ));
+        // The driver tries TLS at once, and reads its files again only after ten seconds.
+        restart_with_certificate(&mut host, "stranger");
+        copy_certificate(&host, "host");
+        require_tls(&mut shell);
+        host.finish(&used);
+        host.end();
     }
 
     #[test]

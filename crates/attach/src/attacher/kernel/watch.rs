@@ -1,5 +1,5 @@
-//! Watches the kernel's devices: reconnects those that lost their server, and restores multiple
-//! connections to those that fell back to one.
+//! Watches the kernel's devices: reconnects those that lost their server, restores multiple
+//! connections to those that fell back to one, and gives TLS to those that still lack it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, Receiver};
@@ -21,6 +21,8 @@ use crate::route::Route;
 /// What to do about a device, in order of increasing urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ToDo {
+    /// Reconnect it if it is plain, and TLS works by now: an earlier handshake may have failed.
+    Secure,
     /// Restore its multiple connections.
     Widen,
     /// Probe its server: the device or the server has been silent for a while.
@@ -48,6 +50,7 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
     let silent = listen_for_silence(Arc::clone(shared));
     catch_up(Arc::clone(shared));
     let (mut narrow, mut polled) = (BTreeMap::new(), Instant::now());
+    let mut secured = Instant::now();
     let mut suspects = shared.own_devices();
     loop {
         let mut note = |device, what: ToDo| {
@@ -69,6 +72,10 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
                     note((index, backend), ToDo::Widen);
                 }
             }
+        }
+        if shared.own.is_some() && secured.elapsed() >= CHANGE_TIME {
+            secured = Instant::now();
+            shared.own_devices().into_iter().for_each(|device| note(device, ToDo::Secure));
         }
         for ((index, backend), what) in std::mem::take(&mut to_do) {
             if crew.has(index) {
@@ -150,6 +157,7 @@ impl Shared {
             return None;
         }
         let is_well = match what {
+            ToDo::Secure if !self.could_have_tls(&volume_id, &export) => return None,
             ToDo::Widen => return self.widen(&mut streams, index, &volume_id),
             ToDo::Check => {
                 !self.is_lost(index, &volume_id, &streams)
@@ -158,7 +166,7 @@ impl Shared {
             ToDo::Ask => {
                 !self.is_cut_off(&volume_id, &streams) && !self.has_no_server(&volume_id, &export)
             }
-            ToDo::Repair => false,
+            ToDo::Secure | ToDo::Repair => false,
         };
         if is_well {
             // The process that connected the device may have died before clearing the timeout.
