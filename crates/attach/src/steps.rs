@@ -16,6 +16,9 @@ pub const STOP_AT: &str = "BALLAST_CSI_TEST_STOP_AT";
 /// Any value fakes a kernel that sends past TLS.
 pub const SEND_PAST_TLS: &str = "BALLAST_CSI_TEST_SEND_PAST_TLS";
 
+/// Any value fakes a kernel that has TLS, but not its cipher.
+pub const LACK_CIPHER: &str = "BALLAST_CSI_TEST_LACK_CIPHER";
+
 /// The calls that have points in them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
@@ -196,9 +199,9 @@ pub fn reached(step: Step) {
     }
 }
 
-/// Whether a test wants a kernel that ignores TLS when it sends. Never in a release build.
-pub(crate) fn fakes_sending_past_tls() -> bool {
-    cfg!(debug_assertions) && std::env::var_os(SEND_PAST_TLS).is_some()
+/// Whether a test wants the kernel that this variable names. Never in a release build.
+pub(crate) fn fakes(variable: &str) -> bool {
+    cfg!(debug_assertions) && std::env::var_os(variable).is_some()
 }
 
 /// A tool was started.

@@ -13,6 +13,8 @@ use nix::libc;
 use nix::sys::socket::sockopt::{TcpTlsRx, TcpTlsTx, TcpUlp, TlsCryptoInfo};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socket};
 
+use crate::steps::{LACK_CIPHER, SEND_PAST_TLS, fakes};
+
 /// Takes new files until the process ends. Never before a connection: a failover must not wait for
 /// their disk.
 pub fn follow_renewals(own: Option<&Arc<Certificates>>) {
@@ -45,7 +47,8 @@ pub fn into_kernel<S: AsFd>(stream: Secured<S>) -> io::Result<S> {
     let (socket, keys) = stream.into_socket()?;
     let Some([sending, receiving]) = keys else { return Ok(socket) };
     setsockopt(&socket, TcpUlp::default(), b"tls")
-        .and_then(|()| match crate::steps::fakes_sending_past_tls() {
+        .and_then(|()| match fakes(SEND_PAST_TLS) {
+            _ if fakes(LACK_CIPHER) => Err(Errno::ENOENT),
             true => Ok(()),
             false => setsockopt(&socket, TcpTlsTx, &for_kernel(&sending)),
         })

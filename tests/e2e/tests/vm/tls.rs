@@ -159,6 +159,27 @@ mod long {
     }
 
     #[test]
+    fn an_nbd_device_is_left_alone_while_the_kernel_lacks_the_cipher() {
+        let mut host = InGuest::start_by("vm-tls-cipher", &Way::default());
+        let mut shell = give_certificates(&mut host.cluster, HOST, "");
+        let used = staged(&host, "old", "nbd");
+        let before = host.console().len();
+        host.variables = format!("export {}=1;", ballast_csi_shim::steps::LACK_CIPHER);
+        restart_with_certificate(&mut host, "host");
+        until_true("the remedy", 150, || {
+            let said = host.console().split_off(before);
+            assert!(!said.contains("looking for a server"), "it reconnects");
+            // The second is the next minute's, so all that followed the first has been logged.
+            said.matches("modprobe -a tls gcm").count() >= 2
+        });
+        host.variables.clear();
+        restart_with_certificate(&mut host, "host");
+        require_tls(&mut shell);
+        host.finish(&used);
+        host.end();
+    }
+
+    #[test]
     fn an_nbd_device_gets_tls_under_load_and_fails_over() {
         migrates_and_fails_over("nbd", 0);
     }

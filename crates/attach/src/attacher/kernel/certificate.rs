@@ -60,11 +60,12 @@ impl Shared {
         }
     }
 
-    /// Whether a device has plain TCP, although its server opens it with TLS.
+    /// Whether a device has plain TCP, although TLS works with its server and this kernel. After a
+    /// wrong yes its I/O would pause for a reconnect that ends plain again.
     pub(super) fn could_have_tls(&self, volume_id: &str, export: &str) -> bool {
-        let (record, own) = (self.records.read(volume_id), self.own_for_new().ok().flatten());
-        let plain =
-            record.server.filter(|it| own.is_some() && !record.needs_tls && it.socket().is_none());
-        plain.is_some_and(|server| sockets::size_at(own, &server, export, volume_id).is_ok())
+        let Ok(Some(own)) = self.own_for_new() else { return false };
+        let record = self.records.read(volume_id);
+        let plain = record.server.filter(|it| !record.needs_tls && it.socket().is_none());
+        plain.is_some_and(|server| sockets::opens_with_tls(own, &server, export, volume_id))
     }
 }

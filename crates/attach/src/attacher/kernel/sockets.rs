@@ -124,6 +124,26 @@ pub(super) fn size_at(
     runtime().map_err(|error| ConnectError::Io(address.clone(), error))?.block_on(size)
 }
 
+/// Whether a server opens the export with TLS, and the kernel takes that connection. It is
+/// read-only and separate, like that of [`size_at`].
+pub(super) fn opens_with_tls(
+    own: &Certificates,
+    address: &Address,
+    export: &str,
+    volume_id: &str,
+) -> bool {
+    let opens = async {
+        let opened = nbd::connect(Some(own), address, &reading(export), Some(volume_id)).await;
+        let socket = tls::into_kernel(opened.ok()?.stream);
+        let stays_plain =
+            |error: &_| tracing::warn!(export, %error, "the device stays without TLS");
+        let good_bye = nbd::request(Command::Disconnect, 0, 0, 0);
+        // We have the answer, so a failed disconnect does not matter.
+        Some(socket.inspect_err(stays_plain).ok()?.write_all(&good_bye).await)
+    };
+    runtime().is_ok_and(|it| it.block_on(opens).is_some())
+}
+
 /// Whether a server sends its NBD greeting in time. This does not depend on its disks.
 pub(super) fn greets(address: &Address) -> bool {
     let Ok(runtime) = runtime() else { return true };
