@@ -204,3 +204,17 @@ pub fn schedule_asked(it: api::Schedule) -> Result<Schedule, Status> {
         ..Schedule::default()
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_job_says_that_it_gives_way() {
+        let progress = Progress { gives_way: true, note: "all".to_owned(), ..Progress::default() };
+        assert!(
+            note(&progress, api::JobState::Running).starts_with("all; it slows down for hosts")
+        );
+        assert_eq!(note(&progress, api::JobState::Waiting), "all");
+    }
+}
