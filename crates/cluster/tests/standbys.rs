@@ -6,7 +6,8 @@ use ballast_cluster::backups::standby::{
     self, Behind, FollowWork, Followed, Forced, PromoteWork, StandbyCommand, Step,
 };
 use ballast_cluster::backups::{
-    BackupCommand, BackupId, BackupWork, Content, Job, Outcome, Release, RestoreVolume, Work,
+    self, Ask, BackupCommand, BackupId, BackupWork, Content, Job, Outcome, Release, RestoreVolume,
+    Work,
 };
 use ballast_cluster::trash::{self, TrashCommand};
 use ballast_cluster::{
@@ -139,6 +140,28 @@ fn demote(state: &mut ClusterState) {
     let job = state.backups().open().next().unwrap().number;
     let epoch = hand_out(state, job);
     checked(state, finish(job, epoch, Outcome::Done));
+}
+
+#[test]
+fn a_final_backup_and_a_promotion_go_before_older_jobs_of_other_series() {
+    let mut state = with_repository();
+    let check = Job { series: id(9), volume: None, ..job(60, Work::Check(Default::default())) };
+    let ask = Ask { job: check, absent: Vec::new(), begins_anew: false };
+    checked(&mut state, BackupCommand::Ask(ask).into());
+    let due_and_urgent = |state: &ClusterState| {
+        let number = |it: &Job| it.number;
+        let urgent = Vec::from_iter(backups::urgent(state).map(number));
+        (Vec::from_iter(backups::due(state).map(number)), urgent)
+    };
+    let command = step(&state, 1, 63, Step::Demote("offsite".to_owned()));
+    checked(&mut state, command);
+    take(&mut state, 1, 20);
+    assert_eq!(due_and_urgent(&state), (vec![2, 1], vec![2]));
+    let epoch = hand_out(&mut state, 2);
+    checked(&mut state, finish(2, epoch, Outcome::Done));
+    let command = step(&state, 1, 64, Step::Promote(PromoteWork {}));
+    checked(&mut state, command);
+    assert_eq!(due_and_urgent(&state), (vec![3, 1], vec![3]));
 }
 
 #[test]

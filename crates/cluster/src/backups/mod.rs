@@ -197,7 +197,8 @@ impl Volume {
     }
 }
 
-/// The open jobs that a worker could do now, unless one has them: restores first, then by age.
+/// The open jobs that a worker could do now, unless one has them: restores first, then the other
+/// urgent ones, then by age.
 ///
 /// Jobs that change one series run one after the other, in the order of their cuts. So a backup
 /// that is cut when it is taken lets those go first that are cut already.
@@ -221,7 +222,14 @@ pub fn due(state: &ClusterState) -> impl Iterator<Item = &Job> {
         }
         busy.insert(series(job)) && !job.snapshot().is_some_and(is_cutting)
     });
-    restores.into_iter().filter(|job| restores::can_begin(state, job)).chain(others)
+    let (urgent, others): (Vec<_>, Vec<_>) = others.partition(|job| job.is_urgent());
+    restores.into_iter().filter(|job| restores::can_begin(state, job)).chain(urgent).chain(others)
+}
+
+/// The urgent jobs that a worker has, or that only other jobs can keep waiting.
+pub fn urgent(state: &ClusterState) -> impl Iterator<Item = &Job> {
+    let all = state.backups.open().filter(|job| job.is_urgent());
+    all.filter(|job| !job.fills() || restores::can_begin(state, job))
 }
 
 pub(crate) fn apply(

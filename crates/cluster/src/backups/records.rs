@@ -407,6 +407,16 @@ impl Job {
         matches!(self.what(), Work::Restore(_) | Work::Follow(_))
     }
 
+    /// Whether an application may be down until it has ended, or a standby falls behind.
+    pub fn is_urgent(&self) -> bool {
+        match self.what() {
+            Work::Backup(it) => it.is_final,
+            Work::Restore(it) => it.tested_by.is_none(),
+            Work::Follow(_) | Work::Promote(_) => true,
+            Work::Edit(_) | Work::Check(_) => false,
+        }
+    }
+
     /// Whether a worker can do it without a change of the repository.
     pub fn can_be_read_only(&self) -> bool {
         self.fills() || matches!(self.what(), Work::Check(CheckWork { is_whole: true, .. }))

@@ -4,16 +4,17 @@ use std::pin::pin;
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_cluster::backups::Job;
-use ballast_cluster::backups::protocol::{Answer, AskRate, Call};
+use ballast_cluster::backups::protocol::{AskRate, Call};
+use ballast_cluster::backups::{Job, Outcome};
 use ballast_node::admin::backups;
+use ballast_node::node::Node;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 use ballast_worker::Settings;
 use futures_util::future::select;
 
-use super::site::{Site, ended, job, until};
-use super::{N1, begin};
+use super::site::{Site, ended, job, outcome, until};
+use super::{N1, N2, begin};
 use crate::pools::writer;
 use crate::snapshots::{sizes, write_blocks};
 
@@ -25,6 +26,16 @@ async fn beside_host(scene: &Scene, host: &ScriptHost, work: impl Future<Output 
         }
     };
     select(pin!(work), pin!(load)).await.factor_first().0
+}
+
+/// What the node answers the job's worker.
+async fn rate(scene: &Scene, site: &Site, number: u64) -> Option<u64> {
+    let epoch = job(scene, number).holder.unwrap().epoch;
+    let call = Call::AskRate(AskRate { job: number, epoch });
+    let answer = site.at(N1, async |it| backups::answer(it.admin(), call).await).await;
+    let answer = answer.unwrap().unwrap();
+    assert!(!answer.is_over);
+    answer.rate
 }
 
 /// The calls in which a backup reads, while a host at that node writes.
@@ -46,6 +57,8 @@ fn a_backup_reads_in_small_steps_beside_a_host_wherever_that_is() {
             scene.move_leader(node).await;
             let reads = reads_beside_host(&scene, &site, node).await;
             assert!(reads >= 40, "{reads}");
+            let (first_ms, last_ms) = site.read_ms.get().unwrap();
+            assert!(last_ms - first_ms >= 7 * (reads - 3), "{reads} in {} ms", last_ms - first_ms);
             assert_eq!(site.check(&scene).await.len(), 1);
         });
     }
@@ -63,10 +76,81 @@ fn a_backup_does_not_take_its_own_reads_for_a_hosts() {
         until(&scene, "all is read", || site.blocks_read.get() == 600).await;
         // Two large reads, and small ones until the first answer.
         assert!(site.reads.get() <= 8, "{}", site.reads.get());
-        let epoch = job(&scene, number).holder.unwrap().epoch;
-        let call = Call::AskRate(AskRate { job: number, epoch });
-        let answer = site.at(N1, async |it| backups::answer(it.admin(), call).await).await;
-        assert_eq!(answer.unwrap().unwrap(), Answer::default());
+        assert_eq!(rate(&scene, &site, number).await, None);
+    });
+}
+
+/// A backup whose worker stands still right after it has taken the job.
+async fn held_backup(scene: &Scene, site: &Site) -> u64 {
+    let number = site.ask(N1).await.unwrap().unwrap();
+    let is_held = || job(scene, number).holder.is_some();
+    scene.until("it is taken", is_held).await;
+    site.worker(0).stop();
+    number
+}
+
+#[test]
+fn a_backup_does_not_take_a_restores_writes_for_a_hosts() {
+    play(0, sizes(), None, async |scene| {
+        let (site, _host) = begin(&scene).await;
+        site.back_up(&scene).await;
+        let number = held_backup(&scene, &site).await;
+        scene.world.sleep_ms(2_000).await;
+        site.start(1);
+        site.bucket.get_ms.set(1_000);
+        let restore = site.restore("latest", "again", false).await;
+        until(&scene, "it is taken", || job(&scene, restore).holder.is_some()).await;
+        // Then the leader gets the writes from another node.
+        scene.ask(N1, async |it: Node| it.admin().move_leader("again", N2).await).await.unwrap();
+        while job(&scene, restore).end.is_none() {
+            scene.world.sleep_ms(100).await;
+            assert_eq!(rate(&scene, &site, number).await, None);
+        }
+        assert_eq!(outcome(&job(&scene, restore)), Outcome::Done);
+    });
+}
+
+#[test]
+fn a_backup_does_not_give_way_while_a_restore_waits_for_its_worker() {
+    play(0, sizes(), None, async |scene| {
+        let (site, host) = begin(&scene).await;
+        site.back_up(&scene).await;
+        write_blocks(&host, 0..600).await;
+        scene.world.sleep_ms(120_000).await;
+        // The restore's volume is formed while the backup, in the only slot, claims its series.
+        site.bucket.put_ms.set(3_000);
+        let (number, before) = (site.ask(N1).await.unwrap().unwrap(), site.reads.get());
+        until(&scene, "it is taken", || job(&scene, number).holder.is_some()).await;
+        let restore = site.restore("latest", "again", false).await;
+        beside_host(&scene, &host, ended(&scene, number)).await;
+        assert!(site.reads.get() - before <= 8, "{}", site.reads.get() - before);
+        assert_eq!(outcome(&ended(&scene, restore).await), Outcome::Done);
+    });
+}
+
+#[test]
+fn a_backup_gives_way_until_an_urgent_job_has_no_worker() {
+    play(0, sizes(), None, async |scene| {
+        let (site, host) = begin(&scene).await;
+        site.back_up(&scene).await;
+        site.bucket.get_ms.set(3_000);
+        let number = held_backup(&scene, &site).await;
+        site.start(1);
+        let restore = site.restore("latest", "again", false).await;
+        until(&scene, "it is taken", || job(&scene, restore).holder.is_some()).await;
+        site.worker(1).crash(Crash::Kill);
+        let killed_ms = scene.world.now_ms();
+        let asking = async {
+            scene.world.sleep_ms(100).await;
+            while rate(&scene, &site, number).await.is_some() {
+                assert!(scene.world.now_ms() < killed_ms + 35_000, "it still gives way");
+                // After a pause the rate begins anew. Otherwise it would rise beyond all limits.
+                scene.world.sleep_ms(1_500).await;
+            }
+            job(&scene, restore)
+        };
+        beside_host(&scene, &host, asking).await;
+        assert!(scene.world.now_ms() >= killed_ms + 30_000, "a worker had the restore");
     });
 }
 

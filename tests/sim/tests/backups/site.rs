@@ -53,6 +53,8 @@ pub struct Shared {
     pub blocks_read: Cell<u64>,
     /// The calls that those came in.
     pub reads: Cell<u64>,
+    /// When the first and the last of those were answered.
+    pub read_ms: Cell<Option<(u64, u64)>>,
     asked: Cell<u64>,
     images: RefCell<BTreeMap<Id, Image>>,
 }
@@ -78,7 +80,7 @@ impl Site {
         let shape = Shape { pack_blocks: 64, frame_blocks: 8, depth: 8 };
         let give_way = Duration::from_secs(3_600);
         let settings = Cell::new(Settings { shape, give_way, ..Settings::default() });
-        let (losses, drops_ends, blocks_read, reads, asked, images) = Default::default();
+        let (losses, drops_ends, blocks_read, reads, read_ms, asked, images) = Default::default();
         let site = Self(Rc::new(Shared {
             world,
             ballast,
@@ -88,6 +90,7 @@ impl Site {
             drops_ends,
             blocks_read,
             reads,
+            read_ms,
             asked,
             images,
         }));
@@ -297,7 +300,11 @@ impl Site {
                 Some(Ok(answer)) => {
                     let blocks = answer.blocks.as_ref().map_or(0, |it| it.data.len() / BLOCK_SIZE);
                     self.blocks_read.set(self.blocks_read.get() + blocks as u64);
-                    self.reads.set(self.reads.get() + u64::from(blocks > 0));
+                    if blocks > 0 {
+                        let now = self.world.now_ms();
+                        self.reads.set(self.reads.get() + 1);
+                        self.read_ms.set(Some((self.read_ms.get().map_or(now, |it| it.0), now)));
+                    }
                     if let Some(assignment) = &answer.assignment {
                         self.note(assignment).await;
                     }

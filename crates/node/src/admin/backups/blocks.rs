@@ -7,7 +7,7 @@ use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Epoch, IoError};
 use ballast_cluster::backups::protocol::{Answer, AskRate, Blocks, Changes, Page, Read, Write};
-use ballast_cluster::backups::{Job, Last, Series};
+use ballast_cluster::backups::{self, Job, Last, Series};
 use ballast_cluster::limits::{JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX};
 use ballast_cluster::{ClusterState, Snapshot, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;
@@ -126,6 +126,11 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
 pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminError> {
     let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
     let (volume, _) = snapshot_of(admin, &job)?;
+    // Such a job may be waiting for this one to leave its worker, or its series.
+    if !admin.desk.urgent.free(admin.env.now(), backups::urgent(&admin.cluster_state())).is_empty()
+    {
+        return Ok(Answer::default());
+    }
     Ok(Answer { rate: job_rate::lowest(&admin.hosts, volume.group_id).await, ..Answer::default() })
 }
 

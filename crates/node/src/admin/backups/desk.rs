@@ -51,8 +51,10 @@ pub(crate) struct Desk {
     listeners: RefCell<BTreeMap<String, (Instant, Repositories)>>,
     /// Notified when either changes.
     changed: Notify,
-    /// When this node first saw each job's `heard_at`.
-    heard: RefCell<BTreeMap<u64, (u64, Instant)>>,
+    /// Of the jobs that are due.
+    pub(super) due: Silence,
+    /// Of the urgent ones alone: backups ask for those often, and thousands of others may be due.
+    pub(super) urgent: Silence,
 }
 
 impl Desk {
@@ -144,15 +146,21 @@ impl Desk {
         }
         self.changed.notify_waiters();
     }
+}
 
+/// When this node first saw the `heard_at` of each job in the last list that it was given.
+#[derive(Default)]
+pub(super) struct Silence(RefCell<BTreeMap<u64, (u64, Instant)>>);
+
+impl Silence {
     /// Those of the jobs that no worker has. Silence is counted by this node's own clock, from when
     /// it first saw the job's last report, so no wall clock can take a job away.
     pub(super) fn free<'a>(
         &self,
         now: Instant,
-        due: impl Iterator<Item = &'a Job>,
+        jobs: impl Iterator<Item = &'a Job>,
     ) -> Vec<&'a Job> {
-        let (before, mut heard) = (self.heard.take(), self.heard.borrow_mut());
+        let (before, mut heard) = (self.0.take(), self.0.borrow_mut());
         let is_free = |job: &&Job| {
             let Some(heard_at) = job.heard_at else { return true };
             let since =
@@ -160,6 +168,6 @@ impl Desk {
             heard.insert(job.number, (heard_at, since));
             now.since(since) >= JOB_SILENCE_MAX
         };
-        due.filter(is_free).collect()
+        jobs.filter(is_free).collect()
     }
 }

@@ -66,7 +66,7 @@ async fn register(admin: &Admin, Register { name, id }: Register) -> Result<Answ
 
 async fn offer(admin: &Admin, offer: Offer) -> Result<Answer, AdminError> {
     let first_free = |state: &ClusterState| {
-        let free = admin.desk.free(admin.env.now(), backups::due(state));
+        let free = admin.desk.due.free(admin.env.now(), backups::due(state));
         let may_do = |it: &&Job| it.can_be_read_only() || !offer.read_only.contains(&it.repository);
         let job =
             free.into_iter().filter(may_do).find(|it| offer.repositories.contains(&it.repository));
