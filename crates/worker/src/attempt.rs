@@ -63,6 +63,11 @@ impl<'a> Attempt<'a> {
         &*self.worker.machine
     }
 
+    /// All that its worker has.
+    pub(crate) fn repositories(&self) -> Vec<String> {
+        self.worker.places.keys().cloned().collect()
+    }
+
     fn place(&self) -> Option<&dyn Place> {
         self.worker.places.get(&self.job().repository).map(|it| &**it)
     }

@@ -65,8 +65,8 @@ impl<'a> GiveWay<'a> {
             (self.allowed, self.asked) = (answer.map_or(self.allowed, |it| it.rate), None);
         }
         if self.asked.is_none() && now >= self.ask_at {
-            let (job, epoch) = self.attempt.hold();
-            let asked = self.attempt.call(Call::AskRate(AskRate { job, epoch }));
+            let ((job, epoch), repositories) = (self.attempt.hold(), self.attempt.repositories());
+            let asked = self.attempt.call(Call::AskRate(AskRate { job, epoch, repositories }));
             (self.asked, self.ask_at) = (Some(asked.boxed_local()), now + ASK_RATE_EVERY);
         }
         self.allowed.map(|it| it.max(least))

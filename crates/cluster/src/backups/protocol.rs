@@ -210,6 +210,9 @@ pub struct AskRate {
     pub job: u64,
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
+    /// The worker's: a job in another one gains nothing if this backup ends sooner.
+    #[prost(string, repeated, tag = "3")]
+    pub repositories: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

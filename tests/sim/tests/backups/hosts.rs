@@ -13,7 +13,7 @@ use ballast_sim::scene::{Scene, ScriptHost, play};
 use ballast_worker::Settings;
 use futures_util::future::select;
 
-use super::site::{Site, ended, job, outcome, until};
+use super::site::{REPOSITORY, Site, ended, job, outcome, until};
 use super::{N1, N2, begin};
 use crate::pools::writer;
 use crate::snapshots::{sizes, write_blocks};
@@ -30,8 +30,13 @@ async fn beside_host(scene: &Scene, host: &ScriptHost, work: impl Future<Output 
 
 /// What the node answers the job's worker.
 async fn rate(scene: &Scene, site: &Site, number: u64) -> Option<u64> {
+    rate_with(scene, site, number, REPOSITORY).await
+}
+
+async fn rate_with(scene: &Scene, site: &Site, number: u64, repository: &str) -> Option<u64> {
     let epoch = job(scene, number).holder.unwrap().epoch;
-    let call = Call::AskRate(AskRate { job: number, epoch });
+    let repositories = vec![repository.to_owned()];
+    let call = Call::AskRate(AskRate { job: number, epoch, repositories });
     let answer = site.at(N1, async |it| backups::answer(it.admin(), call).await).await;
     let answer = answer.unwrap().unwrap();
     assert!(!answer.is_over);
@@ -147,6 +152,7 @@ fn a_backup_gives_way_until_an_urgent_job_has_no_worker() {
                 // After a pause the rate begins anew. Otherwise it would rise beyond all limits.
                 scene.world.sleep_ms(1_500).await;
             }
+            assert!(rate_with(&scene, &site, number, "other").await.is_some(), "it is no help");
             job(&scene, restore)
         };
         beside_host(&scene, &host, asking).await;

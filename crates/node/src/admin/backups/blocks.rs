@@ -126,9 +126,10 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
 pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminError> {
     let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
     let (volume, _) = snapshot_of(admin, &job)?;
-    // Such a job may be waiting for this one to leave its worker, or its series.
-    if !admin.desk.urgent.free(admin.env.now(), backups::urgent(&admin.cluster_state())).is_empty()
-    {
+    let state = admin.cluster_state();
+    // These may be waiting for this job to leave its worker, or its series.
+    let waiting = admin.desk.urgent.free(admin.env.now(), backups::urgent(&state));
+    if waiting.iter().any(|it| ask.repositories.contains(&it.repository)) {
         return Ok(Answer::default());
     }
     Ok(Answer { rate: job_rate::lowest(&admin.hosts, volume.group_id).await, ..Answer::default() })

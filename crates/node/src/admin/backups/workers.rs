@@ -39,7 +39,8 @@ pub async fn answer(admin: &Admin, call: Call) -> Result<Answer, AdminError> {
         Call::Listen(it) if fits(&it.worker, &it.repositories) => {
             Ok(Answer { questions: admin.desk.listen(&admin.env, it).await, ..Answer::default() })
         }
-        Call::Offer(_) | Call::Listen(_) => Err(BackupError::Garbled.into()),
+        Call::AskRate(it) if fits("", &it.repositories) => blocks::rate(admin, it).await,
+        Call::Offer(_) | Call::Listen(_) | Call::AskRate(_) => Err(BackupError::Garbled.into()),
         Call::Tell(it) => {
             admin.desk.tell(it);
             Ok(Answer::default())
@@ -48,7 +49,6 @@ pub async fn answer(admin: &Admin, call: Call) -> Result<Answer, AdminError> {
         Call::Finish(it) => finish(admin, it).await,
         Call::Changes(it) => blocks::changes(admin, it).await,
         Call::Read(it) => blocks::read(admin, it).await,
-        Call::AskRate(it) => blocks::rate(admin, it).await,
         Call::Write(it) => blocks::write(admin, it).await,
     }
 }
