@@ -35,13 +35,28 @@ impl From<Error> for Stop {
             | Error::Damaged(_)
             | Error::Source(_)
             | Error::Forgetful(_)
-            | Error::NewerCatalog(_)
-            | Error::Superseded => Self::Later(error.to_string()),
+            | Error::NewerCatalog(_) => Self::Later(error.to_string()),
+            // The error's own advice is for a command.
+            Error::Superseded => Self::Later(
+                "a command or another worker has changed these backups meanwhile; the job tries \
+                 again by itself"
+                    .to_owned(),
+            ),
             Error::CatalogLost(_) | Error::NoCatalog(_) => Self::Never(format!(
                 "{error}. If the store was emptied or put back in time, back up with --new-series"
             )),
             Error::OtherOwner(_) => Self::TakenOver(error.to_string()),
             _ => Self::Never(error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_that_has_lost_its_series_asks_nobody_to_run_it_again() {
+        assert!(matches!(Error::Superseded.into(), Stop::Later(it) if it.contains("by itself")));
     }
 }

@@ -14,7 +14,9 @@ const LOG: &str = "backup.log";
 const CONFIG_FILE: &str = "backup.toml";
 
 const CONFIG: &str = "# Written by `ballastd dev`, once. Yours to change while the cluster is stopped.\n\
-                      [repositories.local]\nurl = \"./backups\"\nkey_file = \"backup.key\"\n";
+                      [repositories.local]\nurl = \"./backups\"\nkey_file = \"backup.key\"\n\
+                      # Backups slow down for hosts for at most this long, or \"off\".\n\
+                      # give_way = \"1h\"\n";
 
 /// `ballast-backup`, if it lies beside this program.
 pub fn program() -> Option<PathBuf> {

@@ -165,7 +165,8 @@ fn an_import_reports_nothing_once_another_has_begun_or_its_folder_is_unmounted()
 
     shell.run("rmdir repository && mv away repository");
     let series = shell.run("ls repository/series");
-    let advice = format!("`ballast-backup delete {}@unfinished`", series.trim());
+    let advice =
+        format!("`ballast-backup delete {}@unfinished`, but it makes a running", series.trim());
     assert!(shell.run("ballast-backup list 2>&1").contains(&advice));
     let draft = "$(ls -d repository/series/*/packs)/00000001-0000000000000001.00000009#1";
     shell.run(&format!("touch {draft} && ballast-backup delete db@unfinished"));
