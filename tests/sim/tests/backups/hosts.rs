@@ -11,10 +11,11 @@ use ballast_node::node::Node;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 use ballast_worker::Settings;
-use futures_util::future::select;
+use futures_util::future::{join, select};
 
 use super::site::{REPOSITORY, Site, ended, job, outcome, until};
 use super::{N1, N2, begin};
+use crate::leases::cluster_leader;
 use crate::pools::writer;
 use crate::snapshots::{sizes, write_blocks};
 
@@ -92,6 +93,19 @@ async fn held_backup(scene: &Scene, site: &Site) -> u64 {
     scene.until("it is taken", is_held).await;
     site.worker(0).stop();
     number
+}
+
+#[test]
+fn the_cluster_goes_on_while_a_node_waits_for_anothers_rate() {
+    play(0, sizes(), None, async |scene| {
+        let (site, _host) = begin(&scene).await;
+        let number = held_backup(&scene, &site).await;
+        scene.world.sleep_ms(2_000).await;
+        let leader = cluster_leader(&scene).await;
+        scene.machine(if leader == N2 { NodeId(3) } else { N2 }).stop();
+        let (rate, next) = join(rate(&scene, &site, number), site.ask(N1)).await;
+        assert_eq!((rate, next.unwrap().unwrap()), (None, number + 1));
+    });
 }
 
 #[test]

@@ -123,13 +123,17 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
     Ok(Answer { blocks: Some(Blocks { differs, ..Blocks::default() }), ..Answer::default() })
 }
 
+/// Such a job may be waiting for a backup to leave its worker, or its series.
+fn is_urgent_job_waiting(admin: &Admin, repositories: &[String]) -> bool {
+    let state = admin.cluster_state();
+    let waiting = admin.desk.urgent.free(admin.env.now(), backups::urgent(&state));
+    waiting.iter().any(|it| repositories.contains(&it.repository))
+}
+
 pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminError> {
     let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
     let (volume, _) = snapshot_of(admin, &job)?;
-    let state = admin.cluster_state();
-    // These may be waiting for this job to leave its worker, or its series.
-    let waiting = admin.desk.urgent.free(admin.env.now(), backups::urgent(&state));
-    if waiting.iter().any(|it| ask.repositories.contains(&it.repository)) {
+    if is_urgent_job_waiting(admin, &ask.repositories) {
         return Ok(Answer::default());
     }
     Ok(Answer { rate: job_rate::lowest(&admin.hosts, volume.group_id).await, ..Answer::default() })
