@@ -116,8 +116,14 @@ spec:
       containers:
         - name: snapshot-controller
           image: registry.k8s.io/sig-storage/snapshot-controller:v8.6.0
-          # The election keeps the old and the new pod of an update apart.
-          args: [--leader-election, --feature-gates=CSIVolumeGroupSnapshot=true]
+          args:
+            # Keeps the old and the new pod of an update apart.
+            - --leader-election
+            - --feature-gates=CSIVolumeGroupSnapshot=true
+            # At the default of 5 a second, a group can be ready seconds before it has its finalizer.
+            # If it is deleted meanwhile, its content and its snapshots stay.
+            - --kube-api-qps=100
+            - --kube-api-burst=200
           # It keeps every snapshot, claim and volume of the cluster in memory.
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 1Gi}}
           securityContext:

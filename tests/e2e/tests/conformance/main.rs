@@ -86,7 +86,10 @@ fn main() -> ExitCode {
             add_classes(&cluster);
         }
         let outcomes = conformance::run(&cluster, selection);
-        let surprises = conformance::surprises(&outcomes, &known, *expected);
+        let mut surprises = conformance::surprises(&outcomes, &known, *expected);
+        if selection.focus == GROUPS {
+            surprises.extend(first_throttling(&cluster));
+        }
         let good = outcomes.iter().filter(|outcome| outcome.has_passed).count();
         let (name, seconds) = (selection.name, start.elapsed().as_secs());
         println!("{name}: {good} of {} pass ({seconds} s)", outcomes.len());
@@ -99,6 +102,15 @@ fn main() -> ExitCode {
         cluster.keep_logs(scratch);
     }
     ExitCode::from(u8::from(failed > 0))
+}
+
+/// The snapshot controller logs a wait of a second for its own rate limit. With such waits the tests
+/// of groups fail only now and then, when they delete a group that still lacks its finalizer.
+fn first_throttling(cluster: &Cluster) -> Option<String> {
+    let controller = "deployment/ballast-snapshot-controller";
+    let log = cluster.kubectl(&["-n", "kube-system", "logs", controller]);
+    let line = log.lines().find(|line| line.contains("client-side throttling"))?;
+    Some(format!("the snapshot controller's rate limit is too low: {line}"))
 }
 
 /// Gives the driver as many capacities to publish as 100 nodes with three classes would. The test's

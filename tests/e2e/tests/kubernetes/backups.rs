@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::database::POD;
 use crate::life::{self, installation};
 use crate::pgbench::{self, Pgbench};
-use crate::snapshots::{RESTORED, assert_none_left, assert_rights_suffice};
+use crate::snapshots::{RESTORED, assert_none_left, assert_rights_suffice, without_controller};
 use crate::space::{READY, Space, claim, example, list, pod};
 
 fn section(heading: &str) -> Section {
@@ -224,4 +224,30 @@ pub fn of_a_group(space: &Space) {
     assert_none_left(cluster);
     until_true("the end of the backup", READY, || handles(space).is_empty());
     assert_rights_suffice(cluster);
+
+    shell.run(&apply);
+    shell.run(&wait);
+    remove_group_deleted_early(space, &mut shell);
+}
+
+/// The group goes as it does when the controller has not given it its finalizer yet.
+fn remove_group_deleted_early(space: &Space, shell: &mut Shell) {
+    let (cluster, group) = (space.cluster, "volumegroupsnapshot/shop");
+    let path = "-o=jsonpath={.status.boundVolumeGroupSnapshotContentName}";
+    let content = space.kubectl(&["get", group, path]);
+    without_controller(cluster, || {
+        space.kubectl(&["patch", group, "--type=merge", r#"-p={"metadata":{"finalizers":null}}"#]);
+        space.delete(group);
+    });
+    until_true("the end of the group's VolumeSnapshots", READY, || {
+        space.kubectl(&["get", "volumesnapshots"]).is_empty()
+    });
+    let left = cluster.ballast(&["snapshot", "list", "--all"]);
+    assert_eq!(list(&left["snapshots"]).count(), 2, "the guide says that they stay: {left}");
+
+    let [look, annotate, delete] = section("When a deleted group stays").all();
+    assert!(shell.run(&look).contains(&content));
+    shell.replace("CONTENT", &content).run(&annotate);
+    shell.run(&delete);
+    assert_none_left(cluster);
 }

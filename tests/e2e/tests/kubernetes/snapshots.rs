@@ -6,10 +6,11 @@ use serde_json::json;
 
 use crate::database::POD;
 use crate::pgbench::{self, Pgbench};
-use crate::space::{Space, claim, example, pod};
+use crate::space::{READY, Space, claim, example, pod};
 
 pub const RESTORED: &str = "restored-0";
 const SNAPSHOT: &str = "volumesnapshot/postgresql";
+const CONTROLLER: &str = "--selector=app.kubernetes.io/name=ballast-snapshot-controller";
 
 /// Clones a claim that is in use, on a cluster without the snapshot API.
 pub fn clone(space: &Space) {
@@ -109,11 +110,26 @@ fn deploy(path: &str) -> String {
     example(&format!("../{path}"))
 }
 
-pub fn assert_rights_suffice(cluster: &Cluster) {
-    // The chart has the snapshot controller in Ballast's namespace.
-    let controller = "--selector=app.kubernetes.io/name=ballast-snapshot-controller";
+/// Runs `work` while the cluster has no snapshot controller.
+pub fn without_controller(cluster: &Cluster, work: impl FnOnce()) {
+    let home = controller_namespace(cluster);
+    let scale = |count| cluster.kubectl(&["-n", &home, "scale", "deployment", CONTROLLER, count]);
+    scale("--replicas=0");
+    until_true("the end of the snapshot controller", READY, || {
+        cluster.kubectl(&["-n", &home, "get", "pods", CONTROLLER]).is_empty()
+    });
+    work();
+    scale("--replicas=1");
+}
+
+/// The chart has it in Ballast's namespace, and the manifests in Kubernetes' own.
+fn controller_namespace(cluster: &Cluster) -> String {
     let path = "-o=jsonpath={.items[0].metadata.namespace}";
-    let home = cluster.kubectl(&["get", "pods", "-A", controller, path]);
+    cluster.kubectl(&["get", "pods", "-A", CONTROLLER, path])
+}
+
+pub fn assert_rights_suffice(cluster: &Cluster) {
+    let home = controller_namespace(cluster);
     for (namespace, name) in [
         (home.as_str(), "ballast-snapshot-controller"),
         (SYSTEM, "ballast-csi-snapshotter"),
