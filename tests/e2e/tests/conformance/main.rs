@@ -104,8 +104,8 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// The snapshot controller logs a wait of a second for its own rate limit. With such waits the tests
-/// of groups fail only now and then, when they delete a group that still lacks its finalizer.
+/// The snapshot controller logs a wait of a second for its own rate limit. With such waits the
+/// tests of groups fail only now and then, when they delete a group that still lacks its finalizer.
 fn first_throttling(cluster: &Cluster) -> Option<String> {
     let controller = "deployment/ballast-snapshot-controller";
     let log = cluster.kubectl(&["-n", "kube-system", "logs", controller]);
