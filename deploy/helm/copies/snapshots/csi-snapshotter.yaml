@@ -57,6 +57,10 @@ spec:
             - --timeout=60s
             # It asks whether a backup is done at growing intervals, by default up to five minutes.
             - --retry-interval-max=30s
+            # At the default of 5 a second, 30 snapshots take 20 seconds, and the sidecar still
+            # writes to a content after its snapshot is ready.
+            - --kube-api-qps=100
+            - --kube-api-burst=200
             - --feature-gates=CSIVolumeGroupSnapshot=$(GROUP_SNAPSHOTS)
           # deploy/group-snapshots sets it. Without their API, the sidecar would wait for ever.
           env: [{name: GROUP_SNAPSHOTS, value: "false"}]

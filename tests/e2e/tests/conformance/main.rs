@@ -87,8 +87,8 @@ fn main() -> ExitCode {
         }
         let outcomes = conformance::run(&cluster, selection);
         let mut surprises = conformance::surprises(&outcomes, &known, *expected);
-        if selection.focus == GROUPS {
-            surprises.extend(first_throttling(&cluster));
+        if [SERIAL, GROUPS, GROUPS_SERIAL].contains(&selection.focus) {
+            surprises.extend(rate_limit_waits(&cluster));
         }
         let good = outcomes.iter().filter(|outcome| outcome.has_passed).count();
         let (name, seconds) = (selection.name, start.elapsed().as_secs());
@@ -104,13 +104,18 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// The snapshot controller logs a wait of a second for its own rate limit. With such waits the
-/// tests of groups fail only now and then, when they delete a group that still lacks its finalizer.
-fn first_throttling(cluster: &Cluster) -> Option<String> {
-    let controller = "deployment/ballast-snapshot-controller";
-    let log = cluster.kubectl(&["-n", "kube-system", "logs", controller]);
-    let line = log.lines().find(|line| line.contains("client-side throttling"))?;
-    Some(format!("the snapshot controller's rate limit is too low: {line}"))
+/// The snapshot controller and the sidecar log a wait of a second for their own rate limit. With such
+/// waits they still write to an object that is ready, and a test that changes or deletes it at that
+/// moment fails, but only now and then.
+fn rate_limit_waits(cluster: &Cluster) -> Vec<String> {
+    let first_wait = |(namespace, program): (&str, &str)| {
+        let deployment = format!("deployment/ballast-{program}");
+        let log = cluster.kubectl(&["-n", namespace, "logs", &deployment, "-c", program]);
+        let line = log.lines().find(|line| line.contains("client-side throttling"))?;
+        Some(format!("the rate limit of {program} is too low: {line}"))
+    };
+    let programs = [("kube-system", "snapshot-controller"), ("ballast-system", "csi-snapshotter")];
+    programs.into_iter().filter_map(first_wait).collect()
 }
 
 /// Gives the driver as many capacities to publish as 100 nodes with three classes would. The test's
