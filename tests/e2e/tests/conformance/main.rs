@@ -104,9 +104,9 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// The snapshot controller and the sidecar log a wait of a second for their own rate limit. With such
-/// waits they still write to an object that is ready, and a test that changes or deletes it at that
-/// moment fails, but only now and then.
+/// The snapshot controller and the sidecar log a wait of a second for their own rate limit. With
+/// such waits they still write to an object that is ready, and a test that changes or deletes it at
+/// that moment fails, but only now and then.
 fn rate_limit_waits(cluster: &Cluster) -> Vec<String> {
     let first_wait = |(namespace, program): (&str, &str)| {
         let deployment = format!("deployment/ballast-{program}");
