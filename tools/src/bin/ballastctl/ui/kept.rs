@@ -9,7 +9,8 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::limits::{
-    CURRENT_MS_MAX, KEPT_MAX, LISTS_MS_MAX, PAUSE_MS_MIN, PULSE, ROWS_MAX, TREE_VOLUMES_MAX,
+    CURRENT_MS_MAX, ERROR_MS_MAX, KEPT_MAX, LISTS_MS_MAX, PAUSE_MS_MIN, PULSE, ROWS_MAX,
+    TREE_VOLUMES_MAX,
 };
 use super::pace::now_ms;
 use super::watch::Seen;
@@ -78,7 +79,8 @@ impl<T: 'static> Kept<T> {
         let is_old = |it: &Last<T>| {
             // A long list of what changes all the time would else be read without a pause.
             let has_changed = it.version != version && age_ms(it) >= it.took_ms;
-            has_changed || age_ms(it) >= rules.renewed_after_ms
+            let is_old_error = it.answer.is_err() && age_ms(it) >= ERROR_MS_MAX;
+            has_changed || is_old_error || age_ms(it) >= rules.renewed_after_ms
         };
         if last.borrow().as_ref().is_none_or(is_old) && !entry.is_asking.replace(true) {
             let (entry, begun_ms) = (entry.clone(), now_ms());
@@ -199,6 +201,23 @@ mod tests {
                 kept.get(("key", 3), &OF_LISTS, async { Ok(0) }).await,
                 Some(Ok(Rc::new(2)))
             );
+        };
+        tokio::task::LocalSet::new().run_until(test).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_question_that_failed_is_put_again_sooner_than_one_that_was_answered() {
+        let (kept, key) = (Kept::default(), ("key", 1));
+        let age = || {
+            kept.entry(key.0).last.send_modify(|it| it.as_mut().unwrap().ended_ms -= ERROR_MS_MAX);
+        };
+        let test = async {
+            let failed = kept.get(key, &OF_LISTS, async { Err(Status::not_found("away")) }).await;
+            assert!(failed.unwrap().unwrap_err().contains("away"));
+            age();
+            assert_eq!(kept.get(key, &OF_LISTS, async { Ok(1) }).await, Some(Ok(Rc::new(1))));
+            age();
+            assert_eq!(kept.get(key, &OF_LISTS, async { Ok(2) }).await, Some(Ok(Rc::new(1))));
         };
         tokio::task::LocalSet::new().run_until(test).await;
     }

@@ -52,6 +52,9 @@ pub const PLOT_MS_MAX: u64 = 300_000;
 /// each.
 pub const LISTS_MS_MAX: u64 = 60_000;
 
+/// How long an error is shown again instead, in ms. Its reader may be mending the cause.
+pub const ERROR_MS_MAX: u64 = 5_000;
+
 /// The answers that are kept of one kind: one for each open page is enough.
 pub const KEPT_MAX: usize = 16;
 
