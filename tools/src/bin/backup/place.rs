@@ -10,7 +10,7 @@ use ballast_block::attributes::parse_time;
 use ballast_block::size::parse_size;
 use ballast_repository::LockTime;
 use ballast_worker::select::period;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use url::Url;
 use zeroize::Zeroizing;
 
@@ -45,14 +45,19 @@ pub struct Place {
     #[serde(default)]
     pub read_only: bool,
     /// For how long nobody can destroy a new backup.
+    #[serde(default, deserialize_with = "as_written")]
     lock: Option<String>,
     /// Only what was put before this time is read, and nothing is written.
+    #[serde(default, deserialize_with = "as_written")]
     as_of: Option<String>,
     /// For the worker: the bytes of volumes that all its jobs move in a second.
+    #[serde(default, deserialize_with = "as_written")]
     rate: Option<String>,
     /// For the worker: the time in which all backups are checked once, or "off".
+    #[serde(default, deserialize_with = "as_written")]
     check: Option<String>,
     /// For the worker: the longest time for which a backup slows down for hosts, or "off".
+    #[serde(default, deserialize_with = "as_written")]
     give_way: Option<String>,
 }
 
@@ -61,6 +66,15 @@ pub struct Place {
 struct Defined {
     #[serde(default)]
     repositories: BTreeMap<String, Place>,
+}
+
+/// Takes a value without quotes as text too, so that its setting says what to write instead.
+fn as_written<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(match toml::Value::deserialize(from)? {
+        toml::Value::String(text) => text,
+        toml::Value::Datetime(time) => time.to_string(),
+        other => other.to_string(),
+    }))
 }
 
 fn time_or_off(
@@ -314,6 +328,25 @@ mod tests {
         };
         assert_eq!([None, Some("10m"), Some("off")].map(seconds), [3_600, 600, 0].map(Ok));
         assert!(seconds(Some("soon")).unwrap_err().contains(r#"write such as "1h", or "off""#));
+    }
+
+    #[test]
+    fn a_value_without_quotes_is_right_or_gets_the_advice_of_its_setting() {
+        let place = |line: &str| -> Place {
+            toml::from_str(&format!("url = '/a'\nkey_file = 'k'\n{line}")).unwrap()
+        };
+        for (refusal, advice) in [
+            (place("give_way = false").give_way().unwrap_err(), r#"such as "1h", or "off""#),
+            (place("check = 30").check().unwrap_err(), r#"such as "30d", or "off""#),
+            (place("lock = 30").lock().unwrap_err(), r#"whole days such as "30d""#),
+            (place("rate = 200000").rate().unwrap_err(), r#"such as "200MiB""#),
+            (place("as_of = 1796090400").as_of().unwrap_err(), "a time in UTC"),
+        ] {
+            assert!(refusal.to_string().contains(advice), "{refusal}");
+        }
+        for time in ["2026-12-01T02:00:00Z", "2026-12-01T03:00:00+01:00", "'2026-12-01T02:00Z'"] {
+            assert_eq!(place(&format!("as_of = {time}")).as_of().unwrap(), Some(1_796_090_400_000));
+        }
     }
 
     #[test]
