@@ -220,6 +220,7 @@ run_sources() {
     stage sources-tools scripts/install-test-tools.sh --deny
     stage dependencies cargo deny check --hide-inclusion-graph bans licenses sources
     stage rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items --locked
+    stage sources-helm scripts/helm.sh "${CARGO_TARGET_DIR:-target}/kubernetes"
     nextest manifests "$of_sources"
 }
 

@@ -441,3 +441,25 @@ fn groups_are_served_only_if_asked_for_and_their_class_waits_for_its_api() {
         assert_eq!(found.map(|it| it.to_string().contains("helm.sh/hook")), class, "{values}");
     }
 }
+
+/// Only Helm's program can be told which APIs a cluster has.
+#[test]
+fn groups_are_refused_where_their_missing_api_would_stop_all_snapshots() {
+    const SNAPSHOTS: &str = "--api-versions=snapshot.storage.k8s.io/v1";
+    const GROUPS: &str = "--api-versions=groupsnapshot.storage.k8s.io/v1";
+    let helm = scratch::root().with_file_name("kubernetes").join("bin/helm");
+    assert!(helm.exists(), "{helm:?} is missing: `scripts/test.sh sources` installs it");
+    let chart = repository().join("deploy/helm").display().to_string();
+    for (values, apis, is_refused) in [
+        ("snapshots=true,groupSnapshots=true", &[SNAPSHOTS][..], true),
+        ("snapshots=true,groupSnapshots=true", &[SNAPSHOTS, GROUPS], false),
+        ("snapshots=with-api,groupSnapshots=true", &[SNAPSHOTS], false),
+        ("snapshots=true", &[SNAPSHOTS], false),
+    ] {
+        let words = ["template", "ballast", &chart, "--set=disks={/x}", "--set", values];
+        let rendered = output(&helm.display().to_string(), &[&words, apis].concat());
+        let message = String::from_utf8_lossy(&rendered.stderr);
+        let found = (!rendered.status.success(), message.contains("lacks the API groupsnapshot"));
+        assert_eq!(found, (is_refused, is_refused), "{values} {apis:?}: {message}");
+    }
+}
