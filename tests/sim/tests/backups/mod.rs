@@ -1,6 +1,7 @@
 //! Backup jobs while workers, nodes and the store fail (guarantee **restorable**).
 
 mod hosts;
+mod random;
 mod restores;
 mod schedules;
 mod site;
@@ -9,15 +10,14 @@ mod store;
 
 use std::time::Duration;
 
-use ballast_block::{BlockRange, NodeId};
+use ballast_block::NodeId;
 use ballast_cluster::backups::Outcome;
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::{CloneSource, backups};
 use ballast_node::node::Node;
 use ballast_repository::State;
-use ballast_sim::ballast::{Sizes, volume_name};
+use ballast_sim::ballast::volume_name;
 use ballast_sim::machine::Crash;
-use ballast_sim::rng::Rng;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 use ballast_worker::Settings;
 
@@ -26,8 +26,7 @@ use crate::changes::image;
 use crate::last_copy::only_copy;
 use crate::nodes::state;
 use crate::pools::writer;
-use crate::snapshots::{finds, holds, must_trim, places_of, rot, sizes, write_blocks};
-use crate::tier::seeds;
+use crate::snapshots::{finds, holds, must_trim, places_of, rot, write_blocks};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -285,66 +284,4 @@ fn a_backup_after_a_recovery_has_none_of_the_lost_writes() {
         let all = site.check(&scene).await;
         assert!(all[&3] == all[&1] && all[&3] != all[&2]);
     });
-}
-
-async fn some_trouble(scene: &Scene, site: &Site, random: &Rng) {
-    let (node, worker) = (*random.pick(&scene.nodes()), random.below(2) as u32);
-    match random.below(8) {
-        0 => site.worker(worker).crash(Crash::Kill),
-        1 if site.worker(worker).is_running() => site.worker(worker).stop(),
-        2 | 3 => scene.machine(node).crash(Crash::PowerLoss),
-        4 => scene.set_isolated(node, true),
-        5 => site.bucket.failures.set(200_000),
-        6 => site.losses.set(200_000),
-        _ => site.bucket.put_ms.set(9_000),
-    }
-    scene.world.sleep_ms(*random.pick(&[20, 300, 3_000, 35_000])).await;
-    scene.heal();
-    (0..2).for_each(|worker| site.start(worker));
-    site.bucket.failures.set(0);
-    site.bucket.put_ms.set(100);
-    site.losses.set(0);
-    scene.until("all serve", || scene.nodes().iter().all(|id| scene.is_ready(*id))).await;
-}
-
-#[test]
-fn every_reported_backup_restores_to_its_snapshots_bytes() {
-    let script = async |scene: Scene| {
-        let ((site, host), random) = (begin(&scene).await, scene.world.rng("backups", 0));
-        check_every(&site, 100);
-        site.bucket.put_ms.set(100);
-        let first = scene.snapshot().await;
-        for round in 0..10 {
-            host.attach(*random.pick(&scene.nodes())).await;
-            for _ in 0..random.below(6) {
-                let range = BlockRange::new(random.below(950), 1 + random.below(60) as u32);
-                let done =
-                    if random.chance(300_000) { host.trim(range) } else { host.write(range) };
-                done.within(60_000).await.unwrap();
-            }
-            match random.below(8) {
-                0 => scene.roll_back(&first).await,
-                1 => drop(scene.history().rekey(&scene.source()).await),
-                2 => crate::away::purge_logs(&scene).await,
-                3 => grow(&scene, (5 << 20) + (round << 16)).await,
-                _ => {}
-            }
-            site.ask(*random.pick(&scene.nodes())).await;
-            scene.world.sleep_ms(random.below(400)).await;
-            some_trouble(&scene, &site, &random).await;
-        }
-        until(&scene, "all jobs end", || state(&scene).backups().open().count() == 0).await;
-        let last = site.back_up(&scene).await.end.unwrap().backup.unwrap().number;
-        assert!(state(&scene).backups().jobs().all(|it| outcome(it) == Outcome::Done));
-        let all = site.check(&scene).await;
-        assert!(all.len() >= 5 && all.len() == last as usize && all[&last] == head(&scene).await);
-
-        let number = 1 + random.below(last.into()) as u32;
-        let restore = site.restore(&number.to_string(), "again", false).await;
-        some_trouble(&scene, &site, &random).await;
-        assert_eq!(outcome(&ended(&scene, restore).await), Outcome::Done);
-        assert!(image(&scene, N1, "again@ro").await == all[&number]);
-    };
-    seeds(12)
-        .for_each(|seed| play(seed, Sizes { encrypted: seed % 2 == 0, ..sizes() }, None, script));
 }

@@ -57,6 +57,7 @@ pub struct Shared {
     pub read_ms: Cell<Option<(u64, u64)>>,
     asked: Cell<u64>,
     images: RefCell<BTreeMap<Id, Image>>,
+    reported_before: RefCell<Vec<(u32, Generation)>>,
 }
 
 impl std::ops::Deref for Site {
@@ -93,6 +94,7 @@ impl Site {
             read_ms,
             asked,
             images,
+            reported_before: RefCell::default(),
         }));
         site.start(0);
         scene.until("it is known", || state(scene).backups().repository(REPOSITORY).is_ok()).await;
@@ -199,17 +201,24 @@ impl Site {
         self.catalog().await.2.states().map(|(backup, state)| (backup.number, state)).collect()
     }
 
+    /// Holds the oracle to what has been reported so far, even if a recovery forgets it.
+    pub fn remember_reported(&self, scene: &Scene) {
+        self.reported_before.borrow_mut().extend(reported(scene));
+    }
+
+    /// Whether the cluster no longer knows of a backup that it has reported.
+    pub fn is_any_forgotten(&self, scene: &Scene) -> bool {
+        let known = reported(scene);
+        self.reported_before.borrow().iter().any(|it| !known.contains(it))
+    }
+
     /// The oracle. Returns the bytes of each backup against which nothing is known.
     pub async fn check(&self, scene: &Scene) -> BTreeMap<u32, Vec<u8>> {
         let (repository, series, catalog) = self.catalog().await;
         let listed =
             BTreeSet::from_iter(catalog.backups.iter().map(|it| (it.number, it.finished_by)));
-        for id in state(scene).backups().jobs().filter_map(|it| it.end?.backup) {
-            let generation = Generation { number: id.generation, id: id.generation_id };
-            assert!(
-                listed.contains(&(id.number, generation)),
-                "backup {id:?} was reported, and is gone"
-            );
+        for id in reported(scene).iter().chain(&*self.reported_before.borrow()) {
+            assert!(listed.contains(id), "backup {id:?} was reported, and is gone");
         }
         let mut all = BTreeMap::new();
         for (backup, _) in
@@ -319,6 +328,12 @@ impl Site {
         }
         Err(CallError::Unanswered(problem))
     }
+}
+
+fn reported(scene: &Scene) -> Vec<(u32, Generation)> {
+    let state = state(scene);
+    let ids = state.backups().jobs().filter_map(|it| it.end?.backup);
+    ids.map(|id| (id.number, Generation { number: id.generation, id: id.generation_id })).collect()
 }
 
 pub fn outcome(job: &Job) -> Outcome {

@@ -20,9 +20,10 @@ use ballast_sim::machine::Crash;
 use ballast_sim::rng::Rng;
 use ballast_sim::scene::{Scene, fails, play};
 
+use super::random::some_trouble;
 use super::restores::recover;
 use super::site::{REPOSITORY, Site, ended, job, outcome, until};
-use super::{N1, N2, some_trouble};
+use super::{N1, N2};
 use crate::changes::image;
 use crate::last_copy::only_copy;
 use crate::nodes::state;
