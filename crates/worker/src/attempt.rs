@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::backups::protocol::{Answer, Assignment, Call};
+use ballast_cluster::backups::protocol::{Answer, AskRate, Assignment, Call};
 use ballast_cluster::backups::{
     BackupId, Edit, End, Finish, Found, Job, Outcome, Progress, Report, Work,
 };
@@ -63,9 +63,11 @@ impl<'a> Attempt<'a> {
         &*self.worker.machine
     }
 
-    /// All that its worker has.
-    pub(crate) fn repositories(&self) -> Vec<String> {
-        self.worker.places.keys().cloned().collect()
+    /// The question how fast it may read.
+    pub(crate) fn ask_rate(&self) -> Call {
+        let ((job, epoch), worker) = (self.hold(), &self.worker);
+        let (repositories, read_only) = (worker.repositories(), worker.read_only());
+        Call::AskRate(AskRate { job, epoch, repositories, read_only })
     }
 
     fn place(&self) -> Option<&dyn Place> {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::backups::protocol::{Answer, AskRate, Call};
+use ballast_cluster::backups::protocol::Answer;
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -65,8 +65,7 @@ impl<'a> GiveWay<'a> {
             (self.allowed, self.asked) = (answer.map_or(self.allowed, |it| it.rate), None);
         }
         if self.asked.is_none() && now >= self.ask_at {
-            let ((job, epoch), repositories) = (self.attempt.hold(), self.attempt.repositories());
-            let asked = self.attempt.call(Call::AskRate(AskRate { job, epoch, repositories }));
+            let asked = self.attempt.call(self.attempt.ask_rate());
             (self.asked, self.ask_at) = (Some(asked.boxed_local()), now + ASK_RATE_EVERY);
         }
         self.allowed.map(|it| it.max(least))

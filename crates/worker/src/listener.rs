@@ -71,10 +71,9 @@ async fn listen_at_all(worker: &Worker) {
 async fn listen_at(worker: &Worker, node: String) -> String {
     let (mut answering, mut known) = (FuturesUnordered::new(), Vec::new());
     while worker.link.nodes().contains(&node) {
-        let repositories = worker.places.keys().cloned().collect();
         let listen = Listen {
             worker: worker.name.clone(),
-            repositories,
+            repositories: worker.repositories(),
             known: known.clone(),
             read_only: worker.read_only(),
         };

@@ -56,11 +56,11 @@ impl Worker {
     }
 
     async fn take(&self) -> Assignment {
-        let (repositories, mut takes) = (Vec::from_iter(self.places.keys().cloned()), true);
+        let mut takes = true;
         loop {
             let offer = Offer {
                 worker: self.name.clone(),
-                repositories: repositories.clone(),
+                repositories: self.repositories(),
                 takes,
                 read_only: self.read_only(),
             };
@@ -125,6 +125,10 @@ impl Worker {
             }
             Err(Stop::Over) => attempt.log("was cancelled, or is another worker's"),
         }
+    }
+
+    pub(crate) fn repositories(&self) -> Vec<String> {
+        self.places.keys().cloned().collect()
     }
 
     pub(crate) fn read_only(&self) -> Vec<String> {

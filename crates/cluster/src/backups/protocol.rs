@@ -213,6 +213,9 @@ pub struct AskRate {
     /// The worker's: a job in another one gains nothing if this backup ends sooner.
     #[prost(string, repeated, tag = "3")]
     pub repositories: Vec<String>,
+    /// Those of them that it may only read.
+    #[prost(string, repeated, tag = "4")]
+    pub read_only: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

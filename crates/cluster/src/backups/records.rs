@@ -422,6 +422,12 @@ impl Job {
         self.fills() || matches!(self.what(), Work::Check(CheckWork { is_whole: true, .. }))
     }
 
+    /// Whether it is for a worker that has `repositories`, and may only read some of them.
+    pub fn can_be_done_with(&self, repositories: &[String], read_only: &[String]) -> bool {
+        repositories.contains(&self.repository)
+            && (self.can_be_read_only() || !read_only.contains(&self.repository))
+    }
+
     /// The snapshot that stays until it has ended.
     pub fn snapshot(&self) -> Option<SnapshotId> {
         match self.what() {

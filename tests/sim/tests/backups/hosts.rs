@@ -8,6 +8,7 @@ use ballast_cluster::backups::protocol::{AskRate, Call};
 use ballast_cluster::backups::{Job, Outcome};
 use ballast_node::admin::backups;
 use ballast_node::node::Node;
+use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 use ballast_worker::Settings;
@@ -31,13 +32,20 @@ async fn beside_host(scene: &Scene, host: &ScriptHost, work: impl Future<Output 
 
 /// What the node answers the job's worker.
 async fn rate(scene: &Scene, site: &Site, number: u64) -> Option<u64> {
-    rate_with(scene, site, number, REPOSITORY).await
+    rate_with(scene, site, number, (&[REPOSITORY], &[])).await
 }
 
-async fn rate_with(scene: &Scene, site: &Site, number: u64, repository: &str) -> Option<u64> {
+/// For a worker with these repositories, and those of them that it may only read.
+async fn rate_with(
+    scene: &Scene,
+    site: &Site,
+    number: u64,
+    has: (&[&str], &[&str]),
+) -> Option<u64> {
     let epoch = job(scene, number).holder.unwrap().epoch;
-    let repositories = vec![repository.to_owned()];
-    let call = Call::AskRate(AskRate { job: number, epoch, repositories });
+    let owned = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect();
+    let (repositories, read_only) = (owned(has.0), owned(has.1));
+    let call = Call::AskRate(AskRate { job: number, epoch, repositories, read_only });
     let answer = site.at(N1, async |it| backups::answer(it.admin(), call).await).await;
     let answer = answer.unwrap().unwrap();
     assert!(!answer.is_over);
@@ -103,8 +111,11 @@ fn the_cluster_goes_on_while_a_node_waits_for_anothers_rate() {
         scene.world.sleep_ms(2_000).await;
         let leader = cluster_leader(&scene).await;
         scene.machine(if leader == N2 { NodeId(3) } else { N2 }).stop();
-        let (rate, next) = join(rate(&scene, &site, number), site.ask(N1)).await;
+        let rate = async { (rate(&scene, &site, number).await, scene.world.now_ms()) };
+        let next = async { (site.ask(N1).await, scene.world.now_ms()) };
+        let ((rate, answered_ms), (next, accepted_ms)) = join(rate, next).await;
         assert_eq!((rate, next.unwrap().unwrap()), (None, number + 1));
+        assert!(accepted_ms < answered_ms, "the node has not waited");
     });
 }
 
@@ -166,11 +177,34 @@ fn a_backup_gives_way_until_an_urgent_job_has_no_worker() {
                 // After a pause the rate begins anew. Otherwise it would rise beyond all limits.
                 scene.world.sleep_ms(1_500).await;
             }
-            assert!(rate_with(&scene, &site, number, "other").await.is_some(), "it is no help");
+            let elsewhere = rate_with(&scene, &site, number, (&["other"], &[])).await;
+            assert!(elsewhere.is_some(), "it is no help");
+            let reading = rate_with(&scene, &site, number, (&[REPOSITORY], &[REPOSITORY])).await;
+            assert_eq!(reading, None, "a restore only reads");
             job(&scene, restore)
         };
         beside_host(&scene, &host, asking).await;
         assert!(scene.world.now_ms() >= killed_ms + 30_000, "a worker had the restore");
+    });
+}
+
+#[test]
+fn a_backup_is_not_hurried_for_a_job_that_its_worker_may_not_write() {
+    play(0, Sizes { volumes: 2, ..sizes() }, None, async |scene| {
+        let (site, host) = begin(&scene).await;
+        let (number, id) = (held_backup(&scene, &site).await, site.request_id());
+        let demote = async move |it: Node| {
+            backups::standby::demote(it.admin(), id, &volume_name(1), REPOSITORY).await
+        };
+        let last = scene.ask(N1, demote).await.unwrap();
+        let asking = async {
+            scene.world.sleep_ms(100).await;
+            let reading = rate_with(&scene, &site, number, (&[REPOSITORY], &[REPOSITORY])).await;
+            assert!(reading.is_some(), "it is no help");
+            assert_eq!(rate(&scene, &site, number).await, None);
+            last
+        };
+        beside_host(&scene, &host, asking).await;
     });
 }
 

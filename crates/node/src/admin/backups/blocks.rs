@@ -123,17 +123,17 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
     Ok(Answer { blocks: Some(Blocks { differs, ..Blocks::default() }), ..Answer::default() })
 }
 
-/// Such a job may be waiting for a backup to leave its worker, or its series.
-fn is_urgent_job_waiting(admin: &Admin, repositories: &[String]) -> bool {
+/// An urgent job that the worker could do may be waiting for this backup's slot, or its series.
+fn is_urgent_job_waiting(admin: &Admin, ask: &AskRate) -> bool {
     let state = admin.cluster_state();
     let waiting = admin.desk.urgent.free(admin.env.now(), backups::urgent(&state));
-    waiting.iter().any(|it| repositories.contains(&it.repository))
+    waiting.iter().any(|it| it.can_be_done_with(&ask.repositories, &ask.read_only))
 }
 
 pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminError> {
     let Some(job) = held(admin, ask.job, ask.epoch).await? else { return Ok(over()) };
     let (volume, _) = snapshot_of(admin, &job)?;
-    if is_urgent_job_waiting(admin, &ask.repositories) {
+    if is_urgent_job_waiting(admin, &ask) {
         return Ok(Answer::default());
     }
     Ok(Answer { rate: job_rate::lowest(&admin.hosts, volume.group_id).await, ..Answer::default() })

@@ -67,9 +67,7 @@ async fn register(admin: &Admin, Register { name, id }: Register) -> Result<Answ
 async fn offer(admin: &Admin, offer: Offer) -> Result<Answer, AdminError> {
     let first_free = |state: &ClusterState| {
         let free = admin.desk.due.free(admin.env.now(), backups::due(state));
-        let may_do = |it: &&Job| it.can_be_read_only() || !offer.read_only.contains(&it.repository);
-        let job =
-            free.into_iter().filter(may_do).find(|it| offer.repositories.contains(&it.repository));
+        let job = free.iter().find(|it| it.can_be_done_with(&offer.repositories, &offer.read_only));
         job.map(|it| (it.number, it.heard_at))
     };
     if !offer.takes {
