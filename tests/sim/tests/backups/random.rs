@@ -1,7 +1,5 @@
 //! The oracle of backups through changes and faults that the seed chooses.
 
-use std::cell::Cell;
-
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::backups::Outcome;
 use ballast_sim::ballast::Sizes;
@@ -83,10 +81,15 @@ fn every_reported_backup_restores_to_its_snapshots_bytes() {
 
 /// One node dies, and the others go on to make backups that it never hears of. Then they are lost,
 /// at any point of a job, and the cluster is recovered from the first. Workers outlive that.
-async fn recover_from_the_past(scene: &Scene, site: &Site, random: &Rng) {
+async fn recover_from_the_past(scene: &Scene, site: &Site, random: &Rng, must_forget: bool) {
     let (survivor, host) = (*random.pick(&scene.nodes()), scene.host());
     let lost = Vec::from_iter(scene.nodes().into_iter().filter(|id| *id != survivor));
     scene.machine(survivor).crash(Crash::PowerLoss);
+    if must_forget {
+        some_changes(&host, &lost, random).await;
+        let asked = site.ask(lost[0]).await.unwrap().unwrap();
+        assert_eq!(outcome(&ended(scene, asked).await), Outcome::Done);
+    }
     for _ in 0..random.below(4) {
         some_changes(&host, &lost, random).await;
         site.ask(*random.pick(&lost)).await;
@@ -105,18 +108,16 @@ async fn recover_from_the_past(scene: &Scene, site: &Site, random: &Rng) {
 
 #[test]
 fn every_reported_backup_outlives_recoveries_that_forget_it() {
-    let has_forgotten = Cell::new(false);
     let script = async |scene: Scene| {
         let ((site, _), random) = (begin(&scene).await, scene.world.rng("recoveries", 0));
         site.bucket.put_ms.set(100);
         site.back_up(&scene).await;
-        for _ in 0..2 {
+        for must_forget in [true, false] {
             scene.level().await;
             some_changes(&scene.host(), &scene.nodes(), &random).await;
             site.ask(*random.pick(&scene.nodes())).await;
             scene.world.sleep_ms(random.below(400)).await;
-            recover_from_the_past(&scene, &site, &random).await;
-            has_forgotten.set(has_forgotten.get() || site.is_any_forgotten(&scene));
+            recover_from_the_past(&scene, &site, &random, must_forget).await;
 
             some_changes(&scene.host(), &scene.nodes(), &random).await;
             site.ask(*random.pick(&scene.nodes())).await;
@@ -125,8 +126,10 @@ fn every_reported_backup_outlives_recoveries_that_forget_it() {
             let last = site.back_up(&scene).await.end.unwrap().backup.unwrap().number;
             assert!(site.check(&scene).await[&last] == head(&scene).await);
         }
+        for job in state(&scene).backups().jobs().filter(|it| outcome(it) != Outcome::Done) {
+            assert!(outcome(job) == Outcome::Failed && job.problem.contains("recover"), "{job:?}");
+        }
     };
     seeds(40)
         .for_each(|seed| play(seed, Sizes { encrypted: seed % 2 == 0, ..sizes() }, None, script));
-    assert!(has_forgotten.get(), "no seed has lost the report of a backup");
 }

@@ -206,12 +206,6 @@ impl Site {
         self.reported_before.borrow_mut().extend(reported(scene));
     }
 
-    /// Whether the cluster no longer knows of a backup that it has reported.
-    pub fn is_any_forgotten(&self, scene: &Scene) -> bool {
-        let known = reported(scene);
-        self.reported_before.borrow().iter().any(|it| !known.contains(it))
-    }
-
     /// The oracle. Returns the bytes of each backup against which nothing is known.
     pub async fn check(&self, scene: &Scene) -> BTreeMap<u32, Vec<u8>> {
         let (repository, series, catalog) = self.catalog().await;
@@ -248,6 +242,9 @@ impl Site {
                 bytes.extend(found.unwrap_or(vec![0; BLOCK_SIZE]));
             }
             all.insert(backup.number, bytes);
+        }
+        for (number, _) in &*self.reported_before.borrow() {
+            assert!(all.contains_key(number), "backup {number} was good before a recovery");
         }
         all
     }
