@@ -68,7 +68,7 @@ struct Defined {
     repositories: BTreeMap<String, Place>,
 }
 
-/// Takes a value without quotes as text too, so that its setting says what to write instead.
+/// Takes a number, boolean or time as text too, so that its setting says what to write instead.
 fn as_written<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     Ok(Some(match toml::Value::deserialize(from)? {
         toml::Value::String(text) => text,
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_without_quotes_is_right_or_gets_the_advice_of_its_setting() {
+    fn a_value_of_another_type_is_right_or_gets_the_advice_of_its_setting() {
         let place = |line: &str| -> Place {
             toml::from_str(&format!("url = '/a'\nkey_file = 'k'\n{line}")).unwrap()
         };

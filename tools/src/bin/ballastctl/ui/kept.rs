@@ -79,7 +79,7 @@ impl<T: 'static> Kept<T> {
         let is_old = |it: &Last<T>| {
             // A long list of what changes all the time would else be read without a pause.
             let has_changed = it.version != version && age_ms(it) >= it.took_ms;
-            let is_old_error = it.answer.is_err() && age_ms(it) >= ERROR_MS_MAX;
+            let is_old_error = it.answer.is_err() && age_ms(it) >= ERROR_MS_MAX.max(it.took_ms);
             has_changed || is_old_error || age_ms(it) >= rules.renewed_after_ms
         };
         if last.borrow().as_ref().is_none_or(is_old) && !entry.is_asking.replace(true) {

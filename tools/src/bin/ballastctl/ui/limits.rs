@@ -52,7 +52,8 @@ pub const PLOT_MS_MAX: u64 = 300_000;
 /// each.
 pub const LISTS_MS_MAX: u64 = 60_000;
 
-/// How long an error is shown again instead, in ms. Its reader may be mending the cause.
+/// How long a failed listing is shown before it is tried again, in ms, unless it took longer to
+/// fail. Its reader may be mending the cause.
 pub const ERROR_MS_MAX: u64 = 5_000;
 
 /// The answers that are kept of one kind: one for each open page is enough.
