@@ -13,11 +13,11 @@ use crate::log_limit::Limit;
 use crate::log_tail::Tail;
 
 /// openraft logs every step at `info`, and every heartbeat to an unreachable node at `warn`:
-/// hundreds of lines a second with many volumes. Our own code logs what administrators need. Two of
-/// its modules log an error for every call to a group that has stopped, also after a clean stop. If
-/// a group fails, its core logs why.
-const QUIET: &str =
-    "openraft=error,openraft::raft::raft_inner=off,openraft::raft::stream_append=off";
+/// hundreds of lines a second with many volumes. Our own code logs what administrators need. Three
+/// of its modules log an error for every call to a group that has stopped, also after a clean stop.
+/// If a group fails, its core logs why.
+const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,\
+                     openraft::raft::stream_append=off,openraft::core::heartbeat::worker=off";
 
 /// Starts logging. Only the first call of a process has an effect.
 pub fn start(log: &Log) {
@@ -69,7 +69,17 @@ pub fn say(text: &str) {
 
 #[cfg(test)]
 mod tests {
+    use tracing::Level;
+
     use super::*;
+
+    #[test]
+    fn openraft_logs_why_a_group_fails_but_not_that_one_has_stopped() {
+        let subscriber = tracing_subscriber::registry().with(filter("info").unwrap());
+        let _only_here = subscriber.set_default();
+        assert!(tracing::enabled!(target: "openraft::core::raft_core", Level::ERROR));
+        assert!(!tracing::enabled!(target: "openraft::core::heartbeat::worker", Level::ERROR));
+    }
 
     #[test]
     fn levels_are_checked() {
