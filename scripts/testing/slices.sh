@@ -40,7 +40,7 @@ slices_for() {
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi conformance-groups ;;
         tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo "${of_kubernetes[@]}" ;;
-        scripts/helm.sh | scripts/chart.sh) echo kubernetes-faults "${of_operator[@]}" ;;
+        scripts/helm.sh | scripts/chart.sh) echo sources kubernetes-faults "${of_operator[@]}" ;;
         tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults "${of_operator[@]}" ;;
         tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
         tests/e2e/tests/*csi*) echo csi ;;
