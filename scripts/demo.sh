@@ -28,8 +28,7 @@ build() {
         cd "$repository"
         # shellcheck source=scripts/testing/one-build.sh
         source scripts/testing/one-build.sh
-        cargo build --locked --target-dir "$target" -p ballast-daemon -p ballast-tools \
-            --bin ballastd --bin ballastctl --bin ballast-verify
+        cargo build --locked --target-dir "$target" -p ballast-daemon -p ballast-tools --bins
     )
 }
 

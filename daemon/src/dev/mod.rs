@@ -101,7 +101,7 @@ pub fn run(arguments: &DevArguments) -> Result<(), DaemonError> {
     }
     let _running = folder.lock_cluster()?;
     folder.complete(arguments.pool_size)?;
-    let worker = worker::program().filter(|_| !arguments.no_backups);
+    let worker = if arguments.no_backups { None } else { worker::program() };
     if let Some(program) = &worker {
         worker::make_repository(program, &folder)?;
     }

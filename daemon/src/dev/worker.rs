@@ -18,12 +18,18 @@ const CONFIG: &str = "# Written by `ballastd dev`, once. Yours to change while t
                       # Backups slow down for hosts for at most this long, or \"off\".\n\
                       # give_way = \"1h\"\n";
 
-/// `ballast-backup`, if it lies beside this program.
+/// `ballast-backup`, if it lies beside this program. Otherwise it says what the cluster will lack.
 pub fn program() -> Option<PathBuf> {
-    std::env::current_exe()
-        .ok()
-        .map(|it| it.with_file_name("ballast-backup"))
-        .filter(|it| it.exists())
+    let program = std::env::current_exe().ok()?.with_file_name("ballast-backup");
+    if !program.exists() {
+        eprintln!(
+            "ballastd: {} is missing, so this cluster makes no backups: build or install the \
+             package ballast-tools, or give --no-backups",
+            program.display()
+        );
+        return None;
+    }
+    Some(program)
 }
 
 fn command(program: &Path, folder: &Folder, name: &str) -> Result<Command, DaemonError> {

@@ -22,6 +22,12 @@ fn the_demo_survives_a_killed_node_and_stays_up_until_it_is_stopped() {
     let pasted = text.lines().find(|line| line.starts_with("  qemu-io ")).expect("a line for NBD");
     assert!(run("bash", &["-c", pasted]).contains("read 1048576/1048576 bytes"));
 
+    let pasted = text.lines().find(|line| line.ends_with(" volume list")).expect("a command");
+    let ballastctl = |words: &str| run("bash", &["-c", &pasted.replace("volume list", words)]);
+    until_true("the repository", 60, || ballastctl("backup repositories").contains("local"));
+    ballastctl("backup create --volume demo --to local --wait");
+    assert!(ballastctl("backup list local/demo").contains("stored"));
+
     let link = text.lines().find(|line| line.contains("?token=")).expect("it was awaited").trim();
     let jar = scratch.file("cookies");
     assert!(

@@ -1,8 +1,8 @@
 //! `ballastd dev` and `ballastctl` as the README shows them.
 
 use ballast_e2e::cluster::{Cluster, Options};
-use ballast_e2e::process::{is_alive, output, run};
-use ballast_e2e::scratch;
+use ballast_e2e::process::{Running, is_alive, output, run};
+use ballast_e2e::scratch::{self, Scratch};
 use ballast_e2e::wait::until_true;
 use serde_json::Value;
 
@@ -17,6 +17,22 @@ fn data_survives_ctrl_c_and_a_new_start() {
     assert!(pids.iter().all(|pid| !is_alive(*pid)), "a node outlived Ctrl-C");
     cluster.start_again(&options);
     run("qemu-io", &["-f", "raw", "-r", "-c", "read -P 0x42 1M 1M", &cluster.uri(2)]);
+}
+
+#[test]
+fn a_cluster_that_lacks_the_backup_program_starts_and_says_so() {
+    let scratch = Scratch::new("dev-alone");
+    let (alone, data) = (scratch.file("ballastd"), scratch.file("cluster"));
+    std::fs::hard_link(scratch::binaries().join("ballastd"), &alone).unwrap();
+    let words = [&alone, "dev", "--data", &data, "--nodes", "1", "--pool-size", "1GiB"];
+    let mut dev = Running::start(&scratch.path().join("log"), &words, false);
+    until_true("all that it prints", 60, || {
+        assert!(dev.is_running(), "{}", dev.log());
+        dev.log().contains("keeps its data.")
+    });
+    assert!(dev.log().contains("ballast-backup is missing"), "{}", dev.log());
+    run("kill", &[&dev.pid().to_string()]);
+    until_true("its end", 60, || !dev.is_running());
 }
 
 #[test]
