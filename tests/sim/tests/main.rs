@@ -38,6 +38,7 @@ mod nvme;
 mod nvme_device;
 mod nvme_load;
 mod oracle;
+mod own_writes;
 mod planner;
 mod pools;
 mod program;

@@ -9,11 +9,11 @@
 mod commands;
 pub(super) mod job;
 mod reader;
+mod requests;
 mod snapshot;
 mod standby;
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,11 +28,12 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use self::reader::Reader;
+use self::requests::Requests;
 use self::snapshot::OpenSnapshot;
-use super::Hosts;
 use super::meters::VolumeMeter;
 use super::operate::{self, OperateV1};
 use super::throttle::Throttle;
+use super::{Hosts, only_reads};
 use crate::counter;
 use crate::groups::{AttachOutcome, AttachV1, AttachmentV1, TakeLeadV1};
 use crate::peers::calls::{Call, Callee};
@@ -86,8 +87,7 @@ pub struct VolumeClient {
     epoch: Option<Epoch>,
     size: u64,
     read_only: bool,
-    next_request: Cell<u64>,
-    outstanding: RefCell<BTreeSet<u64>>,
+    requests: Requests,
     search: LeaderSearch,
     /// A leader that this node has no link to, and when that was noticed or a takeover was last
     /// requested.
@@ -102,17 +102,6 @@ pub struct VolumeClient {
     reader: Reader,
     /// `None` for a snapshot.
     throttle: Option<Rc<Throttle>>,
-}
-
-struct Request<'a> {
-    client: &'a VolumeClient,
-    number: u64,
-}
-
-impl Drop for Request<'_> {
-    fn drop(&mut self) {
-        self.client.outstanding.borrow_mut().remove(&self.number);
-    }
 }
 
 impl VolumeClient {
@@ -152,8 +141,7 @@ impl VolumeClient {
             epoch,
             size: volume.size_bytes,
             read_only,
-            next_request: Cell::new(1),
-            outstanding: RefCell::default(),
+            requests: Requests::default(),
             search: LeaderSearch::new(volume.shard),
             unreachable: Cell::new(None),
             answered_elsewhere: Cell::new(0),
@@ -291,20 +279,9 @@ impl VolumeClient {
         }
     }
 
-    /// Assigns the next request number. Reads need no duplicate detection, so they never count as
-    /// outstanding.
-    fn request(&self, operation: &Operation) -> Request<'_> {
-        let number = self.next_request.get();
-        self.next_request.set(number + 1);
-        if !is_read(operation) {
-            self.outstanding.borrow_mut().insert(number);
-        }
-        Request { client: self, number }
-    }
-
     /// Runs one operation at the leader, whoever that is.
     async fn run_at_leader(&self, operation: Operation) -> Result<OperationReply, IoError> {
-        let request = self.request(&operation);
+        let request = self.requests.begin(&operation);
         let start = self.hosts.env.now();
         let mut backoff = Backoff::new();
         let mut perhaps_proposed = false;
@@ -314,12 +291,18 @@ impl VolumeClient {
             match self.attempt(target, request.number, &operation).await {
                 Ok(reply) => {
                     self.search.found(target);
+                    request.succeeded();
                     return Ok(reply);
                 }
                 // ENOSPC promises that nothing was written, but an earlier attempt may still be
                 // applied (hazard **late-write**).
                 Err(ExecuteError::Failed(IoError::NoSpace)) if perhaps_proposed => {}
-                Err(ExecuteError::Failed(error)) => return Err(error),
+                Err(ExecuteError::Failed(error)) => {
+                    if !perhaps_proposed {
+                        request.was_refused();
+                    }
+                    return Err(error);
+                }
                 // A full pool can hold a write for minutes. Stop waiting once its host has gone.
                 Err(ExecuteError::NotAdmittedYet) if self.is_released() => {
                     return Err(IoError::ShuttingDown);
@@ -396,10 +379,10 @@ impl VolumeClient {
         number: u64,
         operation: &Operation,
     ) -> Result<OperationReply, ExecuteError> {
-        let answered_below = self.outstanding.borrow().first().copied().unwrap_or(number);
+        let answered_below = self.requests.answered_below(number);
         // Apply would take such a write for a duplicate, and acknowledge it without writing.
         assert!(
-            is_read(operation) || answered_below <= number,
+            only_reads(operation) || answered_below <= number,
             "write {number} counts as answered"
         );
         let origin = Origin {
@@ -416,10 +399,15 @@ impl VolumeClient {
             let member = self.hosts.groups.volume_group(self.group_id);
             let member = member.ok_or(ExecuteError::Stopped)?;
             let elsewhere = self.answered_elsewhere.get();
-            if is_read(operation) && (self.has_rivals.get() || self.applied_here.get() < elsewhere)
-            {
-                // If this machine was paused, the local replica may still trust a leader lease that
-                // predates those replies, or a rival's.
+            let may_be_stale = || {
+                self.has_rivals.get()
+                    || self.applied_here.get() < elsewhere
+                    || self.requests.may_change(operation)
+            };
+            if only_reads(operation) && may_be_stale() {
+                // If this machine was paused, the local replica may still trust its leader lease,
+                // while the next leader has answered this host or a rival, or has shown other
+                // hosts a write that is unanswered here.
                 Box::pin(member.group().confirm_leadership()).await?;
                 self.applied_here.set(elsewhere);
             }
@@ -455,8 +443,4 @@ impl Drop for VolumeClient {
     fn drop(&mut self) {
         self.release_attachment();
     }
-}
-
-fn is_read(operation: &Operation) -> bool {
-    matches!(operation, Operation::Read(_) | Operation::Status(_))
 }

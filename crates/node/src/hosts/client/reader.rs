@@ -93,7 +93,7 @@ impl VolumeClient {
             reader.asked.set(reader.asked.get() + 1);
             self.doubt_leader_in_maintenance();
             let (question, target) = (Operation::Status(BlockRange::new(0, 0)), self.target());
-            let request = self.request(&question);
+            let request = self.requests.begin(&question);
             let answer = self.attempt(target, request.number, &question).await;
             *answered = (reader.asked.get(), answer.is_ok());
             match answer {
