@@ -193,11 +193,13 @@ async fn a_paused_node_wakes_beside_its_successor(scene: Scene) {
     scene.set_isolated(paused, true);
     scene.until("another path opens", || device.open().iter().any(|&node| node != paused)).await;
     assert_eq!(device.open().len(), 2, "the host still has the first");
-    let writes = [(); 8].map(|()| device.begin(Command::Write { offset: 0, data: vec![2; 4096] }));
+    // Each has its own block: the paused node would ask a majority about one that it is writing.
+    let offsets = [0, 1, 2, 3, 4, 5, 6, 7].map(|block| block * 4096);
+    let writes = offsets.map(|offset| device.begin(Command::Write { offset, data: vec![2; 4096] }));
     let answers = futures_util::future::join_all(writes.iter().map(|it| it.within(100))).await;
     scene.machine(paused).resume();
-    if answers.contains(&Some(Ok(Vec::new()))) {
-        let read = || device.run(Command::Read { offset: 0, length: 4096 }, 100);
+    if let Some(done) = answers.iter().position(|it| *it == Some(Ok(Vec::new()))) {
+        let read = || device.run(Command::Read { offset: offsets[done], length: 4096 }, 100);
         let reads = futures_util::future::join_all((0..8).map(|_| read())).await;
         assert!(reads.into_iter().flatten().all(|data| data.unwrap()[0] == 2), "a stale read");
     }
