@@ -317,6 +317,8 @@ impl Cluster {
     /// When it does not end.
     #[track_caller]
     pub fn interrupt(&mut self) -> i32 {
+        // A cluster that is starting could not shield these ports, and would find them free.
+        let _nobody_starts = scratch::lock("starting");
         self.supervisor.signal(Signal::SIGINT);
         self.supervisor.wait(30)
     }

@@ -11,11 +11,17 @@ fn the_demo_survives_a_killed_node_and_stays_up_until_it_is_stopped() {
     let (data, log) = (scratch.file("cluster"), scratch.path().join("log"));
     let programs = format!("BALLAST_PROGRAMS={}", scratch::binaries().display());
     let script = repository().join("scripts/demo.sh").display().to_string();
+    let starting = (scratch::lock("starting"), ballast_e2e::ports::shield_others());
     let mut demo = Running::start(&log, &["env", &programs, &script, &data], false);
-    until_true("the end of the demo's text", 120, || {
-        assert!(demo.is_running(), "{}", demo.log());
-        demo.log().contains("?token=")
-    });
+    let mut await_text = |text: &str| {
+        until_true(text, 120, || {
+            assert!(demo.is_running(), "{}", demo.log());
+            demo.log().contains(text)
+        });
+    };
+    await_text("Writing to the volume");
+    drop(starting);
+    await_text("?token=");
     let text = demo.log();
     assert!(text.contains("Every block holds its last acknowledged write"), "{text}");
     assert!(text.contains("nvme connect -t tcp"), "{text}");

@@ -25,11 +25,13 @@ fn a_cluster_that_lacks_the_backup_program_starts_and_says_so() {
     let (alone, data) = (scratch.file("ballastd"), scratch.file("cluster"));
     std::fs::hard_link(scratch::binaries().join("ballastd"), &alone).unwrap();
     let words = [&alone, "dev", "--data", &data, "--nodes", "1", "--pool-size", "1GiB"];
+    let starting = (scratch::lock("starting"), ballast_e2e::ports::shield_others());
     let mut dev = Running::start(&scratch.path().join("log"), &words, false);
     until_true("all that it prints", 60, || {
         assert!(dev.is_running(), "{}", dev.log());
         dev.log().contains("keeps its data.")
     });
+    drop(starting);
     assert!(dev.log().contains("ballast-backup is missing"), "{}", dev.log());
     run("kill", &[&dev.pid().to_string()]);
     until_true("its end", 60, || !dev.is_running());
