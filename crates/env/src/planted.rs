@@ -86,6 +86,8 @@ pub enum PlantedBug {
     NobodyPolls,
     /// An NVMe path is optimized as soon as it opens (hazard **two-open-paths**).
     OpensOptimized,
+    /// A sole writer reads under the leader lease what it is still writing.
+    OwnWriteIgnored,
     /// Sleeping volumes that lose their leader all wait equally long (hazard **election-storm**).
     WakeTogether,
     /// A leader counts itself as in sync whatever its disk has flushed.

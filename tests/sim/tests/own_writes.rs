@@ -2,10 +2,11 @@
 //! next leader may have shown those to other hosts (hazard **stale-lease-read**).
 
 use ballast_block::{BlockRange, NodeId};
+use ballast_env::planted::PlantedBug;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::network::Link;
 use ballast_sim::oracle::Outcome;
-use ballast_sim::scene::{Scene, play};
+use ballast_sim::scene::{Scene, fails, play};
 
 use crate::tier::seeds;
 
@@ -42,7 +43,8 @@ async fn a_change_outlives_its_paused_leader(scene: Scene, trims: bool) {
     scene.world.sleep_ms(300).await;
     scene.check();
     assert!(beside.iter().all(|it| it.is_answered()), "other blocks need no majority");
-    assert!(!over.is_answered() && !change.is_answered());
+    assert!(!over.is_answered(), "a read without a majority");
+    assert!(!change.is_answered());
     scene.heal();
     assert_eq!(change.within(30_000).await, Some(Outcome::Done));
     assert!(over.within(30_000).await.flatten().is_some());
@@ -53,5 +55,14 @@ async fn a_change_outlives_its_paused_leader(scene: Scene, trims: bool) {
 fn a_writer_does_not_read_what_other_hosts_have_seen_it_replace() {
     for (seed, trims) in seeds(20).flat_map(|seed| [(seed, false), (seed, true)]) {
         play(seed, Sizes::default(), None, |it| a_change_outlives_its_paused_leader(it, trims));
+    }
+}
+
+#[test]
+fn a_read_that_ignores_an_unanswered_write_is_found() {
+    // The oracle orders a trim only once it is answered, so there the script sees it.
+    for (trims, words) in [(false, "was in effect between"), (true, "a read without a majority")] {
+        let script = move |it| a_change_outlives_its_paused_leader(it, trims);
+        fails(Sizes::default(), PlantedBug::OwnWriteIgnored, words, script);
     }
 }

@@ -21,6 +21,7 @@ use ballast_block::{AttachmentId, Epoch, Generation, GroupId, IoError, NodeId, N
 use ballast_cluster::Volume;
 use ballast_cluster::stops::in_maintenance;
 use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::Origin;
 use ballast_volume::split::Operation;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
@@ -402,7 +403,8 @@ impl VolumeClient {
             let may_be_stale = || {
                 self.has_rivals.get()
                     || self.applied_here.get() < elsewhere
-                    || self.requests.may_change(operation)
+                    || (self.requests.may_change(operation)
+                        && !self.hosts.env.is_planted(PlantedBug::OwnWriteIgnored))
             };
             if only_reads(operation) && may_be_stale() {
                 // If this machine was paused, the local replica may still trust its leader lease,

@@ -147,6 +147,7 @@ const PLANTS: &[(&str, Plant)] = &[
     ("path-error-after-start", Plant::Bug(PlantedBug::PathErrorAfterStart)),
     ("nobody-polls", Plant::Bug(PlantedBug::NobodyPolls)),
     ("opens-optimized", Plant::Bug(PlantedBug::OpensOptimized)),
+    ("own-write-ignored", Plant::Bug(PlantedBug::OwnWriteIgnored)),
     ("wake-together", Plant::Bug(PlantedBug::WakeTogether)),
     ("leader-trusts-its-disk", Plant::Bug(PlantedBug::LeaderTrustsItsDisk)),
     ("sole-voter-asks-nobody", Plant::Bug(PlantedBug::SoleVoterAsksNobody)),
