@@ -113,8 +113,14 @@ pub async fn all_series(
     match Vec::from_iter(found.iter().filter(|it| it.1 == has_backups).map(|it| it.0)) {
         ids if ids.is_empty() => {
             let list = format!("{} list {}", words.program, words.repository.unwrap_or_default());
+            // `ballastctl` prints names with their repository, and people copy them.
+            let hint = if words.repository.is_none() && name.contains('/') {
+                ". If the name begins with a repository, leave that out and give it by --repository"
+            } else {
+                ""
+            };
             Err(SelectError::Unknown(format!(
-                "no backup is called {name:?}: see `{}`",
+                "no backup is called {name:?}: see `{}`{hint}",
                 list.trim_end()
             )))
         }
@@ -232,10 +238,26 @@ impl Selector {
                 "{self} is deleted: `{program} undelete {name}@{}` brings it back",
                 other.number
             ),
-            ([], []) => format!("there is no backup {self}: see `{program} list {name}`"),
+            ([], []) => {
+                let earlier = self.last_before(catalog, &is_meant).map(|it| it.number);
+                let hint = earlier.map(|it| format!(". The last before that time is {name}@{it}"));
+                let hint = hint.unwrap_or_default();
+                format!("there is no backup {self}: see `{program} list {name}`{hint}")
+            }
             _ => return Ok(named),
         };
         Err(SelectError::Unknown(problem))
+    }
+
+    /// What somebody is likely to want who gives a time at which no backup was made.
+    fn last_before<'a>(
+        &self,
+        catalog: &'a Catalog,
+        is_meant: impl Fn(&Backup) -> bool,
+    ) -> Option<&'a Backup> {
+        let Some(Which::Time(period)) = &self.which else { return None };
+        let is_earlier = |it: &&Backup| is_meant(it) && (it.time_ms as i64) < period.start;
+        catalog.backups.iter().filter(is_earlier).max_by_key(|it| it.time_ms)
     }
 
     /// The one that it names, which is not deleted.

@@ -74,6 +74,10 @@ fn what_is_not_a_whole_image_makes_no_backup() {
     shell.run("ballast-backup import db a && ballast-backup import db a");
     for (command, words) in [
         ("ballast-backup export db b", "say which backup"),
+        ("ballast-backup export db@2999-01-01T02:00Z b", "The last before that time is db@2"),
+        ("ballast-backup export db@2020-01-01 b", "see `ballast-backup list db`\n"),
+        ("ballast-backup export offsite/db@1 b", "give it by --repository"),
+        ("ballast-backup list --key-file lost.key", "put the repository's key there"),
         ("ballast-backup export db@1 a", "exists"),
         ("ballast-backup export db@1 offsite.key --force", "would overwrite the key"),
         ("ballast-backup export db@1 repository/repository --force", "inside the repository"),

@@ -27,7 +27,8 @@ pub fn read(file: &Path) -> Result<Secret, Failure> {
         read_small(file).map_err(|error| match KeyText::parse(file.as_os_str().as_bytes()) {
             Some(_) => "give the name of the key's file, not the key".to_owned().into(),
             None if error.kind() == io::ErrorKind::NotFound => Failure::at(file)(format!(
-                "{error}: put the key there, or make a repository with `ballast-backup init`"
+                "{error}: put the repository's key there. `ballast-backup init` makes a key only \
+                 for a new repository"
             )),
             None => Failure::at(file)(error),
         })?;
