@@ -22,6 +22,7 @@ pub mod disks;
 pub mod domains;
 mod error;
 pub mod health;
+mod hint;
 pub mod keys;
 mod leases;
 mod level;

@@ -8,8 +8,8 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Index;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+
+use crate::hint::Hint;
 
 /// A chunk is split above this size, but has at least and at most these numbers of entries then.
 const CHUNK_BYTES_MAX: usize = 4096;
@@ -22,18 +22,8 @@ pub(crate) struct SharedMap<K, V> {
     /// Sorted by key throughout. No chunk is empty.
     chunks: Arc<Vec<Chunk<K, V>>>,
     len: usize,
+    /// A chunk, because a volume's replicas have neighbouring ids.
     last_found: Hint,
-}
-
-/// The chunk of the last search. A question about one volume looks it up dozens of times, and its
-/// replicas have neighbouring ids. Any value is correct, since it is checked.
-#[derive(Default)]
-struct Hint(AtomicUsize);
-
-impl Clone for Hint {
-    fn clone(&self) -> Self {
-        Self::default()
-    }
 }
 
 impl<K, V> Default for SharedMap<K, V> {
@@ -67,10 +57,10 @@ impl<K, V> SharedMap<K, V> {
     {
         let is_reached = |chunk: &Chunk<K, V>| chunk[0].0.borrow() <= key;
         let has_reached = |at: usize| self.chunks.get(at).is_some_and(is_reached);
-        let mut at = self.last_found.0.load(Relaxed);
+        let mut at = self.last_found.get();
         if !has_reached(at) || has_reached(at + 1) {
             at = self.chunks.partition_point(is_reached).saturating_sub(1);
-            self.last_found.0.store(at, Relaxed);
+            self.last_found.set(at);
         }
         let found = self.chunks.get(at)?.binary_search_by(|(other, _)| other.borrow().cmp(key));
         Some((at, found))

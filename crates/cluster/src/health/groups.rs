@@ -24,7 +24,12 @@ impl Observation {
     /// The replicas of which a volume needs a majority, lost ones included. Only this function and
     /// [`Self::is_good`] decide which replicas count.
     pub fn counted(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        self.state.replicas_of(volume.group_id)
+        volume.replicas.iter().filter_map(|&id| self.state.replica(id))
+    }
+
+    /// The [`Self::counted`] replicas, and then those that join.
+    pub fn with_joining(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
+        self.counted(volume).chain(volume.joining().iter().filter_map(|&id| self.state.replica(id)))
     }
 
     /// Whether one of the [`Self::counted`] replicas is a copy that its volume can rely on.
@@ -34,7 +39,7 @@ impl Observation {
 
     /// Whether a replica and its leader both say that it is in sync.
     pub fn in_sync(&self, replica: &Replica) -> bool {
-        self.report(replica).is_some_and(|live| self.says_in_sync(live))
+        self.index().member(replica).is_some_and(|it| it.is_in_sync)
     }
 
     /// Counts a volume's in-sync replicas outside `pool`.
@@ -89,7 +94,7 @@ impl Observation {
                 || self.standing_still.contains_key(&replica.id)
                 || self.stall(replica).is_some()
         };
-        self.report(replica).is_some_and(|live| is_stuck(live) && !self.says_in_sync(live))
+        !self.in_sync(replica) && self.report(replica).is_some_and(is_stuck)
     }
 
     /// Whether the voters that answer are a majority only with a stalled one. That one keeps the

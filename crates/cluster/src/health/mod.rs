@@ -5,6 +5,7 @@
 
 mod groups;
 mod guards;
+mod index;
 mod pools;
 mod provisioning;
 mod reports;
@@ -19,6 +20,7 @@ use ballast_block::{Feature, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 
 pub use self::groups::VolumeHealth;
 pub use self::guards::{Objection, handle};
+use self::index::{Index, Position};
 pub use self::provisioning::{
     Overcommitted, Provisioning, check_growth, check_new, check_replicas,
 };
@@ -32,9 +34,6 @@ use crate::{ClusterState, Replica};
 /// The reports of the shards with one number, from each node that answered.
 pub type Reports = BTreeMap<NodeId, NodeReportV1>;
 
-/// Where a replica's report is: its shard, its node, and its position in the node's report.
-type Position = (ShardId, NodeId, usize);
-
 /// What one node knows of the cluster at one moment.
 #[derive(Clone)]
 pub struct Observation {
@@ -47,11 +46,8 @@ pub struct Observation {
     /// Why shards of the observing node have ended.
     pub ended: BTreeMap<ShardId, String>,
     reports: BTreeMap<ShardId, Reports>,
-    /// Where each group's leader is among `reports`. Nearly every question begins with it.
-    leaders: OnceLock<BTreeMap<GroupId, Position>>,
-    /// Where each replica is there, sorted by its id. A search of the reports themselves would miss
-    /// the cache at each step.
-    replicas: OnceLock<(Vec<u64>, Vec<Position>)>,
+    /// Made from `reports` at the first question.
+    index: OnceLock<Index>,
     /// The replicas that are behind and get no further, and for how long. Only for a status.
     pub standing_still: BTreeMap<ReplicaId, Duration>,
 }
@@ -59,8 +55,8 @@ pub struct Observation {
 impl Observation {
     /// An observation without reports yet.
     pub fn new(own: NodeId, nodes: usize, state: ClusterState) -> Self {
-        let (ended, reports, leaders, replicas, standing_still) = Default::default();
-        Self { own, nodes, state, ended, reports, leaders, replicas, standing_still }
+        let (ended, reports, index, standing_still) = Default::default();
+        Self { own, nodes, state, ended, reports, index, standing_still }
     }
 
     /// Adds the reports of the shards that answered.
@@ -84,8 +80,7 @@ impl Observation {
 
     /// The same, to change them. Each report's replicas must stay sorted by group.
     pub fn reports_mut(&mut self) -> &mut BTreeMap<ShardId, Reports> {
-        self.leaders.take();
-        self.replicas.take();
+        self.index.take();
         &mut self.reports
     }
 
@@ -106,35 +101,19 @@ impl Observation {
 
     /// A replica's report from its own node.
     pub fn report(&self, replica: &Replica) -> Option<&ReplicaReportV1> {
-        let (ids, places) = self.replicas.get_or_init(|| self.find_replicas());
-        let first = ids.partition_point(|id| *id < replica.id.0);
-        let same = ids[first..].iter().zip(&places[first..]).take_while(|it| *it.0 == replica.id.0);
-        let mut here = same.filter(|(_, place)| place.1 == replica.node).map(|it| self.at(*it.1));
-        here.find(|live| live.group_id == replica.group_id.0)
-    }
-
-    fn find_replicas(&self) -> (Vec<u64>, Vec<Position>) {
-        let mut all = Vec::new();
-        for (&shard, reports) in &self.reports {
-            for (&node, report) in reports {
-                let replicas = report.replicas.iter().enumerate();
-                all.extend(replicas.map(|(position, it)| (it.replica, (shard, node, position))));
-            }
-        }
-        all.sort_unstable();
-        all.into_iter().unzip()
+        Some(self.at(self.index().member(replica)?.position))
     }
 
     /// A group's leader and its replica report. If two nodes claim to lead, the newer term wins. A
     /// leader that no majority follows does not count.
     pub fn leader(&self, group_id: GroupId) -> Option<(NodeId, &ReplicaReportV1)> {
-        let place = *self.leaders.get_or_init(|| self.find_leaders()).get(&group_id)?;
+        let place = self.index().leader(group_id)?;
         Some((place.1, self.at(place)))
     }
 
     /// The shard of [`Self::leader`].
     pub fn leader_place(&self, group_id: GroupId) -> Option<NodeShard> {
-        let &(shard, node, _) = self.leaders.get_or_init(|| self.find_leaders()).get(&group_id)?;
+        let (shard, node, _) = self.index().leader(group_id)?;
         Some(node.at(shard))
     }
 
@@ -142,32 +121,8 @@ impl Observation {
         &self.reports[&shard][&node].replicas[position]
     }
 
-    fn find_leaders(&self) -> BTreeMap<GroupId, Position> {
-        let mut leaders = BTreeMap::new();
-        for (&shard, reports) in &self.reports {
-            for (&node, report) in reports {
-                let all = report.replicas.iter().enumerate();
-                for (position, leader) in all.filter(|(_, it)| it.is_followed()) {
-                    let place = (shard, node, position);
-                    let known = leaders.entry(GroupId(leader.group_id)).or_insert(place);
-                    if self.at(*known).term <= leader.term {
-                        *known = place;
-                    }
-                }
-            }
-        }
-        // A sleeping leader goes by its links, and may have missed an election among their ends.
-        let all = self.reports.values().flat_map(BTreeMap::values).flat_map(|it| &it.replicas);
-        for member in all.filter(|it| !it.diverged) {
-            let is_deposed = |it: &ReplicaReportV1| {
-                it.asleep && it.term < member.term && it.voters.contains(&member.replica)
-            };
-            let group_id = GroupId(member.group_id);
-            if leaders.get(&group_id).is_some_and(|&place| is_deposed(self.at(place))) {
-                leaders.remove(&group_id);
-            }
-        }
-        leaders
+    fn index(&self) -> &Index {
+        self.index.get_or_init(|| Index::of(&self.reports))
     }
 }
 
