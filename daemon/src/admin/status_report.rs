@@ -237,7 +237,7 @@ impl StatusReport {
 
     /// A volume's replicas, with those that join.
     pub fn replicas_of(&self, volume: &Volume) -> Vec<api::Replica> {
-        self.state.members_of(volume.group_id).map(|replica| self.replica(replica)).collect()
+        self.with_joining(volume).map(|replica| self.replica(replica)).collect()
     }
 
     /// A replica.

@@ -19,8 +19,7 @@ pub fn with_conditions(seen: &StatusReport, volume: &Volume) -> api::Volume {
 
 /// Data counts as lost only if no replica that is away could have it.
 fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
-    let mut kept =
-        seen.state.replicas_of(volume.group_id).filter(|it| it.state != ReplicaState::Lost);
+    let mut kept = seen.counted(volume).filter(|it| it.state != ReplicaState::Lost);
     match code {
         "volume-unavailable" if kept.next().is_none() => Effect::DataLoss,
         "blocks-damaged" if kept.all(|it| seen.report(it).is_some()) => Effect::DataLoss,

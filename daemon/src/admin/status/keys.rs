@@ -20,7 +20,7 @@ const EXAMPLES: usize = 3;
 fn replicas(seen: &StatusReport) -> impl Iterator<Item = (&Volume, &Replica)> {
     let volumes = seen.state.volumes().filter(|it| it.phase != VolumePhase::Deleting);
     volumes.flat_map(|volume| {
-        let members = seen.state.members_of(volume.group_id);
+        let members = seen.with_joining(volume);
         members.filter(|it| it.state != ReplicaState::Lost).map(move |it| (volume, it))
     })
 }
@@ -38,7 +38,7 @@ pub fn wrapped_before<'a>(seen: &'a StatusReport, key: &KeyId) -> Vec<&'a Volume
 /// Whether only its replicas know that a volume is encrypted, as after a recovery.
 fn is_forgotten(seen: &StatusReport, volume: &Volume) -> bool {
     let has_key = |replica| seen.report(replica).is_some_and(|it| it.key.is_some());
-    volume.encryption.is_none() && seen.state.members_of(volume.group_id).any(has_key)
+    volume.encryption.is_none() && seen.with_joining(volume).any(has_key)
 }
 
 /// The answer to `ListKeys`.

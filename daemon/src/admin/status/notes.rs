@@ -87,7 +87,7 @@ fn creation_waits(status_report: &StatusReport, volume: &Volume) -> Option<api::
     let is_missing = |it: &&Replica| {
         it.state == ReplicaState::Lost || status_report.node_report(it.node).is_none()
     };
-    let missing = status_report.state.replicas_of(volume.group_id).filter(is_missing);
+    let missing = status_report.counted(volume).filter(is_missing);
     let nodes = Vec::from_iter(missing.map(|it| status_report.name_of(it.node)));
     let name = handle(volume);
     let message = format!(

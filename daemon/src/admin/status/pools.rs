@@ -20,7 +20,7 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
     let mut left = Vec::new();
     let mut serving = Vec::new();
     for volume in status_report.state.volumes() {
-        let all: Vec<&Replica> = status_report.state.replicas_of(volume.group_id).collect();
+        let all: Vec<&Replica> = status_report.counted(volume).collect();
         let is_lost = |it: &&&Replica| it.state == ReplicaState::Lost;
         if !all.iter().any(|it| it.pool == pool.id && it.state == ReplicaState::Lost) {
             continue;
@@ -150,13 +150,14 @@ fn failed(status_report: &StatusReport, pool: &Pool) -> String {
 
 /// Describes a pool that can't hold the replicas that are to be rebuilt on it.
 pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
-    let mut replicas = status_report.needed_on(pool);
     let is_unfilled = |it: &Replica| {
         let Some(live) = status_report.report(it) else { return false };
         live.cramped || live.role() == Role::Learner || status_report.rebuild(it).is_some()
     };
+    // Mostly there is none, which spares looking up every volume of the pool.
+    status_report.state.replicas_on(pool.node).find(|it| it.pool == pool.id && is_unfilled(it))?;
     let (holds, needs) = (pool.space.capacity_bytes, status_report.needed_bytes(pool));
-    (needs > holds && replicas.any(is_unfilled)).then(|| {
+    (needs > holds && status_report.needed_on(pool).any(is_unfilled)).then(|| {
         let disk = disk_for(needs.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT));
         format!(
             "holds {} and its replicas need {}, so they can't be rebuilt: stop the node, and enlarge its disk to \

@@ -129,7 +129,7 @@ fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         else {
             continue;
         };
-        for replica in status_report.state.replicas_of(clone.group_id) {
+        for replica in status_report.counted(clone) {
             // A damaged map of the source has a reason of its own, and may never be rebuilt.
             if status_report.report(replica).is_some_and(|report| report.base_missing)
                 && !rests_on_damaged_map(status_report, clone, replica.node)

@@ -168,7 +168,7 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
 
 /// A switch needs a majority of the old replicas and one of the new.
 fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> String {
-    let members = status_report.state.members_of(volume.group_id);
+    let members = status_report.with_joining(volume);
     let away = members.filter(|it| status_report.report(it).is_none());
     let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
     let remedy = match away.is_empty() {
@@ -183,7 +183,7 @@ fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> Strin
 
 /// Why a volume's replicas can't form a majority although all of them answer.
 fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'static str> {
-    let kept = status_report.state.replicas_of(volume.group_id);
+    let kept = status_report.counted(volume);
     let kept = kept.filter(|it| it.state != ReplicaState::Lost);
     let live: Vec<&ReplicaReportV1> = kept.filter_map(|it| status_report.report(it)).collect();
     let newest = live.iter().max_by_key(|it| it.last_index)?;
@@ -230,8 +230,7 @@ fn stalled(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
             stall(status_report, replica)?
         ))
     };
-    let parts: Vec<_> =
-        status_report.state.replicas_of(volume.group_id).filter_map(describe).collect();
+    let parts: Vec<_> = status_report.counted(volume).filter_map(describe).collect();
     if !parts.is_empty() {
         let name = &handle(volume);
         let message = format!("the rebuild of volume {name} is stalled {}", parts.join("; and "));
@@ -243,14 +242,14 @@ fn stalled(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
 pub fn rests_on_damaged_map(status_report: &StatusReport, clone: &Volume, node: NodeId) -> bool {
     let below = |volume: &&Volume| status_report.state.volume(volume.base()?.volume);
     let sources = std::iter::successors(below(&clone), below);
-    let replicas = sources.flat_map(|source| status_report.state.replicas_of(source.group_id));
+    let replicas = sources.flat_map(|source| status_report.counted(source));
     let mut here = replicas.filter(|replica| replica.node == node);
     here.any(|replica| status_report.report(replica).is_some_and(|live| live.map_lost))
 }
 
 /// Whether each replica of a volume has lost a part of its extent map, or rests on one that has.
 pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bool {
-    let replicas = status_report.state.replicas_of(volume.group_id);
+    let replicas = status_report.counted(volume);
     let mut kept = replicas.filter(|it| it.state != ReplicaState::Lost).peekable();
     let is_damaged = |it: &Replica| {
         status_report.report(it).is_some_and(|live| live.map_lost)
@@ -265,7 +264,7 @@ fn map_damaged(
     volume: &Volume,
     reasons: &mut Vec<api::HealthReason>,
 ) {
-    let kept = status_report.state.replicas_of(volume.group_id);
+    let kept = status_report.counted(volume);
     let kept = kept.filter(|it| it.state != ReplicaState::Lost);
     let (damaged, others): (Vec<&Replica>, Vec<&Replica>) =
         kept.partition(|it| status_report.report(it).is_some_and(|live| live.map_lost));
@@ -294,7 +293,7 @@ fn map_damaged(
 
 /// Reports a volume whose writes are stalled for lack of space.
 fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
-    let replicas = status_report.state.replicas_of(volume.group_id);
+    let replicas = status_report.counted(volume);
     let waits =
         replicas.filter_map(|replica| status_report.report(replica)).map(|report| report.waits_ms);
     let waits = Duration::from_millis(waits.max().unwrap_or_default());
@@ -302,7 +301,7 @@ fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
         return;
     }
     let (name, waits) = (&handle(volume), waits.as_secs());
-    let mut replicas = status_report.state.replicas_of(volume.group_id);
+    let mut replicas = status_report.counted(volume);
     let is_too_small = |it: &&Replica| {
         let pool = status_report.state.pool(it.pool).filter(|_| it.state != ReplicaState::Lost);
         pool.is_some_and(|pool| too_small(status_report, pool).is_some())
@@ -325,7 +324,7 @@ fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
 /// Reports differing or unrepaired blocks found by scrubbing or reading a volume.
 fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let name = &handle(volume);
-    let replicas = status_report.state.replicas_of(volume.group_id);
+    let replicas = status_report.counted(volume);
     let found = replicas.filter_map(|replica| status_report.report(replica));
     let found = found.map(|report| (report.differing, report.unrepaired));
     let (differing, unrepaired) =
@@ -342,7 +341,7 @@ fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api
         );
     }
     if unrepaired > 0 {
-        let mut replicas = status_report.state.replicas_of(volume.group_id);
+        let mut replicas = status_report.counted(volume);
         let remedy = match replicas.all(|it| status_report.report(it).is_some()) {
             true => {
                 "no replica has them, so reads of them fail, also in snapshots and clones: \
