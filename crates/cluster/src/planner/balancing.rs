@@ -26,12 +26,19 @@ pub(super) fn spread(board: &mut Board<'_>) {
     // One node of each rack is enough to tell whether the search for a pool can succeed.
     let racks = board.open().map(|it| (domains::of(&state.nodes[&it.node]), it.node));
     let racks = BTreeMap::from_iter(racks);
-    for tree in free_trees(board, Motive::Spread) {
+    // Most clusters have no labels, and need no look at each replica.
+    if racks.len() < 2 {
+        return;
+    }
+    let can_spread = |tree: &Tree<'_>| {
+        let others = board.others(tree);
+        let now = crowding(state, tree.place.node, &others);
+        now > [0, 0] && racks.values().any(|&to| crowding(state, to, &others) < now)
+    };
+    for tree in free_trees(board, Motive::Spread, can_spread) {
         let (from, others) = (tree.place.node, board.others(&tree));
-        let now = crowding(state, from, &others);
-        let is_better = |to: NodeId| crowding(state, to, &others) < now;
-        if racks.values().any(|&to| is_better(to))
-            && !board.has_move(tree.volume)
+        let is_better = |to: NodeId| crowding(state, to, &others) < crowding(state, from, &others);
+        if !board.has_move(tree.volume)
             && board.best_place(&tree, Motive::Spread).is_some_and(|to| is_better(to.node))
         {
             board.add(&tree, Motive::Spread, hold.clone());
@@ -48,15 +55,14 @@ pub(super) fn balance(board: &mut Board<'_>, overshoots: bool) {
     if !is_wide && !watches(board).any(|it| it.is_balancing) {
         return;
     }
-    for tree in free_trees(board, Motive::Balance) {
+    for tree in free_trees(board, Motive::Balance, |it| it.bytes > 0) {
         let (from, others, bytes) = (tree.place, board.others(&tree), tree.bytes as i64);
         let is_better = |to: &Pool| {
             crowding(state, to.node, &others) <= crowding(state, from.node, &others)
                 && board.fill(from, 0) > board.fill(to.place(), 0).map(|it| it + GAP_MAX / 2)
                 && (overshoots || board.fill(from, -bytes) >= board.fill(to.place(), bytes))
         };
-        if bytes > 0
-            && board.fill(from, 0) > Some(least + GAP_MAX / 2)
+        if board.fill(from, 0) > Some(least + GAP_MAX / 2)
             && !board.has_move(tree.volume)
             && board.best_place(&tree, Motive::Balance).is_some_and(is_better)
         {
@@ -68,8 +74,12 @@ pub(super) fn balance(board: &mut Board<'_>, overshoots: bool) {
 
 /// The trees that may move, the large ones of full pools first. None while a pool is away or more
 /// urgent moves run: the result would not last. Never an only replica, whose move could lose a
-/// block that the disk fails to read just then.
-fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
+/// block that the disk fails to read just then. Health is dear to judge, so `may_gain` comes first.
+fn free_trees<'a>(
+    board: &Board<'a>,
+    motive: Motive,
+    may_gain: impl Fn(&Tree<'a>) -> bool,
+) -> Vec<Tree<'a>> {
     let mut active = board.moves().iter().filter(|it| it.turn.is_near());
     let mut replicas = board.volumes().flat_map(|it| board.seen.counted(it));
     if active.any(|it| it.motive < motive && it.motive != Motive::Asked)
@@ -85,6 +95,7 @@ fn free_trees<'a>(board: &Board<'a>, motive: Motive) -> Vec<Tree<'a>> {
             && !it.volume.has_goal()
             && !it.has_last_copy
             && board.fill(it.place, 0).is_some()
+            && may_gain(it)
             && board.seen.health(it.volume) == VolumeHealth::Ok
     });
     trees.sort_by_cached_key(|it| Reverse((board.fill(it.place, 0), it.bytes)));
