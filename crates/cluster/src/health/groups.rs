@@ -24,12 +24,20 @@ impl Observation {
     /// The replicas of which a volume needs a majority, lost ones included. Only this function and
     /// [`Self::is_good`] decide which replicas count.
     pub fn counted(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        volume.replicas.iter().filter_map(|&id| self.state.replica(id))
+        let ids = self.recorded(volume).map(|it| it.replicas.as_slice()).unwrap_or_default();
+        ids.iter().map(|id| &self.state.replicas[id])
     }
 
     /// The [`Self::counted`] replicas, and then those that join.
     pub fn with_joining(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        self.counted(volume).chain(volume.joining().iter().filter_map(|&id| self.state.replica(id)))
+        let joining = self.recorded(volume).map(Volume::joining).unwrap_or_default();
+        self.counted(volume).chain(joining.iter().map(|id| &self.state.replicas[id]))
+    }
+
+    /// The caller's record may be of another moment, and name other replicas. A lookup by id is
+    /// quicker than one by group, because that is the order in which a status takes the volumes.
+    fn recorded(&self, volume: &Volume) -> Option<&Volume> {
+        self.state.volume(volume.id)
     }
 
     /// Whether one of the [`Self::counted`] replicas is a copy that its volume can rely on.
@@ -172,7 +180,7 @@ impl Observation {
         let has_counted = |report: &&ReplicaReportV1| report.used_bytes.is_some();
         let leader = self.leader(volume.group_id).map(|(_, leader)| leader);
         leader.filter(has_counted).or_else(|| {
-            let reports = self.state.replicas_of(volume.group_id).filter_map(|it| self.report(it));
+            let reports = self.counted(volume).filter_map(|it| self.report(it));
             reports.filter(has_counted).max_by_key(|it| (it.applied_index, it.used_bytes))
         })
     }

@@ -219,6 +219,15 @@ fn a_move_to_a_full_pool_is_blocked_and_nobody_is_told_to_replace_that() {
 }
 
 #[test]
+fn a_record_from_before_a_move_is_shown_with_the_health_of_the_present_replicas() {
+    let report = well(3);
+    let mut older = report.state.find_volume("db").unwrap().clone();
+    older.replicas[0].0 += 100;
+    assert_eq!(report.volume(&older).health(), api::VolumeHealth::Ok);
+    assert_eq!(report.replicas_of(&older).iter().filter(|it| it.in_sync).count(), 3);
+}
+
+#[test]
 fn a_damaged_map_has_its_own_reason_and_an_only_copy_is_not_said_to_catch_up() {
     for (replicas, on, words) in [(1, 1, "no other copy"), (3, 3, "fetched from another replica")] {
         let mut report = well(replicas);
