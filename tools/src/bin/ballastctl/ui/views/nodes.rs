@@ -61,7 +61,7 @@ fn node(seen: &Seen, api: &v1::Node) -> Markup {
             @if let Some(v1::Need { groups, example }) = need.filter(|_| is_up) {
                 p {
                     "Without it, " (text(example))
-                    @if *groups > 1 { "; more volumes need it: " (count((groups - 1).into())) }
+                    @if *groups > 1 { "; volumes that need it too: " (count((groups - 1).into())) }
                     "."
                 }
             }
