@@ -22,7 +22,7 @@ pub(crate) struct SharedMap<K, V> {
     /// Sorted by key throughout. No chunk is empty.
     chunks: Arc<Vec<Chunk<K, V>>>,
     len: usize,
-    /// A chunk, because a volume's replicas have neighbouring ids.
+    /// The chunk of the last search. A volume's replicas have neighbouring ids, so they share it.
     last_found: Hint,
 }
 

@@ -17,7 +17,7 @@ pub(super) type Position = (ShardId, NodeId, usize);
 
 #[derive(Clone, Default)]
 pub(super) struct Index {
-    /// Sorted, and apart from `groups`, so that a search reads little memory.
+    /// The sorted keys of `groups`. They have their own list, so that a search reads little memory.
     ids: Vec<u64>,
     groups: Vec<Group>,
     members: Vec<Member>,
@@ -47,6 +47,7 @@ impl Index {
                 all.extend(replicas.map(|(at, it)| (it.group_id, (shard, node, at), it)));
             }
         }
+        // The sort is stable: shard and node decide between two reports that claim the same.
         all.sort_by_key(|&(group_id, ..)| group_id);
         let mut index = Self::default();
         for group in all.chunk_by(|one, next| one.0 == next.0) {
@@ -148,6 +149,7 @@ mod tests {
     fn the_followed_leader_of_the_newest_term_leads() {
         assert_eq!(leading(&[leader(71, 5), leader(72, 4), leader(83, 9)]), Some(1));
         assert_eq!(leading(&[leader(71, 4), leader(72, 5)]), Some(2));
+        assert_eq!(leading(&[leader(71, 4), leader(72, 4)]), Some(2));
         let alone = ReplicaReportV1 { alone: true, ..leader(72, 5) };
         assert_eq!(leading(&[leader(71, 4), alone]), Some(1));
         assert_eq!(leading(&[follower(71, 4), leader(82, 4)]), None);
@@ -161,6 +163,20 @@ mod tests {
         assert_eq!(beside(follower(74, 5)), Some(1));
         assert_eq!(beside(ReplicaReportV1 { diverged: true, ..follower(72, 5) }), Some(1));
         assert_eq!(leading(&[leader(71, 4), follower(72, 5)]), Some(1));
+    }
+
+    #[test]
+    fn a_group_spans_shards_and_the_first_report_of_a_replica_counts() {
+        let on = |shard, one: ReplicaReportV1| {
+            let node = node_of(one.replica);
+            let report = NodeReportV1 { replicas: vec![one], ..Default::default() };
+            (ShardId(shard), [(node, report)].into())
+        };
+        let all = [on(0, follower(72, 4)), on(1, leader(71, 4)), on(2, follower(72, 3))];
+        let index = Index::of(&all.into());
+        assert_eq!(index.leader(GroupId(7)), Some((ShardId(1), NodeId(1), 0)));
+        let member = index.member(&record(72)).unwrap();
+        assert_eq!((member.position.0, member.is_in_sync), (ShardId(0), true));
     }
 
     #[test]

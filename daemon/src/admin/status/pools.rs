@@ -154,7 +154,7 @@ pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
         let Some(live) = status_report.report(it) else { return false };
         live.cramped || live.role() == Role::Learner || status_report.rebuild(it).is_some()
     };
-    // Mostly there is none, which spares looking up every volume of the pool.
+    // Usually all replicas are filled, and what follows looks up every volume of the pool.
     status_report.state.replicas_on(pool.node).find(|it| it.pool == pool.id && is_unfilled(it))?;
     let (holds, needs) = (pool.space.capacity_bytes, status_report.needed_bytes(pool));
     (needs > holds && status_report.needed_on(pool).any(is_unfilled)).then(|| {
