@@ -171,6 +171,8 @@ fn each_view_shows_the_cluster_and_can_be_read_by_all() {
     scene.open("volume?id=db");
     scene.shows("#causes", "node-down node-2");
     scene.shows("#replicas", "node-2 north – ✕ no answer");
+    scene.open("nodes");
+    scene.shows("#node-2", "is needed Without it, volume single would be without its only replica");
     scene.check_views("degraded", [(390, "dark"), (390, "light"), (1280, "dark"), (1280, "light")]);
     assert_eq!(scene.browser.errors(), [""; 0]);
 }

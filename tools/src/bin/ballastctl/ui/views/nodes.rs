@@ -45,6 +45,11 @@ pub fn view(seen: &Seen) -> View {
 fn node(seen: &Seen, api: &v1::Node) -> Markup {
     let (survey, node) = (&seen.survey, Node::from(api.clone()));
     let (is_up, need) = (node.liveness == "up", survey.needed_nodes.get(&node.id));
+    let verdict = match (need, is_up) {
+        (None, _) => "may stop",
+        (Some(_), true) => "must stay up",
+        (Some(_), false) => "is needed",
+    };
     let keys = [
         if api.cordoned { "uncordon" } else { "cordon" },
         if api.draining { "" } else { "drain" },
@@ -56,9 +61,9 @@ fn node(seen: &Seen, api: &v1::Node) -> Markup {
                 h3 { (text(&node.name)) }
                 (badge(node.liveness))
                 @if node.state != "active" { (badge(node.state)) }
-                @if is_up { (badge(if need.is_some() { "must stay up" } else { "may stop" })) }
+                (badge(verdict))
             }
-            @if let Some(v1::Need { groups, example }) = need.filter(|_| is_up) {
+            @if let Some(v1::Need { groups, example }) = need {
                 p {
                     "Without it, " (text(example))
                     @if *groups > 1 { "; volumes that need it too: " (count((groups - 1).into())) }
