@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use ballast_attach::cluster::ClusterError;
 use ballast_attach::error::AttachError;
 use ballast_attach::host::HostError;
-use ballast_block::Feature;
 use ballast_block::attributes::AttributeError;
 use thiserror::Error;
 use tonic::{Code, Status};
@@ -173,11 +172,9 @@ pub enum Refusal {
         /// Why.
         problem: String,
     },
-    /// A reader can mount only a replay copy. Callers see this if the cluster allows none.
+    /// A reader can mount only a replay copy.
     #[error(
-        "volume {volume:?} can't be mounted for reading only: {why}. Raise the cluster to feature \
-         {} with `ballastctl cluster level --raise`, or mount it once for writing",
-        Feature::ReplayCopies.since()
+        "volume {volume:?} can't be mounted for reading only: {why}. Mount it once for writing"
     )]
     WritesNeeded {
         /// The volume.
@@ -241,12 +238,6 @@ pub enum Refusal {
     /// A bug of ours.
     #[error("{0} ended without an answer: report this bug; try again")]
     CallBroken(&'static str),
-    /// The asked node runs a version without snapshots and clones.
-    #[error(
-        "a storage node is too old to know this call: update all nodes, then see \
-         `ballastctl cluster level`"
-    )]
-    NodesOld,
     /// No such snapshot.
     #[error("there is no snapshot {0:?}: see `ballastctl snapshot list`")]
     SnapshotUnknown(String),
@@ -350,11 +341,6 @@ impl Refusal {
         !passing.contains(&self.code())
     }
 
-    /// Explains the cluster's UNIMPLEMENTED, which an orchestrator would blame on the driver.
-    pub fn or_nodes_old(error: ClusterError) -> Refusal {
-        if error.is(Code::Unimplemented) { Refusal::NodesOld } else { error.into() }
-    }
-
     /// The code that the specification names.
     pub fn code(&self) -> Code {
         match self {
@@ -383,7 +369,6 @@ impl Refusal {
             | Refusal::HostImpossible { .. }
             | Refusal::NotAt { .. } => Code::NotFound,
             Refusal::AddressMissing
-            | Refusal::NodesOld
             | Refusal::BackupFailed(_)
             | Refusal::BackupKept(_)
             | Refusal::RestoreFailed { .. }
@@ -424,6 +409,8 @@ fn code_of(error: &ClusterError) -> Code {
         ClusterError::VolumeNotReady { .. } => Code::Unavailable,
         ClusterError::LeasesChanged(_) => Code::Aborted,
         ClusterError::AnswerIncomplete(_) => Code::Internal,
+        // The node is older than the driver. An orchestrator would take the call for unsupported.
+        ClusterError::Refused(_) if error.is(Code::Unimplemented) => Code::FailedPrecondition,
         ClusterError::Refused(status) => status.code(),
     }
 }

@@ -25,17 +25,14 @@ pub(crate) fn of(volume: &api::Volume) -> VolumeHealth {
         };
         entry(status, &it.code, &it.message)
     };
-    // A node of an earlier release names no conditions.
-    let only =
-        |status, code| vec![entry(status, code, &format!("{code}: see `ballastctl status`"))];
-    let health_statuses = match volume.health() {
-        _ if !volume.conditions.is_empty() => volume.conditions.iter().map(one).collect(),
-        _ if volume.phase() == api::VolumePhase::Creating => only(Inaccessible, "volume-creating"),
-        api::VolumeHealth::Ok => Vec::new(),
-        api::VolumeHealth::Degraded => only(Degraded, "volume-degraded"),
-        api::VolumeHealth::Unavailable => only(Inaccessible, "volume-unavailable"),
-        api::VolumeHealth::Unspecified => only(Degraded, "health-unknown"),
-    };
+    let mut health_statuses = Vec::from_iter(volume.conditions.iter().map(one));
+    if health_statuses.is_empty() && volume.health() != api::VolumeHealth::Ok {
+        let (status, code) = match volume.phase() {
+            api::VolumePhase::Creating => (Inaccessible, "volume-creating"),
+            _ => (Degraded, "health-unknown"),
+        };
+        health_statuses.push(entry(status, code, &format!("{code}: see `ballastctl status`")));
+    }
     VolumeHealth { volume_id: volume.id.clone(), health_statuses }
 }
 

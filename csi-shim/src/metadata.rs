@@ -66,7 +66,7 @@ impl Listing {
             let request = self.next.clone();
             async move { client.list_changed_blocks(request).await }
         };
-        self.cluster.within(METADATA_PAGE_TIME).ask(list).await.map_err(Refusal::or_nodes_old)
+        self.cluster.within(METADATA_PAGE_TIME).ask(list).await.map_err(Refusal::from)
     }
 
     fn stream<M: Send + 'static>(self, message: MakeMessage<M>) -> Response<Messages<M>> {

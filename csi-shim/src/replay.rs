@@ -13,15 +13,10 @@ use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::leases::{end_leases, take_lease};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::host::HostError;
-use ballast_block::{Feature, Level};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Refusal;
 use crate::names;
-
-/// The feature level from which copies are made. Below it the driver may go back to a version that
-/// would neither unstage nor delete them.
-const LEVEL: Level = Feature::ReplayCopies.since();
 
 /// A copy, with the reader's lease of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,16 +28,6 @@ pub struct ReplayCopy {
     pub name: String,
     /// The epoch of the copy's lease, which allows writes.
     pub epoch: u64,
-}
-
-/// Whether the cluster has [`LEVEL`].
-pub async fn is_allowed(asking: &Asking) -> Result<bool, ClusterError> {
-    let request = api::ClusterLevelRequest { raise: false };
-    let ask = |client: Client| async move { client.cluster_level(request).await };
-    match asking.ask(ask).await {
-        Err(error) if error.is(tonic::Code::Unimplemented) => Ok(false),
-        answer => Ok(Level(answer?.level) >= LEVEL),
-    }
 }
 
 /// Makes a copy for the holder of the volume's lease `epoch`, in place of any that it has: an older

@@ -499,7 +499,7 @@ mod tests {
         for (from, to, names) in [
             ("node = 1", "node = 9", "node is 9"),
             ("node = 1", "node = -1", "-1"),
-            ("level_max = 6", "level_max = 0", "level_max is 0"),
+            ("level_max = 6", "level_max = 5", "level_max is 5, and this release serves only from"),
             ("0f2b5c3e-7a4d", "x", "UUID"),
             (POOL, "pool = \"\"", "pool"),
             (POOL, "", "pool is missing"),

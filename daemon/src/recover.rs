@@ -126,10 +126,6 @@ fn tell(plan: &Plan) -> String {
                  Keep such hosts off until `ballastctl lease list` is right.\nThe lost disks must never be started again: they would \
                  form the old cluster beside this one.\n";
     }
-    if matches!(plan.groups[0].fate, Fate::Recovered(_)) {
-        text += "The cluster is at feature level 2 or higher afterwards, whatever `level_max` says: programs that know \
-                 only level 1 can't open its pools.\n";
-    }
     text
 }
 

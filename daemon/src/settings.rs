@@ -108,10 +108,14 @@ impl Settings {
         node.raft = raft(&file.raft)?;
         set_moves(&mut node, file.moves)?;
         set_volumes(&mut node, file.volumes)?;
-        if file.level_max == Some(0) {
-            return setting("level_max", "is 0: levels count from 1, which every program knows");
-        }
         node.level_max = file.level_max.map_or(Level::NEWEST, Level);
+        if node.level_max < Level::OLDEST {
+            let (given, oldest) = (node.level_max.0, Level::OLDEST);
+            let problem = format!(
+                "is {given}, and this release serves only from feature {oldest} on: remove it"
+            );
+            return setting("level_max", &problem);
+        }
         let requests = file.memory.requests.map(|Size(bytes)| bytes);
         node.request_memory = request_memory(requests, pools.len())?;
         node.read_cache = read_cache(file.memory.read_cache)?;

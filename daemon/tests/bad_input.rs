@@ -13,7 +13,7 @@ const MIB: usize = 1 << 20;
 /// Where the copies of the superblock lie.
 fn superblocks(pool: &Path) -> Vec<u64> {
     let bytes = fs::read(pool).unwrap();
-    let blocks = bytes.chunks_exact(BLOCK).enumerate();
+    let blocks = bytes.as_chunks::<BLOCK>().0.iter().enumerate();
     let found = blocks.filter(|(_, block)| block.starts_with(b"BLST"));
     found.map(|(number, _)| (number * BLOCK) as u64).collect()
 }

@@ -74,7 +74,7 @@ fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
     drop(second);
     let _others = [2, 3].map(start);
     until("the newest level", || {
-        let now = runtime.block_on(client.cluster_level(api::ClusterLevelRequest { raise: false }));
+        let now = runtime.block_on(client.cluster_level(api::ClusterLevelRequest::default()));
         now.ok().filter(|now| now.level == Level::NEWEST.0)
     });
     let verified = runtime.block_on(async {

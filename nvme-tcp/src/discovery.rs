@@ -24,7 +24,7 @@ pub struct Entry {
 pub(crate) fn log(entries: &[Entry]) -> Vec<u8> {
     let mut log = vec![0; (1 + entries.len()) * ENTRY_BYTES];
     let (header, rest) = log.split_at_mut(ENTRY_BYTES);
-    for (page, entry) in rest.chunks_exact_mut(ENTRY_BYTES).zip(entries) {
+    for (page, entry) in rest.as_chunks_mut::<ENTRY_BYTES>().0.iter_mut().zip(entries) {
         page[0] = 3; // TRTYPE: TCP
         page[1] = if entry.address.is_ipv4() { 1 } else { 2 }; // ADRFAM
         page[2] = 2; // SUBTYPE: NVM

@@ -121,7 +121,7 @@ fn receive(command: &Command, in_capsule: usize, purpose: Purpose) -> Result<Act
 
 /// The first `count` ranges in the data of Dataset Management, without the empty ones.
 pub(crate) fn ranges(data: &[u8], count: usize) -> Result<Vec<ByteRange>, Status> {
-    let all = data.chunks_exact(RANGE_BYTES).take(count);
+    let all = data.as_chunks::<RANGE_BYTES>().0.iter().take(count);
     let all = all.map(|range| (u64_at(range, 8), u64::from(u32_at(range, 4))));
     if all.clone().map(|(_, blocks)| blocks).sum::<u64>() > u64::from(NVME_TRIM_BLOCKS_MAX) {
         return Err(Status::INVALID_FIELD);

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 
-use ballast_block::checksum::crc32;
+use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, GroupId, ReplicaId};
 use ballast_env::disk::{File, OpenMode};
@@ -163,7 +163,7 @@ impl<F: File + 'static> Surveyor<F> {
         let Some(bytes) = self.read(place.offset(), crcs.len() * BLOCK_SIZE).await else {
             return false;
         };
-        bytes.chunks_exact(BLOCK_SIZE).map(crc32).eq(crcs.iter().copied())
+        block_crcs(&bytes).eq(crcs.iter().copied())
     }
 
     async fn log(&self, replay: &[Replayed], places: &mut Vec<Located>) {

@@ -87,7 +87,7 @@ pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 /// A log entry.
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 /// What an entry carries.
-pub type EntryPayload = openraft::EntryPayload<Command, u64, Member>;
+pub type EntryPayload = openraft::type_config::alias::EntryPayloadOf<TypeConfig>;
 /// A membership configuration.
 pub type Membership = openraft::Membership<u64, Member>;
 /// A membership and the entry that set it.

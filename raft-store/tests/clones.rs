@@ -1,6 +1,6 @@
 //! Clones: replicas that read through to a snapshot in another replica of their pool.
 
-use ballast_block::{BLOCK_SIZE, BlockRange, Feature, ReplicaId, Sequence, VolumeId};
+use ballast_block::{BLOCK_SIZE, BlockRange, ReplicaId, Sequence, VolumeId};
 use ballast_raft_store::pool::{Base, DropReplicaError, ReplicaDescriptor};
 use ballast_raft_store::replica::{Condition, ReadContent, ReadError, ResyncBase};
 
@@ -33,7 +33,6 @@ fn beside(node: &Node, id: u64) -> Node {
 /// A pool whose replica 1 has written blocks 0 to 7, and cut snapshot 1.
 async fn source() -> Node {
     let node = Node::new().await;
-    node.pool.raise_level(Feature::Clones.since()).await.unwrap();
     node.take(&[write(0, 0, blocks(8, 1)), cut(1, 1)]).await;
     node
 }

@@ -10,7 +10,7 @@ use ballast_raft_store::format::geometry::PoolGeometry;
 use ballast_raft_store::format::superblock::{INCOMPAT_LEVEL, Superblock};
 use ballast_raft_store::format::vote_slot::SlotState;
 use ballast_raft_store::pool::{FormatPoolError, PoolExpectation};
-use ballast_raft_store::stream::{OpenStoreError, inspect, open};
+use ballast_raft_store::stream::{OpenStoreError, inspect, open, stored_level};
 
 async fn create_on(image: &Image, force: bool) -> Result<MemoryEnv, FormatPoolError> {
     let env = env_of(image);
@@ -156,26 +156,28 @@ fn the_level_of_a_pool_only_rises() {
         let env = MemoryEnv::default();
         format(&env, &path()).await;
         let superblock = |copy| Superblock::decode(&env.image(&path()).block(copy)).unwrap();
-        let streams = reopen(&env, &path()).await.unwrap().streams;
-        assert_eq!(
-            superblock(0).features.incompat & INCOMPAT_LEVEL,
-            0,
-            "as older programs write it"
-        );
-        for (to, level) in [(Level(2), Level(2)), (Level::FIRST, Level(2))] {
-            streams.raise_level(to).await.unwrap();
-            for copy in [0, 16] {
-                assert_eq!(superblock(copy).level, level);
-                assert_ne!(superblock(copy).features.incompat & INCOMPAT_LEVEL, 0);
-            }
-        }
-        let mut image = env.image(&path());
-        let reopened = reopen(&env_of(&image), &path()).await.unwrap();
-        assert_eq!(reopened.streams.level(), Level(2));
-        let newer = Superblock { level: Level(Level::NEWEST.0 + 1), ..superblock(0) };
-        let mut block = vec![0; BLOCK_SIZE];
-        newer.encode(&mut block);
+        assert_eq!(superblock(0).level, Level::OLDEST);
+        let (mut image, mut block) = (env.image(&path()), vec![0; BLOCK_SIZE]);
+        let features = Default::default();
+        Superblock { level: Level::FIRST, features, ..superblock(0) }.encode(&mut block);
         [0, 16].into_iter().for_each(|copy| image.set_block(copy, &block));
+
+        let old = env_of(&image);
+        assert_eq!(stored_level(&old.as_env(), &path()).await.unwrap(), Level::FIRST);
+        assert!(old.disk.borrow().writes.is_empty());
+        let streams = reopen(&old, &path()).await.unwrap().streams;
+        let levels =
+            || [0, 16].map(|it| Superblock::decode(&old.image(&path()).block(it)).unwrap());
+        for copy in levels() {
+            assert_eq!(copy.level, Level::OLDEST, "opening raises an old pool");
+            assert_ne!(copy.features.incompat & INCOMPAT_LEVEL, 0);
+        }
+        let newer = Level(Level::NEWEST.0 + 1);
+        for to in [newer, Level::FIRST] {
+            streams.raise_level(to).await.unwrap();
+            assert_eq!(levels().map(|it| it.level), [newer; 2]);
+        }
+        let image = old.image(&path());
         let refused = reopen(&env_of(&image), &path()).await.err().unwrap();
         assert!(refused.to_string().contains("upgrade this node"), "{refused}");
     });

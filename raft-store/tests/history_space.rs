@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, BlockRange, Feature, Level};
+use ballast_block::{BLOCK_SIZE, BlockRange};
 use ballast_env::clock::Clock;
 use ballast_raft_store::replica::ReadError;
 use futures_util::FutureExt;
@@ -16,9 +16,8 @@ use crate::support::run;
 const RANGES: u64 = 200;
 
 /// Writes one block in each range, cuts, and overwrites them all.
-async fn with_history(level: Level) -> Node {
+async fn with_history() -> Node {
     let node = Node::new().await;
-    node.pool.raise_level(level).await.unwrap();
     for index in 0..=2 * RANGES {
         let entry = match index {
             RANGES => cut(index, 1),
@@ -38,13 +37,11 @@ async fn map_blocks(node: &Node) -> u64 {
 }
 
 #[test]
-fn small_pages_share_blocks_from_their_level_on_and_the_last_one_frees_its_block() {
+fn small_pages_share_blocks_and_the_last_one_frees_its_block() {
     run(async {
-        let padded = map_blocks(&with_history(Feature::History.since()).await).await;
-        assert!(padded >= 2 * RANGES, "below the level each page has its block: {padded}");
-        let node = with_history(Feature::PackedPages.since()).await;
+        let node = with_history().await;
         let packed = map_blocks(&node).await;
-        assert!(packed * 10 < padded, "{packed} blocks against {padded}");
+        assert!(packed * 10 < 2 * RANGES, "{packed} blocks for {} pages", 2 * RANGES);
 
         let node = node.crash().await;
         assert_eq!(map_blocks(&node).await, packed, "an open pool counts as many");
@@ -67,7 +64,7 @@ fn small_pages_share_blocks_from_their_level_on_and_the_last_one_frees_its_block
 #[test]
 fn the_keeper_counts_what_a_snapshot_holds_and_frees_it_without_further_writes() {
     run(async {
-        let node = with_history(Level::NEWEST).await;
+        let node = with_history().await;
         let rest = async || node.env.sleep(Duration::from_secs(4)).await;
         let reclaimable = async || node.replica().reclaimable(BlockRange::new(0, 2)).await.unwrap();
         rest().await;
@@ -96,7 +93,7 @@ fn the_keeper_counts_what_a_snapshot_holds_and_frees_it_without_further_writes()
 #[test]
 fn a_damaged_page_of_history_spares_the_head_and_newer_snapshots_and_goes_with_its_own() {
     run(async {
-        let node = with_history(Level::NEWEST).await;
+        let node = with_history().await;
         let index = 2 * RANGES;
         node.take(&[cut(index + 1, 2)]).await;
         map_blocks(&node).await;
@@ -128,7 +125,7 @@ fn a_damaged_page_of_history_spares_the_head_and_newer_snapshots_and_goes_with_i
 #[test]
 fn wide_trims_under_a_snapshot_keep_no_writer_waiting() {
     run(async {
-        let node = with_history(Level::NEWEST).await;
+        let node = with_history().await;
         node.pool.quiesce_maps().await.unwrap();
         let trims = [1, 2, 3].map(|nth| trim(2 * RANGES + nth, 0, 1 << 30));
         append(node.replica(), trims.to_vec()).await.unwrap();

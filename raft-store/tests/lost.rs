@@ -12,7 +12,7 @@ use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::crash::Random;
 use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
-use ballast_block::{BLOCK_SIZE, Level, ReplicaId, Sequence};
+use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::pool::Pool;
@@ -181,9 +181,7 @@ impl Pair {
 
 async fn story(seed: u64, seen: &mut [u64; 3]) {
     let (whole, damaged) = (Node::fresh().await, Node::fresh().await);
-    if seed % 4 != 1 {
-        damaged.pool.raise_level(Level::NEWEST).await.unwrap();
-    }
+    if seed % 4 != 1 {}
     let mut pair = Pair { random: Random(seed), whole, damaged, behind: Vec::new(), index: 0 };
     for _ in 0..10 {
         pair.go_on(6).await;

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, BlockRange, Level, Sequence, VolumeId};
+use ballast_block::{BLOCK_SIZE, BlockRange, Sequence, VolumeId};
 use ballast_env::clock::Clock;
 use ballast_raft_store::pool::{Base, ReplicaDescriptor};
 use ballast_raft_store::replica::{ReadError, ResyncBase};
@@ -47,7 +47,6 @@ const LARGE: u64 = 1 << 28;
 /// A pool with a clone of that size as its replica 2, whose base is not there.
 async fn without_base() -> Node {
     let node = Node::new().await;
-    node.pool.raise_level(Level::NEWEST).await.unwrap();
     let base = Base { volume: descriptor(1).volume, snapshot: snapshot(1), blocks: LARGE };
     let volume = VolumeId(uuid::Uuid::from_u128(77));
     let clone = ReplicaDescriptor { volume, base: Some(base), ..descriptor(2) };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::store::{self, Machine, append, blocks, descriptor, entry, read, write};
 use crate::support::{MemoryEnv, run};
-use ballast_block::{BLOCK_SIZE, Level, ReplicaId};
+use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::limits::DROPPED_IDS_MAX;
 use ballast_raft_store::pool::{CreateReplicaError, Pool};
@@ -187,7 +187,6 @@ fn a_pool_stops_with_its_last_handle_and_opens_again() {
 fn a_checkpoint_lists_a_bounded_number_of_dropped_ids_and_all_stay_refused() {
     run(async {
         let (env, pool, _machine) = fresh().await;
-        pool.raise_level(Level::NEWEST).await.unwrap();
         for ids in Vec::from_iter(2..DROPPED_IDS_MAX as u64 + 66).chunks(32) {
             let come_and_go = ids.iter().map(async |&id| {
                 pool.create_replica(descriptor(id)).await.unwrap();

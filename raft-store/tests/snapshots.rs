@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, BlockRange, Level, Sequence};
+use ballast_block::{BLOCK_SIZE, BlockRange, Sequence};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::replica::{
@@ -44,7 +44,6 @@ struct Ended;
 
 async fn node() -> Node {
     let node = Node::new().await;
-    node.pool.raise_level(Level::NEWEST).await.unwrap();
     node
 }
 

@@ -29,7 +29,7 @@ fn a_checkpoint_waits_for_a_change_whose_caller_has_gone() {
             let change = match kind {
                 "settle" => pool.settle_lineage().map(drop).boxed_local(),
                 "offer" => pool.offer_mark().map(drop).boxed_local(),
-                _ => pool.raise_level(Level::NEWEST).map(drop).boxed_local(),
+                _ => pool.raise_level(Level(Level::NEWEST.0 + 1)).map(drop).boxed_local(),
             };
             tokio::select! {
                 biased;

@@ -13,7 +13,7 @@ pub fn crc32(bytes: &[u8]) -> u32 {
 /// When `payload` is not whole blocks: a bug of the caller.
 pub fn block_crcs(payload: &[u8]) -> impl Iterator<Item = u32> + '_ {
     assert!(payload.len().is_multiple_of(BLOCK_SIZE));
-    payload.chunks_exact(BLOCK_SIZE).map(crc32)
+    payload.as_chunks::<BLOCK_SIZE>().0.iter().map(|block| crc32(block))
 }
 
 /// One CRC-32 for each block that `bytes` touch when placed at byte `offset` of a volume. The

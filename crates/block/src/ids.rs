@@ -134,7 +134,8 @@ impl fmt::Display for NodeId {
 
 number_id!(
     /// A shard of a node: the thread that has one of its pools, numbered from 0.
-    ShardId(u32), "shard-"
+    ShardId(u32),
+    "shard-"
 );
 
 /// One shard of one node: where a replica runs, and what a link leads to.
@@ -176,23 +177,28 @@ impl fmt::Display for NodeShard {
 
 number_id!(
     /// The Raft group of a volume, with its snapshots. 0 is the cluster group.
-    GroupId(u64), "family-"
+    GroupId(u64),
+    "family-"
 );
 number_id!(
     /// One node's copy of a volume; also its Raft member id. Allocated once, never used twice.
-    ReplicaId(u64), "replica-"
+    ReplicaId(u64),
+    "replica-"
 );
 number_id!(
     /// A volume's write counter, part of its replicated state. 48 bits on disk.
-    Sequence(u64), "seq-"
+    Sequence(u64),
+    "seq-"
 );
 number_id!(
     /// One initiator's association with a volume.
-    AttachmentId(u64), "attachment-"
+    AttachmentId(u64),
+    "attachment-"
 );
 number_id!(
     /// Counts a volume's attachments. Apply rejects an entry from a replaced generation.
-    Generation(u64), "generation-"
+    Generation(u64),
+    "generation-"
 );
 
 impl GroupId {

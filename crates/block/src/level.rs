@@ -3,6 +3,9 @@
 //! This is the only list of features and their levels. Code that writes a format unknown to older
 //! versions checks the cluster's level first ([`Level::has`]); nothing else compares versions. Once
 //! a version with [`Level::NEWEST`] has been released, new features share the next level.
+//!
+//! A node serves volumes only from [`Level::OLDEST`] on. Features up to that level are listed only
+//! if the cluster's state machine needs them to replay an old log.
 
 use std::fmt;
 
@@ -16,28 +19,16 @@ pub enum Feature {
     /// The level itself, in the cluster's state and in superblocks, and cluster commands of reader
     /// version 7.
     RaisedLevel,
-    /// Entries, and answers to reads, of [`crate::limits::ENTRY_BLOCKS_MAX`] blocks.
-    WidestEntries,
     /// Snapshots in the cluster's state and in a volume's log and map, and resyncs that carry them.
     History,
     /// Snapshots for users: creating them by the admin API, and their readers' leases.
     Snapshots,
-    /// Map pages that share a block.
-    PackedPages,
     /// Volumes that read through to a snapshot, and deleted volumes that stay for their snapshots.
     Clones,
     /// Writes of a volume's own leader: rollback and flatten.
     OwnWrites,
     /// The time at which a snapshot was cut.
     CutTimes,
-    /// A checkpoint's list of the blocks that a map has lost, and maps that are stale.
-    LostPages,
-    /// A clone's trim as one record of a range.
-    WideHoles,
-    /// A floor in place of the oldest ids of dropped replicas.
-    DroppedFloor,
-    /// The size of a volume in the offer of a resync.
-    OfferSizes,
     /// Clones that the CSI driver makes for readers of a file system that needs its journal.
     ReplayCopies,
     /// Moves of replicas, changes of their number, and clones with more than their source.
@@ -52,8 +43,6 @@ pub enum Feature {
     AnyPool,
     /// A cluster state that is larger than a peer frame.
     StateInParts,
-    /// Small writes that share one entry.
-    JoinedWrites,
     /// Traffic for which the cluster requires TLS, and revoked certificates.
     Security,
     /// Encrypted volumes, and their keys.
@@ -62,8 +51,6 @@ pub enum Feature {
     Attributes,
     /// Reads by followers under a lease for readers, and more such leases.
     ManyReaders,
-    /// Bookmarks of deleted snapshots, and lists of changed blocks.
-    ChangedBlocks,
     /// Repositories, jobs and schedules, and volumes that are being restored.
     Backups,
     /// Groups of snapshots, and holds of writes.
@@ -74,16 +61,12 @@ impl Feature {
     /// The lowest level that allows the feature.
     pub const fn since(self) -> Level {
         match self {
-            Feature::RaisedLevel | Feature::WidestEntries => Level(2),
+            Feature::RaisedLevel => Level(2),
             Feature::History => Level(3),
-            Feature::Snapshots | Feature::PackedPages => Level(4),
+            Feature::Snapshots => Level(4),
             Feature::Clones => Level(5),
             Feature::OwnWrites
             | Feature::CutTimes
-            | Feature::LostPages
-            | Feature::WideHoles
-            | Feature::DroppedFloor
-            | Feature::OfferSizes
             | Feature::ReplayCopies
             | Feature::ReplicaChanges
             | Feature::Roster
@@ -91,12 +74,10 @@ impl Feature {
             | Feature::Disks
             | Feature::AnyPool
             | Feature::StateInParts
-            | Feature::JoinedWrites
             | Feature::Security
             | Feature::Encryption
             | Feature::Attributes
             | Feature::ManyReaders
-            | Feature::ChangedBlocks
             | Feature::Backups
             | Feature::SnapshotGroups => Level(6),
         }
@@ -106,6 +87,9 @@ impl Feature {
 impl Level {
     /// The level of versions that predate feature levels.
     pub const FIRST: Level = Level(1);
+    /// The level of the previous release, and the lowest at which a node serves volumes. A cluster
+    /// below it is migrated when it starts.
+    pub const OLDEST: Level = Level(6);
     /// The highest level that this version knows.
     pub const NEWEST: Level = Level(6);
 
@@ -130,6 +114,9 @@ impl Level {
         self.0 + 5
     }
 }
+
+// A cluster is updated node by node from the previous release only.
+const _: () = assert!(matches!(Level::NEWEST.0 - Level::OLDEST.0, 0 | 1));
 
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

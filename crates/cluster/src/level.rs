@@ -2,10 +2,10 @@
 //!
 //! A log entry raises the level, so all members must decide alike. They use only the pools' starts,
 //! which every version keeps in its state. The levels that nodes support are checked beforehand
-//! ([`ClusterState::next_level`]) and are not part of the state, because members on an older
+//! ([`ClusterState::plan_rise`]) and are not part of the state, because members on an older
 //! version would drop them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{Feature, Level, NodeId, PoolId};
 use thiserror::Error;
@@ -26,28 +26,17 @@ pub struct NodeLevel {
     pub running_ms: u64,
     /// The starts of its pools.
     pub starts: BTreeMap<PoolId, PoolStart>,
-    /// No older program can have served its pools.
-    pub is_new: bool,
 }
 
-/// How far the founding of a cluster has come. A new cluster has no older program to go back to, so
-/// its level need not wait.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Founding {
-    /// It may be new, but a node or a pool is not there yet.
-    Incomplete,
-    /// All nodes are there, and no older program can have served a pool.
-    Complete,
-    /// Another process has served a pool, perhaps with an older program.
-    Over,
-}
-
-impl NodeLevel {
-    /// The report assumed for a node whose version predates levels and can't send one.
-    pub fn of_old_program() -> Self {
-        let (known, level_max) = (Level::FIRST, Level::FIRST);
-        Self { known, level_max, running_ms: 0, starts: BTreeMap::new(), is_new: false }
-    }
+/// The next rise of the level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rise {
+    /// The highest level that all answering nodes allow, and at least the next one.
+    pub to: Level,
+    /// What blocks the rise.
+    pub in_the_way: Vec<InTheWay>,
+    /// The starts to propose with [`Command::RaiseLevel`].
+    pub starts: BTreeMap<PoolId, PoolStart>,
 }
 
 /// What keeps the level from rising.
@@ -63,7 +52,7 @@ pub enum InTheWay {
     #[error("{0} allows {1} at most: see `level_max` in its configuration")]
     Configured(NodeId, Level),
     /// The node's process has not opened the pool, or another process has.
-    #[error("pool {1} of {0} does not serve: check its disk, or abandon the pool")]
+    #[error("pool {1} of {0} does not serve: check its disk")]
     PoolAway(NodeId, PoolId),
 }
 
@@ -73,55 +62,41 @@ impl ClusterState {
         self.level
     }
 
-    /// The level that the cluster can rise to next, and what blocks that. `said` has the report of
-    /// every node, or `None` for a node that does not answer.
-    pub fn next_level(&self, said: &BTreeMap<NodeId, Option<NodeLevel>>) -> (Level, Vec<InTheWay>) {
+    /// Plans the next rise. `said` has the report of every node, or `None` for a node that does not
+    /// answer. The rise does not wait for the pools of the nodes in `without`. Below
+    /// [`Level::OLDEST`] nothing is served meanwhile, so it waits only for pools that hold replicas.
+    /// A pool that is passed over is raised when it returns, and an old program is refused then.
+    pub fn plan_rise(
+        &self,
+        said: &BTreeMap<NodeId, Option<NodeLevel>>,
+        without: &BTreeSet<NodeId>,
+    ) -> Rise {
         let highest = |node: &NodeLevel| node.known.min(node.level_max);
         let common = said.values().flatten().map(highest).min().unwrap_or(Level::FIRST);
-        let next = common.max(Level(self.level.0 + 1));
-        (next, self.in_the_way_of(next, said))
-    }
-
-    /// What keeps the cluster from rising to the level `next`. See [`Self::next_level`].
-    pub fn in_the_way_of(
-        &self,
-        next: Level,
-        said: &BTreeMap<NodeId, Option<NodeLevel>>,
-    ) -> Vec<InTheWay> {
+        let to = common.max(Level(self.level.0 + 1)).max(Level::OLDEST);
+        let is_closed = self.level < Level::OLDEST;
+        let is_passed_over = |pool: &&Pool| {
+            without.contains(&pool.node) || is_closed && self.replica_count_of(pool.id) == 0
+        };
+        let mut starts: BTreeMap<_, _> =
+            said.values().flatten().flat_map(|it| it.starts.clone()).collect();
+        starts.extend(self.pools().filter(is_passed_over).map(|it| (it.id, newest_start(it))));
         let mut in_the_way = Vec::new();
         for (&node, said) in said {
-            let Some(said) = said else {
-                in_the_way.push(InTheWay::Silent(node));
-                continue;
-            };
-            if said.known < next {
-                in_the_way.push(InTheWay::OldProgram(node, said.known));
-                continue;
+            let mut away = self.pools_on(node).filter(|pool| !is_started(pool, &starts));
+            match said {
+                None if without.contains(&node) || is_closed && away.next().is_none() => {}
+                None => in_the_way.push(InTheWay::Silent(node)),
+                Some(it) if it.known < to => in_the_way.push(InTheWay::OldProgram(node, it.known)),
+                Some(it) => {
+                    if it.level_max < to {
+                        in_the_way.push(InTheWay::Configured(node, it.level_max));
+                    }
+                    in_the_way.extend(away.map(|pool| InTheWay::PoolAway(node, pool.id)));
+                }
             }
-            if said.level_max < next {
-                in_the_way.push(InTheWay::Configured(node, said.level_max));
-            }
-            let away = self.pools_on(node).filter(|pool| !is_started(pool, &said.starts));
-            in_the_way.extend(away.map(|pool| InTheWay::PoolAway(node, pool.id)));
         }
-        in_the_way
-    }
-
-    /// Whether the cluster is newly founded. See [`Self::next_level`] for `said`.
-    pub fn founding(&self, said: &BTreeMap<NodeId, Option<NodeLevel>>) -> Founding {
-        // An old cluster also has only new pools once all of them are replaced.
-        let has_replaced = self.nodes().any(|node| node.member.is_some())
-            || self.pools().any(|pool| pool.state == PoolState::Lost);
-        if has_replaced || said.values().flatten().any(|node| !node.is_new) {
-            return Founding::Over;
-        }
-        let is_there = |node: &NodeLevel| {
-            !node.starts.is_empty() && node.starts.keys().all(|pool| self.pools.contains_key(pool))
-        };
-        match said.values().all(|node| node.as_ref().is_some_and(is_there)) {
-            true => Founding::Complete,
-            false => Founding::Incomplete,
-        }
+        Rise { to, in_the_way, starts }
     }
 
     /// Refuses a command that some node may not understand yet.
@@ -174,6 +149,9 @@ impl ClusterState {
 
 /// Whether `starts` has the pool's latest start. True for a lost pool, which never starts again.
 fn is_started(pool: &Pool, starts: &BTreeMap<PoolId, PoolStart>) -> bool {
-    let newest = PoolStart { boot_counter: pool.boot_counter, incarnation: pool.incarnation };
-    pool.state == PoolState::Lost || starts.get(&pool.id) == Some(&newest)
+    pool.state == PoolState::Lost || starts.get(&pool.id) == Some(&newest_start(pool))
+}
+
+fn newest_start(pool: &Pool) -> PoolStart {
+    PoolStart { boot_counter: pool.boot_counter, incarnation: pool.incarnation }
 }

@@ -58,7 +58,7 @@ pub use command::{
 };
 pub use error::{Leased, NodeProblem, Refusal, RefusalCode, SizeProblem};
 pub use leases::{check_host, check_reason};
-pub use level::{Founding, InTheWay, NodeLevel};
+pub use level::{InTheWay, NodeLevel, Rise};
 pub use lineage::{Marks, Past};
 pub use records::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume,

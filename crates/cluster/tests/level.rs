@@ -1,15 +1,14 @@
 //! The feature level: when it rises, what is in the way, and what it keeps out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::{booted, booted_with, cluster_of, pool_id, refused, register, report};
+use crate::common::{booted, booted_with, cluster_of, create, pool_id, refused, register, report};
 use ballast_block::{Level, NodeId, PoolId};
 use ballast_cluster::{
-    ClusterState, Command, Founding, InTheWay, NodeBooted, NodeLevel, PoolStart, PoolState,
-    Refusal, Reply,
+    ClusterState, Command, InTheWay, NodeBooted, NodeLevel, PoolStart, PoolState, Refusal, Reply,
 };
 
-const NEXT: Level = Level(2);
+const NEXT: Level = Level::OLDEST;
 
 /// The newest starts that the state has.
 fn starts(state: &ClusterState) -> BTreeMap<PoolId, PoolStart> {
@@ -26,13 +25,7 @@ fn well(state: &ClusterState) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let said = |node| {
         let own = |id: &PoolId| state.pool(*id).is_some_and(|pool| pool.node == node);
         let starts = all.iter().filter(|(id, _)| own(id)).map(|(&id, &start)| (id, start));
-        NodeLevel {
-            known: NEXT,
-            level_max: NEXT,
-            running_ms: 0,
-            starts: starts.collect(),
-            is_new: false,
-        }
+        NodeLevel { known: NEXT, level_max: NEXT, running_ms: 0, starts: starts.collect() }
     };
     state.nodes().map(|node| (node.id, Some(said(node.id)))).collect()
 }
@@ -67,25 +60,42 @@ fn a_lost_pool_holds_nothing_back() {
     assert_eq!(state.apply(Command::RaiseLevel { to: NEXT, starts: known }), Reply::Done);
 }
 
+/// What is in the way after `change` to the report of node 2. A rise that nothing blocks must apply.
+fn in_the_way(
+    state: &ClusterState,
+    without: &[u32],
+    change: fn(&mut Option<NodeLevel>),
+) -> Vec<InTheWay> {
+    let mut said = well(state);
+    change(said.get_mut(&NodeId(2)).unwrap());
+    let rise = state.plan_rise(&said, &BTreeSet::from_iter(without.iter().copied().map(NodeId)));
+    assert_eq!(rise.to, NEXT);
+    if rise.in_the_way.is_empty() {
+        let raise = Command::RaiseLevel { to: rise.to, starts: rise.starts };
+        assert_eq!(state.clone().apply(raise), Reply::Done);
+    }
+    rise.in_the_way
+}
+
 #[test]
 fn nodes_in_the_way_are_named() {
-    let state = cluster_of(3);
-    assert_eq!(state.next_level(&well(&state)), (NEXT, Vec::new()));
-    let with = |change: fn(&mut NodeLevel)| {
-        let mut said = well(&state);
-        change(said.get_mut(&NodeId(2)).unwrap().as_mut().unwrap());
-        state.next_level(&said)
-    };
-    let node = NodeId(2);
-    let old = with(|said| *said = NodeLevel::of_old_program());
-    assert_eq!(old, (NEXT, vec![InTheWay::OldProgram(node, Level::FIRST)]));
-    let held = with(|said| said.level_max = Level::FIRST);
-    assert_eq!(held, (NEXT, vec![InTheWay::Configured(node, Level::FIRST)]));
-    let away = with(|said| said.starts.clear());
-    assert_eq!(away, (NEXT, vec![InTheWay::PoolAway(node, pool_id(2))]));
-    let mut said = well(&state);
-    said.insert(node, None);
-    assert_eq!(state.next_level(&said), (NEXT, vec![InTheWay::Silent(node)]));
+    let (mut state, node) = (cluster_of(3), NodeId(2));
+    state.apply(create("db", 1, 3));
+    assert_eq!(in_the_way(&state, &[], |_| {}), []);
+    let old = in_the_way(&state, &[2], |it| it.as_mut().unwrap().known = Level(5));
+    assert_eq!(old, [InTheWay::OldProgram(node, Level(5))]);
+    let held = in_the_way(&state, &[2], |it| it.as_mut().unwrap().level_max = Level(5));
+    assert_eq!(held, [InTheWay::Configured(node, Level(5))]);
+    let no_pool = |it: &mut Option<NodeLevel>| it.as_mut().unwrap().starts.clear();
+    assert_eq!(in_the_way(&state, &[], no_pool), [InTheWay::PoolAway(node, pool_id(2))]);
+    assert_eq!(in_the_way(&state, &[2], no_pool), []);
+    assert_eq!(in_the_way(&state, &[1], |it| *it = None), [InTheWay::Silent(node)]);
+    assert_eq!(in_the_way(&state, &[2], |it| *it = None), []);
+}
+
+#[test]
+fn a_cluster_that_serves_nothing_yet_waits_for_no_node_without_replicas() {
+    assert_eq!(in_the_way(&cluster_of(3), &[], |it| *it = None), []);
 }
 
 #[test]
@@ -108,30 +118,4 @@ fn the_first_level_matches_versions_without_levels() {
     let raise = Command::RaiseLevel { to: NEXT, starts: BTreeMap::new() };
     assert_eq!(state.check_level(&raise), Ok(()));
     assert_eq!(state.check_level(&booted(1, 2, 2, 1 << 30)), Ok(()));
-}
-
-#[test]
-fn a_cluster_is_new_only_while_no_pool_has_served_before() {
-    let new = |state: &ClusterState| {
-        let mut said = well(state);
-        said.values_mut().flatten().for_each(|node| node.is_new = true);
-        said
-    };
-    let mut state = cluster_of(3);
-    assert_eq!(state.founding(&new(&state)), Founding::Complete);
-    let with_third = |change: fn(&mut Option<NodeLevel>)| {
-        let mut said = new(&state);
-        change(said.get_mut(&NodeId(3)).expect("it has reported"));
-        state.founding(&said)
-    };
-    assert_eq!(with_third(|it| *it = None), Founding::Incomplete);
-    assert_eq!(with_third(|it| *it = Some(NodeLevel::of_old_program())), Founding::Over);
-    assert_eq!(with_third(|it| it.as_mut().unwrap().is_new = false), Founding::Over);
-    let unannounced = |it: &mut Option<NodeLevel>| {
-        let start = PoolStart { boot_counter: 1, incarnation: 3 };
-        it.as_mut().unwrap().starts.insert(pool_id(33), start);
-    };
-    assert_eq!(with_third(unannounced), Founding::Incomplete);
-    state.apply(Command::ReplacePool { node: NodeId(1), pool: pool_id(1), guarded: true });
-    assert_eq!(state.founding(&new(&state)), Founding::Over, "all pools may be replacements");
 }

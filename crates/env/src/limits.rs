@@ -8,10 +8,10 @@ pub const RING_OPERATIONS_MAX: u32 = 256;
 /// fails with that error.
 pub const RING_PUT_OFF_MAX: u32 = 1000;
 
-/// Raft's ticks wait for the next multiple of this, in milliseconds. The heartbeats and votes of a
+/// Raft's timers wait for the next multiple of this, in milliseconds. The heartbeats and votes of a
 /// shard's groups then leave together, in one write to each peer. Small against the spread of
 /// election timeouts, or members would campaign at the same time.
-pub const TICK_GRID_MS: i64 = 10;
+pub const TIMER_GRID_MS: i64 = 10;
 
 /// The send buffer of a client's Unix socket, in bytes; Linux doubles it. Its default holds less
 /// than two replies of 128 KiB. Only what the client has not read takes memory.

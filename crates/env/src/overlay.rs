@@ -80,7 +80,7 @@ impl<F: File> File for OverlaidFile<F> {
             let (result, mut buffer) = reading.await;
             let mut from_disk = buffer.is_empty();
             for (block, bytes) in
-                (offset / BLOCK_SIZE_U64..).zip(buffer.chunks_exact_mut(BLOCK_SIZE))
+                (offset / BLOCK_SIZE_U64..).zip(buffer.as_chunks_mut::<BLOCK_SIZE>().0)
             {
                 match written.borrow().get(&block) {
                     Some(newer) => bytes.copy_from_slice(newer),
@@ -103,8 +103,10 @@ impl<F: File> File for OverlaidFile<F> {
             if offset.checked_add(length).is_none_or(|end| end > size) {
                 return Err(io::ErrorKind::InvalidInput.into());
             }
-            let blocks = parts.iter().flat_map(|part: &Payload| part.chunks_exact(BLOCK_SIZE));
-            written.borrow_mut().extend((offset / BLOCK_SIZE_U64..).zip(blocks.map(Box::from)));
+            let blocks = parts.iter().flat_map(|part: &Payload| part.as_chunks::<BLOCK_SIZE>().0);
+            written
+                .borrow_mut()
+                .extend((offset / BLOCK_SIZE_U64..).zip(blocks.map(|it| it[..].into())));
             Ok(())
         }
     }

@@ -10,8 +10,6 @@ use crate::knobs::Knob;
 pub enum PlantedBug {
     /// Entries count as durable when they are queued, before they are on the disk.
     EarlyAck,
-    /// A restarted leader keeps leading in its old term (hazard **restarted-leader**).
-    LeaderRestore,
     /// A replica that believes it is the leader serves reads without checking (hazard
     /// **stale-lease-read**).
     SkippedReadGate,
@@ -170,6 +168,8 @@ pub enum PlantedBug {
     PromotedHalfWay,
     /// A volume that begins to follow keeps what it has changed since its last backup.
     LocalChangesKept,
+    /// A node starts its volumes although their cluster is not migrated yet.
+    ServedBeforeMigration,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

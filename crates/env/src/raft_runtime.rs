@@ -1,6 +1,6 @@
 //! The consensus library's runtime: tokio, with randomness and a clock that the simulator controls.
 //!
-//! Owns the library's source of randomness (election timeouts, first ticks) and its view of the
+//! Owns the library's source of randomness (election timeouts) and its view of the
 //! clock. Both are thread-local, because the library gets them through functions without a
 //! receiver. A shard seeds its thread once at start with [`seed_thread`], and the simulator uses
 //! [`RateScope`] to set the clock rate of the node that it is about to poll. Never chooses a
@@ -12,11 +12,9 @@
 )]
 
 pub mod queue;
-pub mod reserve;
 pub mod watch;
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -27,7 +25,7 @@ use std::time::Duration;
 use openraft::async_runtime::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
 
-use crate::limits::TICK_GRID_MS;
+use crate::limits::TIMER_GRID_MS;
 
 /// Tokio as the consensus library sees it: put this into the type configuration.
 ///
@@ -62,10 +60,7 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::sleep(to_tokio(duration))
     }
 
-    /// The library uses this for its ticks only, and gives each group a phase of its own.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let late = deadline.0.wrapping_neg().rem_euclid(TICK_GRID_MS * 1_000_000);
-        let deadline = RaftInstant(deadline.0.saturating_add(late));
         Self::sleep(deadline.saturating_duration_since(Self::Instant::now()))
     }
 
@@ -73,10 +68,14 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::timeout(to_tokio(duration), future)
     }
 
+    /// The library's heartbeat and election timers wait here. Rounding each deadline up to a grid
+    /// lets the heartbeats of all groups leave together.
     fn timeout_at<R, F: Future<Output = R>>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
+        let late = deadline.0.wrapping_neg().rem_euclid(TIMER_GRID_MS * 1_000_000);
+        let deadline = RaftInstant(deadline.0.saturating_add(late));
         Self::timeout(deadline.saturating_duration_since(Self::Instant::now()), future)
     }
 
@@ -147,17 +146,17 @@ fn splitmix(state: u64) -> (u64, u64) {
 }
 
 impl rand::TryRng for ThreadRng {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         Ok((self.next() >> 32) as u32)
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         Ok(self.next())
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         for chunk in bytes.chunks_mut(8) {
             chunk.copy_from_slice(&self.next().to_le_bytes()[..chunk.len()]);
         }
@@ -248,6 +247,14 @@ impl Instant for RaftInstant {
     fn now() -> Self {
         Self(node_nanos())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration.as_nanos().try_into().ok()?).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration.as_nanos().try_into().ok()?).map(Self)
+    }
 }
 
 impl Add<Duration> for RaftInstant {
@@ -335,22 +342,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_ticks_of_all_groups_share_a_few_turns_and_none_is_early() {
+    async fn the_timers_of_all_groups_share_a_few_turns_and_none_is_early() {
         start_clock();
         let start = RaftInstant::now();
         let tick = async move |ms| {
-            RaftRuntime::sleep_until(start + Duration::from_millis(ms)).await;
+            let deadline = start + Duration::from_millis(ms);
+            RaftRuntime::timeout_at(deadline, std::future::pending::<()>()).await.unwrap_err();
             (RaftInstant::now() - start).as_millis()
         };
         let woken = tokio::join!(tick(1), tick(4), tick(10), tick(11), tick(19));
         assert_eq!(woken, (10, 10, 10, 20, 20));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn timeout_at_fires_at_the_deadline() {
-        let deadline = RaftInstant::now() + Duration::from_millis(50);
-        let outcome = RaftRuntime::timeout_at(deadline, std::future::pending::<()>()).await;
-        assert!(outcome.is_err());
-        assert_eq!(RaftInstant::now() - deadline, Duration::ZERO);
     }
 }

@@ -119,13 +119,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Some((first + within.start..first + within.end, loss))
     }
 
-    /// Abandons the history of the 256 blocks from `first` on, if their head page is lost. Release
-    /// 0.1.0 would not look into it, and so take those versions for holes once the loss is over.
-    pub fn lose_history_without_head(&self, first: u64) {
-        let uncached = self.state.borrow_mut().lose_headless(range_of(first));
-        self.cache.subtract(uncached);
-    }
-
     /// The sequence of the version that each block of `range` shows, now or at a pinned sequence;
     /// 0 for a block without one.
     ///
@@ -180,29 +173,6 @@ impl State {
             (0..RANGE_BLOCKS, newest, None)
         };
         Some((uncached, within, Loss { upto: Sequence(upto), before, is_recent: false }))
-    }
-
-    /// Returns the bytes that left the cache.
-    fn lose_headless(&mut self, range: u32) -> usize {
-        if !self.directory.range(range).is_some_and(|pages| pages.lacks_head()) {
-            return 0;
-        }
-        let (chunks, mut uncached) =
-            (std::mem::take(&mut self.directory.range_mut(range).slots), 0);
-        for chunk in chunks.as_slice() {
-            match chunk.dirty {
-                true => self.dirty_bytes -= chunk.page.as_ref().map_or(0, |it| it.dirty_bytes()),
-                false => {
-                    uncached += chunk.page.as_ref().map_or(0, |it| it.memory());
-                    self.superseded.push(chunk.at);
-                }
-            }
-        }
-        self.clean_bytes -= uncached;
-        self.directory.leaf_mut(range).dirty = true;
-        self.note_history(range);
-        self.usage.changed(range);
-        uncached
     }
 
     /// Makes the unmerged trims of a range leave tombstones, although what they hide is lost.

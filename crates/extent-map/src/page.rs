@@ -403,7 +403,7 @@ fn check_runs(bytes: &[u8], count: usize) -> Result<(), &'static str> {
         return Err("length");
     }
     let (mut free_from, mut mapped) = (0, 0);
-    for entry in bytes[HEADER_BYTES..][..count * RUN_ENTRY].chunks_exact(RUN_ENTRY) {
+    for entry in bytes[HEADER_BYTES..][..count * RUN_ENTRY].as_chunks::<RUN_ENTRY>().0 {
         let (start, blocks) = (usize::from(entry[0]), usize::from(entry[1]) + 1);
         if start < free_from || start + blocks > 256 {
             return Err("runs overlap");
@@ -423,7 +423,7 @@ fn check_runs(bytes: &[u8], count: usize) -> Result<(), &'static str> {
 }
 
 fn check_chunk(bytes: &[u8], count: usize) -> Result<(), &'static str> {
-    for entry in bytes[HEADER_BYTES..].chunks_exact(RECORD) {
+    for entry in bytes[HEADER_BYTES..].as_chunks::<RECORD>().0 {
         check_branch(get32::<3>(entry, 1), ONLY_BRANCH)?;
     }
     let sorted = (1..count).all(|i| record(bytes, i - 1).key() < record(bytes, i).key());

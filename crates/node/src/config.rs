@@ -108,8 +108,6 @@ pub struct NodeConfig {
     pub level_max: Level,
     /// How long all nodes must have run before the level rises by itself.
     pub level_after: Duration,
-    /// Whether a newly founded cluster rises without waiting for `level_after`.
-    pub level_at_founding: bool,
     /// The period in which a scrub reads the whole pool once; `None`: scrub only on request.
     pub scrub_period: Option<Duration>,
     /// The program's version, for administrators.
@@ -148,7 +146,6 @@ impl NodeConfig {
             sleep_after: SLEEP_AFTER,
             level_max: Level::NEWEST,
             level_after: RISE_AFTER,
-            level_at_founding: true,
             scrub_period: None,
             version: env!("CARGO_PKG_VERSION"),
         }
@@ -164,7 +161,19 @@ impl NodeConfig {
         self.join.is_empty()
     }
 
-    /// The listed nodes that form a new cluster: the lowest 1, 3 or 5. The others wait for level 6.
+    /// The addresses at which the file says that other nodes are.
+    pub(crate) fn others(&self) -> Vec<Address> {
+        let listed = self.listed.iter().filter(|it| it.node != self.node);
+        listed.map(|it| &it.peer_address).chain(&self.join).cloned().collect()
+    }
+
+    /// Whether volumes are served in a cluster at `level`. Only the simulator sets a `level_max`
+    /// below [`Level::OLDEST`], to make a cluster that it can migrate.
+    pub(crate) fn serves_at(&self, level: Level) -> bool {
+        level >= Level::OLDEST.min(self.level_max)
+    }
+
+    /// The listed nodes that form a new cluster: the lowest 1, 3 or 5. The others join it.
     pub fn founders(&self) -> Vec<NodeId> {
         let mut all: Vec<NodeId> = self.listed.iter().map(|it| it.node).collect();
         all.sort_unstable();

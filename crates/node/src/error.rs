@@ -18,12 +18,24 @@ pub enum StartNodeError {
     /// Too many nodes, or one twice.
     #[error("{0} nodes are configured; a cluster has up to {CLUSTER_NODES_MAX} different ones")]
     ListInvalid(usize),
-    /// The file has `join`, and the cluster still goes by the lists in its files.
+    /// Another node serves the cluster at a level that this program can only migrate from.
     #[error(
-        "`join` needs feature level 6, and this node's pool is at {0}: put `node` and `[[nodes]]` \
-         back until `ballastctl cluster level` shows 6"
+        "node {name} at {address} runs an earlier release at feature {level}, and a node-by-node \
+         update needs feature {}. The pool is unchanged. Either start the earlier release here \
+         again, update all nodes to 0.2.0 one at a time, remove `level_max`, run `ballastctl \
+         cluster level --raise`, and then repeat this update. Or stop the applications and \
+         `ballastd` on all nodes, remove `level_max`, and start this release on all nodes, which \
+         migrates the cluster",
+        Level::OLDEST
     )]
-    JoinTooEarly(Level),
+    ReleaseSkipped {
+        /// The other node.
+        name: String,
+        /// Where it answers.
+        address: Address,
+        /// The cluster's level.
+        level: Level,
+    },
     /// This node takes itself for the only voter, and another node knows better.
     #[error(
         "this node's pool would run a cluster by itself, but {0} knows a later state of that \

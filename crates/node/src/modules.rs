@@ -67,7 +67,6 @@ impl Modules {
             ShardRole::First { .. } => {
                 let replica = cluster_member(pool).expect("found when the identity was made");
                 let founding = ClusterFoundingV1::of(&replica);
-                founding.check(config, pool.level())?;
                 let links = links_of(*creation.get_or_init(|| founding.creation));
                 inquiries::check_sole_voter(&context, &links.identity(), &replica).await?;
                 let member = ClusterMember::start(&context, &links, &transfers, replica).await?;
@@ -110,6 +109,7 @@ fn identity_of(
         member: member_on(config, pool, shard)?.map(|member| member.id()),
         is_stand_in: false,
         has_tls: config.security.certificates().is_some(),
+        oldest: Level::OLDEST,
         known: Level::NEWEST,
         level: Level::FIRST,
     })

@@ -29,7 +29,7 @@ use crate::hosts::job_rate::{self, JobRateAskV1};
 use crate::hosts::{OpenPathsV1, PortalAskV1};
 use crate::modules::Modules;
 use crate::peers::calls::{Call, CallReply, Tag, decode, refused};
-use crate::peers::connection::{PeerError, UNKNOWN_CALL};
+use crate::peers::connection::PeerError;
 use crate::peers::identity::{Identity, Refusal};
 use crate::peers::inquiry::{AnswerV1, InquiryV1};
 use crate::peers::links::Handler;
@@ -64,7 +64,7 @@ struct Asked {
 impl Asked {
     fn by(body: &Bytes) -> Result<Self, PeerError> {
         let tag = body.first().copied().and_then(Tag::from_byte);
-        let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;
+        let tag = tag.ok_or_else(|| refused("unknown call: upgrade this node"))?;
         Ok(Self { tag, body: body.slice(1..) })
     }
 

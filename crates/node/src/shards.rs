@@ -214,14 +214,12 @@ pub(crate) struct SharedLevels {
     /// The level that all pools were asked to rise to.
     pub(crate) wanted: Level,
     pub(crate) pools: BTreeMap<ShardId, (PoolId, PoolStart, Level)>,
-    /// One of `pools` had served before this process started.
-    pub(crate) has_old_pool: bool,
 }
 
 impl PoolLevels {
     pub(crate) fn new() -> Self {
         let (wanted, pools) = (Level::FIRST, BTreeMap::new());
-        Self(Arc::new(watch::Sender::new(SharedLevels { wanted, pools, has_old_pool: false })))
+        Self(Arc::new(watch::Sender::new(SharedLevels { wanted, pools })))
     }
 
     pub(crate) fn want(&self, level: Level) {

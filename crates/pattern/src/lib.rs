@@ -28,11 +28,11 @@ pub enum Content {
 /// When the buffer is not one block long.
 pub fn fill(buffer: &mut [u8], seed: u64, write: u64, block: u64) {
     assert_eq!(buffer.len(), BLOCK);
-    for (word, value) in buffer.chunks_exact_mut(8).zip([MAGIC, seed, write, block]) {
+    for (word, value) in buffer.as_chunks_mut::<8>().0.iter_mut().zip([MAGIC, seed, write, block]) {
         word.copy_from_slice(&value.to_be_bytes());
     }
     let mut state = mix(seed ^ mix(write ^ mix(block)));
-    for word in buffer[HEAD..].chunks_exact_mut(8) {
+    for word in buffer[HEAD..].as_chunks_mut::<8>().0 {
         state = mix(state);
         word.copy_from_slice(&state.to_ne_bytes());
     }

@@ -19,7 +19,7 @@ pub(crate) fn decode(label: &[u8]) -> Result<Option<Uuid>, Error> {
         let text = str::from_utf8(label).ok()?;
         let body = &text[..text.rfind("sum ")?];
         let (format, rest) = body.strip_prefix(BEGINNING)?.split_once('\n')?;
-        Some((format.parse().ok()?, rest)).filter(|_| with_sum(body) == text)
+        (with_sum(body) == text).then_some((format.parse().ok()?, rest))
     };
     match parts() {
         Some((format, _)) if format > FORMAT => Err(Error::NewerFormat(format)),

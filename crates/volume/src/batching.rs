@@ -225,7 +225,7 @@ impl WriteBatcher {
 
 async fn send(member: &Inner, writes: Vec<(u64, Proposal)>) {
     let writes = writes.into_iter().map(|(_, proposal)| proposal);
-    Proposal::send_joined(writes, &member.group, member.services.level(), &member.buffers).await;
+    Proposal::send_joined(writes, &member.group, &member.buffers).await;
 }
 
 /// Proposes the writes that wait for no batch, and a held batch when no more writes arrive for it.

@@ -181,7 +181,8 @@ impl Ciphers {
         );
         // Not in place, because the caches and the log share the stored bytes.
         let mut plain = self.buffers.get(data.len());
-        let blocks = data.chunks_exact(BLOCK_SIZE).zip(plain.chunks_exact_mut(BLOCK_SIZE));
+        let blocks =
+            data.as_chunks::<BLOCK_SIZE>().0.iter().zip(plain.as_chunks_mut::<BLOCK_SIZE>().0);
         for ((number, (from, to)), sequence) in (start..).zip(blocks).zip(source.sequences()) {
             match keys.of(sequence) {
                 Under::Nothing => to.copy_from_slice(from),

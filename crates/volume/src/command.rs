@@ -35,13 +35,13 @@ pub enum VolumeCommand {
     /// Records what the volume holds. Tags 5 and 6 are reserved.
     #[prost(message, tag = "7")]
     SetContent(SetContentCommandV1),
-    /// Adopts a revision of the volume's snapshots. Needs `Feature::History`.
+    /// Adopts a revision of the volume's snapshots.
     #[prost(message, tag = "8")]
     SetSnapshots(SetSnapshotsV1),
-    /// Ends a rewrite, all of whose writes are applied. Needs `Feature::OwnWrites`.
+    /// Ends a rewrite, all of whose writes are applied.
     #[prost(message, tag = "9")]
     EndRewrite(EndRewriteV1),
-    /// Changes the volume's keys. Needs `Feature::Encryption`.
+    /// Changes the volume's keys.
     #[prost(message, tag = "10")]
     SetKeys(SetKeysV1),
 }
@@ -81,17 +81,16 @@ pub struct SetSnapshotsV1 {
     /// The ids of snapshots to delete.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub(crate) delete: Vec<Vec<u8>>,
-    /// The rollback or flatten that is open. Needs `Feature::OwnWrites`.
+    /// The rollback or flatten that is open.
     #[prost(message, optional, tag = "4")]
     pub rewrite: Option<RewriteV1>,
     /// The volume is deleted, and only its snapshots stay.
     #[prost(bool, tag = "5")]
     pub end: bool,
-    /// The leader's wall clock, milliseconds since 1970: the time of the cuts. Needs
-    /// `Feature::CutTimes`.
+    /// The leader's wall clock, milliseconds since 1970: the time of the cuts.
     #[prost(uint64, optional, tag = "6")]
     pub at_ms: Option<u64>,
-    /// Needs `Feature::ChangedBlocks`.
+    /// The deleted snapshots whose changes can still be listed.
     #[prost(message, optional, tag = "7")]
     pub bookmarks: Option<SetBookmarksV1>,
 }

@@ -1,6 +1,7 @@
 //! When a member may campaign. Only [`Inner::update_elections`] switches openraft's elections.
 //!
 //! A member campaigns unless one of these holds:
+//! - it sleeps;
 //! - it is suspect, so its log may lack entries it acknowledged (hazard **lost-log-tail**);
 //! - a leader lease that it granted before a restart may still run (hazard **stale-lease-read**);
 //! - its map has lost blocks or its base is missing, and the others have not yet had time to elect
@@ -8,18 +9,20 @@
 //! - an [`ElectionHold`] exists for it.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Health;
 
 use crate::group::Inner;
+use crate::quiesce::Sleep;
 
-/// How many election timeouts a replica that can't read the whole volume leaves to the others
-/// before it campaigns itself.
+/// How many election timeouts a replica that is unfit to lead leaves to the others before
+/// it campaigns itself.
 const LEADERLESS_ELECTIONS: u32 = 6;
 
 /// Keeps a member from campaigning until it is dropped.
-pub(crate) struct ElectionHold(Rc<Inner>);
+pub struct ElectionHold(Rc<Inner>);
 
 impl ElectionHold {
     pub(crate) fn new(group: &Rc<Inner>) -> Self {
@@ -40,19 +43,36 @@ impl Inner {
     /// Switches elections on or off according to all the rules above. Returns whether they are on.
     pub(crate) fn update_elections(&self) -> bool {
         let now = self.env.now();
-        let may_campaign = self.replica.health() == Health::Good
+        let may_campaign = self.sleep.get() == Sleep::Awake
+            && self.replica.health() == Health::Good
             && now >= self.quiet_until
             && self.is_needed(now)
             && self.election_holds.get() == 0;
-        self.raft.runtime_config().elect(may_campaign);
+        let config = self.raft.runtime_config();
+        // Each call of `elect` wakes the group's task.
+        if config.is_elect_enabled() != may_campaign {
+            config.elect(may_campaign);
+        }
         may_campaign
+    }
+
+    pub(crate) fn hold_elections_for(self: &Rc<Self>, duration: Duration) {
+        let (hold, env) = (ElectionHold::new(self), self.env.clone());
+        self.env.spawn(async move {
+            env.sleep(duration).await;
+            drop(hold);
+        });
+    }
+
+    /// How long the others may take to elect one of them.
+    pub(crate) fn patience(&self) -> Duration {
+        self.settings.election_max * LEADERLESS_ELECTIONS
     }
 
     /// Whether this replica should campaign. A replica that can't read the whole volume leads only
     /// as a last resort: its log may be the longest, and then the others must catch up from it.
     fn is_needed(&self, now: Instant) -> bool {
-        let patience = self.settings.election_max * LEADERLESS_ELECTIONS;
-        self.replica.can_read_all() || now.since(self.heard.get()) >= patience
+        self.replica.can_read_all() || now.since(self.heard.get()) >= self.patience()
     }
 }
 
@@ -62,13 +82,12 @@ pub(crate) async fn guard_elections(group: std::rc::Weak<Inner>) {
     loop {
         let (env, pause) = {
             let Some(group) = group.upgrade() else { return };
-            let now = group.env.now();
-            let may = group.update_elections();
-            let left = group.quiet_until.since(now);
-            let pause = match (left.is_zero(), may) {
+            let is_held = !group.update_elections() && group.sleep.get() == Sleep::Awake;
+            let left = group.quiet_until.since(group.env.now());
+            let pause = match (left.is_zero(), is_held) {
                 (false, _) => left,
-                (true, false) => group.settings.election_max,
-                (true, true) => group.settings.election_max * 4,
+                (true, true) => group.settings.election_max,
+                (true, false) => group.settings.election_max * 4,
             };
             (group.env.clone(), pause)
         };

@@ -17,7 +17,6 @@ use ballast_block::{GroupId, NodeShard, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
-use ballast_env::raft_runtime::reserve::reserving;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::Command;
 use ballast_raft_store::pool::PoolFailure;
@@ -75,8 +74,7 @@ impl Default for RaftSettings {
 const RESYNC_MS_MAX: u64 = 6 * 3600 * 1000;
 
 impl RaftSettings {
-    /// `restore` is a planted bug, never on outside the simulator.
-    fn config(&self, group_id: GroupId, restore: bool) -> Arc<Config> {
+    fn config(&self, group_id: GroupId) -> Arc<Config> {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).expect("short");
         let config = Config {
             cluster_name: group_id.to_string(),
@@ -91,11 +89,12 @@ impl RaftSettings {
             replication_lag_threshold: u64::MAX,
             enable_elect: false,
             enable_pre_vote: Some(true),
-            // openraft would resume the old term (hazard **restarted-leader**).
-            enable_leader_restore: Some(restore),
+            // A restarted leader would campaign at once, even if it is suspect or must wait out a
+            // lease (hazard **restarted-leader**).
+            enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
-            // Statistics that nothing reads. The default takes 96 KiB for each group.
-            log_stage_capacity: Some(1),
+            // A write that lingered would wait for the grid of `RaftRuntime::timeout_at`.
+            api_batch_linger_ms: Some(0),
             ..Config::default()
         };
         let config = config.validate().expect("settings are consistent");
@@ -197,10 +196,8 @@ impl Group {
         let refused = |problem: String| StartGroupError::RaftRefused { group_id, problem };
         let (acks, controlled) = (network.acks(), machine.controlled.clone());
         let fresh = is_fresh(&replica).await.map_err(|error| refused(error.to_string()))?;
-        let planted = env.is_planted(PlantedBug::LeaderRestore);
-        let config = settings.config(group_id, planted);
-        assert!(planted || config.enable_leader_restore == Some(false), "leader restore is on");
-        let raft = reserving(Raft::new(replica.id().0, config, network, replica.log(), machine))
+        let config = settings.config(group_id);
+        let raft = Raft::new(replica.id().0, config, network, replica.log(), machine)
             .await
             .map_err(|error| refused(error.to_string()))?;
         let start = env.now();
@@ -277,14 +274,20 @@ impl Group {
 
     /// Whether this replica may answer a vote request now. A transfer that the leader itself
     /// started need not wait out the first lease period.
-    pub fn may_vote(&self, request: &VoteRequest<TypeConfig>) -> bool {
-        let transfer = request.leadership_transfer;
-        let quiet = self.inner.env.now() < self.inner.quiet_until && !transfer;
+    pub fn may_vote(&self, request: &VoteRequest<TypeConfig>, is_transfer: bool) -> bool {
+        let quiet = self.inner.env.now() < self.inner.quiet_until && !is_transfer;
         let replica = &self.inner.replica;
         if self.inner.env.is_planted(PlantedBug::IdleSuspects) && replica.health() != Health::Good {
             return false;
         }
         !quiet && replica.may_vote_for(request.last_log_id)
+    }
+
+    /// The vote of the leader that handed over to `candidate`, if this replica follows that leader.
+    /// A term has one leader, and its heir campaigns in the next term.
+    pub fn leader_before(&self, candidate: &Vote) -> Option<Vote> {
+        let own = self.inner.raft.metrics().borrow_watched().vote;
+        (own.committed && own.leader_id.term + 1 == candidate.leader_id.term).then_some(own)
     }
 
     /// Whether this replica may accept entries from the leader of `term`. A suspect waits for a
@@ -333,7 +336,7 @@ impl Group {
             return Ok(false);
         }
         // The replica accepts nothing more from this leader, so it would time out and campaign.
-        let _hold = ElectionHold::new(&self.inner);
+        let _hold = self.hold_elections();
         replica.suspect_of_forgetting(term, acknowledged).await?;
         Ok(true)
     }
@@ -374,6 +377,11 @@ impl Group {
             // A group that has stopped needs no leader.
             let _ = self.inner.raft.trigger().elect(false).await;
         }
+    }
+
+    /// Keeps this member from campaigning until the result is dropped.
+    pub fn hold_elections(&self) -> ElectionHold {
+        ElectionHold::new(&self.inner)
     }
 
     /// For how long this member has been running.
@@ -481,6 +489,8 @@ impl Group {
         };
         let heir = heir.ok_or(ProposeError::NotLeader { hint: None })?;
         self.set_unsendable(Some(index));
+        // If the heir lacks entries the transfer times out, and this replica would win again.
+        self.inner.hold_elections_for(self.inner.patience());
         self.transfer(heir).await
     }
 
@@ -499,7 +509,7 @@ impl Group {
         let Some(term) = self.leading_term() else { return };
         let mut request =
             VoteRequest::new(Vote::new(term + 1, suspect.0), Some(log_id(term + 1, 0)));
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = self.leader_before(&request.vote);
         tracing::warn!(replica = %self.inner.replica.id(), term, %suspect,
             "the leader steps down: no majority follows it, and a suspect replica waits for a newer term");
         // A group that has stopped leads nothing.

@@ -12,7 +12,7 @@ pub mod changed;
 pub mod ciphers;
 pub mod command;
 pub mod content;
-mod elections;
+pub mod elections;
 mod encryption;
 pub mod group;
 pub mod hold;

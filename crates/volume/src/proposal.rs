@@ -6,7 +6,6 @@
 //! (the local log) and `crates/node/src/peers/raft_net.rs` (the followers).
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::level::{Feature, Level};
 use ballast_raft_store::entry::Command;
 use ballast_raft_store::limits::JOINED_WRITES_MAX;
 use ballast_raft_store::types::{ApplyReply, LogId, TypeConfig, log_id};
@@ -51,19 +50,16 @@ impl Proposal {
         self.term.is_none() && other.term.is_none() && self.command.can_join(&other.command)
     }
 
-    /// Submits them all, in their order, in as few entries as `level` allows.
+    /// Submits them all, in their order, in as few entries as possible.
     pub(crate) async fn send_joined(
         all: impl Iterator<Item = Self>,
         group: &Group,
-        level: Level,
         buffers: &BufferPool,
     ) {
-        let may_join = level.has(Feature::JoinedWrites);
         let mut all = all.peekable();
         while let Some(first) = all.next() {
             let mut others = Vec::new();
-            while may_join
-                && others.len() + 1 < JOINED_WRITES_MAX
+            while others.len() + 1 < JOINED_WRITES_MAX
                 && let Some(next) = all.next_if(|next| first.can_join(next))
             {
                 others.push(next);

@@ -1,4 +1,4 @@
-//! Idle groups sleep and cost nothing: ticks and heartbeats are off until the next request.
+//! Idle groups sleep and cost nothing: heartbeats and elections are off until the next request.
 //!
 //! A group sleeps only when every member is in sync and agrees. Sleep changes when messages are
 //! sent, never what Raft decides. A leader that slept serves no read and proposes nothing until a
@@ -6,6 +6,7 @@
 //! campaigns after a full timeout. See hazard **unnoticed-restart**, hazard **election-on-wake**,
 //! hazard **election-storm** and hazard **lease-while-asleep**.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeShard;
@@ -15,11 +16,10 @@ use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::LogId;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::elections::ElectionHold;
 use crate::group::Group;
 use crate::read_gate::GateShut;
 
-/// Whether a member sleeps, and why. Ticks and heartbeats are on only while it is awake.
+/// Whether a member sleeps, and why. Heartbeats and elections are on only while it is awake.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sleep {
     Awake,
@@ -85,12 +85,19 @@ impl Group {
         if let Some(tell) = self.inner.when_woken.get() {
             tell();
         }
-        let raft = self.inner.raft.clone();
+        let (raft, env) = (self.inner.raft.clone(), self.inner.env.clone());
+        let (group, heartbeat) = (Rc::downgrade(&self.inner), self.inner.settings.heartbeat);
         raft.runtime_config().heartbeat(true);
-        raft.runtime_config().tick(true);
         self.inner.env.spawn(async move {
             // A leader sends a heartbeat at once; on a follower this does nothing.
             let _ = raft.trigger().heartbeat().await;
+            drop(raft);
+            // A follower's election timeout passed while it slept. The leader or the candidate that
+            // woke it gets time to be heard (hazard **election-on-wake**).
+            env.sleep(heartbeat).await;
+            if let Some(group) = group.upgrade() {
+                group.update_elections();
+            }
         });
         true
     }
@@ -202,9 +209,8 @@ impl Group {
 
     fn sleep(&self, how: Sleep) {
         self.inner.sleep.set(how);
-        let config = self.inner.raft.runtime_config();
-        config.heartbeat(false);
-        config.tick(false);
+        self.inner.raft.runtime_config().heartbeat(false);
+        self.inner.update_elections();
     }
 
     /// Whether it sleeps and relies on a leader on `place`.
@@ -216,19 +222,14 @@ impl Group {
     /// without contact (hazard **election-on-wake**). Jitter spreads the elections of the node's
     /// groups (hazard **election-storm**).
     pub fn wake_without_leader(&self) {
-        let inner = self.inner.clone();
+        let inner = &self.inner;
         let (min, max) = (inner.settings.election_min, inner.settings.election_max);
         let spread = match inner.env.is_planted(PlantedBug::WakeTogether) {
             true => 1,
             false => u64::try_from(max.saturating_sub(min).as_millis()).unwrap_or(0) + 1,
         };
         let wait = min + Duration::from_millis(inner.env.random_u64() % spread);
-        let hold = ElectionHold::new(&inner);
+        inner.hold_elections_for(wait);
         self.wake();
-        let env = inner.env.clone();
-        env.spawn(async move {
-            inner.env.sleep(wait).await;
-            drop(hold);
-        });
     }
 }

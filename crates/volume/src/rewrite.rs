@@ -342,7 +342,9 @@ impl<'a> Pass<'a> {
         parts: &[ReadPart],
     ) -> Result<Command, ExecuteError> {
         let mut buffer = self.member.inner.buffers.get(blocks.count as usize * BLOCK_SIZE);
-        for (to, from) in buffer.chunks_exact_mut(BLOCK_SIZE).zip(blocks_of(parts).flatten()) {
+        for (to, from) in
+            buffer.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().zip(blocks_of(parts).flatten())
+        {
             to.copy_from_slice(from);
         }
         let crcs = parts.iter().flat_map(|part| part.crcs.iter().copied()).collect();

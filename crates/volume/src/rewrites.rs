@@ -231,7 +231,8 @@ impl Rewrites {
             Some(asked) => Some(Rewrite::of(asked, upto)?),
             None => None,
         };
-        let recent = state.recent.chunks_exact(2).map(|it| it[0]..it[0].saturating_add(it[1]));
+        let recent =
+            state.recent.as_chunks::<2>().0.iter().map(|it| it[0]..it[0].saturating_add(it[1]));
         Some(Self {
             last: state.last,
             running,

@@ -1,7 +1,6 @@
 //! Splits a host's command into operations that each fit one log entry or reply.
 //!
-//! A maximum-size transfer is one operation at any alignment, once the feature level allows entries
-//! the extra block that this takes. The whole blocks of a trim become one range; its partial blocks
+//! A maximum-size transfer is one operation at any alignment. The whole blocks of a trim become one range; its partial blocks
 //! become writes of zeroes, which the leader merges.
 //!
 //! Before: `crates/node/src/hosts/client/commands.rs`. After: `crates/node/src/hosts/client.rs`,
@@ -12,7 +11,7 @@ use std::rc::Rc;
 use ballast_block::checksum::crcs_at;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{BlockRange, ByteRange, Feature, Level};
+use ballast_block::{BlockRange, ByteRange};
 use bytes::Bytes;
 
 /// An operation on a volume, small enough for one entry or one answer.
@@ -50,10 +49,10 @@ impl Operation {
     }
 }
 
-/// Splits `range` into pieces that each fit one operation at that feature level.
-pub fn pieces(range: ByteRange, level: Level) -> impl Iterator<Item = ByteRange> {
+/// Splits `range` into pieces that each fit one operation.
+pub fn pieces(range: ByteRange) -> impl Iterator<Item = ByteRange> {
     let step = TRANSFER_BYTES_MAX as u64;
-    let is_one = range.length <= step && level.has(Feature::WidestEntries);
+    let is_one = is_one_piece(range);
     let mut at = range.offset;
     std::iter::from_fn(move || {
         if at >= range.end() {
@@ -69,8 +68,8 @@ pub fn pieces(range: ByteRange, level: Level) -> impl Iterator<Item = ByteRange>
 }
 
 /// Whether [`pieces`] leaves `range` whole, as it does for nearly all host requests.
-pub fn is_one_piece(range: ByteRange, level: Level) -> bool {
-    pieces(range, level).next() == Some(range)
+pub fn is_one_piece(range: ByteRange) -> bool {
+    (1..=TRANSFER_BYTES_MAX as u64).contains(&range.length)
 }
 
 /// A trim (or a write of zeroes) of `range`: whole blocks unmapped, the rest zeroed.
@@ -78,7 +77,7 @@ pub fn trim(range: ByteRange) -> Vec<Operation> {
     let first = range.offset.div_ceil(BLOCK_SIZE_U64);
     let end = range.end() / BLOCK_SIZE_U64;
     if first >= end {
-        return pieces(range, Level::FIRST).map(Operation::Zero).collect();
+        return pieces(range).map(Operation::Zero).collect();
     }
     let mut operations = Vec::with_capacity(3);
     let (head_end, tail_start) = (first * BLOCK_SIZE_U64, end * BLOCK_SIZE_U64);
@@ -94,21 +93,18 @@ pub fn trim(range: ByteRange) -> Vec<Operation> {
 
 #[cfg(test)]
 mod tests {
-    use ballast_block::limits::{ENTRY_BLOCKS_MAX, TRANSFER_BLOCKS_MAX};
+    use ballast_block::limits::ENTRY_BLOCKS_MAX;
 
     use super::*;
 
     #[test]
     fn pieces_cover_and_fit() {
         let ranges = [(0, 1), (4095, 2), (1, 3 << 20), (512, 1 << 20), (0, 32 << 20)];
-        let levels = [(Level::FIRST, TRANSFER_BLOCKS_MAX), (Level::NEWEST, ENTRY_BLOCKS_MAX)];
-        for ((offset, length), (level, most)) in
-            ranges.iter().flat_map(|range| levels.map(|level| (*range, level)))
-        {
+        for (offset, length) in ranges {
             let mut at = offset;
-            for piece in pieces(ByteRange::new(offset, length), level) {
+            for piece in pieces(ByteRange::new(offset, length)) {
                 assert_eq!(piece.offset, at);
-                assert!(piece.covering_blocks().count as usize <= most);
+                assert!(piece.covering_blocks().count as usize <= ENTRY_BLOCKS_MAX);
                 at = piece.end();
             }
             assert_eq!(at, offset + length);
@@ -119,8 +115,7 @@ mod tests {
     fn a_largest_transfer_on_any_border_is_one_piece() {
         for offset in [0, 512, 4095] {
             let range = ByteRange::new(offset, 1 << 20);
-            assert!(is_one_piece(range, Level::NEWEST));
-            assert_eq!(is_one_piece(range, Level::FIRST), offset == 0);
+            assert_eq!(Vec::from_iter(pieces(range)), [range]);
         }
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
 use ballast_block::{
-    AttachmentId, ByteRange, GroupId, IoError, KeyId, Level, NodeId, NodeShard, Payload, ReplicaId,
+    AttachmentId, ByteRange, GroupId, IoError, KeyId, NodeId, NodeShard, Payload, ReplicaId,
 };
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
@@ -75,9 +75,6 @@ pub trait NodeServices: 'static {
 
     /// The node's wrapping keys.
     fn keyring(&self) -> Arc<Keyring>;
-
-    /// The cluster's feature level.
-    fn level(&self) -> Level;
 
     /// Whether the cluster has abandoned that replica. It stays a voter until it has a successor.
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool;

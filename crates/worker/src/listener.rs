@@ -176,7 +176,7 @@ async fn list(
         let id = series.id;
         listing.series.push(series);
         if backups >= PAGE_BACKUPS_MAX || listing.series.len() >= PAGE_SERIES_MAX {
-            listing.next = Some(id).filter(|_| listing.series.len() < all.len());
+            listing.next = (listing.series.len() < all.len()).then_some(id);
             break;
         }
     }

@@ -6,8 +6,9 @@ use std::str::FromStr;
 
 use ballast_repository::limits::DAY_MS;
 use ballast_repository::{Backup, Catalog, Damage, Error, Repository, SeriesId};
-use chrono::{DateTime, NaiveDate, NaiveDateTime};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use jiff::fmt::strtime;
+use jiff::tz::Offset;
 use thiserror::Error;
 use uuid::Uuid;
 
@@ -187,14 +188,13 @@ impl fmt::Display for Selector {
 /// Takes a time as `list` shows it, too, and one with an offset. In milliseconds since 1970.
 pub fn period(text: &str) -> Option<Range<i64>> {
     let text = text.trim_end_matches(" UTC").trim_end_matches('Z').replace(' ', "T");
-    if let Ok(day) = NaiveDate::parse_from_str(&text, "%F") {
-        let start = day.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis();
-        return Some(start..start + DAY_MS as i64);
-    }
-    [("%FT%T", 1_000), ("%FT%R", 60_000)].into_iter().find_map(|(format, length)| {
-        let in_utc = NaiveDateTime::parse_from_str(&text, format).map(|it| it.and_utc().into());
-        let time = in_utc.or_else(|_| DateTime::parse_from_str(&text, &format!("{format}%:z")));
-        time.ok().map(|it| it.timestamp_millis()).map(|start| start..start + length)
+    let formats = [("%F", DAY_MS as i64), ("%FT%T", 1_000), ("%FT%R", 60_000)];
+    formats.into_iter().find_map(|(format, length)| {
+        let with_offset = |_| strtime::parse(format!("{format}%:z"), &text);
+        let time = strtime::parse(format, &text).or_else(with_offset).ok()?;
+        let offset = time.offset().unwrap_or(Offset::UTC);
+        let start = offset.to_timestamp(time.to_datetime().ok()?).ok()?.as_millisecond();
+        Some(start..start + length)
     })
 }
 

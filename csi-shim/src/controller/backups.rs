@@ -31,7 +31,7 @@ pub(super) async fn create(
         let request = request.clone();
         async move { client.create_named_backup(request).await }
     };
-    let backup = asking.ask(create).await.map_err(Refusal::or_nodes_old)?;
+    let backup = asking.ask(create).await?;
     if !backup.ready && !backup.failed && !backup.problem.is_empty() {
         // An answer that has the id has no room for a reason.
         tracing::warn!(name = request.name, problem = backup.problem, "the backup waits");
@@ -45,7 +45,7 @@ pub(super) async fn find(asking: &Asking, handle: &str) -> Result<Snapshot, Refu
         let request = api::HandleRequest { handle: handle.to_owned() };
         async move { client.get_named_backup(request).await }
     };
-    to_csi(asking.ask(get).await.map_err(Refusal::or_nodes_old)?)
+    to_csi(asking.ask(get).await?)
 }
 
 pub(super) async fn delete(asking: &Asking, handle: &str) -> Result<(), Refusal> {
@@ -55,7 +55,7 @@ pub(super) async fn delete(asking: &Asking, handle: &str) -> Result<(), Refusal>
     };
     match asking.ask(delete).await {
         Err(seen) if seen.is(Code::FailedPrecondition) => Err(Refusal::BackupKept(seen)),
-        deleted => deleted.map(drop).map_err(Refusal::or_nodes_old),
+        deleted => deleted.map(drop).map_err(Refusal::from),
     }
 }
 
@@ -105,7 +105,7 @@ pub(super) async fn restore(
         let request = request.clone();
         async move { client.restore_backup(request).await }
     };
-    Ok(asking.ask(restore).await.map_err(Refusal::or_nodes_old)?.volume)
+    Ok(asking.ask(restore).await?.volume)
 }
 
 /// Waits until a volume is filled. The cluster removes it if its job fails, so no final error
@@ -133,7 +133,7 @@ pub(super) async fn filled(asking: &Asking, volume: api::Volume) -> Result<api::
 /// [`Refusal::RestoreFailed`] if that has failed or was cancelled.
 async fn last_restore(asking: &Asking, name: &str) -> Result<Option<api::Job>, Refusal> {
     let list = |client: Client| async move { client.list_jobs(api::ListJobsRequest {}).await };
-    let jobs = asking.ask(list).await.map_err(Refusal::or_nodes_old)?.jobs;
+    let jobs = asking.ask(list).await?.jobs;
     let job = jobs.into_iter().rfind(|job| job.kind == "restore" && job.name == name);
     let (number, problem) = match &job {
         Some(job) if job.state() == api::JobState::Failed => (job.number, job.problem.clone()),

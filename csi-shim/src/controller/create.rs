@@ -107,7 +107,7 @@ async fn make(
         let request = request.clone();
         async move { client.create_volume(request).await }
     };
-    Ok(asking.ask(create).await.map_err(Refusal::or_nodes_old)?.volume)
+    Ok(asking.ask(create).await?.volume)
 }
 
 /// What `ballastctl volume manifest` needs, if the provisioner names the claim.

@@ -41,7 +41,7 @@ impl ControllerService {
             let request = request.clone();
             async move { client.create_snapshot_group(request).await }
         };
-        let created = asking.ask(create).await.map_err(Refusal::or_nodes_old);
+        let created = asking.ask(create).await.map_err(Refusal::from);
         let group = created
             .and_then(|it| Ok(it.group.ok_or(ClusterError::AnswerIncomplete("group"))?))
             .map_err(|refusal| undecided_unless_refused(name, refusal))?;
@@ -89,7 +89,7 @@ async fn find(
     };
     let group = match asking.ask(get).await {
         Err(error) if error.is(Code::NotFound) => return Ok(None),
-        found => found.map_err(Refusal::or_nodes_old)?.group,
+        found => found?.group,
     };
     let group = group.ok_or(ClusterError::AnswerIncomplete("group"))?;
     let own = || group.snapshots.iter().map(|it| &it.id).chain(&group.deleted_snapshot_ids);

@@ -28,6 +28,6 @@ pub(super) async fn modify(
         let request = request.clone();
         async move { client.modify_volume(request).await }
     };
-    asking.ask(modify).await.map_err(Refusal::or_nodes_old)?;
+    asking.ask(modify).await?;
     Ok(ControllerModifyVolumeResponse {})
 }

@@ -54,7 +54,7 @@ impl ControllerService {
             let request = request.clone();
             async move { client.create_snapshot(request).await }
         };
-        let created = asking.ask(create).await.map_err(Refusal::or_nodes_old);
+        let created = asking.ask(create).await.map_err(Refusal::from);
         let snapshot = created
             .and_then(|answer| {
                 Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?)
@@ -80,7 +80,7 @@ impl ControllerService {
                 let request = request.clone();
                 async move { client.delete_snapshot(request).await }
             };
-            asking.ask(delete).await.map_err(Refusal::or_nodes_old)?;
+            asking.ask(delete).await?;
             steps::reached(Step::SnapshotDeleted);
         }
         Ok(DeleteSnapshotResponse {})
@@ -111,7 +111,7 @@ pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, Ref
     match asking.ask(get).await {
         Ok(answer) => Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?),
         Err(error) if error.is(Code::NotFound) => Err(unknown()),
-        Err(error) => Err(Refusal::or_nodes_old(error)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -186,7 +186,7 @@ async fn pages(
             Err(error) if error.is(Code::InvalidArgument) => {
                 return Err(Refusal::TokenInvalid(token));
             }
-            page => page.map_err(Refusal::or_nodes_old)?,
+            page => page?,
         };
         snapshots.extend(cut(page.snapshots));
         let full = wanted != 0 && snapshots.len() >= wanted;

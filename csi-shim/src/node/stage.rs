@@ -234,19 +234,15 @@ impl Worker {
     }
 }
 
-/// Makes the copy that a reader needs for the reason `why`, if the cluster allows copies.
+/// Makes the copy that a reader needs for the reason `why`.
 fn make_copy(
     asking: &Asking,
     volume: String,
     epoch: u64,
     why: &'static str,
 ) -> Result<replay::ReplayCopy, Refusal> {
-    let runtime = Handle::current();
-    if !runtime.block_on(replay::is_allowed(asking))? {
-        return Err(Refusal::WritesNeeded { volume, why });
-    }
     tracing::info!(volume, why, "mounting a private clone for reading");
-    let made = runtime.block_on(replay::make(asking, &volume, epoch));
+    let made = Handle::current().block_on(replay::make(asking, &volume, epoch));
     made.map_err(|seen| Refusal::CopyFailed { volume, why, seen: Box::new(seen) })
 }
 

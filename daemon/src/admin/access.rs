@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ballast_block::{Feature, NodeId, ShardId};
-use ballast_node::cluster::{ClusterState, Volume};
+use ballast_block::{NodeId, ShardId};
 use ballast_node::node::Node;
 use ballast_node::security::Security;
 use tokio::sync::watch;
@@ -27,21 +26,6 @@ pub struct Access {
     pub stopping: watch::Receiver<bool>,
     /// Whether all shards were found to have caught up.
     pub has_caught_up: Arc<AtomicBool>,
-}
-
-/// The shard of this node that is nearest to a volume's replicas.
-#[derive(Clone, Copy)]
-pub struct Near {
-    shard: ShardId,
-    /// No other can reach them.
-    is_only: bool,
-}
-
-impl Near {
-    /// For `volume`, on `node`.
-    pub fn to(state: &ClusterState, node: NodeId, volume: &Volume) -> Self {
-        Self { shard: state.shard_for(node, volume), is_only: !state.level().has(Feature::AnyPool) }
-    }
 }
 
 impl Access {
@@ -67,14 +51,10 @@ impl Access {
         self.shards.first().expect("a node has a shard")
     }
 
-    /// The shard to ask about a volume, where `best` is what the cluster's state suggests. From
-    /// feature level 6 on, shard 0 stands in for one that does not serve.
-    pub fn near(&self, best: Near) -> Option<&Shard> {
-        let own = self.shards.iter().find(|it| it.id() == best.shard);
-        match best.is_only {
-            true => own,
-            false => own.filter(|it| it.is_serving()).or(Some(self.first())),
-        }
+    /// The shard to ask about a volume, where `best` is what the cluster's state suggests. Shard 0
+    /// stands in for one that does not serve.
+    pub fn near(&self, best: ShardId) -> &Shard {
+        self.shards.iter().find(|it| it.id() == best && it.is_serving()).unwrap_or(self.first())
     }
 
     /// Checks that every replica here has been in sync since the start. Once that holds, only a
@@ -119,6 +99,7 @@ impl Access {
         let check = async move |node: Node| {
             let problem = match node.admin().refused() {
                 Some(reason) => return Err(format!("this node is refused: {reason}")),
+                None if let Some(waiting) = node.admin().migration() => return Err(waiting),
                 None if !node.admin().is_ready() => {
                     "the cluster has not accepted this node's start yet"
                 }

@@ -60,7 +60,6 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::PoolKept(Objection::PoolUnknown(_)) => Code::NotFound,
         AdminError::StateFull { .. } | AdminError::TooManyDataKeys(_) => Code::ResourceExhausted,
         AdminError::NoQuorum(_)
-        | AdminError::PoolKept(Objection::ShardUnseen(_))
         | AdminError::NotReady(_)
         | AdminError::SnapshotNotReady(_)
         | AdminError::CloneNotCut(_)

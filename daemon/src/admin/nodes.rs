@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{Feature, NodeId};
+use ballast_block::NodeId;
 use ballast_node::cluster::health::{Objection, Observation};
 use ballast_node::cluster::roster;
 use ballast_node::node::Node;
@@ -22,9 +22,9 @@ const REMOVAL_MAX: Duration = Duration::from_secs(10);
 /// Returns once a new cluster takes volumes and nodes. The request's time-out bounds the wait.
 pub async fn create_cluster(access: &Access) -> Result<api::CreateClusterResponse, Status> {
     let is_new = access.joining.create_cluster().await.map_err(Status::failed_precondition)?;
-    let has_risen = async |node: Node| node.admin().cluster_state().level().has(Feature::Roster);
+    let is_ready = async |node: Node| node.admin().is_ready();
     if is_new {
-        while !access.first().ask(has_risen).await.unwrap_or(false) {
+        while !access.first().ask(is_ready).await.unwrap_or(false) {
             tokio::time::sleep(START_POLL).await;
         }
     }

@@ -140,7 +140,6 @@ fn check(visitor: &Visitor, method: &str) -> Result<(), Status> {
             let why = format!("{caller} may not call {method}: the role {} may", roles[0]);
             Err(visitor.refuse(Code::PermissionDenied, why))
         }
-        // Clients tell an older node by this code.
         None => Err(Status::unimplemented("")),
     }
 }

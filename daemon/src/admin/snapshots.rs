@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tonic::Status;
 use uuid::Uuid;
 
-use super::access::{Access, Near};
+use super::access::Access;
 use super::ancestry::{Clones, api_reader};
 use super::errors::{snapshot_unknown, status, volume_unknown};
 use super::volumes::{ready_max, surely};
@@ -177,12 +177,12 @@ pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Sn
     let find = async move |node: Node| {
         let state = node.admin().cluster_state();
         let known = owners.into_iter().filter_map(|id| state.volume(id));
-        Vec::from_iter(known.map(|it| (it.id, Near::to(&state, node.identity().node, it))))
+        Vec::from_iter(known.map(|it| (it.id, state.shard_for(node.identity().node, it))))
     };
     let owners = access.first().ask(find).await.unwrap_or_default();
-    let of_volume = async |(volume, near): (VolumeId, Near)| {
+    let of_volume = async |(volume, near): (VolumeId, _)| {
         let ask = async move |node: Node| node.admin().snapshot_bytes(volume).await.ok();
-        let asked = access.near(near)?.ask(ask);
+        let asked = access.near(near).ask(ask);
         tokio::time::timeout(SPACE_MAX, asked).await.ok()?.ok()?
     };
     let answers = join_all(owners.into_iter().map(of_volume)).await;

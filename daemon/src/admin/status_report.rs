@@ -9,7 +9,7 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{Feature, NodeId, ShardId};
+use ballast_block::{NodeId, ShardId};
 use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
 use ballast_node::cluster::planner::Patience;
 use ballast_node::cluster::roster::Duty;
@@ -67,47 +67,27 @@ impl StatusReport {
     /// [`ShardEnded`]: shard 0 does not serve.
     pub async fn take(access: &Access, cover: Cover) -> Result<Self, ShardEnded> {
         let (first, further) = access.shards.split_first().expect("a node has a shard");
-        let heard = async move |node: node::Node| {
-            // From feature level 6 on, shard 0 collects all reports.
-            let is_first = node.shard() == ShardId(0);
-            let collects = is_first || !node.admin().cluster_state().level().has(Feature::AnyPool);
-            let reports = if collects { node.admin().reports_on(cover).await } else { [].into() };
-            // Shard 0 has a reason of its own for this, which other nodes show too.
-            let waits = node.admin().not_accepted().filter(|_| !is_first);
-            (node.admin().refused().or(waits), reports)
-        };
         let of_first = first.ask(async move |node: node::Node| {
-            let (refused, reports) = heard(node.clone()).await;
-            (
-                node.admin().observation(),
-                node.admin().members(),
-                node.upkeep().patience(),
-                refused,
-                reports,
-            )
+            let (admin, patience) = (node.admin(), node.upkeep().patience());
+            (admin.observe(cover).await, admin.members(), patience, admin.refused())
         });
+        // Shard 0's report says why it is not accepted, so other nodes show that too.
+        let why = async |node: node::Node| node.admin().refused().or(node.admin().not_accepted());
         let others = further.iter().map(async |shard| {
-            let asked = tokio::time::timeout(FURTHER_MAX, shard.ask(heard)).await;
-            Some((shard.id(), asked.ok()?.ok()?))
+            let asked = tokio::time::timeout(FURTHER_MAX, shard.ask(why)).await;
+            Some((shard.id(), asked.ok()?.ok()??))
         });
         let others = futures_util::future::join_all(others);
         let (of_first, others) = futures_util::future::join(of_first, others).await;
-        let (seen, members, patience, refused, reports) = of_first?;
+        let (seen, members, patience, refused) = of_first?;
+        let refused = refused.map(|reason| (first.id(), reason));
         let mut status_report = Self {
             seen,
             members,
             patience,
             overcommit_percent: access.overcommit_percent,
-            refused: BTreeMap::new(),
+            refused: others.into_iter().flatten().chain(refused).collect(),
         };
-        let heard = [(first.id(), (refused, reports))].into_iter();
-        for (shard, (refused, reports)) in heard.chain(others.into_iter().flatten()) {
-            // A refused shard has no peer links, so its lack of reports means nothing.
-            if refused.is_none() || shard == first.id() {
-                status_report.add(reports);
-            }
-            status_report.refused.extend(refused.map(|reason| (shard, reason)));
-        }
         for shard in further {
             if let Condition::Ended(error) = shard.condition() {
                 status_report.ended.insert(shard.id(), error.to_string());

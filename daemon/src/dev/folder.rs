@@ -173,7 +173,7 @@ impl Folder {
             return Ok(folder);
         }
         let ports = ports::pick(nodes as usize * 5)?;
-        let nodes = (1..=nodes).zip(ports.chunks_exact(5)).map(|(id, ports)| {
+        let nodes = (1..=nodes).zip(ports.as_chunks::<5>().0).map(|(id, ports)| {
             let socket = folder.node_path(id).join("nbd.sock");
             let fits = socket.as_os_str().len() <= SOCKET_PATH_MAX;
             let url = || format!("nbd+unix:///VOLUME?socket={}", socket.display());

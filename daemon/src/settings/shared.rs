@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
 
-use ballast_block::{DiskClass, Feature, Level, NodeId};
+use ballast_block::{DiskClass, NodeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::is_node_name;
 use ballast_node::config::{Contact, NodeConfig};
@@ -35,9 +35,6 @@ pub(super) fn node(file: &ConfigFile, join: &[TcpAddress]) -> Result<NodeConfig,
     }
     if join.is_empty() || !join.iter().all(is_reachable) {
         return setting("join", "must have addresses at which nodes listen for their peers");
-    }
-    if file.level_max.is_some_and(|it| !Level(it).has(Feature::Roster)) {
-        return setting("level_max", "is below 6, which `join` needs: take it out");
     }
     let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = file.name.clone().unwrap_or_else(|| host().trim().to_lowercase());
@@ -168,7 +165,6 @@ mod tests {
             ("insecure = true", "", "[tls] is missing"),
             ("insecure", "tls = {}\ninsecure", "contradicts"),
             ("insecure = true", "tls.plain_hosts = [\"10.0.5\"]", "write 10.0.5.0/24"),
-            ("name", "level_max = 5\nname", "below 6"),
             ("name", "address = \"0.0.0.0:1\"\nname", "can connect"),
             ("\"a\"", "\"A_1\"", "lowercase"),
             ("\"127.0.0.1:7430\"", "", "must have addresses"),

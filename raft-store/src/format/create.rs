@@ -13,7 +13,8 @@ use thiserror::Error;
 
 use super::geometry::{SUPERBLOCK_OFFSETS, VOTE_SLOTS_OFFSET};
 use super::superblock::{
-    CheckpointBody, DecodeSuperblockError, Features, Lineage, StreamStart, Superblock,
+    CheckpointBody, DecodeSuperblockError, Features, INCOMPAT_LEVEL, Lineage, StreamStart,
+    Superblock,
 };
 use super::{PoolGeometry, SegmentNumber};
 
@@ -164,7 +165,7 @@ fn new_superblock(env: &Env, options: &FormatOptions, geometry: PoolGeometry) ->
         pool: PoolId::from_random(env.random_16()),
         node: options.node,
         geometry,
-        features: Features::default(),
+        features: Features { incompat: INCOMPAT_LEVEL, ..Features::default() },
         generation: 1,
         boot_counter: 0,
         checkpoint: 0,
@@ -172,7 +173,7 @@ fn new_superblock(env: &Env, options: &FormatOptions, geometry: PoolGeometry) ->
         lineage: Lineage::default(),
         // Only the hot stream's first segment is reserved; the other streams take any free one.
         starts: [start(0), start(0), start(0)],
-        level: Level::FIRST,
+        level: Level::OLDEST,
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{Feature, ReplicaId};
+use ballast_block::ReplicaId;
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::FrozenMap;
 use bytes::Bytes;
@@ -80,9 +80,7 @@ impl Shared {
 
     /// What a checkpoint keeps of the pool, apart from its replicas.
     fn freeze(&self) -> PoolV1 {
-        if self.streams.level().has(Feature::DroppedFloor) {
-            self.dropped.shorten();
-        }
+        self.dropped.shorten();
         // The unused maps that a checkpoint leaves are pinned, and a restart would lose track of
         // them, as of the blocks that repairs have written and not mapped yet.
         let may_leak =
@@ -152,7 +150,7 @@ impl ReplicaInner {
             hidden: self.inherited.hidden().encode(),
             ..ReplicaV1::default()
         };
-        saved.set_lost(&self.losses.all(), self.shared.streams.level());
+        saved.set_lost(&self.losses.all());
         let map = self.map();
         let frozen = map.freeze();
         let resync = resync.map(|resync| (resync.map.clone(), resync.map.freeze()));

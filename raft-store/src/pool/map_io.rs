@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::{AlignedBuf, Feature, ReplicaId};
+use ballast_block::{AlignedBuf, ReplicaId};
 use ballast_extent_map::{FreedSink, PageAddress, PageIo, PageIoError, Place};
 use bytes::Bytes;
 
@@ -92,13 +92,12 @@ impl PageIo for MapIo {
     }
 
     fn append_pages(&self, pages: Vec<Bytes>) -> Result<Vec<PageAddress>, PageIoError> {
-        let packs = self.streams.level().has(Feature::PackedPages);
         let (mut addresses, mut rest) = (Vec::with_capacity(pages.len()), &pages[..]);
         while !rest.is_empty() {
             let mut bytes = 0;
             let fit = rest.iter().take_while(|page| {
                 bytes += page.len();
-                packs && bytes <= BLOCK_SIZE
+                bytes <= BLOCK_SIZE
             });
             let (these, later) = rest.split_at(fit.count().max(1));
             addresses.extend(self.append_together(these)?);

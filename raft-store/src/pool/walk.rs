@@ -88,7 +88,7 @@ impl<'a> Walk<'a> {
         let streams = &self.shared.streams;
         let (_, first) = streams.segments().geometry().locate(place)?;
         let mut copy = streams.buffers().get(blocks * BLOCK_SIZE);
-        for (block, target) in (first..).zip(copy.chunks_exact_mut(BLOCK_SIZE)) {
+        for (block, target) in (first..).zip(copy.as_chunks_mut::<BLOCK_SIZE>().0) {
             target.copy_from_slice(&self.in_window(block).await?);
         }
         Some(copy.freeze())

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, Feature, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{BlockRange, ReplicaId, Sequence, SnapshotId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::RANGE_BLOCKS;
 
@@ -163,7 +163,6 @@ impl ReplicaInner {
     /// Whether a trim of `start..end` goes into the list of hidden runs.
     fn lists_trim(&self, start: u64, end: u64) -> bool {
         self.inherited.hidden().takes(end.min(self.base_blocks()).saturating_sub(start))
-            && self.shared.streams.level().has(Feature::WideHoles)
     }
 
     /// The parts of `start..end`, MiB by MiB, in which a base may have data. Reads no page.

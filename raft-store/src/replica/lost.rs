@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, Feature, ReplicaId, Sequence};
+use ballast_block::{BlockRange, ReplicaId, Sequence};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{
     ExtentMap, Loss, LostBlocks, MapError, PageSubject, RANGE_BLOCKS, snapshots_in,
@@ -156,9 +156,6 @@ impl ReplicaInner {
         let PageSubject::Blocks(first) = what else { return };
         let lost = self.alive().is_ok().then(|| self.map().lose(first, at));
         let Some((blocks, loss)) = lost.flatten() else { return };
-        if !self.shared.salvages && !self.shared.streams.level().has(Feature::LostPages) {
-            self.map().lose_history_without_head(first);
-        }
         count(&self.shared.counters.damaged_pages, 1);
         self.lose(blocks, loss);
         tracing::error!(replica = %self.descriptor.replica, %error, ?loss,
@@ -312,12 +309,9 @@ pub(crate) async fn load_map(
         lost.add(ALL, Loss { upto, before: None, is_recent: false });
         (map, lost, errors)
     };
-    // An older version would let a stale map free its places.
-    let keeps_stale = shared.salvages || shared.streams.level().has(Feature::LostPages);
     let loaded = ExtentMap::load_partly(&saved.map, io.clone(), &shared.pages, upto).await;
     let (map, lost, errors) = match loaded {
         Err(error) => empty(vec![error]),
-        Ok((map, unread)) if map.is_stale() && !keeps_stale => empty(unread.errors),
         Ok((map, unread)) if saved.map_lost && saved.lost_end == 0 && !shared.salvages => {
             shared.unused_maps.add(replica, Rc::new(map), Owns::All);
             empty(unread.errors)

@@ -10,7 +10,7 @@
 use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::checksum::crc32;
+use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
 use ballast_extent_map::{BlockVersion, MapError, Place, Run, RunContent};
@@ -322,6 +322,6 @@ impl ReplicaInner {
 
 /// Which blocks of `payload` fail their checksum.
 pub(crate) fn bad_blocks(payload: &[u8], crcs: &[u32]) -> BadBlocks {
-    let blocks = payload.chunks_exact(BLOCK_SIZE).map(crc32);
+    let blocks = block_crcs(payload);
     blocks.zip(crcs).enumerate().filter(|(_, (is, must))| is != *must).map(|(nth, _)| nth).collect()
 }

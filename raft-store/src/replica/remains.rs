@@ -41,7 +41,7 @@ impl Remains {
 
     /// Takes the intact blocks of one more copy. Returns the payload once it is whole.
     pub fn add(&mut self, copy: &Bytes) -> Option<Payload> {
-        let parts = copy.chunks_exact(BLOCK_SIZE).zip(self.crcs.iter());
+        let parts = copy.as_chunks::<BLOCK_SIZE>().0.iter().zip(self.crcs.iter());
         for (block, (part, crc)) in self.blocks.iter_mut().zip(parts) {
             if block.is_none() && crc32(part) == *crc {
                 *block = Some(copy.slice_ref(part));

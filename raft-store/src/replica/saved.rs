@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use ballast_block::{Feature, Level, Sequence};
+use ballast_block::Sequence;
 use ballast_extent_map::{Loss, LostBlocks, Place};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -154,24 +154,22 @@ impl ReplicaV1 {
         lost
     }
 
-    /// The reverse of [`Self::lost`]. Before [`Feature::LostPages`] one range covers all runs.
-    pub fn set_lost(&mut self, lost: &LostBlocks, level: Level) {
+    /// The reverse of [`Self::lost`].
+    pub fn set_lost(&mut self, lost: &LostBlocks) {
         let Some(((first, _), (last, _))) = lost.runs().next().zip(lost.runs().next_back()) else {
             return;
         };
         (self.map_lost, self.lost_from, self.lost_end) = (true, first.start, last.end);
         let ends: Option<Vec<Sequence>> = lost.runs().map(|(_, loss)| loss.before).collect();
         self.lost_before = ends.into_iter().flatten().max().map_or(0, |end| end.0);
-        if level.has(Feature::LostPages) {
-            let saved = |(Range { start, end }, Loss { upto, before, is_recent })| LostV1 {
-                start,
-                end,
-                upto: upto.0,
-                before: before.map(|it| it.0),
-                is_recent,
-            };
-            self.lost_runs = lost.runs().map(saved).collect();
-        }
+        let saved = |(Range { start, end }, Loss { upto, before, is_recent })| LostV1 {
+            start,
+            end,
+            upto: upto.0,
+            before: before.map(|it| it.0),
+            is_recent,
+        };
+        self.lost_runs = lost.runs().map(saved).collect();
     }
 }
 

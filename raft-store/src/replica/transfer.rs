@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{Feature, Payload, Sequence};
+use ballast_block::{Payload, Sequence};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{DiffData, DiffRun, MapError, PinId};
 use futures_util::future::join_all;
@@ -65,10 +65,9 @@ impl Pin {
         &self.hidden
     }
 
-    /// About how many bytes of a pool the volume and its snapshots take, if peers may be told.
-    pub fn held_bytes(&self) -> Option<u64> {
-        let may_tell = self.replica.inner.shared.streams.level().has(Feature::OfferSizes);
-        may_tell.then(|| (self.map.mapped_blocks() + self.map.history_blocks()) * BLOCK_SIZE as u64)
+    /// About how many bytes of a pool the volume and its snapshots take.
+    pub fn held_bytes(&self) -> u64 {
+        (self.map.mapped_blocks() + self.map.history_blocks()) * BLOCK_SIZE as u64
     }
 
     /// An approximate upper bound on the payload bytes of a resync of `blocks` since `since`. Reads

@@ -18,7 +18,9 @@ mod verdict;
 mod votes;
 
 pub use commit::{CommitCheckpointError, Committed, FrozenSegments};
-pub use open::{Inspected, OpenStoreError, Opened, PoolInfo, identify, inspect, open};
+pub use open::{
+    Inspected, OpenStoreError, Opened, PoolInfo, identify, inspect, open, stored_level,
+};
 pub use queue::{DurableCallback, StreamStats};
 pub use record::{
     AppendError, Appended, PayloadState, PoolFailed, Replayed, StoredPayload, StreamPosition,

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, NodeId, PoolId};
+use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, Level, NodeId, PoolId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
 use bytes::Bytes;
@@ -191,6 +191,15 @@ pub async fn identify(env: &Env, path: &Path) -> Result<PoolExpectation, OpenSto
     let (copies, _) = read_superblocks(&file).await?;
     let Superblock { cluster, node, pool, .. } = newest(&copies);
     Ok(PoolExpectation { cluster, node, pool: Some(pool) })
+}
+
+/// Reads a pool's feature level without opening the pool, which would raise a low one.
+///
+/// # Errors
+/// [`OpenStoreError`].
+pub async fn stored_level(env: &Env, path: &Path) -> Result<Level, OpenStoreError> {
+    let file = env.open(path, OpenMode::ReadOnly).await?;
+    Ok(newest(&read_superblocks(&file).await?.0).level)
 }
 
 /// What a pool holds, read without changing it.

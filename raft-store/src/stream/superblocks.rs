@@ -12,8 +12,8 @@ use super::verdict::Finding;
 use crate::format::create::encoded;
 use crate::format::geometry::{SEGMENTS_OFFSET, SUPERBLOCK_OFFSETS};
 use crate::format::superblock::{
-    DecodeSuperblockError, Features, INCOMPAT_KNOWN, INCOMPAT_LINEAGE, Lineage, RO_COMPAT_KNOWN,
-    Superblock,
+    DecodeSuperblockError, Features, INCOMPAT_KNOWN, INCOMPAT_LEVEL, INCOMPAT_LINEAGE, Lineage,
+    RO_COMPAT_KNOWN, Superblock,
 };
 
 /// What the opener expects to find: anything else is refused (hazard **amnesia**).
@@ -135,6 +135,7 @@ pub(super) fn fresh_mark(lineage: Lineage, random: u64) -> u64 {
 }
 
 /// Writes both copies, starting with the older or damaged one, whose loss costs nothing.
+/// This is a start's first write, so it also raises a pool of an old release to [`Level::OLDEST`].
 pub(super) async fn raise_boot_counter<F: File>(
     file: &F,
     superblock: &mut Superblock,
@@ -143,7 +144,8 @@ pub(super) async fn raise_boot_counter<F: File>(
 ) -> Result<(), OpenStoreError> {
     let first = usize::from(copies[1].as_ref().map(recency) < copies[0].as_ref().map(recency));
     superblock.generation += 1;
-    superblock.features.incompat |= INCOMPAT_LINEAGE;
+    superblock.features.incompat |= INCOMPAT_LINEAGE | INCOMPAT_LEVEL;
+    superblock.level = superblock.level.max(Level::OLDEST);
     let lineage = &mut superblock.lineage;
     if lineage.offered == lineage.settled {
         // Each start offers its own mark, but a pending offer stays: the cluster may have it.

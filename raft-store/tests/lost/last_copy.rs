@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{BLOCK_SIZE, BlockRange, ReplicaId, Sequence, SnapshotId};
 use ballast_env::clock::Clock;
 use ballast_raft_store::replica::{InstallState, ReadContent, ReadError, Replica, ResyncBase};
 use ballast_raft_store::salvage::SalvagedPool;
@@ -32,7 +32,7 @@ pub fn page(number: u64) -> BlockRange {
 
 /// A pool with head pages, history, unmerged changes with moves, and a log beyond its checkpoint.
 /// Below feature level 4, so that no two pages share a block.
-pub async fn written_for(level: Level) -> (Image, Expected) {
+pub async fn written() -> (Image, Expected) {
     let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
     let mut index = 0..;
     for round in 1..=5 {
@@ -55,12 +55,7 @@ pub async fn written_for(level: Level) -> (Image, Expected) {
             node.pool.checkpoint().await.unwrap();
         }
     }
-    node.pool.raise_level(level).await.unwrap();
     (node.env.image(&path()), expected)
-}
-
-async fn written() -> (Image, Expected) {
-    written_for(Level::NEWEST).await
 }
 
 /// The offsets of the map's pages.
@@ -175,7 +170,6 @@ fn a_lost_page_of_history_takes_no_block_that_could_be_read_without_it() {
             node.pool.quiesce_maps().await.unwrap();
         }
         node.pool.checkpoint().await.unwrap();
-        node.pool.raise_level(Level::NEWEST).await.unwrap();
         let mut image = node.env.image(&path());
         for offset in pages_of(&image).await {
             if image.block(offset / BLOCK_SIZE as u64)[4] == 3 {
@@ -244,7 +238,6 @@ fn a_merge_takes_no_trimmed_block_from_the_export_of_a_damaged_history() {
 
 /// The node's pool at the newest level, with its newest page of history damaged.
 async fn without_newest_history(node: &Node) -> Image {
-    node.pool.raise_level(Level::NEWEST).await.unwrap();
     let mut image = node.env.image(&path());
     let is_history = |offset: &u64| image.block(offset / BLOCK_SIZE as u64)[4] == 3;
     let newest = pages_of(&image).await.into_iter().rfind(is_history).unwrap();
@@ -289,7 +282,6 @@ fn a_damaged_install_record_leaves_the_old_map_to_an_export() {
         let entries = [write(0, 0, blocks(1, 1)), write(1, 1, blocks(1, 2))];
         sender.take(&entries).await;
         node.take(&entries[..1]).await;
-        node.pool.raise_level(Level::NEWEST).await.unwrap();
         node.pool.checkpoint().await.unwrap();
         let resync = node.replica().resync(ResyncBase::Empty).await.unwrap();
         carry(&sender.replica().pin(), &resync).await;
@@ -332,7 +324,6 @@ async fn two_without_their_moves() -> Image {
     }
     node.pool.clean().await.unwrap();
     node.pool.checkpoint().await.unwrap();
-    node.pool.raise_level(Level::NEWEST).await.unwrap();
     let mut image = node.env.image(&path());
     for offset in pages_of(&image).await {
         // docs/internals/extent-map.md, "Page header".
@@ -376,23 +367,17 @@ pub async fn rot_heads(mut image: Image, numbers: &[u32]) -> Image {
     image
 }
 
-/// Release 0.1.0 would not find the history of a range without a head page.
 #[test]
-fn history_outlives_its_head_page_only_from_level_6() {
+fn history_outlives_its_head_page() {
     run(async {
-        let mut left = Vec::new();
-        for level in [5, 6] {
-            let image = rot_heads(written_for(Level(level)).await.0, &[1]).await;
-            let image = after_a_run(image).await.env.image(&path());
-            let pages = pages_of(&image).await.into_iter();
-            let headers = pages.map(|offset| {
-                let block = image.block(offset / BLOCK_SIZE as u64);
-                let header = &block[offset as usize % BLOCK_SIZE..];
-                (header[4], header[8])
-            });
-            left.push(headers.filter(|&(kind, range)| kind <= 3 && range == 1).count());
-        }
-        assert!(left[0] == 0 && left[1] > 0, "{left:?}");
+        let image = rot_heads(written().await.0, &[1]).await;
+        let image = after_a_run(image).await.env.image(&path());
+        let mut headers = pages_of(&image).await.into_iter().map(|offset| {
+            let block = image.block(offset / BLOCK_SIZE as u64);
+            let header = &block[offset as usize % BLOCK_SIZE..];
+            (header[4], header[8])
+        });
+        assert!(headers.any(|(kind, range)| kind <= 3 && range == 1));
     });
 }
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use ballast_block::{Level, Sequence};
+use ballast_block::Sequence;
 use ballast_env::clock::Clock;
 use ballast_raft_store::replica::ResyncBase;
 use openraft::storage::RaftLogStorage;
 
-use super::last_copy::{page, rot_heads, written_for};
+use super::last_copy::{page, rot_heads, written};
 use crate::store::node::Node;
 use crate::store::snapshots::words;
 use crate::store::{blocks, write};
@@ -17,11 +17,10 @@ use crate::support::run;
 /// A node whose pages 1, 2, 4 and 5 are damaged, and its intact peer. Reads have found 1 and 2.
 /// Page 2 stays lost, which keeps the collector from its pass.
 async fn damaged_and_peer() -> (Node, Node) {
-    let peer = Node::on(written_for(Level(3)).await.0).await;
+    let peer = Node::on(written().await.0).await;
     peer.apply().await;
     peer.pool.quiesce_maps().await.unwrap();
     peer.pool.checkpoint().await.unwrap();
-    peer.pool.raise_level(Level::NEWEST).await.unwrap();
     let node = Node::on(rot_heads(peer.env.image(&path()), &[1, 2, 4, 5]).await).await;
     for number in [1, 2] {
         words(node.replica(), None, page(number)).await.unwrap_err();

@@ -259,10 +259,15 @@ impl Cluster {
         self.wait_node(id);
     }
 
+    /// Sets the `ballastd` with which a node starts from now on.
+    pub fn set_program(&mut self, id: u32, program: &Path) {
+        self.programs.insert(id, program.to_owned());
+    }
+
     /// Kills a node and starts it with another `ballastd`, without waiting for it.
     pub fn replace_program(&mut self, id: u32, program: &Path) {
         self.kill(id);
-        self.programs.insert(id, program.to_owned());
+        self.set_program(id, program);
         self.start_node(id);
     }
 

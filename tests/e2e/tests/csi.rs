@@ -17,7 +17,7 @@ const NOT_ADVERTISED: [&str; 2] =
 
 #[test]
 fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
-    assert_sane(&Csi::with_snapshots("csi-sanity"), &[], &[]);
+    assert_sane(&Csi::start("csi-sanity"), &[], &[]);
 }
 
 /// Runs csi-sanity with `more` arguments, and without the tests whose names have these fragments.

@@ -18,7 +18,7 @@ fn map(pairs: &str) -> Context {
 
 #[test]
 fn a_class_changes_what_it_names_and_a_refused_one_nothing() {
-    let csi = Csi::with_snapshots("csi-attributes");
+    let csi = Csi::start("csi-attributes");
     let create = |mutable: &str| {
         let request = CreateVolumeRequest {
             name: "db".to_owned(),

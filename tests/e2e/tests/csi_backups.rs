@@ -120,7 +120,7 @@ fn cancel_last_job(csi: &Csi) {
 
 #[test]
 fn a_backup_is_ready_once_it_is_stored_and_a_cancelled_one_is_never_cut_again() {
-    let (offsite, csi) = (Offsite::new("csi-backup-offsite"), Csi::with_snapshots("csi-backup"));
+    let (offsite, csi) = (Offsite::new("csi-backup-offsite"), Csi::start("csi-backup"));
     let used = source(&csi);
     drop(offsite.worker(&csi, ""));
     let cancelled = ask(&csi, &used, "cancelled", "offsite").unwrap();
@@ -168,13 +168,13 @@ mod long {
     fn another_cluster_restores_a_backup_and_never_deletes_it() {
         let offsite = Offsite::new("csi-elsewhere-offsite");
         let backup = {
-            let csi = Csi::with_snapshots("csi-elsewhere-lost");
+            let csi = Csi::start("csi-elsewhere-lost");
             let (used, _worker) = (source(&csi), offsite.worker(&csi, ""));
             let backup = await_backup(&csi, &used, "kept");
             csi.finish(&used);
             backup
         };
-        let csi = Csi::with_snapshots("csi-elsewhere-new");
+        let csi = Csi::start("csi-elsewhere-new");
         assert_eq!(code(by_id(&csi, &backup)), Code::Unavailable, "nobody can say that it is gone");
         let _worker = offsite.worker(&csi, "");
         assert_eq!(by_id(&csi, &backup).unwrap(), std::slice::from_ref(&backup));
@@ -185,7 +185,7 @@ mod long {
 
     #[test]
     fn a_restore_tells_its_progress_and_a_cancelled_one_leaves_no_volume() {
-        let (offsite, csi) = (Offsite::new("csi-slow-offsite"), Csi::with_snapshots("csi-slow"));
+        let (offsite, csi) = (Offsite::new("csi-slow-offsite"), Csi::start("csi-slow"));
         let (used, worker) = (source(&csi), offsite.worker(&csi, ""));
         write(&used, &"x".repeat(16 << 20));
         let backup = await_backup(&csi, &used, "kept");
@@ -214,7 +214,7 @@ mod long {
 
     #[test]
     fn csi_sanity_passes_with_a_class_that_makes_backups() {
-        let (offsite, csi) = (Offsite::new("csi-sane-offsite"), Csi::with_snapshots("csi-sane"));
+        let (offsite, csi) = (Offsite::new("csi-sane-offsite"), Csi::start("csi-sane"));
         let (_worker, class) = (offsite.worker(&csi, ""), csi.file("backups.yaml"));
         fs::write(&class, "repository: offsite\n").unwrap();
         assert_sane(&csi, &["--csi.testsnapshotparameters", &class], &LISTS);

@@ -49,7 +49,7 @@ fn delete(csi: &Csi, group: &str, members: &[&str]) -> Result<(), Status> {
 #[test]
 fn a_group_is_taken_once_and_goes_as_a_whole_or_member_by_member() {
     const NAMED: &str = "csi.storage.k8s.io/volumegroupsnapshot/name";
-    let (csi, raw) = (Csi::with_snapshots("csi-groups"), block(Mode::SingleNodeWriter));
+    let (csi, raw) = (Csi::start("csi-groups"), block(Mode::SingleNodeWriter));
     let volumes = ["data", "log"].map(|name| csi.create_volume(name, 4, raw.clone()));
     let ids = volumes.each_ref().map(|it| it.volume.volume_id.as_str());
     let mut log = Image::blank("log", 4);

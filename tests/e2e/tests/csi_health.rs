@@ -76,7 +76,7 @@ fn await_in_cluster(csi: &Csi, used: &Used, wanted: &str) {
 
 #[test]
 fn health_follows_the_nodes_and_a_stopped_cluster_is_an_error() {
-    let mut csi = Csi::with_snapshots("csi-health");
+    let mut csi = Csi::start("csi-health");
     let used = csi.create("data", 16, block(Mode::SingleNodeWriter));
     csi.stage(&used).unwrap();
     await_on_host(&csi, &used, "", "");

@@ -42,7 +42,7 @@ fn delta(csi: &Csi, base: &str, target: &str, starting_offset: i64) -> Listed {
 
 #[test]
 fn the_changes_of_a_large_volume_are_listed_also_since_a_deleted_snapshot() {
-    let csi = Csi::with_snapshots("csi-metadata");
+    let csi = Csi::start("csi-metadata");
     let (cluster, far) = (&csi.cluster, TIB - MIB);
     ctl(cluster, "volume create db --size 1TiB --wait");
     let change = |name: &str, commands: &[String]| {

@@ -192,7 +192,7 @@ mod long {
 
     #[test]
     fn readers_see_what_a_dead_host_had_synced() {
-        let csi = Csi::with_snapshots("csi-journal");
+        let csi = Csi::start("csi-journal");
         for (fs_type, mib) in FILE_SYSTEMS {
             let writer = abandoned(&csi, fs_type, mib);
             for mode in [Mode::MultiNodeReaderOnly, Mode::SingleNodeReaderOnly] {

@@ -48,7 +48,7 @@ fn assert_larger(csi: &Csi, copy: &Used, source: &Used) {
 
 #[test]
 fn copies_are_mounted_beside_their_source_and_outlive_it() {
-    let csi = Csi::with_snapshots("csi-copies");
+    let csi = Csi::start("csi-copies");
     for (fs_type, mib) in FILE_SYSTEMS {
         let source = source(&csi, fs_type, mib);
         let (id, capability) = (&source.volume.volume_id, &source.capability);
@@ -97,7 +97,7 @@ fn replay_copies(csi: &Csi) -> Vec<String> {
 
 #[test]
 fn two_hosts_read_a_snapshot_of_a_mounted_volume_and_leave_it_unchanged() {
-    let csi = Csi::with_snapshots("csi-restore-readers");
+    let csi = Csi::start("csi-restore-readers");
     let second = second_host(&csi);
     let source = source(&csi, "ext4", 16);
     let snapshot = csi.snapshot(&source, "first").expect("it is taken");
@@ -172,7 +172,7 @@ mod long {
 
     #[test]
     fn readers_of_a_mounted_or_frozen_source_see_what_was_synced_under_any_class() {
-        let csi = Csi::with_snapshots("csi-copy-readers");
+        let csi = Csi::start("csi-copy-readers");
         for ((fs_type, mib), other) in FILE_SYSTEMS.into_iter().zip(["xfs", "ext4"]) {
             let source = source(&csi, fs_type, mib);
             let skip = mounted_with(Mode::MultiNodeReaderOnly, other, &["norecovery"]);
@@ -199,7 +199,7 @@ mod long {
 
     #[test]
     fn a_copy_is_mounted_and_grown_as_what_it_holds() {
-        let csi = Csi::with_snapshots("csi-copy-class");
+        let csi = Csi::start("csi-copy-class");
         for (holds, class, only_there) in
             [("ext4", "xfs", "logbufs=4"), ("xfs", "ext4", "commit=9")]
         {
@@ -226,7 +226,7 @@ mod long {
 
     #[test]
     fn a_reader_that_is_killed_while_it_replays_mounts_at_the_next_call() {
-        let mut csi = Csi::with_snapshots("csi-reader-killed");
+        let mut csi = Csi::start("csi-reader-killed");
         let source = source(&csi, "ext4", 32);
         let readers = mounted(Mode::MultiNodeReaderOnly, "ext4");
         let mut reader = csi.copy("reader", 32, &readers, &from_volume(&source));
@@ -246,7 +246,7 @@ mod long {
 
     #[test]
     fn a_replay_copy_ends_with_its_readers_lease_and_never_serves_the_next() {
-        let csi = Csi::with_snapshots("csi-reader-fenced");
+        let csi = Csi::start("csi-reader-fenced");
         let source = source(&csi, "ext4", 32);
         let readers = mounted(Mode::MultiNodeReaderOnly, "ext4");
         let mut reader = csi.copy("reader", 32, &readers, &from_volume(&source));
@@ -284,7 +284,7 @@ mod long {
     /// The driver's side of never-format-data, for volumes that have written nothing themselves.
     #[test]
     fn a_copy_is_formatted_only_if_its_source_was_blank() {
-        let csi = Csi::with_snapshots("csi-copy-format");
+        let csi = Csi::start("csi-copy-format");
         let (raw, files) = (block(Mode::SingleNodeWriter), mounted(Mode::SingleNodeWriter, "ext4"));
         let source = csi.create("raw", 32, raw.clone());
         let blank = csi.snapshot(&source, "blank").expect("it is taken");
@@ -329,7 +329,7 @@ mod long {
 
     #[test]
     fn snapshots_and_copies_are_made_once_whoever_is_killed_meanwhile() {
-        let mut csi = Csi::with_snapshots("csi-copy-killed");
+        let mut csi = Csi::start("csi-copy-killed");
         for victim in [Victim::Driver, Victim::Node] {
             let source = source(&csi, "ext4", 32);
             let take = |csi: &Csi| csi.snapshot(&source, "first");
@@ -360,7 +360,7 @@ mod long {
     /// No NodeExpandVolume follows a restore, so the repeated staging has to finish the growth.
     #[test]
     fn a_larger_restore_grows_although_its_staging_is_killed() {
-        let mut csi = Csi::with_snapshots("csi-restore-killed");
+        let mut csi = Csi::start("csi-restore-killed");
         for (fs_type, mib) in FILE_SYSTEMS {
             let source = source(&csi, fs_type, mib);
             let snapshot = csi.snapshot(&source, "first").expect("it is taken");

@@ -11,7 +11,6 @@ use ballast_e2e::repository;
 use ballast_e2e::wait::{until, within};
 use serde_json::{Value, json};
 
-use crate::csi_driver::snapshots::await_newest_level;
 use crate::deploy::text;
 
 /// `demo` has limits and a snapshot. `single` has one replica, and no host since the nodes' start.
@@ -117,7 +116,6 @@ impl Watched {
         let options = Options { volume_mib: 16, more, ..Options::default() };
         let mut cluster = Cluster::with("dashboards", &options);
         let prometheus = prometheus_for(&cluster);
-        await_newest_level(&cluster);
         let mut shell = Shell::beside(&cluster);
         for (volume, replicas, mib) in
             [("second", 3, 1), ("third", 3, 1), ("single", 1, 32), ("gone", 3, 1)]

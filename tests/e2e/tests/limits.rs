@@ -5,11 +5,8 @@ use ballast_e2e::guide::{Section, Shell};
 use ballast_e2e::wait::until_true;
 use serde_json::Value;
 
-use crate::csi_driver::snapshots::await_newest_level;
-
 fn start(test: &str) -> (Cluster, Shell) {
     let cluster = Cluster::with(test, &Options::volume(16));
-    await_newest_level(&cluster);
     let mut shell = Shell::beside(&cluster);
     shell.replace(" db", " demo");
     (cluster, shell)

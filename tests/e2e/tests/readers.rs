@@ -4,12 +4,9 @@ use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::process::run;
 use serde_json::Value;
 
-use crate::csi_driver::snapshots::await_newest_level;
-
 #[test]
 fn nine_readers_read_a_third_from_each_replica() {
     let cluster = Cluster::with("readers", &Options::volume(16));
-    await_newest_level(&cluster);
     run("qemu-io", &["-f", "raw", "-c", "write 0 1M", &cluster.uri(1)]);
     let attach = |host: u32| {
         let line = format!("volume attach demo --host h{host} --mode readers -o json");

@@ -71,7 +71,7 @@ fn a_cluster_is_recovered_from_its_last_disk() {
     let before = changed();
     let plan = shell.run(&Section::of("recover", "2. Review the plan").take());
     assert!(plan.contains("demo") && plan.contains("Nothing was written"), "{plan}");
-    assert!(plan.contains("level_max") && plan.contains("Leases go back"), "{plan}");
+    assert!(plan.contains("Leases go back"), "{plan}");
     assert_eq!(before, changed());
     let unnamed = recover(&cluster, 3, &["--lost", "node-9"]);
     let text = String::from_utf8_lossy(&unnamed.stderr);

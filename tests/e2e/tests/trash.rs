@@ -4,12 +4,9 @@ use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::guide::{Section, Shell};
 use ballast_e2e::wait::until_true;
 
-use crate::csi_driver::snapshots::await_newest_level;
-
 #[test]
 fn a_deleted_volume_comes_back_until_it_is_purged_or_its_time_is_over() {
     let cluster = Cluster::with("trash", &Options::volume(16));
-    await_newest_level(&cluster);
     let mut shell = Shell::beside(&cluster);
     let io = |command, volume| {
         format!("qemu-io -f raw -c '{command} -P 7 0 1M' {}", cluster.uri_of(1, volume))

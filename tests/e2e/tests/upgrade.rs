@@ -1,5 +1,5 @@
-//! Rolling updates under load from each earlier release, back, and forward again. Then the feature
-//! level rises, and the old release is refused.
+//! The rule for updates: node by node from the previous release, and by a stop of all nodes from
+//! older ones.
 //!
 //! `tests/e2e/tests/stored` holds the old programs, stripped and compressed: a shallow clone may
 //! lack their commits, and building them would cost more than the tests.
@@ -11,6 +11,14 @@ use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::process::{output, run};
 use ballast_e2e::scratch::{self, Scratch};
 use ballast_e2e::verify::Verify;
+use ballast_e2e::{http, wait};
+
+use crate::snapshots::ctl;
+
+/// The commits of releases 0.0.1, 0.1.0 and 0.2.0.
+const FIRST: &str = "45525cc";
+const SECOND: &str = "1c3dd70";
+const PREVIOUS: &str = "d09d2a7b";
 
 const LOAD: [&str; 3] = ["--expect-zeroes", "--span-mib", "64"];
 /// Writes between two steps.
@@ -27,134 +35,184 @@ fn old_program(scratch: &Scratch, commit: &str) -> PathBuf {
     path
 }
 
+/// A cluster of the release with that commit, and that release's program.
+fn cluster_of(commit: &str, test: &str) -> (Cluster, PathBuf) {
+    let scratch = Scratch::new(test);
+    let old = old_program(&scratch, commit);
+    let mut options = Options::default();
+    options.more.extend((commit == PREVIOUS).then(|| "--no-backups".to_owned()));
+    (Cluster::of_program(scratch, &options, &old), old)
+}
+
+fn start_load(cluster: &Cluster) -> Verify {
+    let uris = [1, 2, 3].map(|node| cluster.uri(node));
+    Verify::start(&cluster.scratch, &uris.each_ref().map(String::as_str), &LOAD)
+}
+
+/// Hands a volume's leadership from node 1 to node 3 and back, while node 2 is down. The heir needs
+/// the old leader's vote. If that waited for the leader lease, a second election would follow.
+fn hand_over_and_back(cluster: &Cluster, volume: &str) {
+    let term = || cluster.replicas(volume).iter().map(|it| it.term).max().unwrap();
+    let first = term();
+    for (elections, node) in [(1, 3), (2, 1)] {
+        cluster.move_leader(volume, node);
+        assert_eq!((cluster.leader(volume), term()), (node, first + elections));
+    }
+}
+
 /// Switches each node to `program` in turn, waiting for it to catch up before the next.
 fn update(cluster: &mut Cluster, load: &mut Verify, program: &Path) {
     for node in 1..=3 {
         load.progress(BETWEEN, 60);
-        cluster.replace_program(node, program);
-        cluster.wait_node(node);
+        cluster.wait_in_sync("idle");
+        cluster.move_leader("idle", 1);
+        cluster.kill(node);
+        if node == 2 {
+            // Nodes 1 and 3 run different releases now.
+            hand_over_and_back(cluster, "idle");
+        }
+        cluster.set_program(node, program);
+        cluster.restart(node);
         cluster.wait_in_sync("demo");
     }
     load.progress(BETWEEN, 60);
 }
 
-/// Runs a `ballastctl` command that must fail, and returns its stdout and stderr.
-fn refusal(cluster: &Cluster, node: u32, arguments: &[&str]) -> (String, String) {
-    let program = scratch::program("ballastctl").display().to_string();
-    let grpc = cluster.node(node).grpc;
-    let asked = output(&program, &[&["--endpoint", &grpc], arguments].concat());
-    assert_eq!(asked.status.code(), Some(1));
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (text(&asked.stdout), text(&asked.stderr))
-}
-
 #[test]
-fn an_upgrade_can_be_rolled_back_until_the_level_rises() {
-    let scratch = Scratch::new("upgrade");
-    let (old, new) = (old_program(&scratch, "45525cc"), scratch::program("ballastd"));
-    let options = Options { volume_mib: 128, ..Options::default() };
-    let mut cluster = Cluster::of_program(scratch, &options, &old);
-    let uris = [1, 2, 3].map(|node| cluster.uri(node));
-    let uris: Vec<&str> = uris.iter().map(String::as_str).collect();
-    let mut load = Verify::start(&cluster.scratch, &uris, &LOAD);
-
-    update(&mut cluster, &mut load, &new);
-    update(&mut cluster, &mut load, &old);
-    cluster.replace_program(1, &new);
-    cluster.wait_node(1);
-    cluster.wait_in_sync("demo");
-    let (_, held) = refusal(&cluster, 1, &["cluster", "level", "--raise"]);
-    let (verified, _) = refusal(&cluster, 1, &["volume", "verify", "demo"]);
-    let (_, early) = refusal(&cluster, 1, &["snapshot", "create", "early", "--volume", "demo"]);
-    assert!(early.contains("node-2"), "{early}");
-    for node in [2, 3] {
-        let named = format!("node-{node} runs a program that knows level 1");
-        assert!(held.contains(&named), "{held}");
-        let left_out = format!("node-{node}  left out: it runs an older program");
-        assert!(verified.contains(&left_out), "{verified}");
-    }
-    update(&mut cluster, &mut load, &new);
-    let level = cluster.ballastctl(2, &["cluster", "level", "--raise"]);
-    assert_eq!(level, "level 6, the newest\n");
+fn the_previous_release_is_updated_node_by_node_and_put_back() {
+    let (mut cluster, old) = cluster_of(PREVIOUS, "upgrade");
+    let new = scratch::program("ballastd");
+    ctl(&cluster, "volume create idle --size 4MiB --wait");
+    let mut load = start_load(&cluster);
     load.progress(BETWEEN, 60);
-    // Of blocks that both versions have written. The restarts below must not change it.
-    cluster.ballastctl(1, &["volume", "create", "copy", "--from-volume", "demo", "--wait"]);
+    ctl(&cluster, "volume create copy --from-volume demo --wait");
     let before = cluster.scratch.file("copy.raw");
     run("nbdcopy", &[&cluster.uri_of(1, "copy"), &before]);
 
-    cluster.replace_program(3, &old);
+    for program in [&new, &old, &new] {
+        update(&mut cluster, &mut load, program);
+    }
+    load.finish().assert_ok();
+    assert_eq!(ctl(&cluster, "cluster level"), "level 6, the newest\n");
+    cluster.wait_in_sync("copy");
+    cluster.move_leader("copy", 3);
+    run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &before, &cluster.uri_of(3, "copy")]);
+    cluster.assert_replicas_are_equal();
+}
+
+/// The output of a `ballastctl` command that must fail.
+fn refusal(cluster: &Cluster, node: u32, line: &str) -> String {
+    let (program, grpc) = (scratch::program("ballastctl"), cluster.node(node).grpc);
+    let words = ["--endpoint", &grpc, "--timeout", "2"].into_iter().chain(line.split(' '));
+    let asked = output(&program.display().to_string(), &Vec::from_iter(words));
+    assert!(!asked.status.success(), "{line}: {asked:?}");
+    String::from_utf8_lossy(&asked.stderr).into_owned()
+}
+
+/// Starts this release on node 3 while the others run `old`, and then `old` again.
+fn assert_is_refused_unchanged(cluster: &mut Cluster, old: &Path) {
+    let pool = cluster.scratch.file("data/node-3/pool");
+    cluster.kill(3);
+    let before = run("cksum", &[&pool]);
+    cluster.set_program(3, &scratch::program("ballastd"));
+    cluster.start_node(3);
     let log = cluster.wait_end(3);
-    assert!(log.contains("pool needs a newer program"), "{log}");
+    for words in ["runs an earlier release", "update all nodes to 0.2.0", "on all nodes"] {
+        assert!(log.contains(words), "{log}");
+    }
+    assert_eq!(run("cksum", &[&pool]), before);
+    cluster.set_program(3, old);
+    cluster.restart(3);
+    cluster.wait_in_sync("demo");
+}
+
+/// Waits until a node's `/readyz` says why it is not ready, in these words.
+fn wait_unready(cluster: &Cluster, node: u32, words: &str) {
+    wait::until_true(words, 60, || {
+        let page = http::get(&cluster.node(node).metrics.replace("/metrics", "/readyz"));
+        page.is_ok_and(|(status, text)| status == 503 && text.contains(words))
+    });
+}
+
+/// Refuses a node-by-node update, and then migrates the cluster without its third node.
+fn skipping_a_release(commit: &str) {
+    let (mut cluster, old) = cluster_of(commit, &format!("upgrade-{commit}"));
+    let new = scratch::program("ballastd");
+    if commit == SECOND {
+        assert_eq!(ctl(&cluster, "cluster level --raise"), "level 5, the newest\n");
+    }
+    let mut load = start_load(&cluster);
+    load.progress(BETWEEN, 60);
+    assert_is_refused_unchanged(&mut cluster, &old);
+    load.progress(BETWEEN, 60);
+    load.finish().assert_ok();
+    let written = cluster.scratch.file("demo.raw");
+    run("nbdcopy", &[&cluster.uri(1), &written]);
+    let is_whole =
+        |uri: &str| run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &written, uri]);
+
+    cluster.kill_all();
+    for node in [1, 2] {
+        cluster.set_program(node, &new);
+        cluster.start_node(node);
+    }
+    // A kill in the middle: the pools are migrated, and the cluster is not.
+    wait_unready(&cluster, 1, "node-3 does not answer");
+    cluster.replace_program(1, &new);
+    for node in [1, 2] {
+        wait_unready(&cluster, node, "node-3 does not answer");
+        let said = refusal(&cluster, node, "volume create early --size 4MiB");
+        assert!(said.contains("node-3") && said.contains("--without NODE"), "{said}");
+    }
+    assert!(refusal(&cluster, 1, "cluster level --raise").contains("node-3 does not answer"));
+    assert!(refusal(&cluster, 1, "cluster level --raise --without n9").contains("n9"));
+    wait::until_true("a leader has both nodes", 60, || {
+        !ctl(&cluster, "cluster level").contains("does not serve")
+    });
+    assert_eq!(ctl(&cluster, "cluster level --raise --without node-3"), "level 6, the newest\n");
+    [1, 2].into_iter().for_each(|node| cluster.wait_node(node));
+    is_whole(&cluster.uri(2));
+    ctl(&cluster, "snapshot create migrated --volume demo");
+
+    // The node returns after all: first with its old program, which is kept out.
+    cluster.start_node(3);
+    wait::until_true("the old program is refused", 60, || {
+        ctl(&cluster, "status").contains("install the program that the other nodes run")
+    });
     cluster.replace_program(3, &new);
     cluster.wait_node(3);
     cluster.wait_in_sync("demo");
-    update(&mut cluster, &mut load, &new);
-    load.finish().assert_ok();
-    cluster.wait_in_sync("copy");
-    cluster.ballastctl(3, &["volume", "move-leader", "copy", "--node", "3"]);
-    run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &before, &cluster.uri_of(3, "copy")]);
+    cluster.move_leader("demo", 3);
+    is_whole(&cluster.uri(3));
     cluster.assert_replicas_are_equal();
+}
+
+#[test]
+fn release_0_1_0_is_migrated_by_a_stop_and_not_node_by_node() {
+    skipping_a_release(SECOND);
 }
 
 mod long {
     use super::*;
 
-    /// Writes or discards through node 1, and does the same to the plain file `model`.
-    fn change(cluster: &Cluster, volume: &str, model: &str, command: &str) {
-        for target in [&cluster.uri_of(1, volume), model] {
-            run("qemu-io", &["-f", "raw", "-d", "unmap", "-c", command, target]);
-        }
-    }
-
-    fn assert_same(cluster: &Cluster, volume: &str, model: &str) {
-        for node in 1..=3 {
-            cluster.wait_in_sync(volume);
-            cluster.ballastctl(1, &["volume", "move-leader", volume, "--node", &node.to_string()]);
-            let uri = cluster.uri_of(node, volume);
-            run("qemu-img", &["compare", "-f", "raw", "-F", "raw", model, &uri]);
-        }
+    #[test]
+    fn release_0_0_1_is_migrated_by_a_stop_and_not_node_by_node() {
+        skipping_a_release(FIRST);
     }
 
     #[test]
-    fn snapshots_and_clones_of_0_1_0_are_updated_put_back_and_then_rewritten() {
-        let scratch = Scratch::new("upgrade-clones");
-        let (old, new) = (old_program(&scratch, "1c3dd70"), scratch::program("ballastd"));
-        let options = Options { volume_mib: 128, ..Options::default() };
-        let mut cluster = Cluster::of_program(scratch, &options, &old);
-        let ctl = |cluster: &Cluster, line: &str| {
-            cluster.ballastctl(1, &line.split(' ').collect::<Vec<_>>())
-        };
-        assert_eq!(ctl(&cluster, "cluster level --raise"), "level 5, the newest\n");
-        let (source, copy) = (cluster.scratch.file("source.raw"), cluster.scratch.file("copy.raw"));
-        run("truncate", &["-s", "16M", &source]);
-        ctl(&cluster, "volume create source --size 16MiB --wait");
-        change(&cluster, "source", &source, "write -P 1 0 12M");
-        ctl(&cluster, "snapshot create first --volume source");
-        ctl(&cluster, "volume create copy --from-snapshot first --wait");
-        run("cp", &[&source, &copy]);
-        let uris = [1, 2, 3].map(|node| cluster.uri(node));
-        let uris: Vec<&str> = uris.iter().map(String::as_str).collect();
-        let mut load = Verify::start(&cluster.scratch, &uris, &LOAD);
-
-        // A long trim of a clone has a new form, which must wait for the level.
-        for (program, mib) in [(&new, 0), (&old, 4), (&new, 8)] {
-            update(&mut cluster, &mut load, program);
-            change(&cluster, "copy", &copy, &format!("write -z -u {mib}M 2M"));
-            change(&cluster, "copy", &copy, &format!("write -P 2 {}M 4k", mib + 3));
-            assert_same(&cluster, "copy", &copy);
+    fn the_previous_release_must_have_raised_its_level() {
+        let (mut cluster, _) = cluster_of(SECOND, "upgrade-low");
+        let previous = old_program(&cluster.scratch, PREVIOUS);
+        for node in 1..=3 {
+            cluster.replace_program(node, &previous);
+            cluster.wait_node(node);
+            cluster.wait_in_sync("demo");
         }
-        let (_, early) = refusal(&cluster, 1, &["volume", "flatten", "copy"]);
-        assert!(early.contains("--raise"), "{early}");
+        assert_is_refused_unchanged(&mut cluster, &previous);
         assert_eq!(ctl(&cluster, "cluster level --raise"), "level 6, the newest\n");
-        run("qemu-io", &["-f", "raw", "-c", "write -P 3 4M 12M", &cluster.uri_of(1, "source")]);
-        ctl(&cluster, "volume rollback source --to first");
-        ctl(&cluster, "volume flatten copy --wait");
-        assert_same(&cluster, "source", &source);
-        assert_same(&cluster, "copy", &copy);
-
-        cluster.replace_program(3, &old);
-        let log = cluster.wait_end(3);
-        assert!(log.contains("pool needs a newer program"), "{log}");
-        load.finish().assert_ok();
+        cluster.replace_program(3, &scratch::program("ballastd"));
+        cluster.wait_node(3);
+        cluster.wait_in_sync("demo");
     }
 }

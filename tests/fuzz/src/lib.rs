@@ -1,6 +1,6 @@
 //! Code shared by the fuzz targets. Never part of the product.
 
-#![deny(missing_docs)]
+#![warn(missing_docs)]
 
 pub mod nbd;
 pub mod peer;

@@ -64,7 +64,7 @@ pub use self::pages::{Page, PageKind, pages_of};
 pub use self::parts::{Parts, parts_of};
 pub use self::replicas::ReplicaContents;
 pub use self::salvage::{Export, Exported, Exports, agree, shows_no_less};
-pub use crate::sizes::{LEVEL_AT_ONCE_MS, Sizes};
+pub use crate::sizes::Sizes;
 
 /// Path of a node's first pool: shard 0's.
 pub const POOL: &str = "/pool";
@@ -100,6 +100,7 @@ struct Inner {
     checkpoints: Cell<u32>,
     /// The longest election timeout, where it is not the product's.
     election_max: Cell<Option<Duration>>,
+    level_max: Cell<Level>,
     security: certificates::Loaded,
     keys: keys::KeyFolders,
 }
@@ -123,6 +124,7 @@ impl Ballast {
             replacements: RefCell::default(),
             checkpoints: Cell::new(0),
             election_max: Cell::new(None),
+            level_max: Cell::new(sizes.level_max),
             security: certificates::Loaded::default(),
             keys: keys::KeyFolders::default(),
         }))
@@ -174,8 +176,7 @@ impl Ballast {
         config.retention_bytes = self.0.sizes.retention_bytes;
         config.leases = LeasePolicy::Optional;
         config.no_space_patience = self.0.sizes.no_space_patience;
-        config.level_after = Duration::from_millis(self.0.sizes.level_after_ms);
-        config.level_at_founding = self.0.sizes.level_after_ms == LEVEL_AT_ONCE_MS;
+        config.level_max = self.0.level_max.get();
         config.raft.reads = self.0.sizes.reads;
         config.raft.election_max = self.0.election_max.get().unwrap_or(config.raft.election_max);
         config.scrub_period = self.0.sizes.scrub_period;
@@ -281,10 +282,7 @@ impl Ballast {
         world.keyring().forbid_plain_blocks(self.0.sizes.encrypted);
         let first = NodeId(1);
         let ready = |id| {
-            let level = if self.takes_widest_writes() { Level::NEWEST } else { Level::FIRST };
-            let is_up = |node: Node| {
-                node.admin().is_ready() && node.admin().cluster_state().level() >= level
-            };
+            let is_up = |node: Node| node.admin().is_ready();
             let is_ready = |shard| self.shard(id, shard).is_some_and(is_up);
             self.shards().all(is_ready)
         };
@@ -401,9 +399,9 @@ impl Ballast {
         }
     }
 
-    /// Whether a maximum-size write is atomic at any sector offset.
-    pub fn takes_widest_writes(&self) -> bool {
-        self.0.sizes.level_after_ms == LEVEL_AT_ONCE_MS
+    /// Sets the `level_max` with which nodes start from now on.
+    pub fn set_level_max(&self, level: Level) {
+        self.0.level_max.set(level);
     }
 
     /// Whether part of the node's process has failed and needs a process restart.

@@ -27,7 +27,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 pub use self::endings::Ending;
 use self::mover::Mover;
 pub use self::report::{Failure, Report};
-use crate::ballast::{Act, Ballast, ReplicaContents};
+use crate::ballast::{Ballast, ReplicaContents};
 use crate::claim::{Claim, USED_BLOCKS};
 use crate::coverage::Mark;
 use crate::history::{self, Administrator};
@@ -532,7 +532,6 @@ impl Cluster {
             if late && !said {
                 said = true;
                 self.world.note(format!("replicas are not level yet: {digests:?}"));
-                self.ballast.act(&self.world, self.nodes[0], Act::RaiseLevel).await;
             }
             let is_caught_up = |volume: usize| {
                 let of_volume =

@@ -118,7 +118,7 @@ impl Plan {
             mix.patience_ms = mix.patience_ms.max(FULL_POOL_PATIENCE_MS);
         }
         if has_space && !mix.scattered {
-            draw_sectors(&mut mix, &Rng::named(seed, "sectors", 0), ballast);
+            draw_sectors(&mut mix, &Rng::named(seed, "sectors", 0));
         }
         let own_steps = if mix.request_blocks_min > 1 { WIDEST_STEPS } else { some(300, 2_000) };
         let mut faults = Faults::of(&rng);
@@ -198,12 +198,12 @@ fn ending_of(seed: u64) -> Option<Ending> {
 }
 
 /// In a fifth of the seeds hosts write sectors; in some of those, in the largest atomic writes.
-fn draw_sectors(mix: &mut Mix, rng: &Rng, ballast: &Ballast) {
+fn draw_sectors(mix: &mut Mix, rng: &Rng) {
     if rng.below(5) > 0 {
         return;
     }
     mix.unit = 512;
-    if ballast.takes_widest_writes() && rng.below(4) == 0 {
+    if rng.below(4) == 0 {
         let widest = TRANSFER_BYTES_MAX as u64 / mix.unit;
         (mix.request_blocks_min, mix.request_blocks_max) = (widest - 8, widest);
         (mix.blocks, mix.depth) = (widest + 8, 2);

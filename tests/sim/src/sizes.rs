@@ -2,22 +2,18 @@
 
 use std::time::Duration;
 
-use ballast_block::NodeId;
 use ballast_block::key::DEFAULT_KEY;
+use ballast_block::{Level, NodeId};
 use ballast_cluster::Volume;
 use ballast_cluster::planner::Patience;
 use ballast_node::Reads;
 use ballast_node::admin::{AdminError, Placing, READY_MAX};
-use ballast_node::config::RISE_AFTER;
 use ballast_node::config::{SLEEP_AFTER, VOTER_PATIENCE};
 use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, MOVE_RATE, NO_SPACE_SECONDS_MAX};
 use ballast_node::node::Node;
 
 use crate::host::islands;
 use crate::rng::Rng;
-
-/// With this [`Sizes::level_after_ms`] the feature level has risen before the first volume is made.
-pub const LEVEL_AT_ONCE_MS: u64 = 120;
 
 /// Sizes of a simulated cluster.
 #[derive(Clone, Copy, Debug)]
@@ -44,8 +40,8 @@ pub struct Sizes {
     pub snapshots: bool,
     /// How long a write that adds blocks waits for a full pool.
     pub no_space_patience: Duration,
-    /// How long all nodes must have run before the feature level rises, in milliseconds.
-    pub level_after_ms: u64,
+    /// The feature level at which the cluster is founded. Only scenes of a migration lower it.
+    pub level_max: Level,
     /// How the leader confirms that a read is current.
     pub reads: Reads,
     /// Time in which a scrub reads a whole pool.
@@ -64,15 +60,12 @@ pub struct Sizes {
     pub move_rate: u64,
     /// Whether every machine has a certificate, and the nodes require TLS.
     pub tls: bool,
-    /// Whether the volumes are made encrypted. That needs a feature level that rises at once.
+    /// Whether the volumes are made encrypted.
     pub encrypted: bool,
 }
 
 /// Size in blocks of a volume that does not fit the smallest pools.
 const OVERFULL_BLOCKS: u64 = 16 << 10;
-
-/// As in the product: longer than any run.
-const LEVEL_AFTER_MS: u64 = RISE_AFTER.as_millis() as u64;
 
 impl Default for Sizes {
     fn default() -> Self {
@@ -88,7 +81,7 @@ impl Default for Sizes {
             claims: 0,
             snapshots: false,
             no_space_patience: Duration::from_secs(NO_SPACE_SECONDS_MAX),
-            level_after_ms: LEVEL_AFTER_MS,
+            level_max: Level::NEWEST,
             reads: Reads::default(),
             scrub_period: None,
             sleep_after: SLEEP_AFTER,
@@ -124,10 +117,10 @@ impl Sizes {
         let mib = *rng.pick(&[1024, 1024, 256, 128, 96, 96]);
         let small = mib <= 128;
         let shards = *Rng::named(seed, "shards", 0).pick(&[1, 1, 2]);
-        let sizes = Self {
+        Self {
             nodes,
             shards,
-            mixes_shards: false,
+            mixes_shards: shards > 1 && !seed.is_multiple_of(4),
             pool_bytes: mib << 20,
             replicas,
             retention_bytes: *rng.pick(&[GROUP_RETENTION_BYTES_MAX, 8 << 20, 1 << 20]),
@@ -141,11 +134,9 @@ impl Sizes {
                 *rng.pick(&[1 << 10, 1 << 10, islands::VOLUME_BLOCKS])
             },
             claims: *Rng::named(seed, "claims", 0).pick(&[0, 0, 1]),
-            snapshots: false,
+            snapshots: Rng::named(seed, "snapshots", 0).chance(500_000),
             // Short, so that hosts see refusals within a run.
             no_space_patience: Duration::from_secs(3),
-            // Before the run, in its midst, or never.
-            level_after_ms: *rng.pick(&[LEVEL_AT_ONCE_MS, LEVEL_AT_ONCE_MS, 4_000, LEVEL_AFTER_MS]),
             scrub_period: rng.chance(300_000).then_some(Duration::from_secs(4)),
             reads: match Rng::named(seed, "reads", 0).below(5) {
                 0 => Reads::ReadIndex,
@@ -158,15 +149,9 @@ impl Sizes {
                 _ => SLEEP_AFTER,
             },
             tls: Rng::named(seed, "tls", 1).chance(500_000),
+            encrypted: Rng::named(seed, "encrypted", 0).chance(400_000),
             ..Self::default()
-        };
-        let may_mix = shards > 1 && sizes.level_after_ms == LEVEL_AT_ONCE_MS;
-        let sizes = Self { mixes_shards: may_mix && !seed.is_multiple_of(4), ..sizes };
-        let may_encrypt = sizes.level_after_ms == LEVEL_AT_ONCE_MS;
-        let encrypted = may_encrypt && Rng::named(seed, "encrypted", 0).chance(400_000);
-        let sizes = Self { encrypted, ..sizes };
-        let rises = sizes.level_after_ms != LEVEL_AFTER_MS;
-        sizes.with_snapshots(rises && Rng::named(seed, "snapshots", 0).chance(500_000))
+        }
     }
 
     /// Creates a volume, which is encrypted if all are.
@@ -187,7 +172,7 @@ impl Sizes {
         Self { pool_bytes: 96 << 20, volume_blocks: OVERFULL_BLOCKS, replicas: self.nodes, ..self }
     }
 
-    /// With nodes and space to move replicas to, and the feature level for it.
+    /// With nodes and space to move replicas to.
     pub fn with_room_to_move(self) -> Self {
         let (nodes, replicas) = if self.replicas == 1 { (3, 1) } else { (5, 3) };
         let volume_blocks = match self.volume_blocks {
@@ -200,7 +185,6 @@ impl Sizes {
             replicas,
             volume_blocks,
             pool_bytes,
-            level_after_ms: LEVEL_AT_ONCE_MS,
             // Shorter than many faults.
             voter_patience: Duration::from_secs(2),
             patience: Patience {
@@ -211,12 +195,8 @@ impl Sizes {
         }
     }
 
-    /// With snapshots or without. They need a feature level that rises.
+    /// With snapshots or without.
     pub fn with_snapshots(self, snapshots: bool) -> Self {
-        let level_after_ms = match self.level_after_ms {
-            LEVEL_AFTER_MS if snapshots => LEVEL_AT_ONCE_MS,
-            other => other,
-        };
-        Self { snapshots, level_after_ms, ..self }
+        Self { snapshots, ..self }
     }
 }

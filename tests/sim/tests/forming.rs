@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{BlockRange, Level, NodeId, ShardId};
+use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::{LeaseMode, Replica, ReplicaState, VolumePhase};
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
@@ -157,8 +157,6 @@ fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
 /// A node dies before creating its replica, then another loses its disk. Too few replicas remain to
 /// give the lost one a successor at once.
 async fn loses_a_disk_too(scene: Scene) {
-    let is_up = || scene.node(N1).admin().cluster_state().level() == Level::NEWEST;
-    scene.until("the level has risen", is_up).await;
     let name = volume_name(scene.volume());
     let deleted = name.clone();
     let deleted = scene.ask(N1, |node| async move { node.admin().delete_volume(&deleted).await });
@@ -190,7 +188,7 @@ async fn loses_a_disk_too(scene: Scene) {
 
 #[test]
 fn a_volume_gets_all_its_replicas_in_the_end() {
-    let sizes = Sizes { nodes: 5, replicas: 3, level_after_ms: 240, ..Sizes::default() };
+    let sizes = Sizes { nodes: 5, replicas: 3, ..Sizes::default() };
     for seed in seeds(4) {
         play(seed, sizes, None, loses_a_disk_too);
     }

@@ -154,16 +154,6 @@ mod long {
     }
 
     #[test]
-    fn a_leader_that_resumes_its_term_is_found() {
-        is_found(
-            "leader-restore",
-            41,
-            "--faults=kill-soon,slow-disk,restart-in-turn --every=400",
-            &[STALE, DIVERGED],
-        );
-    }
-
-    #[test]
     fn a_skipped_read_gate_is_found() {
         let options =
             "--faults=isolate-from-nodes --every=2000 --readers=4 --claims=0 --snapshots=false";

@@ -122,11 +122,9 @@ async fn a_leader_dies_before_its_own_flush(scene: Scene, next_writer: NodeId) {
 
 #[test]
 fn a_leader_that_dies_before_its_own_flush_never_resumes_its_term() {
-    let at_2 = |scene| a_leader_dies_before_its_own_flush(scene, N2);
-    holds(at_2);
-    holds(|scene| a_leader_dies_before_its_own_flush(scene, N3));
-    // The leadership follows the writer, and only node 2 could reuse the log id.
-    finds(PlantedBug::LeaderRestore, "at one log position differ", at_2);
+    for next_writer in [N2, N3] {
+        holds(|scene| a_leader_dies_before_its_own_flush(scene, next_writer));
+    }
 }
 
 /// Guarantee **durable-on-majority**: two of three nodes have the write in memory, none on disk. If

@@ -238,7 +238,7 @@ async fn a_leader_cannot_send_what_its_follower_has(scene: Scene, elector: NodeI
     scene.machine(N2).crash(Crash::PowerLoss);
     rot(&scene, N2, &before);
     scene.ballast.act(&scene.world, N1, Act::PurgeLogs).await;
-    scene.member(N1).group().raft().runtime_config().tick(false);
+    let hold = scene.member(N1).group().hold_elections();
     scene.start_node(N2);
     if elector == N3 {
         // Node 2 must first learn from node 1 that its last write counts.
@@ -256,7 +256,7 @@ async fn a_leader_cannot_send_what_its_follower_has(scene: Scene, elector: NodeI
     scene.until("node 2 leads", || scene.leader() == Some(N2)).await;
     let replica = scene.member(N2).group().replica().clone();
     assert!(replica.damaged_entries().last().copied() > replica.applied());
-    scene.member(N1).group().raft().runtime_config().tick(true);
+    drop(hold);
     writer.attach(N2).await;
     writer.must_write(OTHER).await;
     scene.read_back(N2).await;

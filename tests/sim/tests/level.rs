@@ -1,13 +1,22 @@
-//! The feature level rises while nodes crash. All members must agree, and no pool's level may be
-//! below the cluster level that its node knows.
+//! A new cluster rises to the newest feature level at once, and that of an old release when it is
+//! migrated. No pool's level may be below the cluster level that its node knows.
 
-use ballast_block::{BlockRange, Level, NodeId, ShardId};
+use std::collections::BTreeSet;
+
+use ballast_block::{BlockRange, Feature, Level, NodeId};
+use ballast_env::planted::PlantedBug;
+use ballast_node::admin::AdminError;
+use ballast_node::node::Node;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
-use ballast_sim::scene::{Scene, play};
+use ballast_sim::scene::{Scene, fails, play};
 
 use crate::tier::seeds;
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
 
 const SEEDS: u64 = 4;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
@@ -26,26 +35,40 @@ fn levels(scene: &Scene) -> Vec<Level> {
     levels
 }
 
-async fn crashes_while_it_rises(scene: Scene) {
+/// A cluster whose state is that of release 0.0.1.
+fn old() -> Sizes {
+    Sizes { shards: 2, volumes: 2, level_max: Level::FIRST, ..Sizes::default() }
+}
+
+/// Writes, stops all nodes, and starts `started` as an updated cluster.
+async fn update(scene: &Scene, started: &[NodeId]) {
     let writer = scene.host();
-    writer.attach(NodeId(1)).await;
+    writer.attach(N1).await;
     writer.must_write(BLOCKS).await;
-    let rng = scene.world.rng("crashes", 0);
-    for _ in 0..20 {
-        let victim = *rng.pick(&scene.nodes());
-        scene.machine(victim).crash(*rng.pick(&[Crash::Kill, Crash::PowerLoss]));
-        for _ in 0..rng.between(1, 1_500) {
-            scene.world.sleep_ms(1).await;
-            levels(&scene);
+    assert!(levels(scene).iter().all(|&it| it == Level::FIRST));
+    scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+    scene.ballast.set_level_max(Level::NEWEST);
+    started.iter().for_each(|&id| scene.start_node(id));
+}
+
+/// Asserts that only the cluster group runs on a shard that does not know of the migration.
+fn check_is_closed(scene: &Scene) {
+    for id in scene.nodes().into_iter().filter(|id| scene.machine(*id).is_running()) {
+        for shard in scene.ballast.shards().filter_map(|shard| scene.ballast.shard(id, shard)) {
+            let runs = |it: &_| shard.volume_group(*it).is_some();
+            let groups = Vec::from_iter(shard.pool().replicas().iter().map(|it| it.group_id()));
+            let serves = shard.admin().is_ready() || groups.iter().any(runs);
+            let level = shard.admin().cluster_state().level();
+            assert!(level >= Level::OLDEST || !serves, "{id} serves before the migration");
         }
-        scene.start_node(victim);
-        scene.world.sleep_ms(rng.below(1_500)).await;
     }
-    scene.heal();
+}
+
+async fn until_migrated(scene: &Scene) {
     let nodes = scene.nodes();
     scene.until("all nodes serve", || nodes.iter().all(|id| scene.is_ready(*id))).await;
     scene
-        .until("the level has risen", || levels(&scene).iter().all(|&it| it == Level::NEWEST))
+        .until("the level has risen", || levels(scene).iter().all(|&it| it == Level::NEWEST))
         .await;
     let alike = || {
         let first = scene.node(nodes[0]);
@@ -53,24 +76,78 @@ async fn crashes_while_it_rises(scene: Scene) {
         nodes.iter().all(|id| *scene.node(*id).admin().cluster_state() == *first)
     };
     scene.until("all members have one state", alike).await;
+}
+
+#[test]
+fn a_migration_survives_crashes_at_any_point() {
+    for seed in seeds(2 * SEEDS) {
+        play(seed, old(), None, async |scene: Scene| {
+            update(&scene, &scene.nodes()).await;
+            let rng = scene.world.rng("crashes", 0);
+            for _ in 0..20 {
+                let victim = *rng.pick(&scene.nodes());
+                let crash = *rng.pick(&[Crash::Kill, Crash::PowerLoss]);
+                scene.machine(victim).crash_after_effects(rng.below(150), crash);
+                for _ in 0..rng.between(1, 1_000) {
+                    scene.world.sleep_ms(1).await;
+                    levels(&scene);
+                    check_is_closed(&scene);
+                }
+                scene.machine(victim).cancel_doom();
+                scene.start_node(victim);
+            }
+            scene.heal();
+            until_migrated(&scene).await;
+            scene.end().await;
+        });
+    }
+}
+
+async fn a_node_stays_away(scene: Scene) {
+    update(&scene, &[N1, N2]).await;
+    scene.world.sleep_ms(30_000).await;
+    check_is_closed(&scene);
+    for id in [N1, N2] {
+        let waiting = scene.node(id).admin().migration().expect("it waits");
+        assert!(waiting.contains("node-3 does not answer"), "{waiting}");
+    }
+    let raise = |without: &[NodeId]| {
+        let without = BTreeSet::from_iter(without.iter().copied());
+        scene.ask(N2, async move |node: Node| node.admin().raise_level(&without).await)
+    };
+    for without in [&[][..], &[N1]] {
+        assert!(matches!(raise(without).await, Err(AdminError::LevelHeld { .. })));
+    }
+    let need = || scene.ask(N1, async |it: Node| it.admin().need(Feature::Clones, "clones").await);
+    assert!(matches!(need().await, Err(AdminError::LevelTooLow { needed: Level(5), .. })));
+
+    assert_eq!(raise(&[N3]).await, Ok(()));
+    scene.until("two nodes serve", || scene.is_ready(N1) && scene.is_ready(N2)).await;
+    assert_eq!(need().await, Ok(()));
+    scene.read_back(N2).await;
+    let writer = scene.host();
+    writer.attach(N1).await;
+    writer.must_write(BLOCKS).await;
+    scene.start_node(N3);
+    until_migrated(&scene).await;
     scene.end().await;
 }
 
-/// The delay is so short that the level rises between two crashes, or during one.
 #[test]
-fn all_members_decide_alike() {
-    for seed in seeds(SEEDS) {
-        let sizes = Sizes { shards: 2, volumes: 2, level_after_ms: 240, ..Sizes::default() };
-        play(seed, sizes, None, crashes_while_it_rises);
-    }
+fn a_migration_waits_for_every_node_unless_it_is_told_not_to() {
+    seeds(SEEDS).for_each(|seed| play(seed, old(), None, a_node_stays_away));
+}
+
+#[test]
+fn volumes_that_start_before_the_migration_are_found() {
+    let expected = "serves before the migration";
+    fails(old(), PlantedBug::ServedBeforeMigration, expected, a_node_stays_away);
 }
 
 /// An unaligned 1 MiB write touches one more block than an aligned one. It must still be a single
 /// entry, and atomic to concurrent readers.
 async fn largest_writes_begin_anywhere(scene: Scene) {
     const LARGEST: BlockRange = BlockRange { start: 1, count: 2048 };
-    let is_up = || levels(&scene).iter().all(|&it| it == Level::NEWEST);
-    scene.until("the level has risen", is_up).await;
     scene.use_sectors();
     let (writer, reader) = (scene.host(), scene.host());
     writer.attach(NodeId(1)).await;
@@ -88,26 +165,14 @@ async fn largest_writes_begin_anywhere(scene: Scene) {
 #[test]
 fn a_maximum_size_write_is_atomic_at_any_sector_offset() {
     for seed in seeds(SEEDS) {
-        let sizes = Sizes { level_after_ms: 240, ..Sizes::default() };
-        play(seed, sizes, None, largest_writes_begin_anywhere);
+        play(seed, Sizes::default(), None, largest_writes_begin_anywhere);
     }
 }
 
-/// A pool formatted after the level has risen does not know the new level at first.
 #[test]
-fn a_new_pool_reaches_the_feature_level_before_it_serves() {
-    let sizes = Sizes { level_after_ms: 240, ..Sizes::default() };
-    play(1, sizes, None, |scene| async move {
-        let (third, first) = (NodeId(3), ShardId(0));
-        let risen = || levels(&scene).iter().all(|&level| level == Level::NEWEST);
-        scene.until("the level has risen", risen).await;
-        let pool = scene.node(third).pool().id();
-        scene.machine(third).crash(Crash::PowerLoss);
-        scene.replace_pool(third, first, pool).await;
-        scene.start_node(third);
-        scene.until("its new pool serves", || scene.is_ready(third)).await;
-        assert_ne!(scene.node(third).pool().id(), pool);
-        levels(&scene);
-        scene.end().await;
+fn a_new_cluster_serves_at_the_newest_level() {
+    play(1, Sizes::default(), None, async |scene: Scene| {
+        assert_eq!(levels(&scene), [Level::NEWEST; 3]);
+        assert_eq!(scene.node(N1).admin().migration(), None);
     });
 }

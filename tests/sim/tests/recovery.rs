@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ballast_block::{BlockRange, Level, NodeId, ShardId};
+use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::LeaseMode;
 use ballast_node::offline::recover::{Fate, RecoverError};
 use ballast_sim::ballast::{POOL, Sizes, parts_of};
@@ -247,8 +247,6 @@ fn learners(scene: &Scene) -> Vec<NodeId> {
 
 /// The replacement disks are lost before they are filled.
 async fn two_more_disks(scene: Scene) {
-    let is_up = || scene.node(N1).admin().cluster_state().level() == Level::NEWEST;
-    scene.until("the level has risen", is_up).await;
     let left = one_volume_is_recovered(&scene).await;
     scene.until("two replicas are to be filled", || learners(&scene).len() == 2).await;
     let lost = learners(&scene);
@@ -265,7 +263,7 @@ async fn two_more_disks(scene: Scene) {
 
 #[test]
 fn disks_that_are_lost_before_they_were_filled_are_replaced_too() {
-    let sizes = Sizes { nodes: 5, replicas: 3, level_after_ms: 240, ..Sizes::default() };
+    let sizes = Sizes { nodes: 5, replicas: 3, ..Sizes::default() };
     holds(sizes, two_more_disks);
 }
 

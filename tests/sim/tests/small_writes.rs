@@ -1,9 +1,9 @@
 //! What makes small writes cheap: they share entries, and a follower that the majority does not
 //! need gets several in a frame. None of it may lose a write or hold one up for long.
 
-use ballast_block::{BlockRange, Level, NodeId};
+use ballast_block::{BlockRange, NodeId};
 use ballast_env::planted::PlantedBug;
-use ballast_sim::ballast::{LEVEL_AT_ONCE_MS, Sizes};
+use ballast_sim::ballast::Sizes;
 use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
@@ -18,10 +18,6 @@ const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
 const DEPTH: u64 = 32;
-
-fn newest() -> Sizes {
-    Sizes { level_after_ms: LEVEL_AT_ONCE_MS, ..Sizes::default() }
-}
 
 /// Writes of one to three blocks, in no order of place.
 fn burst(host: &ScriptHost, round: u64) -> Vec<Asked<Outcome>> {
@@ -53,20 +49,17 @@ async fn bursts_share_entries(scene: Scene) {
 
 #[test]
 fn small_writes_share_entries() {
-    seeds(3).for_each(|seed| play(seed, newest(), None, bursts_share_entries));
+    seeds(3).for_each(|seed| play(seed, Sizes::default(), None, bursts_share_entries));
 }
 
 #[test]
 fn joined_writes_that_count_as_one_request_are_found() {
-    fails(newest(), PlantedBug::JoinedAsOneRequest, "was seen although", bursts_share_entries);
-}
-
-#[test]
-fn below_their_feature_level_writes_share_no_entry() {
-    play(0, Sizes::default(), None, async |scene: Scene| {
-        assert_eq!(entries_of_bursts(&scene).await, 10 * DEPTH);
-        assert!(scene.node(N2).admin().cluster_state().level() < Level::NEWEST);
-    });
+    fails(
+        Sizes::default(),
+        PlantedBug::JoinedAsOneRequest,
+        "was seen although",
+        bursts_share_entries,
+    );
 }
 
 /// The serving node sends each write again by itself, so those that were committed come back in
@@ -74,7 +67,7 @@ fn below_their_feature_level_writes_share_no_entry() {
 #[test]
 fn joined_writes_are_applied_once_although_their_leader_loses_power() {
     for seed in seeds(8) {
-        play(seed, newest(), None, async |scene: Scene| {
+        play(seed, Sizes::default(), None, async |scene: Scene| {
             let (host, rng) = (writer(&scene, N1).await, scene.world.rng("moments", 0));
             for round in 0..6 {
                 let leader = [N2, N3][round as usize % 2];
@@ -95,7 +88,7 @@ fn joined_writes_are_applied_once_although_their_leader_loses_power() {
 
 #[test]
 fn a_spare_follower_gets_several_writes_in_a_frame_and_steps_in_at_once() {
-    play(0, newest(), None, async |scene: Scene| {
+    play(0, Sizes::default(), None, async |scene: Scene| {
         let host = writer(&scene, N2).await;
         let instant = Link { delay_max_ms: 0, ..Link::default() };
         for other in [N1, N3, host.id()] {

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ballast_block::{BlockRange, Level, NodeId, ShardId};
+use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::health::Role;
 use ballast_cluster::{Snapshot, SnapshotPhase, Volume};
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource, Placing, READY_MAX};
@@ -26,12 +26,7 @@ const AT_ONCE: Duration = Duration::from_millis(95);
 
 fn holds<F: Future<Output = ()>>(sizes: Sizes, script: impl Fn(Scene) -> F) {
     for seed in seeds(2) {
-        play(seed, Sizes { level_after_ms: 240, ..sizes }, None, |scene| async {
-            let level = |id| scene.node(id).admin().cluster_state().level();
-            let has_risen = || scene.nodes().into_iter().all(|id| level(id) == Level::NEWEST);
-            scene.until("the level has risen", has_risen).await;
-            script(scene).await;
-        });
+        play(seed, sizes, None, &script);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use ballast_block::{BlockRange, Level, NodeId, ShardId};
+use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::LeaseMode;
 use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
@@ -300,34 +300,6 @@ fn a_block_lost_on_all_replicas_keeps_no_new_replica_out() {
         scene.delete_snapshot(&taken).await;
         scene.end().await;
     });
-}
-
-#[test]
-fn snapshots_are_refused_until_the_level_has_risen_through_restarts() {
-    for seed in seeds(SEEDS) {
-        play(seed, Sizes { level_after_ms: 2_000, ..sizes() }, None, async |scene: Scene| {
-            let (source, rng) = (scene.source(), scene.world.rng("crashes", 0));
-            assert!(scene.history().snapshot(&source).await.is_err(), "the level is too low");
-            let level = || scene.node(N1).admin().cluster_state().level();
-            for round in 1.. {
-                let writer = writer(&scene, N2).await;
-                scene.world.sleep_ms(rng.below(500 * round)).await;
-                let (victim, before) = (*rng.pick(&scene.nodes()), level());
-                scene.machine(victim).crash_after_effects(rng.below(20), Crash::PowerLoss);
-                let made = scene.in_time("an answer", scene.history().snapshot(&source)).await;
-                assert!(made.is_ok() || before < Level::NEWEST, "{made:?}");
-                drop(writer);
-                scene.machine(victim).crash(Crash::PowerLoss);
-                scene.machine(victim).cancel_doom();
-                scene.start_node(victim);
-                scene.until("it is back", || scene.is_ready(victim)).await;
-                if scene.history().snapshots().len() == 3 {
-                    break;
-                }
-            }
-            scene.end().await;
-        });
-    }
 }
 
 #[test]

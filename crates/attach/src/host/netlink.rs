@@ -4,8 +4,8 @@
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
-use netlink_sys::protocols::NETLINK_GENERIC;
 use nix::errno::Errno;
+use nix::libc::NETLINK_GENERIC;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, connect, recv,
     send, setsockopt, socket, sockopt,
@@ -130,8 +130,8 @@ impl Family {
 
 /// A socket that is a member of a group. The mask in a socket's address ends at group 32, and a
 /// host with many modules gives out higher numbers.
-fn join(protocol: isize, group: u32) -> std::io::Result<OwnedFd> {
-    let mut socket = netlink_sys::Socket::new(protocol)?;
+fn join(protocol: i32, group: u32) -> std::io::Result<OwnedFd> {
+    let socket = netlink_sys::Socket::new(protocol)?;
     socket.bind_auto()?;
     socket.add_membership(group)?;
     socket.as_fd().try_clone_to_owned()
@@ -216,7 +216,7 @@ mod tests {
     /// Uses routing netlink, which always has over 32 groups; generic netlink needs many modules.
     #[test]
     fn a_group_above_32_is_joined() {
-        use netlink_sys::protocols::NETLINK_ROUTE;
+        use nix::libc::NETLINK_ROUTE;
         join(NETLINK_ROUTE, 33).unwrap();
         assert!(join(NETLINK_ROUTE, 10_000).is_err(), "the kernel is told the number");
         Family::open("nlctrl").unwrap().listen("notify").unwrap();

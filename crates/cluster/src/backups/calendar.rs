@@ -1,14 +1,15 @@
 //! When a schedule is due, and which of its results it keeps. Times are milliseconds since 1970.
 //!
-//! Apply uses only `stamp`: two versions may have different tables of time zones.
+//! Time zones come from the system's database, which differs between nodes. So apply uses only
+//! `stamp`.
 
 use std::fmt;
 use std::str::FromStr;
 
-use chrono::{DateTime, Datelike, Timelike};
-use chrono_tz::Tz;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::tz::{self, TimeZone};
+use jiff::{Timestamp, ZonedDateTime};
 
 use super::{BackupRefusal, Keep, shortened};
 use crate::limits::{CRON_BYTES_MAX, KEEP_MAX};
@@ -26,7 +27,7 @@ const CLOCKS_APART_MS_MAX: u64 = 25 * HOUR_MS;
 #[derive(Clone, Debug)]
 pub struct Calendar {
     cron: Cron,
-    zone: Tz,
+    zone: TimeZone,
 }
 
 /// What the clock asks of a schedule.
@@ -55,7 +56,7 @@ impl Calendar {
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
         let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build();
         let parsed = parser.parse(cron).map_err(|error| invalid(error.to_string()))?;
-        let zone = zone.parse().map_err(|_| BackupRefusal::ZoneUnknown(shortened(zone)))?;
+        let zone = time_zone(zone).ok_or_else(|| BackupRefusal::ZoneUnknown(shortened(zone)))?;
         let calendar = Self { cron: parsed, zone };
         calendar.after(0).ok_or_else(|| invalid("no day has such a time".to_owned()))?;
         Ok(calendar)
@@ -63,13 +64,13 @@ impl Calendar {
 
     /// Its first time after that one.
     pub fn after(&self, time_ms: u64) -> Option<u64> {
-        let next = self.cron.find_next_occurrence(&local(self.zone, time_ms)?, false).ok()?;
-        next.timestamp_millis().try_into().ok()
+        let next = self.cron.find_next_occurrence(&local(&self.zone, time_ms)?, false).ok()?;
+        next.timestamp().as_millisecond().try_into().ok()
     }
 
     fn upto(&self, time_ms: u64) -> Option<u64> {
-        let last = self.cron.find_previous_occurrence(&local(self.zone, time_ms)?, true).ok()?;
-        last.timestamp_millis().try_into().ok()
+        let last = self.cron.find_previous_occurrence(&local(&self.zone, time_ms)?, true).ok()?;
+        last.timestamp().as_millisecond().try_into().ok()
     }
 
     /// For a schedule whose times up to `done_ms` are done.
@@ -95,30 +96,38 @@ pub(super) fn is_since(cut_ms: u64, due_ms: u64, now_ms: u64) -> bool {
     (due_ms.saturating_sub(SKEW_MS)..=now_ms.saturating_add(CLOCKS_APART_MS_MAX)).contains(&cut_ms)
 }
 
+/// The zone with that name, if this machine's time zone database has it.
+pub fn time_zone(name: &str) -> Option<TimeZone> {
+    tz::db().get(name).ok().filter(|zone| !zone.is_unknown())
+}
+
 /// To the second, as cron counts.
-fn local(zone: Tz, time_ms: u64) -> Option<DateTime<Tz>> {
-    Some(DateTime::from_timestamp((time_ms / 1000) as i64, 0)?.with_timezone(&zone))
+fn local(zone: &TimeZone, time_ms: u64) -> Option<ZonedDateTime> {
+    Some(Timestamp::from_second((time_ms / 1000) as i64).ok()?.to_zoned_datetime(zone.clone()))
 }
 
 /// `YYYYMMDD-HHMM`, in UTC.
 pub fn stamp(time_ms: u64) -> String {
-    let it = DateTime::from_timestamp((time_ms / 1000) as i64, 0).unwrap_or_default();
-    format!("{:04}{:02}{:02}-{:02}{:02}", it.year(), it.month(), it.day(), it.hour(), it.minute())
+    let time = Timestamp::from_second((time_ms / 1000) as i64).unwrap_or_default();
+    time.strftime("%Y%m%d-%H%M").to_string()
 }
 
 /// Gives two times the same number if they are in one period.
-type Period = fn(usize, DateTime<Tz>) -> i64;
+type Period = fn(usize, &ZonedDateTime) -> i64;
 
 impl Keep {
     fn rules(&mut self) -> [(&'static str, &mut u32, Period); 6] {
         [
             ("last", &mut self.last, |nth, _| nth as i64),
             ("hourly", &mut self.hourly, |_, it| {
-                it.timestamp() - i64::from(it.minute() * 60 + it.second())
+                it.timestamp().as_second() - i64::from(it.minute()) * 60 - i64::from(it.second())
             }),
-            ("daily", &mut self.daily, |_, it| it.num_days_from_ce().into()),
+            ("daily", &mut self.daily, |_, it| {
+                i64::from(it.year()) * 366 + i64::from(it.day_of_year())
+            }),
             ("weekly", &mut self.weekly, |_, it| {
-                i64::from(it.num_days_from_ce() - 1).div_euclid(7)
+                let week = it.date().iso_week_date();
+                i64::from(week.year()) * 53 + i64::from(week.week())
             }),
             ("monthly", &mut self.monthly, |_, it| {
                 i64::from(it.year()) * 12 + i64::from(it.month())
@@ -136,13 +145,13 @@ impl Keep {
     /// were made, and only that order counts: no age deletes anything, so neither does a wrong
     /// clock or a long failure.
     pub fn expired(mut self, zone: &str, times_ms: &[u64]) -> Vec<usize> {
-        let Ok(zone) = zone.parse::<Tz>() else { return Vec::new() };
+        let Some(zone) = time_zone(zone) else { return Vec::new() };
         let mut is_kept = vec![false; times_ms.len()];
         is_kept.last_mut().into_iter().for_each(|newest| *newest = true);
         for (_, left, period_of) in self.rules() {
             let mut later = None;
             for (nth, &time_ms) in times_ms.iter().enumerate().rev() {
-                let period = Some(local(zone, time_ms).map(|time| period_of(nth, time)));
+                let period = Some(local(&zone, time_ms).map(|time| period_of(nth, &time)));
                 if *left > 0 && std::mem::replace(&mut later, period) != period {
                     (is_kept[nth], *left) = (true, *left - 1);
                 }

@@ -118,7 +118,9 @@ pub enum BackupRefusal {
          as in '0 2 * * *', or a word such as @daily"
     )]
     CronInvalid { cron: String, problem: String },
-    #[error("{0:?} is no time zone: write such as Europe/Rome or UTC")]
+    #[error(
+        "{0:?} is not in the node's time zone database (tzdata): write such as Europe/Rome or UTC"
+    )]
     ZoneUnknown(String),
     #[error(
         "{0:?} does not say what to keep: give counts of last, hourly, daily, weekly, monthly or \

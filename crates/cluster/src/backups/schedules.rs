@@ -65,7 +65,7 @@ impl Schedule {
         Seen { name: self.name.clone(), revision: self.revision }
     }
 
-    /// Its times; `None` if this version can't read them.
+    /// Its times; `None` if this machine lacks its time zone.
     pub fn calendar(&self) -> Option<Calendar> {
         Calendar::new(&self.cron, &self.zone).ok()
     }

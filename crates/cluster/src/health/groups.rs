@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{Feature, GroupId, NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 
 use super::{Observation, ReplicaReportV1, Role, StallV1, of_group};
 use crate::{Node, Replica, ReplicaState, Volume, VolumePhase};
@@ -134,7 +134,7 @@ impl Observation {
 
     /// A volume's health.
     pub fn health(&self, volume: &Volume) -> VolumeHealth {
-        if volume.phase_for_users() != VolumePhase::Ready || !self.sees(volume.shard) {
+        if volume.phase_for_users() != VolumePhase::Ready {
             return VolumeHealth::Unknown;
         }
         if self.leader(volume.group_id).is_none()
@@ -151,14 +151,14 @@ impl Observation {
         }
     }
 
-    /// How many nodes vote in the cluster group. Below feature level 6 all do, or are about to.
+    /// How many nodes vote in the cluster group. Until a new cluster has recorded that, all count.
     pub fn voters(&self) -> usize {
-        if !self.state.level().has(Feature::Roster) {
-            return self.nodes;
-        }
         // During a change the leader names only those that vote both before and after it.
         let named = self.leader(GroupId::CLUSTER).map_or(0, |(_, report)| report.voters.len());
-        self.state.nodes().filter(|node| node.votes).count().max(named)
+        match self.state.nodes().filter(|node| node.votes).count().max(named) {
+            0 => self.nodes,
+            voters => voters,
+        }
     }
 
     /// How many voters of the cluster group answer, and how many it needs.

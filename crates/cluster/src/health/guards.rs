@@ -17,9 +17,6 @@ pub enum Objection {
     /// The observing node has no record of it.
     #[error("there is no pool {0}: see `ballastctl pool list`")]
     PoolUnknown(PoolId),
-    /// Below feature level 6, only nodes with a pool of that shard number can see which serve.
-    #[error("this node has no pool on {0}: ask a node that has")]
-    ShardUnseen(ShardId),
     /// The cluster group could not commit it.
     #[error(
         "no pool can be abandoned, not even by force, while the cluster has no majority: \
@@ -128,10 +125,6 @@ impl Observation {
         let (answering, needed) = self.answering_and_needed();
         if answering < needed {
             return Err(Objection::NoQuorum { answering, needed });
-        }
-        let is_unseen = !self.sees(pool.shard) && pool.state == PoolState::Ok;
-        if is_unseen && (!force || self.node_report(pool.node).is_some()) {
-            return Err(Objection::ShardUnseen(pool.shard));
         }
         let report = self.shard_report(pool.place());
         let serves = report.is_some_and(|it| it.pool_failure.is_empty());

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use ballast_block::{Feature, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
+use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 
 pub use self::groups::VolumeHealth;
 pub use self::guards::{Objection, handle};
@@ -65,12 +65,6 @@ impl Observation {
             report.replicas.sort_by_key(|replica| replica.group_id);
             self.reports_mut().entry(shard).or_default().insert(node, report);
         }
-    }
-
-    /// Whether the shards of that number were asked. Below feature level 6, a node reaches only
-    /// those of the numbers that it serves.
-    pub fn sees(&self, shard: ShardId) -> bool {
-        self.state.level().has(Feature::AnyPool) || self.reports.contains_key(&shard)
     }
 
     /// The reports, by shard number.

@@ -65,8 +65,7 @@ impl Observation {
         if pool.node == self.own && self.ended.contains_key(&pool.shard) {
             return true;
         }
-        let is_silent = self.sees(pool.shard) && self.shard_report(pool.place()).is_none();
-        is_silent && self.node_report(pool.node).is_some()
+        self.shard_report(pool.place()).is_none() && self.node_report(pool.node).is_some()
     }
 
     /// The live report for a pool. A shard's report describes its one serving pool.

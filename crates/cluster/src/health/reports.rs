@@ -327,6 +327,9 @@ pub struct NodeReportV1 {
     /// With them: why files gave no key.
     #[prost(string, repeated, tag = "49")]
     pub key_problems: Vec<String>,
+    /// Of shard 0, in a report on all volumes: the time zones of schedules that its machine lacks.
+    #[prost(string, repeated, tag = "60")]
+    pub zones_missing: Vec<String>,
 }
 
 /// A node's certificate, and who is connected to it.

@@ -12,7 +12,7 @@ mod leaving;
 use std::time::Duration;
 
 use ballast_block::show::show_seconds;
-use ballast_block::{Feature, NodeShard, VolumeId};
+use ballast_block::{NodeShard, VolumeId};
 use thiserror::Error;
 
 use self::board::Board;
@@ -153,9 +153,6 @@ pub fn plan(seen: &Observation, patience: Patience) -> Vec<Move> {
 /// [`plan`], where the simulator may have planted a bug: with `overshoots`, balancing may leave the
 /// new pool fuller than the old one.
 pub fn plan_planted(seen: &Observation, patience: Patience, overshoots: bool) -> Vec<Move> {
-    if !seen.state.level().has(Feature::Upkeep) {
-        return Vec::new();
-    }
     let mut board = Board::new(seen, patience);
     leaving::open_changes(&mut board);
     leaving::repairs(&mut board);

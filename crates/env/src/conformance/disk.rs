@@ -36,7 +36,7 @@ async fn create(env: &Env, path: &Path, blocks: u64) -> AnyFile {
 /// `blocks` blocks of contents that differ from block to block and from `tag` to `tag`.
 fn pattern(tag: u64, blocks: usize) -> AlignedBuf {
     let mut buffer = AlignedBuf::zeroed(blocks * BLOCK_SIZE);
-    for (index, word) in buffer.chunks_exact_mut(8).enumerate() {
+    for (index, word) in buffer.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         let value = (tag + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ index as u64;
         word.copy_from_slice(&value.to_le_bytes());
     }

@@ -1,8 +1,8 @@
 //! Lists the blocks of a snapshot that have changed since an older one, or all its data.
 
+use ballast_block::SnapshotId;
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{Feature, SnapshotId};
 use ballast_cluster::{ClusterState, Snapshot, SnapshotRefusal};
 use ballast_volume::changed::NotListed;
 
@@ -29,7 +29,6 @@ pub async fn list(
     since: Option<&str>,
     from: u64,
 ) -> Result<(Listed, ChangedPage), AdminError> {
-    admin.need(Feature::ChangedBlocks, "lists of changed blocks").await?;
     let find = |state: &ClusterState| {
         let snapshot = ready(state, name_or_id)?;
         let since = since.map(|since| older(state, &snapshot, since)).transpose()?;

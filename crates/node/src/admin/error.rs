@@ -212,6 +212,6 @@ fn remedy(in_the_way: &[InTheWay]) -> String {
     }
 }
 
-fn list(in_the_way: &[InTheWay]) -> String {
+pub(super) fn list(in_the_way: &[InTheWay]) -> String {
     in_the_way.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

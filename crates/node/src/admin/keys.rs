@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_block::key::DEFAULT_KEY;
-use ballast_block::{Feature, KeyId, NodeId, ShardId, VolumeId};
+use ballast_block::{KeyId, NodeId, ShardId, VolumeId};
 use ballast_cluster::health::Observation;
 use ballast_cluster::keys::{self, KeyCommand, KeyRefusal, KeyV1, Rekey};
 use ballast_cluster::limits::SNAPSHOT_POOL_PERCENT_MAX;
@@ -31,7 +31,6 @@ type Held = BTreeMap<NodeId, Vec<KeyId>>;
 /// [`AdminError`]; [`AdminError::KeyMissing`] if a node lacks the version in use.
 pub async fn adopt(admin: &Admin, name: &str) -> Result<KeyId, AdminError> {
     keys::check_name(name).map_err(Refusal::from)?;
-    admin.need(Feature::Encryption, "encrypted volumes").await?;
     let reports = admin.reports_on(Cover::NODE).await.into_iter();
     let held: Held = reports
         .filter(|(place, _)| place.shard == ShardId(0))

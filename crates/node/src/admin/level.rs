@@ -6,22 +6,21 @@
 //! that joins later is raised when a peer reports the level, before that connection carries
 //! anything else.
 //!
-//! An updated cluster waits for `level_after`, so that it can go back to its old program. A newly
-//! founded one has no such program, and rises as soon as all its nodes are there. It is known
-//! by its pools: they were formatted by this program, or have never served.
+//! An updated cluster waits for `level_after`, so that it can go back to the previous release. A
+//! cluster below [`Level::OLDEST`] serves no volume, and rises as soon as it can. That is how a new
+//! cluster is founded, and how the cluster of an old release is migrated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Feature, Level, NodeId, PoolId};
-use ballast_cluster::{ClusterState, Command, Founding, InTheWay, NodeLevel, PoolStart, Reply};
+use ballast_cluster::{Command, InTheWay, NodeLevel, PoolStart, Rise};
 use ballast_env::clock::timeout;
 use prost::Message;
 
 use super::Admin;
-use super::error::AdminError;
-use crate::cluster_group::ClusterFoundingV1;
+use super::error::{AdminError, list};
 use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -29,8 +28,8 @@ use crate::shards::SharedLevels;
 
 /// How many times per `level_after` the leader checks whether the level can rise.
 const POLLS: u32 = 24;
-/// How often a new cluster is checked while its state does not change.
-const FOUNDING_POLL: Duration = Duration::from_secs(1);
+/// How often a cluster below [`Level::OLDEST`] is checked while its state does not change.
+const CLOSED_POLL: Duration = Duration::from_millis(250);
 /// Longest wait for a process to raise its pools. A hung disk is then reported as blocking the
 /// rise.
 const POOLS_MAX: Duration = Duration::from_secs(2);
@@ -65,9 +64,6 @@ pub(crate) struct LevelReportV1 {
     /// The pools that it serves and that have reached the requested level.
     #[prost(message, repeated, tag = "4")]
     pools: Vec<PoolStartV1>,
-    /// No older program has served its pools, so it need not wait for `level_after`.
-    #[prost(bool, tag = "5")]
-    is_new: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -88,11 +84,10 @@ fn understand(report: LevelReportV1) -> Result<NodeLevel, PeerError> {
         starts.insert(PoolId::from_bytes(id), PoolStart { boot_counter: boot, incarnation });
     }
     let (known, level_max) = (Level(report.known), Level(report.level_max));
-    Ok(NodeLevel { known, level_max, running_ms: report.running_ms, starts, is_new: report.is_new })
+    Ok(NodeLevel { known, level_max, running_ms: report.running_ms, starts })
 }
 
-/// Asks all nodes to raise their pools to `pools`, and returns their reports. Nodes whose version
-/// predates feature levels are not asked.
+/// Asks all nodes to raise their pools to `pools`, and returns their reports.
 async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let ask = LevelAskV1 { pools: pools.number() };
     let members = admin.cluster.members();
@@ -102,9 +97,8 @@ async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLev
             return (node, understand(admin.answer_level(ask).await).ok());
         }
         let place = node.at(admin.links.identity().shard);
-        let Some(peer) = admin.links.peer(place) else { return (node, None) };
-        if !peer.known.has(Feature::RaisedLevel) {
-            return (node, Some(NodeLevel::of_old_program()));
+        if admin.links.peer(place).is_none() {
+            return (node, None);
         }
         let said = admin.links.ask(Callee::shard(place), &ask, CALL_MAX).await.and_then(understand);
         (node, said.ok())
@@ -130,17 +124,34 @@ impl Admin {
         if level >= Level::NEWEST {
             return LevelNow { level, next: None, in_the_way: Vec::new() };
         }
-        let said = ask_all(self, Level::FIRST).await;
-        let (next, in_the_way) = self.cluster_state().next_level(&said);
-        LevelNow { level, next: Some(next), in_the_way }
+        let Rise { to, in_the_way, .. } = plan(self, Level::FIRST, &BTreeSet::new()).await.0;
+        LevelNow { level, next: Some(to), in_the_way }
     }
 
-    /// Raises the cluster's level now. Does nothing at the newest level that this version supports.
+    /// Raises the cluster's level now, without waiting for the nodes in `without`. Does nothing at
+    /// the newest level that this version supports.
     ///
     /// # Errors
     /// [`AdminError::LevelHeld`] names the nodes in the way.
-    pub async fn raise_level(&self) -> Result<(), AdminError> {
-        raise(self, Duration::ZERO).await
+    pub async fn raise_level(&self, without: &BTreeSet<NodeId>) -> Result<(), AdminError> {
+        raise(self, Duration::ZERO, without).await
+    }
+
+    /// What the cluster waits for, if it has volumes of an old release and is not migrated yet.
+    pub fn migration(&self) -> Option<String> {
+        let level = self.cluster_state().level();
+        self.cluster_state().volumes().next().filter(|_| self.cluster.is_closed())?;
+        let waits_for = match self.migration_blockers.borrow().as_slice() {
+            [] => "It waits for a majority of its nodes to answer".to_owned(),
+            blockers => format!(
+                "{}. All nodes must run this release. To go on without a node that is gone for \
+                 good, run `ballastctl cluster level --raise --without NODE`",
+                list(blockers)
+            ),
+        };
+        Some(format!(
+            "the cluster serves no volume until it is migrated from feature {level}. {waits_for}"
+        ))
     }
 
     /// Raises this shard's pool to a level, unless it has it or a higher one.
@@ -157,7 +168,6 @@ impl Admin {
         let start = PoolStart { boot_counter: identity.boot, incarnation: identity.incarnation };
         let now = (identity.pool, start, self.pool.level());
         self.levels.0.send_if_modified(|shared| {
-            shared.has_old_pool |= !self.is_new;
             shared.pools.insert(identity.shard, now).is_none_or(|before| before != now)
         });
         Ok(())
@@ -205,131 +215,85 @@ impl Admin {
             level_max: self.config.level_max.0,
             running_ms: self.env.now().since(self.begun).as_millis() as u64,
             pools: pools.collect(),
-            is_new: self.config.level_at_founding && (!shared.has_old_pool || self.is_founder()),
         }
     }
 
-    /// On the cluster group's leader, raises the level automatically some time after the last
-    /// upgrade.
+    /// On the cluster group's leader, raises the level: at once below [`Level::OLDEST`], and later
+    /// some time after the last update.
     pub(crate) async fn run_cluster_level(self: Rc<Self>) {
-        let (env, after) = (&self.env, self.config.level_after);
-        let after_updates = async {
-            loop {
-                env.sleep(after / POLLS).await;
-                if self.leads_cluster()
-                    && let Err(error) = raise(&self, after).await
-                {
-                    tracing::debug!(%error, "the feature level does not rise yet");
-                }
+        let (env, after, nobody) = (&self.env, self.config.level_after, BTreeSet::new());
+        let raise_after = async |running| {
+            if self.cluster.group().is_some_and(|group| group.leading_term().is_some())
+                && let Err(error) = raise(&self, running, &nobody).await
+            {
+                tracing::debug!(%error, "the feature level does not rise yet");
             }
         };
-        futures_util::future::join(self.rise_at_founding(), after_updates).await;
-    }
-
-    /// Whether this program has formatted the node, for a cluster that has not risen yet. Unlike
-    /// `is_new`, that outlasts restarts.
-    fn is_founder(&self) -> bool {
-        let founding = self.cluster.group().map(|group| ClusterFoundingV1::of(group.replica()));
-        founding.is_some_and(|it| it.known == Level::NEWEST.0)
-            && self.cluster_state().level() == Level::FIRST
-    }
-
-    fn leads_cluster(&self) -> bool {
-        self.cluster.group().is_some_and(|group| group.leading_term().is_some())
-    }
-
-    /// Raises the level of a new cluster as soon as all its nodes are there. Returns once the level
-    /// has risen, or the cluster has turned out not to be new.
-    async fn rise_at_founding(&self) {
         let mut changes = self.cluster.changes();
-        let may_rise = self.config.level_at_founding && self.config.level_max > Level::FIRST;
-        let is_new = self.is_new || self.is_founder();
-        while may_rise && is_new && self.cluster_state().level() == Level::FIRST {
+        while self.cluster.is_closed() {
             changes.seen();
-            let is_complete = self
-                .cluster
-                .members()
-                .all()
-                .all(|member| self.cluster_state().pools_on(member.node).next().is_some());
-            if is_complete && self.leads_cluster() {
-                let said = ask_all(self, Level::FIRST).await;
-                let founding = self.cluster_state().founding(&said);
-                match founding {
-                    Founding::Over => return,
-                    Founding::Incomplete => {}
-                    Founding::Complete => {
-                        if let Err(error) = raise(self, self.config.level_after).await {
-                            tracing::debug!(%error, "the new cluster does not rise yet");
-                        }
-                    }
+            raise_after(Duration::ZERO).await;
+            if self.migration().is_some() {
+                let blockers = plan(&self, Level::FIRST, &nobody).await.0.in_the_way;
+                if self.migration_blockers.replace(blockers.clone()) != blockers {
+                    self.migration().inspect(|why| tracing::warn!("{why}"));
                 }
             }
-            if timeout(&self.env, FOUNDING_POLL, changes.next()).await == Some(false) {
+            if timeout(env, CLOSED_POLL, changes.next()).await == Some(false) {
                 return;
             }
+        }
+        loop {
+            env.sleep(after / POLLS).await;
+            raise_after(after).await;
         }
     }
 
     /// Fails unless the cluster's level allows `feature`. `what` names it for the user.
-    pub(super) async fn need(
-        &self,
-        feature: Feature,
-        what: &'static str,
-    ) -> Result<(), AdminError> {
-        let has_it = |state: &ClusterState| state.level().has(feature);
-        if has_it(&self.cluster_state()) {
+    ///
+    /// # Errors
+    /// [`AdminError::LevelTooLow`] names the nodes in the way.
+    pub async fn need(&self, feature: Feature, what: &'static str) -> Result<(), AdminError> {
+        let needed = feature.since();
+        if self.cluster_state().level() >= needed {
             return Ok(());
         }
-        // This node may be behind, or a new cluster about to rise.
+        // This node may be behind.
         self.hear_all().await?;
-        let said = ask_all(self, Level::FIRST).await;
-        let in_the_way = self.cluster_state().in_the_way_of(feature.since(), &said);
-        let rises = in_the_way.is_empty() && self.cluster_state().founding(&said) != Founding::Over;
-        let patience = if rises { CALL_MAX } else { Duration::ZERO };
-        if self.cluster.until(&self.env, patience, has_it).await {
-            return Ok(());
-        }
-        let level = self.cluster_state().level();
-        Err(AdminError::LevelTooLow { what, needed: feature.since(), level, in_the_way })
+        let LevelNow { level, in_the_way, .. } = self.level().await;
+        (level >= needed).ok_or(AdminError::LevelTooLow { what, needed, level, in_the_way })
     }
 }
 
-/// Has all nodes raise their pools to `pools`. Returns the next level and the nodes' reports,
-/// unless a node blocks the rise.
-async fn all_ready(
-    admin: &Admin,
-    pools: Level,
-) -> Result<(Level, BTreeMap<NodeId, Option<NodeLevel>>), AdminError> {
+/// Has all nodes raise their pools to `pools`. Returns the next rise, and how long the node that
+/// started last has run.
+async fn plan(admin: &Admin, pools: Level, without: &BTreeSet<NodeId>) -> (Rise, Duration) {
     let said = ask_all(admin, pools).await;
-    let (to, in_the_way) = admin.cluster.state().next_level(&said);
-    match in_the_way.is_empty() {
-        true => Ok((to, said)),
-        false => Err(AdminError::LevelHeld { to, in_the_way }),
-    }
+    let youngest = said.values().flatten().map(|it| it.running_ms).min().unwrap_or_default();
+    (admin.cluster_state().plan_rise(&said, without), Duration::from_millis(youngest))
 }
 
-/// Raises the level if every node has been up for at least `running`, or the cluster is new.
-async fn raise(admin: &Admin, running: Duration) -> Result<(), AdminError> {
+/// Raises the level if every node has been up for at least `running`.
+async fn raise(
+    admin: &Admin,
+    running: Duration,
+    without: &BTreeSet<NodeId>,
+) -> Result<(), AdminError> {
     if admin.cluster.state().level() >= Level::NEWEST {
         return Ok(());
     }
+    let ready = async |pools| match plan(admin, pools, without).await {
+        (rise, youngest) if rise.in_the_way.is_empty() => Ok((rise, youngest)),
+        (Rise { to, in_the_way, .. }, _) => Err(AdminError::LevelHeld { to, in_the_way }),
+    };
     // Raise no pool while any node blocks the rise: a node may still have to be downgraded.
-    let (to, said) = all_ready(admin, Level::FIRST).await?;
-    let is_young = |it: &NodeLevel| u128::from(it.running_ms) < running.as_millis();
-    let is_new = admin.cluster.state().founding(&said) == Founding::Complete;
-    // A founder that registered after the rise would be recorded without its vote at first.
-    let is_late = |&node: &NodeId| !running.is_zero() && admin.cluster.state().node(node).is_none();
-    if said.keys().any(is_late) || !is_new && said.values().flatten().any(is_young) {
+    let (planned, youngest) = ready(Level::FIRST).await?;
+    if youngest < running {
         return Ok(());
     }
-    let (still, said) = all_ready(admin, to).await?;
-    let (to, starts) =
-        (to.min(still), said.into_values().flatten().flat_map(|it| it.starts).collect());
-    match admin.cluster.propose(&Command::RaiseLevel { to, starts }).await? {
-        Reply::Refused(refusal) => Err(refusal.into()),
-        _ => {
-            tracing::info!(%to, "the cluster has risen to a feature level");
-            Ok(())
-        }
-    }
+    let (Rise { to, starts, .. }, _) = ready(planned.to).await?;
+    let to = to.min(planned.to);
+    admin.decide(Command::RaiseLevel { to, starts }).await?;
+    tracing::info!(%to, "the cluster has risen to a feature level");
+    Ok(())
 }

@@ -27,9 +27,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{DiskClass, Feature, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
+use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
+use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::health::{Observation, WatchV1};
-use ballast_cluster::{ClusterState, Command, PoolState, Reply};
+use ballast_cluster::{ClusterState, Command, InTheWay, PoolState, Reply};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
@@ -88,7 +89,8 @@ pub struct Admin {
     pool: Pool,
     begun: Instant,
     opened_in: Duration,
-    is_new: bool,
+    /// What the migration of an old cluster was last found to wait for.
+    migration_blockers: RefCell<Vec<InTheWay>>,
     stands_in: Option<Rc<StartNodeError>>,
     disk: Cell<DiskNow>,
     state_room: state_room::StateRoom,
@@ -125,7 +127,7 @@ impl Admin {
             pool: context.pool.clone(),
             begun: context.begun,
             opened_in: context.opened_in,
-            is_new: context.is_new,
+            migration_blockers: RefCell::default(),
             rekey_turn: tokio::sync::Mutex::default(),
             stands_in: context.stands_in.clone(),
             disk: Cell::default(),
@@ -225,8 +227,7 @@ impl Admin {
     }
 
     /// Abandons a node's pool for good, so that a fresh one can replace it. Without `force`,
-    /// refuses if a volume or the cluster group would be left without a majority in sync. The
-    /// caller collects `seen`, which below feature level 6 takes all shards of this node.
+    /// refuses if a volume or the cluster group would be left without a majority in sync.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -285,19 +286,23 @@ impl Admin {
         if let Some(error) = &self.stands_in {
             report.pool_failure = error.to_string();
         }
+        if report.not_accepted.is_empty() {
+            report.not_accepted = self.migration().unwrap_or_default();
+        }
         report.watch = self.watch.borrow().clone();
         let disk = self.disk.get();
         report.pool_in_memory = disk.is_in_memory;
         let geometry = self.pool.segments().geometry();
         report.pool_unused = geometry.growth_to(disk.bytes);
-        if self.cluster_state().level().has(Feature::Disks) {
-            report.pool_outgrown = geometry.is_outgrown_by(disk.bytes);
-            report.write_micros = self.pool.symptoms().write_time.map(|it| it.as_micros() as u64);
-        }
+        report.pool_outgrown = geometry.is_outgrown_by(disk.bytes);
+        report.write_micros = self.pool.symptoms().write_time.map(|it| it.as_micros() as u64);
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal().address;
         if cover == Cover::All && self.cluster.member().is_some() {
             report.security = Some(self.config.security.report(report.wall_ms));
+            let state = self.cluster_state();
+            let zones = state.backups().schedules().values().map(|it| it.zone.clone());
+            report.zones_missing = zones.filter(|zone| time_zone(zone).is_none()).collect();
         }
         if matches!(cover, Cover::All | Cover::NODE) && self.groups.place().shard == ShardId(0) {
             report.keys = self.config.keys.keys().iter().map(|it| it.id().clone().into()).collect();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, PoolId};
+use ballast_block::{NodeId, PoolId};
 use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::Observation;
 use ballast_cluster::roster::{self, RosterCommand};
@@ -36,7 +36,6 @@ impl Admin {
     /// # Errors
     /// [`AdminError`].
     pub async fn retire_pool(&self, pool: PoolId, on: bool) -> Result<(), AdminError> {
-        self.need(Feature::Disks, "retired pools").await?;
         self.decide(Command::Disk(pool, if on { DiskChange::Retire } else { DiskChange::Keep }))
             .await
     }
@@ -61,7 +60,6 @@ impl Admin {
         lasts: Duration,
         force: bool,
     ) -> Result<(), AdminError> {
-        self.need(Feature::Upkeep, "stops under maintenance").await?;
         stops::check_domain(&seen.state, &nodes)?;
         let needing = seen.shortfalls(&nodes);
         if let Some(worst) = needing.iter().min_by_key(|it| !it.lasts).filter(|_| !force) {
@@ -110,7 +108,6 @@ impl Admin {
     }
 
     async fn change_roster(&self, command: RosterCommand) -> Result<(), AdminError> {
-        self.need(Feature::Roster, "cordons, drains and removals of nodes").await?;
         self.decide(Command::Roster(command)).await
     }
 

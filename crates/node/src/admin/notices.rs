@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ballast_block::Feature;
 use ballast_cluster::Command;
 use ballast_cluster::notices::{Event, Notice};
 
@@ -20,7 +19,6 @@ impl Admin {
     /// # Errors
     /// [`AdminError`].
     pub async fn mute(&self, code: String, lasts: Duration) -> Result<(), AdminError> {
-        self.need(Feature::Upkeep, "mutes").await?;
         let until_ms =
             if lasts.is_zero() { 0 } else { self.env.wall_ms() + lasts.as_millis() as u64 };
         self.decide(Command::Notice(Notice::Mute { code, until_ms })).await

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{Feature, VolumeId};
+use ballast_block::VolumeId;
 use ballast_cluster::attributes::{Modification, ModifyVolume};
 use ballast_cluster::changes::{self, Cause, Motive, Observed, Step, Wish};
 use ballast_cluster::health::Observation;
@@ -32,7 +32,6 @@ impl Admin {
         wish: Wish,
         with_source: bool,
     ) -> Result<Volume, AdminError> {
-        self.need(Feature::ReplicaChanges, "changes of replicas").await?;
         let plan = async |volume: Volume| {
             // A node can take a new replica only when it has deleted that of the last change.
             let is_deleted = |state: &ClusterState| {

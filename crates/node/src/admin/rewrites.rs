@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, SnapshotId, VolumeId};
+use ballast_block::{NodeId, SnapshotId, VolumeId};
 use ballast_cluster::health::Role;
 use ballast_cluster::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
 use ballast_cluster::{
@@ -58,7 +58,6 @@ impl Admin {
         volume: VolumeId,
         ask: RollbackAsk,
     ) -> Result<Volume, AdminError> {
-        self.need(Feature::OwnWrites, "rollbacks").await?;
         self.hear_all().await?;
         let (known, to) =
             (self.find_volume(&volume.to_string())?, self.find_snapshot(&ask.snapshot)?);
@@ -95,7 +94,6 @@ impl Admin {
         volume: VolumeId,
         skip_damaged: bool,
     ) -> Result<Volume, AdminError> {
-        self.need(Feature::OwnWrites, "flattened clones").await?;
         self.hear_all().await?;
         let known = self.find_volume(&volume.to_string())?;
         let command =
@@ -180,8 +178,7 @@ impl Admin {
         self.cluster.until(&self.env, limit, is_shallow).await;
         let tight = {
             let state = self.cluster_state();
-            let is_tight =
-                state.level().has(Feature::OwnWrites) && state.check_fills(id, &[]).is_err();
+            let is_tight = state.check_fills(id, &[]).is_err();
             state.volume(id).filter(|_| is_tight).cloned()
         };
         match tight {

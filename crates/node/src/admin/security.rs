@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::Feature;
 use ballast_cluster::Command;
 use ballast_cluster::security::{Revocation, RuleChange, Traffic};
 pub use ballast_nvme_tcp::names::Subsystem;
@@ -28,7 +27,6 @@ pub(crate) async fn run_rules(admin: Rc<Admin>) {
 }
 
 async fn change(admin: &Admin, change: RuleChange) -> Result<(), AdminError> {
-    admin.need(Feature::Security, "rules for TLS and revocations").await?;
     admin.decide(Command::Security(change)).await
 }
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::{Epoch, Feature, SnapshotId, VolumeId};
+use ballast_block::{Epoch, SnapshotId, VolumeId};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CreateSnapshot, RefusalCode, Reply, Snapshot,
     SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume,
@@ -65,7 +65,6 @@ impl Admin {
         ready_max: Duration,
     ) -> Result<Snapshot, AdminError> {
         let end = self.env.now().after(ready_max);
-        self.need(Feature::Snapshots, "snapshots").await?;
         let volume = self.surely(|state| volume_to_cut(state, volume, name)).await?;
         let mut absent = Vec::new();
         if self.cluster_state().snapshot_by_name(name).is_none() {
@@ -144,14 +143,13 @@ impl Admin {
     ) -> Result<(Snapshot, SnapshotLease), AdminError> {
         let (end, mut seen) =
             (self.env.now().after(ASK_AGAIN_MAX), self.cluster_state().revision());
-        self.need(Feature::Snapshots, "snapshots").await?;
         let known = self.find_snapshot_surely(name_or_id).await?;
         if known.lease(host).is_none() {
             self.state_room.check(&self.cluster_state())?;
         }
         let (snapshot, at_ms) = (known.id, self.env.wall_ms());
         let leased = loop {
-            let (host, seen_revision) = (host.to_owned(), self.guarded_by(seen));
+            let (host, seen_revision) = (host.to_owned(), Some(seen));
             let command = Command::AcquireSnapshotLease { snapshot, host, at_ms, seen_revision };
             match self.propose_about_snapshot(&command).await {
                 Err(AdminError::Refused(refusal))
@@ -182,15 +180,10 @@ impl Admin {
         let known = self.find_snapshot(name_or_id)?;
         let held = known.lease(host).is_some_and(|it| epoch.is_none_or(|epoch| epoch == it.epoch));
         let (snapshot, host) = (known.id, host.to_owned());
-        let seen_revision = self.guarded_by(self.cluster_state().revision());
+        let seen_revision = Some(self.cluster_state().revision());
         self.propose_done(&Command::ReleaseSnapshotLease { snapshot, host, epoch, seen_revision })
             .await?;
         Ok(held)
-    }
-
-    /// The revision for a command about a snapshot's lease, once all nodes understand that.
-    fn guarded_by(&self, seen_revision: u64) -> Option<u64> {
-        self.cluster_state().level().has(Feature::OwnWrites).then_some(seen_revision)
     }
 
     /// Creates a volume that begins as a copy of a snapshot or of another volume, and waits until
@@ -206,11 +199,9 @@ impl Admin {
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
         let end = self.env.now().after(ready_max);
-        self.need(Feature::Clones, "clones").await?;
         let CloneAsk { name, source, size_bytes, replicas, placing } = ask;
         let Placing { preferred, disks, key, profile } = placing;
-        self.need_classes(disks).await?;
-        let profile = super::attributes::storable(self, profile).await?;
+        let profile = super::attributes::storable(profile);
         let source = self.surely(|state| source_to_clone(state, &source, &name)).await?;
         let mut absent = self.absent();
         if self.cluster_state().volume_by_name(&name).is_none() {
@@ -276,7 +267,7 @@ impl Admin {
         let ask = async {
             // The leader also acts on its own copy of the state, so only time is lost without this.
             let known = self.cluster_state().volume(volume).cloned();
-            if let Some(volume) = known.filter(|it| self.hosts.can_serve(it))
+            if let Some(volume) = known
                 && let Err(error) = self.groups.ask_for_snapshots(&volume).await
             {
                 tracing::debug!(%error, "no leader was asked for the volume's snapshots");

@@ -4,14 +4,13 @@ use ballast_block::VolumeId;
 use ballast_cluster::trash::{self, TrashCommand, TrashRefusal};
 use ballast_cluster::{Command, Refusal, Volume};
 
-use super::{Admin, AdminError, attributes};
+use super::{Admin, AdminError};
 
 /// Keeps every volume that is deleted from now on for at least so many seconds.
 ///
 /// # Errors
 /// [`AdminError`].
 pub async fn keep_all(admin: &Admin, seconds: u64) -> Result<(), AdminError> {
-    attributes::need(admin).await?;
     admin.decide(Command::Trash(TrashCommand::KeepAll(seconds))).await
 }
 

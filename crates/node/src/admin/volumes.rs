@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{DiskClass, Feature, NodeId, NodeShard, VolumeId};
+use ballast_block::{DiskClass, NodeId, NodeShard, VolumeId};
 use ballast_cluster::attributes::Profile;
 use ballast_cluster::disks;
 use ballast_cluster::health::Role;
@@ -67,8 +67,7 @@ impl Admin {
         Placing { preferred, disks, key, profile }: Placing,
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
-        self.need_classes(disks).await?;
-        let profile = super::attributes::storable(self, profile).await?;
+        let profile = super::attributes::storable(profile);
         if self.cluster_state().volume_by_name(name).is_none() {
             self.state_room.check(&self.cluster_state())?;
         }
@@ -88,13 +87,6 @@ impl Admin {
         });
         let volume = self.propose_about_volume(&command).await?;
         self.until_ready(&volume, end).await
-    }
-
-    pub(super) async fn need_classes(&self, disks: Option<DiskClass>) -> Result<(), AdminError> {
-        match disks {
-            Some(_) => self.need(Feature::Disks, "classes of disks").await,
-            None => Ok(()),
-        }
     }
 
     /// Waits until a new volume can be used, or until `end`.
@@ -254,11 +246,8 @@ impl Admin {
                     replica.group_id == volume.group_id.0 && replica.role() == Role::Leader
                 });
                 if leads && leader.node == node {
-                    if self.cluster_state().level().has(Feature::Upkeep) {
-                        // It leads even if this is lost.
-                        let _ =
-                            self.ask_to_move(leader, &volume, MoveLeaderV1::holding(node)).await;
-                    }
+                    // It leads even if this is lost.
+                    let _ = self.ask_to_move(leader, &volume, MoveLeaderV1::holding(node)).await;
                     self.bring_paths(&volume, node).await;
                     return Ok(());
                 }
@@ -297,7 +286,6 @@ impl Admin {
         if node.or(volume.chosen_leader).is_none() {
             return Ok(());
         }
-        self.need(Feature::Upkeep, "leaders that stay").await?;
         self.decide(Command::Stop(StopCommand::ChooseLeader { volume: volume.id, node })).await
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId};
+use ballast_block::NodeId;
 use ballast_cluster::roster::{self, RosterCommand};
 use ballast_cluster::{ClusterState, Command, Past, PoolState, Reply};
 use ballast_env::network::Address;
@@ -69,13 +69,6 @@ async fn grant(cluster: &ClusterGroup, command: RosterCommand) -> Result<(u32, u
 }
 
 async fn join(cluster: &ClusterGroup, asked: JoinV1) -> Result<(u32, u64), String> {
-    let level = cluster.state().level();
-    if !level.has(Feature::Roster) {
-        return Err(format!(
-            "nodes can join from feature level 6 on, and the cluster is at {level}: see \
-             `ballastctl cluster level`"
-        ));
-    }
     let command = RosterCommand::Join {
         name: asked.name.clone(),
         peer_address: asked.address.clone(),
@@ -123,7 +116,8 @@ pub(crate) async fn check_sole_voter(
     let end = env.now().after(SILENCE_MAX);
     loop {
         // After a power cut the learners may be just about to start.
-        let (mut is_any_silent, mut awaits_learner) = (false, members.learner_ids().count() > 0);
+        let (mut is_any_silent, mut awaits_learner) =
+            (false, members.non_write_voter_ids().count() > 0);
         for (address, answered) in inquiry.ask_all(env, &config.security, &places).await {
             match answered {
                 Ok((peer, Some(it))) if peer.creation == own.creation => {

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, Level, NodeId, NodeShard, ReplicaId, ShardId};
+use ballast_block::{NodeId, NodeShard, ReplicaId, ShardId};
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use ballast_raft_store::entry::Command as LogCommand;
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::{ApplyReply, Member};
@@ -20,7 +21,6 @@ use super::Members;
 use super::machine::ClusterMachine;
 use crate::config::NodeConfig;
 use crate::context::{ShardContext, checkpoint_of};
-use crate::error::StartNodeError;
 use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
 use crate::peers::links::{Lane, Links};
@@ -39,10 +39,6 @@ pub struct ClusterFoundingV1 {
     /// The founding nodes. Empty on a node that joined.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
-    /// The newest level of the program that formatted the pool. 0 if that program predates this
-    /// field, or was to keep the cluster at the first level.
-    #[prost(uint32, tag = "40")]
-    pub known: u32,
     /// Drawn by `cluster create`, and given to each node that joins. It tells apart two clusters
     /// that were created from one file. 0 in a cluster that listed nodes have founded.
     #[prost(fixed64, tag = "41")]
@@ -52,15 +48,6 @@ pub struct ClusterFoundingV1 {
 impl ClusterFoundingV1 {
     pub(crate) fn of(member: &Replica) -> Self {
         Self::decode(member.descriptor().bytes).unwrap_or_default()
-    }
-
-    /// Fails if the file has `join` while the lists in the files still decide who votes.
-    pub(crate) fn check(&self, config: &NodeConfig, pool: Level) -> Result<(), StartNodeError> {
-        let was_listed = self.creation == 0 && !self.nodes.is_empty();
-        match was_listed && !config.lists_nodes() && !pool.has(Feature::Roster) {
-            true => Err(StartNodeError::JoinTooEarly(pool)),
-            false => Ok(()),
-        }
     }
 }
 
@@ -156,6 +143,13 @@ impl ClusterMember {
     /// # Errors
     /// [`ProposeClusterError`].
     pub async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
+        let opens_cluster = matches!(
+            command,
+            Command::RegisterNode(_) | Command::NodeBooted(_) | Command::RaiseLevel { .. }
+        );
+        if !opens_cluster && !matches!(command, Command::ReportPool { .. }) {
+            self.until_open().await?;
+        }
         if let Err(refusal) = self.state().check_level(command) {
             return Ok(Reply::Refused(refusal));
         }
@@ -183,15 +177,22 @@ impl ClusterMember {
             reply = attempts => reply,
             () = self.env.sleep(PROPOSE_MAX) => return Err(ProposeClusterError::NoQuorum),
         };
-        // A new member gets the log only after these two commands.
-        let is_introduction = matches!(command, Command::RegisterNode(_) | Command::NodeBooted(_));
-        if !is_introduction || self.group.replica().last().is_some() {
+        // A new member gets the log only after it has introduced itself.
+        if !opens_cluster || self.group.replica().last().is_some() {
             self.wait_applied(reply.index).await;
         }
         Reply::decode(&reply.bytes).map_err(|error| {
             tracing::error!(%error, "can't decode the reply of the cluster group's leader");
             ProposeClusterError::NoQuorum
         })
+    }
+
+    /// Waits until this node's copy of the state has a level at which volumes are served. A node
+    /// that is new, or of a new cluster, gets there within moments.
+    async fn until_open(&self) -> Result<(), ProposeClusterError> {
+        let mut applied = self.group.applied();
+        let opened = applied.wait_for(|_| self.config.serves_at(self.state().level()));
+        timeout(&self.env, PROPOSE_MAX, opened).await.map(drop).ok_or(ProposeClusterError::NoQuorum)
     }
 
     /// A node that is new, or was away for long, has links to nodes that its state lacks.

@@ -1,5 +1,5 @@
-//! Which nodes the cluster consists of: those that the file lists, and from feature level 6 on
-//! those in the cluster's state. A running node asks here, and never reads either by itself.
+//! Which nodes the cluster consists of: those that the file lists, and those in the cluster's
+//! state. Until an old cluster is migrated, only its list counts. A running node asks here, and never reads either by itself.
 //!
 //! It includes nodes that have not started yet, and does not say who votes in the cluster group.
 

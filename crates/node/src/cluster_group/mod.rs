@@ -18,6 +18,8 @@ use ballast_raft_store::types::LogId;
 use ballast_volume::group::Group;
 use tokio::sync::watch;
 
+use crate::config::NodeConfig;
+
 pub(crate) use self::copy::ClusterCopy;
 pub(crate) use self::machine::ClusterMachine;
 pub use self::member::ProposeClusterError;
@@ -81,11 +83,20 @@ impl ClusterGroup {
 
     /// The cluster's nodes.
     pub(crate) fn members(&self) -> Members {
-        let config = match self {
+        Members::of(self.config(), &self.state())
+    }
+
+    /// Whether no volume may be served yet, as far as known here: the cluster is being founded, or
+    /// waits for its migration from an old release.
+    pub(crate) fn is_closed(&self) -> bool {
+        !self.config().serves_at(self.state().level())
+    }
+
+    fn config(&self) -> &NodeConfig {
+        match self {
             Self::Member(member) => &member.config,
             Self::Copy(copy) => &copy.config,
-        };
-        Members::of(config, &self.state())
+        }
     }
 
     /// Subscribes to changes of the state.

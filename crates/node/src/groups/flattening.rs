@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::limits::{BASES_MAX, CLONE_DEPTH_MAX};
-use ballast_block::{Feature, GroupId, NodeId, Sequence};
+use ballast_block::{GroupId, NodeId, Sequence};
 use ballast_cluster::limits::{REWRITE_POOL_PERCENT_MAX, SNAPSHOT_POOL_PERCENT_MAX};
 use ballast_cluster::{
     ClusterState, Command, FlattenVolume, Snapshot, Source, Volume, VolumePhase,
@@ -144,7 +144,7 @@ fn candidate(groups: &Groups, id: GroupId) -> Option<(VolumeGroup, Volume)> {
             && it.can_be_flattened()
             && it.rewrites.open().is_none()
     })?;
-    state.level().has(Feature::OwnWrites).then(|| (member, clone.clone()))
+    Some((member, clone.clone()))
 }
 
 /// The base of `clone` and its volume, if it stays only for clones.

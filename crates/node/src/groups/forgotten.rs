@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 
 use super::Groups;
 use crate::peers::calls::{Call, Callee, FlagV1, decode};
-use crate::peers::connection::{Connection, PeerError, UNKNOWN_CALL};
+use crate::peers::connection::{Connection, PeerError};
 use crate::peers::forgotten::{ANSWER_MAX, ForgottenV1, LogEndV1};
 use crate::peers::wire::Frame;
 
@@ -78,12 +78,10 @@ pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId)
             .all(|voters| voters.intersection(&vote).count() * 2 > voters.len())
 }
 
-/// Whether the member will now vote for a candidate whose log reaches that end. An older version
-/// does not know the call, but usually votes.
+/// Whether the member will now vote for a candidate whose log reaches that end.
 fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
     match answer {
         Ok(reply) => decode::<FlagV1>(reply.body.clone()).is_ok_and(|votes| votes.flag),
-        Err(PeerError::Refused(why)) if why.contains(UNKNOWN_CALL) => true,
         Err(error) => {
             tracing::debug!(replica = %member, %error, "a member was not told where the log ends");
             false

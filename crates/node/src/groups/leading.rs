@@ -48,7 +48,7 @@ impl<'a> Leading<'a> {
     }
 
     pub(super) fn learners(&self) -> BTreeSet<ReplicaId> {
-        self.membership().learner_ids().map(ReplicaId).collect()
+        self.membership().non_write_voter_ids().map(ReplicaId).collect()
     }
 
     pub(super) fn is_joint(&self) -> bool {
@@ -63,7 +63,8 @@ impl<'a> Leading<'a> {
         self.change(ChangeMembers::RemoveNodes(learners), "remove learners").await;
     }
 
-    /// Changes the voters, through a joint membership. Returns whether that is committed.
+    /// Changes the voters, and returns whether that is committed. openraft skips the joint
+    /// membership if all old and new majorities overlap, which is safe after [`Self::confirm`].
     pub(super) async fn set_voters(&self, voters: BTreeSet<u64>) -> bool {
         self.change(ChangeMembers::ReplaceAllVoters(voters), "change the voters").await
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, Level, NodeId, NodeShard, ShardId};
+use ballast_block::{NodeId, NodeShard, ShardId};
 use ballast_cluster::ClusterState;
 use ballast_cluster::roster::{self, RosterRefusal};
 use ballast_env::network::Address;
@@ -31,7 +31,6 @@ const IDLE_PAUSE: Duration = Duration::from_secs(60);
 /// What a round depends on. It takes time for every node, and most changes are of volumes only.
 struct Basis {
     state: ClusterState,
-    pool_level: Level,
     is_accepted: bool,
     heard_of: Vec<NodeId>,
 }
@@ -40,7 +39,6 @@ impl Basis {
     fn of(groups: &Groups) -> Self {
         Self {
             state: groups.cluster.state().clone(),
-            pool_level: groups.pool.level(),
             is_accepted: groups.is_accepted(),
             heard_of: groups.links.addresses.nodes(),
         }
@@ -48,7 +46,7 @@ impl Basis {
 
     fn is_like(&self, other: &Self) -> bool {
         self.state.has_machines_of(&other.state)
-            && (self.pool_level, self.is_accepted) == (other.pool_level, other.is_accepted)
+            && self.is_accepted == other.is_accepted
             && self.heard_of == other.heard_of
     }
 }
@@ -98,12 +96,11 @@ fn round(groups: &Groups, own: &Address, handler: &Rc<dyn Handler>) {
         groups.env.spawn(async move { drop(pool.checkpoint().await) });
     }
     // This copy of the state may be older than a node that calls, and only that node may have more.
-    let follows_calls = groups.pool.level().has(Feature::Roster) || !config.lists_nodes();
     let mut nodes = BTreeSet::from([config.node]);
     for node in links.addresses.nodes() {
         if roster::is_removed(&state, node) {
             links.forget(node).into_iter().for_each(|peer| handler.link_down(peer));
-        } else if follows_calls || members.get(node).is_some() {
+        } else {
             nodes.insert(node);
         }
     }
@@ -113,20 +110,16 @@ fn round(groups: &Groups, own: &Address, handler: &Rc<dyn Handler>) {
             links.disconnect(peer.place());
         }
     }
-    let links_to_all = groups.shard == ShardId(0) || !state.level().has(Feature::AnyPool);
+    let links_to_all = groups.shard == ShardId(0);
     let mut kept = partners(groups);
     kept.extend(nodes.iter().filter(|_| links_to_all).map(|node| node.at(groups.shard)));
     links.allow(own, handler, nodes);
     kept.into_iter().for_each(|peer| links.need(peer));
 }
 
-/// The shards that share a volume with this one. Older programs expect all of its number to count.
+/// The shards that share a volume with this one.
 pub(crate) fn partners(groups: &Groups) -> BTreeSet<NodeShard> {
-    let state = groups.cluster.state();
-    match state.level().has(Feature::AnyPool) {
-        true => state.partners_of(groups.pool.id()).map(|pool| pool.place()).collect(),
-        false => groups.cluster.members().peers().map(|it| it.node.at(groups.shard)).collect(),
-    }
+    groups.cluster.state().partners_of(groups.pool.id()).map(|pool| pool.place()).collect()
 }
 
 /// Asks the nodes of `join`, in turn, where the others are. That finds the cluster for a new node,

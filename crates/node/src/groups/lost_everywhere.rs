@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{Feature, GroupId, NodeShard, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{GroupId, NodeShard, ReplicaId, Sequence, SnapshotId};
 use ballast_raft_store::replica::LostBlock;
 use prost::Message;
 
@@ -61,7 +61,7 @@ pub(super) async fn is_lost_everywhere(groups: &Groups, lost: &LostBlock) -> boo
 fn who_may_have_it(groups: &Groups, group_id: GroupId) -> Option<BTreeSet<(NodeShard, ReplicaId)>> {
     let mut all = BTreeSet::from_iter(groups.other_members(&groups.group(group_id)?));
     let state = groups.cluster.state();
-    state.volume_of_group(group_id).filter(|_| state.level().has(Feature::LostPages))?;
+    state.volume_of_group(group_id)?;
     all.extend(state.members_of(group_id).map(|it| (state.place_of(it), it.id)));
     all.retain(|&(place, id)| {
         place != groups.place() && !groups.is_abandoned(group_id, place.node, id)

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, GroupId, NodeId, ReplicaId};
+use ballast_block::{GroupId, Level, ReplicaId};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
@@ -43,9 +43,16 @@ impl Groups {
     pub(crate) async fn run_membership(self: Rc<Self>) {
         let (mut probes, mut voters) = (BTreeMap::new(), Voters::default());
         loop {
+            let roster = |state: &ClusterState| (state.level(), state.nodes().count());
+            let before = roster(&self.cluster.state());
             let is_changing =
                 self.refusal().is_none() && round(&self, &mut probes, &mut voters).await;
-            self.env.sleep(if is_changing { CHANGE_ROUND } else { ROUND }).await;
+            self.env.sleep(CHANGE_ROUND).await;
+            if !is_changing {
+                // A founder's vote is recorded as soon as the founder is.
+                let has_news = |state: &ClusterState| roster(state) != before;
+                self.cluster.until(&self.env, ROUND - CHANGE_ROUND, has_news).await;
+            }
         }
     }
 }
@@ -59,14 +66,10 @@ async fn round(
 ) -> bool {
     let env = &groups.env;
     let (mut before, mut is_changing) = (std::mem::take(probes), false);
-    match groups.cluster.group() {
-        Some(group) if has_roster(groups) => {
-            is_changing = timeout(env, STEP_MAX, voters.step(groups, group)).await == Some(true);
-        }
-        Some(group) => {
-            timeout(env, STEP_MAX, lead_listed_cluster(groups, group)).await;
-        }
-        None => {}
+    if let Some(group) = groups.cluster.group()
+        && groups.cluster.state().level() >= Level::OLDEST
+    {
+        is_changing = timeout(env, STEP_MAX, voters.step(groups, group)).await == Some(true);
     }
     for member in groups.take_due(&groups.member_agenda) {
         let (group, id) = (member.group(), member.group().replica().group_id());
@@ -114,26 +117,6 @@ impl Work {
             || wanted_of_volume(state, volume, &members).is_some_and(|it| !members.are(&it))
             || !dropped_learners(state, volume, &members).is_empty();
         Some(Self { is_changing, is_unsettled, lacks_replica })
-    }
-}
-
-fn has_roster(groups: &Groups) -> bool {
-    groups.cluster.state().level().has(Feature::Roster)
-}
-
-/// Below feature level 6, the cluster group's voters are the nodes that its leader's file lists.
-async fn lead_listed_cluster(groups: &Groups, group: &Group) {
-    if members_of(group).are(&wanted_of_cluster(groups, group)) {
-        return;
-    }
-    match Leading::confirm(group).await {
-        // The confirmation has brought the state up to date.
-        Some(_) if has_roster(groups) => {}
-        Some(leading) if leading.is_joint() => leading.leave_joint().await,
-        // Somebody has taken one node out of the list.
-        Some(_) if groups.cluster.members().count().is_multiple_of(2) => {}
-        Some(leading) => repair(&leading, wanted_of_cluster(groups, group)).await,
-        None => {}
     }
 }
 
@@ -203,31 +186,6 @@ async fn tell_who_is_left(groups: &Groups, group: &Group) -> bool {
         Err(error) => tracing::debug!(family = %group_id, %error, "the cluster is not told yet"),
     }
     true
-}
-
-/// The members that the cluster group should have. A replacement counts once the cluster has seen
-/// its pool. Until then the old member counts, unless a recovery removed it.
-fn wanted_of_cluster(groups: &Groups, group: &Group) -> BTreeMap<u64, Member> {
-    let known = members_of(group).known;
-    let state = groups.cluster.state();
-    let joined = state.nodes().filter(|node| node.member.is_some() && !node.replacing);
-    let joined: BTreeMap<_, _> = joined.map(|node| (node.id, node.cluster_member())).collect();
-    let is_taken_out = |node: NodeId| {
-        let replacing = state.node(node).is_some_and(|it| it.replacing);
-        replacing && !known.values().any(|member| member.node == node)
-    };
-    let members = groups.cluster.members();
-    let founders = members.all().filter(|it| !is_taken_out(it.node));
-    let founders = founders.map(|founder| {
-        let own = ReplicaId(u64::from(founder.node.0));
-        // A node that waits for a new pool keeps its current member, which may be newer than its
-        // founding id.
-        let held = known.iter().filter(|(_, member)| member.node == founder.node);
-        let held = held.map(|(&id, _)| ReplicaId(id)).max();
-        let member = joined.get(&founder.node).copied().or(held).unwrap_or(own);
-        (member.0, Member::on(founder.node))
-    });
-    founders.collect()
 }
 
 fn wanted_of_volume(

@@ -75,8 +75,11 @@ impl Groups {
         let group = self.addressed_soon(frame).await?;
         let answer = match tag {
             Tag::Vote | Tag::PreVote => {
-                let request = codec::decode_vote(body).map_err(refused)?;
-                if !group.may_vote(&request) {
+                let (mut request, is_transfer) = codec::decode_vote(body).map_err(refused)?;
+                if is_transfer {
+                    request.leadership_transfer_from = group.leader_before(&request.vote);
+                }
+                if !group.may_vote(&request, is_transfer) {
                     return Err(refused("this replica does not vote for that now"));
                 }
                 let reply = match tag {
@@ -105,15 +108,10 @@ impl Groups {
             _ => {
                 let request = codec::decode_append(body, &frame.payload).map_err(refused)?;
                 accept_from(&group, &request)?;
-                let previous = request.prev_log_id;
-                let last = request.entries.last().map(|entry| entry.log_id).or(previous);
                 let arrived = self.env.now();
                 let reply = group.raft().append_entries(request).await.map_err(refused)?;
                 group.wake_for_append(arrived);
-                codec::encode_append_reply(
-                    &reply.into_stream_result(previous, last),
-                    remark(&group, false),
-                )
+                codec::encode_append_reply(&reply, remark(&group, false))
             }
         };
         Ok((answer, Vec::new()))
@@ -144,7 +142,7 @@ pub(crate) async fn serve_append_stream(
         let is_crowded = was_queued && group.replica().is_voter() && !has_bad_disk(groups);
         reply(codec::encode_append_reply(&answer.map_err(refused)?, remark(&group, is_crowded)));
         // Wake only after the entry has shown that the leader is alive. Otherwise the member would
-        // campaign on its first tick (hazard **election-on-wake**).
+        // campaign at once (hazard **election-on-wake**).
         group.wake_for_append(group.env().now());
     }
     stop.take().map_or(Ok(()), Err)
@@ -176,8 +174,7 @@ fn in_turn(
         let frame = std::task::ready!(frames.poll_recv(context));
         Poll::Ready(frame.map(|frame| {
             let request = codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
-            // Only an older leader sends so many. Waiting would stop its whole connection.
-            let work = match frames.len() >= STREAM_UNANSWERED_FRAMES_MAX || is_planted {
+            let work = match is_planted {
                 true => Work::default(),
                 false => {
                     request.entries.iter().map(Work::of_entry).fold(Work::default(), Work::and)

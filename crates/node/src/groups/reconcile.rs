@@ -73,8 +73,11 @@ impl Groups {
 /// would detect a rolled-back pool.
 async fn start_existing(groups: &Rc<Groups>) {
     let known = groups.cluster.state().pool(groups.pool.id()).map(|pool| pool.shard);
-    if known != Some(groups.shard) {
-        // The pool is new, or is now configured for a different shard. The cluster will decide.
+    let is_closed =
+        groups.cluster.is_closed() && !groups.env.is_planted(PlantedBug::ServedBeforeMigration);
+    if known != Some(groups.shard) || is_closed {
+        // The pool is new, or is now configured for a different shard, or the cluster is not
+        // migrated yet. The cluster will decide.
         return;
     }
     let (mut in_doubt, mut dormant, replicas) = (Vec::new(), Vec::new(), groups.pool.replicas());

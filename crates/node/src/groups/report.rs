@@ -78,6 +78,7 @@ impl Groups {
             security: None,
             keys: Vec::new(),
             key_problems: Vec::new(),
+            zones_missing: Vec::new(),
             write_micros: None,
             pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,

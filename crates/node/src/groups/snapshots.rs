@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, GroupId, Level, SnapshotId};
+use ballast_block::{GroupId, SnapshotId};
 use ballast_cluster::{
     Command, CutReport, Listing, RewritesApplied, Snapshot, SnapshotContent, SnapshotPhase,
     SnapshotsApplied, Volume, VolumePhase,
@@ -73,7 +73,7 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
                 groups.env.spawn(rewrite(groups.clone(), member.clone()));
             }
         }
-        if !is_due(volume, &member.state(), state.level()) && !awaits_key(volume, &member) {
+        if !is_due(volume, &member.state()) && !awaits_key(volume, &member) {
             continue;
         }
         groups.snapshot_agenda.keep(id);
@@ -97,10 +97,10 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
 
 /// Whether the group has not taken the cluster's revision, or the cluster does not know what it has
 /// done.
-fn is_due(volume: &Volume, applied: &VolumeState, level: Level) -> bool {
+fn is_due(volume: &Volume, applied: &VolumeState) -> bool {
     let (known, done) = (&volume.rewrites, applied.rewrites());
     let has_news = known.open().is_some_and(|number| number <= done.ended())
-        || known.flattened.is_none() && done.flattened().is_some() && level.has(Feature::OwnWrites);
+        || known.flattened.is_none() && done.flattened().is_some();
     let revision = volume.snapshots_reported.min(applied.snapshots().revision());
     volume.phase == VolumePhase::Ready && (revision < volume.snapshot_revision || has_news)
 }
@@ -152,8 +152,7 @@ async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
 
 /// Commits what is open in `volume`, a copy of the cluster's record.
 async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<(), Redirect> {
-    let level = groups.cluster.state().level();
-    let has_snapshots = is_due(volume, &member.state(), level);
+    let has_snapshots = is_due(volume, &member.state());
     if !has_snapshots && !awaits_key(volume, member) {
         return Ok(());
     }
@@ -162,7 +161,7 @@ async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<
     // First, so that a flatten writes under the new key. A missing key holds up no snapshot.
     let keyed = keys::commit(groups, member, volume).await;
     if has_snapshots {
-        commit_snapshots(groups, member, volume, level).await?;
+        commit_snapshots(groups, member, volume).await?;
     }
     keyed
 }
@@ -172,7 +171,6 @@ async fn commit_snapshots(
     groups: &Groups,
     member: &VolumeGroup,
     volume: &Volume,
-    level: Level,
 ) -> Result<(), Redirect> {
     let taken = member.state().snapshots().revision();
     if taken < volume.snapshots_reported && !volume.has_snapshots_in_doubt() {
@@ -189,9 +187,9 @@ async fn commit_snapshots(
     // Before the entry, which frees the data of a headless volume.
     let data_bytes = member.group().replica().used_bytes_max();
     if taken < volume.snapshot_revision || groups.env.is_planted(PlantedBug::StaleCut) {
-        member.control(VolumeCommand::SetSnapshots(open_snapshots(groups, volume, level))).await?;
+        member.control(VolumeCommand::SetSnapshots(open_snapshots(groups, volume))).await?;
     }
-    let report = report(volume, &member.state(), level, data_bytes, groups.env.wall_ms());
+    let report = report(volume, &member.state(), data_bytes, groups.env.wall_ms());
     // Without a report, the group is ahead of this node's copy of the cluster's state.
     tell(groups, &Command::SnapshotsApplied(report.ok_or(Redirect::Unavailable)?)).await
 }
@@ -200,7 +198,7 @@ async fn tell(groups: &Groups, command: &Command) -> Result<(), Redirect> {
     groups.cluster.propose(command).await.map(drop).map_err(|_| Redirect::Unavailable)
 }
 
-fn open_snapshots(groups: &Groups, volume: &Volume, level: Level) -> SetSnapshotsV1 {
+fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {
     let ids = |phase| -> Vec<SnapshotId> {
         volume.snapshots.open().filter(|it| it.phase == phase).map(|it| it.id).collect()
     };
@@ -210,8 +208,8 @@ fn open_snapshots(groups: &Groups, volume: &Volume, level: Level) -> SetSnapshot
         delete.extend(deleted.map(|it| it.id));
     }
     let mut command = SetSnapshotsV1::new(volume.snapshot_revision, &cut, &delete, volume.headless);
-    command.at_ms = level.has(Feature::CutTimes).then(|| groups.env.wall_ms());
-    command.bookmarks = level.has(Feature::ChangedBlocks).then(|| bookmarks(groups, volume));
+    command.at_ms = Some(groups.env.wall_ms());
+    command.bookmarks = Some(bookmarks(groups, volume));
     command.rewrite = match (volume.rewrites.rolling_back(), volume.rewrites.flatten) {
         (Some(it), _) => {
             let back_to = Some(it.to.as_bytes().into());
@@ -240,7 +238,6 @@ fn bookmarks(groups: &Groups, volume: &Volume) -> SetBookmarksV1 {
 fn report(
     volume: &Volume,
     state: &VolumeState,
-    level: Level,
     data_bytes: u64,
     at_ms: u64,
 ) -> Option<SnapshotsApplied> {
@@ -254,7 +251,7 @@ fn report(
         size_bytes: cut.size,
         content: content_at_cut(&cut.content),
         data_bytes,
-        at_ms: cut.at_ms.filter(|_| level.has(Feature::CutTimes)),
+        at_ms: cut.at_ms,
     };
     let cutting = volume.snapshots.open().filter(|it| it.phase == SnapshotPhase::Cutting);
     let mut cuts: Vec<CutReport> =
@@ -267,8 +264,7 @@ fn report(
         volume.snapshots.open().filter_map(absent).collect()
     };
     let (revision, ended) = (applied.revision(), applied.has_ended());
-    let rewrites = RewritesApplied { ended: done.ended(), flattened: done.flattened() };
-    let rewrites = level.has(Feature::OwnWrites).then_some(rewrites);
+    let rewrites = Some(RewritesApplied { ended: done.ended(), flattened: done.flattened() });
     Some(SnapshotsApplied { volume: volume.id, revision, cuts, absent, ended, at_ms, rewrites })
 }
 

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, PoolId, ShardId};
+use ballast_block::{PoolId, ShardId};
 use ballast_cluster::{
     ClusterState, Command, NodeBooted, Past, Pool, PoolSpace, PoolState, Refusal, RegisterNode,
     Reply,
@@ -41,7 +41,9 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         }
         return;
     }
-    if !may_announce(groups).await {
+    // While the cluster waits for its migration, the start is announced and not yet accepted.
+    let is_closed = groups.cluster.is_closed();
+    if !may_announce(groups) || is_closed && knows_this_start(groups) {
         return;
     }
     if groups.pool.level() < groups.cluster.state().level() {
@@ -73,6 +75,10 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
     if !knows_this_start(groups) {
         tracing::debug!("accepted, but not known here yet");
         return groups.env.sleep(RETRY_PAUSE).await;
+    }
+    if is_closed {
+        groups.not_accepted.take();
+        return;
     }
     if let Err(error) = groups.pool.settle_lineage().await {
         tracing::error!(%error, "can't record that the cluster accepted this start");
@@ -122,38 +128,12 @@ pub(super) fn is_creating(groups: &Groups) -> bool {
         && groups.pool.lineage().settled_boot == 0
 }
 
-/// Whether the cluster could accept this pool now. Pauses first if it could not.
-async fn may_announce(groups: &Groups) -> bool {
-    let Groups { config, links, .. } = groups;
-    let has_roster = groups.pool.level().has(Feature::Roster);
-    if groups.cluster.state().node(config.node).is_some() || is_creating(groups) {
-        return true;
-    }
-    if !config.lists_nodes() {
-        // Only the machine whose first pool was accepted gets the state, so the others' pools wait.
-        // A first pool is raised by its first link, which is worth waiting for.
-        while groups.cluster.member().is_some() && groups.refusal().is_none() {
-            if groups.pool.level().has(Feature::Roster) {
-                return true;
-            }
-            groups.env.sleep(RETRY_PAUSE).await;
-        }
-        return false;
-    }
-    if has_roster || config.founders().contains(&config.node) {
-        return true;
-    }
-    let reason =
-        "below feature level 6 a cluster has 1, 3 or 5 nodes: see `ballastctl cluster level`";
-    if groups.not_accepted.replace(Some(reason.to_owned())).is_none() {
-        tracing::info!(reason, "this node waits");
-    }
-    groups.env.sleep(REFUSED_PAUSE).await;
-    if !groups.pool.level().has(Feature::Roster) {
-        // Only a handshake tells it that the level has risen.
-        links.dialled().into_iter().for_each(|peer| links.disconnect(peer));
-    }
-    false
+/// Of a machine that joins, only the first pool announces itself before the cluster has the node.
+/// Another machine may be joining under the same name, and only the accepted one gets the state.
+fn may_announce(groups: &Groups) -> bool {
+    groups.config.lists_nodes()
+        || groups.cluster.member().is_some()
+        || groups.cluster.state().node(groups.config.node).is_some()
 }
 
 fn registration(groups: &Groups) -> Command {

@@ -20,7 +20,6 @@ use super::leading::Leading;
 use super::{Cover, ReplicaReportV1};
 use super::{Groups, survey};
 use crate::peers::calls::{Call, Callee, FlagV1, Tag};
-use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::links::Lane;
 
 /// Longest that a leader waits for its membership change; the next round asks again.
@@ -83,11 +82,8 @@ async fn remove_voter(group: &Group, replica: u64) {
 
 async fn retire(groups: &Groups, group_id: GroupId, others: &Others, ask: RetireV1) -> bool {
     let Some(leader) = others.leader else { return false };
-    match groups.links.ask(Callee::group(leader, group_id), &ask, 2 * RETIRE_MAX).await {
-        // An older version lacks this call, so rely on its report alone.
-        Err(PeerError::Refused(why)) if why.contains(UNKNOWN_CALL) => !ask.remove,
-        reply => reply.is_ok_and(|it| it.flag),
-    }
+    let reply = groups.links.ask(Callee::group(leader, group_id), &ask, 2 * RETIRE_MAX).await;
+    reply.is_ok_and(|it| it.flag)
 }
 
 /// Requests a successor for a replica that the cluster lists on this pool, but whose creation

@@ -1,13 +1,12 @@
 //! Collects the reports of other shards.
 //!
 //! Shard 0 asks all pools of the cluster, each through shard 0 of its node unless it has a link to
-//! it anyway. Any other shard asks those that it shares a volume with. Below feature level 6, each
-//! asks the shards of its own number.
+//! it anyway. Any other shard asks those that it shares a volume with.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ballast_block::{Feature, GroupId, NodeId, NodeShard, ShardId};
+use ballast_block::{GroupId, NodeId, NodeShard, ShardId};
 use ballast_cluster::PoolState;
 use ballast_cluster::health::NodeReportV1;
 use futures_util::future::join_all;
@@ -32,9 +31,6 @@ pub(crate) async fn all_reports(
 
 fn surveyed(groups: &Groups, cover: Cover) -> BTreeSet<NodeShard> {
     let (state, mut places) = (groups.cluster.state(), linking::partners(groups));
-    if !state.level().has(Feature::AnyPool) {
-        return places;
-    }
     if groups.shard == ShardId(0) {
         places.extend(groups.cluster.members().ids().map(NodeId::first_shard));
         let pools = state.pools().filter(|it| it.state != PoolState::Lost);

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use ballast_block::{GroupId, Level, NodeId, NodeShard, Payload, ReplicaId};
+use ballast_block::{GroupId, NodeId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::ReplicaState;
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
 use ballast_secure::at_rest::Keyring;
@@ -45,10 +45,6 @@ impl NodeServices for Services {
 
     fn keyring(&self) -> Arc<Keyring> {
         self.groups.upgrade().map(|groups| groups.config.keys.clone()).unwrap_or_default()
-    }
-
-    fn level(&self) -> Level {
-        self.groups.upgrade().map_or(Level::FIRST, |groups| groups.cluster.state().level())
     }
 
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool {

@@ -1,4 +1,4 @@
-//! On the cluster group's leader, from feature level 6 on: makes every node a member, changes the
+//! On the cluster group's leader: makes every node a member, changes the
 //! voters, and completes removals (docs/internals/roster.md).
 //!
 //! Each step follows from the state and the committed membership, so any leader continues where the
@@ -19,6 +19,7 @@ use ballast_volume::group::Group;
 use super::Groups;
 use super::changes::is_safe;
 use super::leading::Leading;
+use crate::cluster_group::cluster_replica;
 
 enum Step {
     LeaveJoint,
@@ -98,6 +99,8 @@ impl Voters {
             let rests = record.is_some_and(|it| it.maintenance.is_some());
             // But a new first pool takes over its node's vote, which the maintenance waits for.
             let may_gain = !rests || record.is_some_and(|it| it.votes);
+            let is_late_founder =
+                member == cluster_replica(node) && state.pools_on(node).next().is_none();
             Candidate {
                 member,
                 node,
@@ -105,7 +108,7 @@ impl Voters {
                 votes: members.voter_ids().any(|voter| voter == id),
                 leads: member == group.replica().id(),
                 is_caught_up: behind_since.is_none() && may_gain || is_hasty(groups),
-                is_unfit: roster::member_of(state, node) != Some(member)
+                is_unfit: roster::member_of(state, node) != Some(member) && !is_late_founder
                     || behind_since.is_some_and(is_long) && !rests,
                 is_leaving: roster::is_leaving(state, node),
             }
@@ -128,7 +131,8 @@ fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
     let member = |it: &Node| Some((roster::member_of(state, it.id)?.0, Member::on(it.id)));
     let mut wanted: BTreeMap<u64, Member> = state.nodes().filter_map(member).collect();
     wanted.extend(state.nodes().filter_map(|it| Some((it.stand_in?.0, Member::on(it.id)))));
-    let gone: BTreeSet<u64> = members.learner_ids().filter(|id| !wanted.contains_key(id)).collect();
+    let gone: BTreeSet<u64> =
+        members.non_write_voter_ids().filter(|id| !wanted.contains_key(id)).collect();
     if !gone.is_empty() {
         return Some(Step::RemoveLearners(gone));
     }

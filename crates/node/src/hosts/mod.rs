@@ -25,7 +25,7 @@ use std::future::Future;
 use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{ByteRange, Epoch, Feature, GroupId, ShardId, SnapshotId};
+use ballast_block::{ByteRange, Epoch, GroupId, ShardId, SnapshotId};
 use ballast_cluster::Volume;
 use ballast_env::network::Address;
 use ballast_env::{AnyListener, Env};
@@ -165,17 +165,12 @@ impl Hosts {
         (shard != self.shard && self.channels.reserve(shard).is_ok()).then_some(shard)
     }
 
-    /// Whether this shard can reach a volume's replicas.
-    pub(crate) fn can_serve(&self, volume: &Volume) -> bool {
-        volume.shard == self.shard || self.cluster.state().level().has(Feature::AnyPool)
-    }
-
     /// The shard that a volume's new host must wait for. Served from here, its requests would be
     /// forwarded for as long as it stays.
     fn awaited_shard(&self, volume: &Volume) -> Option<ShardId> {
         let shard = self.cluster.state().shard_for(self.config.node, volume);
         let is_starting = shard != self.shard && self.channels.is_starting(shard);
-        (is_starting || !self.can_serve(volume)).then_some(shard)
+        is_starting.then_some(shard)
     }
 
     pub(crate) fn meters(&self) -> &Meters {

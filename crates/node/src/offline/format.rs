@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{AlignedBuf, GroupId, Level, PoolId, ReplicaId, VolumeId};
+use ballast_block::{AlignedBuf, GroupId, PoolId, ReplicaId, VolumeId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
 use ballast_env::planted::PlantedBug;
@@ -55,13 +55,11 @@ pub async fn format_granted(
     let id = Pool::format(env, &config.pool, options).await?;
     let (pool, _) = open(env, config, Some(id)).await?;
     let (nodes, creation) = (grant.founders.iter().map(|node| node.0).collect(), grant.creation);
-    let may_rise = config.level_at_founding && config.level_max > Level::FIRST;
-    let known = if may_rise { Level::NEWEST.0 } else { 0 };
     let descriptor = ReplicaDescriptor {
         replica: grant.member,
         group_id: GroupId::CLUSTER,
         volume: VolumeId::default(),
-        bytes: ClusterFoundingV1 { nodes, known, creation }.encode_to_vec().into(),
+        bytes: ClusterFoundingV1 { nodes, creation }.encode_to_vec().into(),
         base: None,
     };
     pool.create_replica(descriptor).await?;

@@ -18,7 +18,6 @@ use ballast_cluster::security::revoked_nodes;
 use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
-use ballast_raft_store::pool::PoolFailure;
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::types::{EntryPayload, LogId, Member, Membership};
@@ -513,7 +512,6 @@ pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<()
             let needs_all = group.group_id == GroupId::CLUSTER && plan.has_roster;
             let mut payloads = vec![EntryPayload::Membership(only(left, needs_all))];
             if group.group_id == GroupId::CLUSTER {
-                pool.raise_level(Feature::RaisedLevel.since()).await.map_err(PoolFailure::from)?;
                 let (generation, lost) = (plan.generation, plan.lost.clone());
                 let command = Command::Recover { generation, lost }.encode();
                 payloads.push(EntryPayload::Normal(LogCommand::control(command.into())));

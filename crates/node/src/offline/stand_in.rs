@@ -6,7 +6,7 @@
 
 use std::io::ErrorKind;
 
-use ballast_block::{Feature, ShardId};
+use ballast_block::ShardId;
 use ballast_env::Env;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::stream::OpenStoreError;
@@ -32,10 +32,8 @@ pub(crate) async fn open_or_stand_in(
         opened => return opened,
     };
     let Some(scratch) = config.stand_in.clone() else { return Err(error) };
-    let others = config.listed.iter().filter(|it| it.node != config.node);
-    let places = Vec::from_iter(others.map(|it| &it.peer_address).chain(&config.join).cloned());
     let request = InquiryV1 { stand_in: Some(config.node.0), ..InquiryV1::about(config.cluster) };
-    let grant = match join::ask(&env, &config, &places, request).await {
+    let grant = match join::ask(&env, &config, &config.others(), request).await {
         Ok(grant) if grant.node == config.node => grant,
         refusal => {
             let why = refusal.err().map(|it| it.to_string());
@@ -48,8 +46,6 @@ pub(crate) async fn open_or_stand_in(
     let config = NodeConfig { pool: scratch.path, ..config };
     format::format_granted(&env, &config, scratch.create, false, &grant).await?;
     let context = ShardContext::open(env, config, shard).await?;
-    // Only a cluster of that level grants one. If this fails, so has the pool, and the node ends.
-    let _ = context.pool.raise_level(Feature::AnyPool.since()).await;
     Ok(ShardContext { stands_in: Some(error.into()), ..context })
 }
 

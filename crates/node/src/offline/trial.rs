@@ -7,7 +7,6 @@ use ballast_env::overlay::Overlay;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::stream::OpenStoreError;
 
-use crate::cluster_group::ClusterFoundingV1;
 use crate::config::NodeConfig;
 use crate::context::{check, member_on, open};
 use crate::error::StartNodeError;
@@ -47,8 +46,6 @@ pub async fn try_start(
         }
     }
     let (pool, recovery) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;
-    if let Some(member) = member_on(config, &pool, shard)? {
-        ClusterFoundingV1::of(&member).check(config, pool.level())?;
-    }
+    member_on(config, &pool, shard)?;
     Ok(Trial::Opens { gains: recovery.grown_bytes })
 }

@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ballast_block::{NodeShard, PoolId, ShardId};
+use ballast_block::{Level, NodeShard, PoolId, ShardId};
 use ballast_cluster::roster::{self, RosterRefusal};
 use ballast_cluster::{ClusterState, Past, Pool, PoolState};
 use ballast_env::Env;
@@ -73,10 +73,10 @@ impl Admission {
         if roster::is_removed(state, peer.node) {
             return Err(Refusal::ForGood(RosterRefusal::Removed { node: peer.node }.to_string()));
         }
-        let level = state.level();
+        let level = state.level().max(Level::OLDEST);
         if peer.known < level {
             return Err(format!(
-                "{} runs a program that knows feature {}, and the cluster is at {level}: install the program \
+                "{} runs a program that knows feature {}, and the cluster needs {level}: install the program \
                  that the other nodes run",
                 peer.node, peer.known
             )

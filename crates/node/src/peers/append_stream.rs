@@ -14,7 +14,7 @@ use ballast_raft_store::types::TypeConfig;
 use bytes::Bytes;
 use futures_util::Stream;
 use metrics::Histogram;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::append_sender::{Progress, Sender, Sent};
@@ -70,7 +70,7 @@ impl OpenStream {
     }
 
     /// The next answer. The stream ends after the first failure.
-    pub(super) async fn next(mut self) -> Option<(Rpc<StreamAppendResult<TypeConfig>>, Self)> {
+    pub(super) async fn next(mut self) -> Option<(Rpc<AppendResult<TypeConfig>>, Self)> {
         if self.failed {
             return None;
         }
@@ -106,7 +106,7 @@ impl OpenStream {
     fn handle_reply(
         &self,
         reply: Option<Result<Frame, PeerError>>,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let reply = reply.unwrap_or(Err(PeerError::ConnectionEnded));
         let reply = reply.map_err(|error| unreachable(&error))?;
         let now = self.client.env.now();
@@ -120,7 +120,7 @@ impl OpenStream {
         match self.client.note_answer(asked, &reply.body)? {
             // openraft did not ask about that entry, so the conflict must not steer its search for
             // the matching index.
-            Err(StreamAppendError::Conflict(_)) if skips_damaged => {
+            Err(AppendError::Conflict { .. }) if skips_damaged => {
                 Err(unreachable(&PeerError::BehindRetention))
             }
             Ok(matched) if self.client.has_applied(matched) => {

@@ -54,9 +54,6 @@ pub enum PeerError {
     Refused(String),
 }
 
-/// The start of the refusal for a call that this version does not know. Peers match on this text.
-pub const UNKNOWN_CALL: &str = "unknown call";
-
 enum Waiting {
     Call(oneshot::Sender<Result<Frame, PeerError>>),
     Stream(mpsc::UnboundedSender<Result<Frame, PeerError>>),

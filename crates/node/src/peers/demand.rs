@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use ballast_block::{Feature, Level, NodeId, NodeShard};
+use ballast_block::{NodeId, NodeShard};
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
 use ballast_env::spawn::OwnedTask;
@@ -50,16 +50,6 @@ impl Links {
         self.dialling.replace(Some(Dialling { links, own, handler, nodes }));
     }
 
-    /// The cluster's feature level, as far as it is known here.
-    pub(super) fn level(&self) -> Level {
-        self.dialling.borrow().as_ref().map_or(Level::FIRST, |it| it.handler.level())
-    }
-
-    /// Whether shards of different numbers may link.
-    pub(crate) fn has_any_pool(&self) -> bool {
-        self.level().has(Feature::AnyPool)
-    }
-
     /// Has a link to `peer` made, or kept beyond the next sweep.
     pub(crate) fn need(&self, peer: NodeShard) {
         if let Some(known) = self.peers.borrow().get(&peer) {
@@ -67,8 +57,7 @@ impl Links {
         }
         let (dialling, here) = (self.dialling.borrow(), self.identity().place());
         let Some(Dialling { links, own, handler, nodes }) = &*dialling else { return };
-        let is_possible = peer != here && (peer.shard == here.shard || self.has_any_pool());
-        let Some(links) = links.upgrade().filter(|_| is_possible && nodes.contains(&peer.node))
+        let Some(links) = links.upgrade().filter(|_| peer != here && nodes.contains(&peer.node))
         else {
             return;
         };
@@ -78,7 +67,7 @@ impl Links {
             OwnedTask(self.env.spawn(Dialler { links, to: peer, lane, own, handler }.run()))
         };
         // A link that is there from the start fails its callers at once, so they ask another node.
-        let is_from_start = peer.shard == here.shard && (here.shard.0 == 0 || !self.has_any_pool());
+        let is_from_start = peer.shard == here.shard && here.shard.0 == 0;
         let untried = lanes.into_iter().filter(|_| !is_from_start).collect();
         let demand = Demand { was_needed: true.into(), untried, _tasks: lanes.map(dial).into() };
         self.peers.borrow_mut().insert(peer, Dialled { demand, ..Dialled::default() });

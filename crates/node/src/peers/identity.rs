@@ -32,6 +32,8 @@ pub struct Identity {
     pub is_stand_in: bool,
     /// It has a certificate.
     pub has_tls: bool,
+    /// The lowest feature level at which its version serves volumes.
+    pub oldest: Level,
     /// The highest feature level that its version supports.
     pub known: Level,
     /// The cluster's feature level, as the sender knew it during the handshake.
@@ -97,6 +99,8 @@ struct HelloV1 {
     is_stand_in: bool,
     #[prost(bool, tag = "45")]
     has_tls: bool,
+    #[prost(uint32, tag = "47")]
+    oldest: u32,
 }
 
 impl Identity {
@@ -119,6 +123,7 @@ impl Identity {
             member: None,
             is_stand_in: false,
             has_tls: false,
+            oldest: Level::OLDEST,
             known: Level::NEWEST,
             level: Level::FIRST,
         }
@@ -150,6 +155,7 @@ impl Identity {
             offered: self.marks.offered,
             member: self.member.map_or(0, |member| member.0),
             shard: self.shard.0,
+            oldest: self.oldest.number(),
             known: self.known.number(),
             level: self.level.number(),
             address: String::new(),
@@ -183,6 +189,7 @@ impl Identity {
             member: (hello.member != 0).then_some(ReplicaId(hello.member)),
             is_stand_in: hello.is_stand_in,
             has_tls: hello.has_tls,
+            oldest: Level::from_number(hello.oldest),
             known: Level::from_number(hello.known),
             level: Level::from_number(hello.level),
         };
@@ -191,7 +198,7 @@ impl Identity {
     }
 }
 
-/// The address that the sender of a hello announces. Older versions send none.
+/// The address that the sender of a hello announces.
 pub fn address_in(hello: Bytes) -> Option<Address> {
     let hello: HelloV1 = prost::Message::decode(hello).ok()?;
     Address::parse_tcp(&hello.address)

@@ -207,7 +207,7 @@ impl Links {
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
         node == self.identity().node
             || self.linked_shard_of(node).is_some()
-            || self.has_any_pool() && self.channels.is_reached(node)
+            || self.channels.is_reached(node)
     }
 
     /// On shard 0, tells the other shards whether its link to `peer` is up.
@@ -274,7 +274,7 @@ impl Links {
         decode(timeout(&self.env, limit, answer).await??).ok()
     }
 
-    /// The answers of this node's other shards. From feature level 6 on, any of them may serve a
+    /// The answers of this node's other shards. Any of them may serve a
     /// volume.
     pub(crate) async fn ask_siblings<C: Call>(
         &self,
@@ -283,7 +283,7 @@ impl Links {
         limit: Duration,
     ) -> Vec<C::Reply> {
         let own = self.identity().shard;
-        let others = self.channels.shards().filter(|&it| it != own && self.has_any_pool());
+        let others = self.channels.shards().filter(|&it| it != own);
         let asks = others.map(|shard| self.ask_sibling((shard, group_id), call, limit));
         join_all(asks).await.into_iter().flatten().collect()
     }

@@ -14,10 +14,9 @@ use ballast_raft_store::types::{
 use bytes::{Buf, BufMut, Bytes};
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
-use openraft::storage::SnapshotMeta;
 use thiserror::Error;
 
 /// A body that is not the message it claims to be.
@@ -167,24 +166,23 @@ pub enum Remark {
 }
 
 /// Encodes the reply to one AppendEntries.
-pub fn encode_append_reply(reply: &StreamAppendResult<TypeConfig>, remark: Remark) -> Bytes {
+pub fn encode_append_reply(reply: &AppendResult<TypeConfig>, remark: Remark) -> Bytes {
     let mut out = Vec::with_capacity(32);
     match reply {
         Ok(matched) => {
             out.put_u8(0);
             put_log_id(matched.as_ref(), &mut out);
-            // Placed last, where older versions ignore what they don't know.
             match remark {
                 Remark::Whole => {}
                 Remark::NotWhole => out.put_u8(NOT_WHOLE),
                 Remark::Crowded => out.put_u8(CROWDED),
             }
         }
-        Err(StreamAppendError::Conflict(id)) => {
+        Err(AppendError::Conflict { log_id, hint: _ }) => {
             out.put_u8(1);
-            put_log_id(Some(id), &mut out);
+            put_log_id(Some(log_id), &mut out);
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             out.put_u8(2);
             put_vote(vote, &mut out);
         }
@@ -196,16 +194,16 @@ pub fn encode_append_reply(reply: &StreamAppendResult<TypeConfig>, remark: Remar
 ///
 /// # Errors
 /// [`DecodeMessageError`].
-pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(StreamAppendResult<TypeConfig>, Remark)> {
+pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(AppendResult<TypeConfig>, Remark)> {
     let input = &mut body;
     need(input, 1)?;
     let reply = match input.get_u8() {
         0 => Ok(get_log_id(input)?),
         1 => {
             let id = get_log_id(input)?.ok_or(DecodeMessageError::FieldOutOfRange("log id"))?;
-            Err(StreamAppendError::Conflict(id))
+            Err(AppendError::Conflict { log_id: id, hint: None })
         }
-        2 => Err(StreamAppendError::HigherVote(get_vote(input)?)),
+        2 => Err(AppendError::HigherVote(get_vote(input)?)),
         _ => return Err(DecodeMessageError::FieldOutOfRange("append reply")),
     };
     let remark = match input.first() {
@@ -221,20 +219,19 @@ pub fn encode_vote(request: &VoteRequest<TypeConfig>) -> Vec<u8> {
     let mut out = Vec::with_capacity(40);
     put_vote(&request.vote, &mut out);
     put_log_id(request.last_log_id.as_ref(), &mut out);
-    out.put_u8(u8::from(request.leadership_transfer));
+    out.put_u8(u8::from(request.leadership_transfer_from.is_some()));
     out
 }
 
-/// The reverse of [`encode_vote`].
+/// Decodes a vote request, and whether a leader has handed over to the candidate. That leader's
+/// vote is not on the wire: see `Group::leader_before`.
 ///
 /// # Errors
 /// [`DecodeMessageError`].
-pub fn decode_vote(mut body: &[u8]) -> Decoded<VoteRequest<TypeConfig>> {
+pub fn decode_vote(mut body: &[u8]) -> Decoded<(VoteRequest<TypeConfig>, bool)> {
     let input = &mut body;
     let (vote, last_log_id) = (get_vote(input)?, get_log_id(input)?);
-    let mut request = VoteRequest::new(vote, last_log_id);
-    request.leadership_transfer = get_flag(input)?;
-    Ok(request)
+    Ok((VoteRequest::new(vote, last_log_id), get_flag(input)?))
 }
 
 /// The answer to a vote request.
@@ -278,11 +275,7 @@ pub fn decode_transfer(mut body: &[u8]) -> Decoded<TransferLeaderRequest<TypeCon
 }
 
 /// Raft's snapshot metadata.
-pub type Meta = SnapshotMeta<
-    openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
-    u64,
-    ballast_raft_store::types::Member,
->;
+pub type Meta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
 /// The leader's vote and the description of the state that it offers.
 pub fn encode_offer(vote: &Vote, meta: &Meta) -> Vec<u8> {
@@ -354,9 +347,10 @@ mod tests {
 
     #[test]
     fn small_messages_round_trip() {
-        let mut request = VoteRequest::new(vote(), Some(log_id(1, 2)));
-        request.leadership_transfer = true;
-        assert_eq!(decode_vote(&encode_vote(&request)).unwrap(), request);
+        let request = VoteRequest::new(vote(), Some(log_id(1, 2)));
+        assert_eq!(decode_vote(&encode_vote(&request)).unwrap(), (request.clone(), false));
+        let handed_over = VoteRequest { leadership_transfer_from: Some(vote()), ..request.clone() };
+        assert_eq!(decode_vote(&encode_vote(&handed_over)).unwrap(), (request, true));
         let reply = VoteResponse::new(vote(), None, true);
         assert_eq!(decode_vote_reply(&encode_vote_reply(&reply)).unwrap(), reply);
         let transfer = TransferLeaderRequest::new(vote(), 1002, Some(log_id(1, 2)));
@@ -364,8 +358,8 @@ mod tests {
         let replies = [
             Ok(Some(log_id(4, 5))),
             Ok(None),
-            Err(StreamAppendError::Conflict(log_id(1, 1))),
-            Err(StreamAppendError::HigherVote(vote())),
+            Err(AppendError::Conflict { log_id: log_id(1, 1), hint: None }),
+            Err(AppendError::HigherVote(vote())),
         ];
         for reply in replies {
             let body = encode_append_reply(&reply, Remark::Whole);

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, GroupId, NodeShard, ReplicaId, ShardId};
+use ballast_block::{GroupId, NodeShard, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{Replica, SnapshotV1};
@@ -22,8 +22,8 @@ use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 
@@ -40,8 +40,9 @@ use super::{forgotten, raft_codec as codec, state_parts};
 /// Longest wait for the answer to a vote: a campaign is over by then.
 const VOTE_MAX: Duration = Duration::from_secs(1);
 
-/// Longest wait for the answer to a heartbeat. openraft gives up sooner, when the next one is due.
-const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
+/// Longest wait for the answer to a heartbeat. openraft sends no other meanwhile, so this is less
+/// than the time after which a follower campaigns.
+const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
 
 /// Longest that a receiver may take to pull and install a state.
 const RESYNC_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -157,7 +158,7 @@ impl RaftClient {
     async fn heartbeat(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         assert!(request.entries.is_empty(), "only heartbeats use the control lane");
         if waits_for(request, self.acks.unsendable()) {
             return Err(unreachable(&PeerError::BehindRetention));
@@ -174,7 +175,7 @@ impl RaftClient {
         &self,
         request: Asked,
         reply: &Bytes,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let Asked { term, sent, acknowledged } = request;
         let (result, remark) = codec::decode_append_reply(reply).map_err(undecodable)?;
         match (&result, acknowledged) {
@@ -185,7 +186,9 @@ impl RaftClient {
                 let whole = remark != Remark::NotWhole;
                 self.acks.note(self.to, Answer { term, sent, matched, whole });
             }
-            (&Err(StreamAppendError::Conflict(missing)), Some(entry)) if missing <= entry => {
+            (&Err(AppendError::Conflict { log_id: missing, .. }), Some(entry))
+                if missing <= entry =>
+            {
                 if self.acks.note_forgotten(self.to, term, self.env.now()) {
                     let member = Callee::replica(self.place, self.replica.group_id(), self.to);
                     let (links, member) = (self.links.clone(), member.asked_by(self.replica.id()));
@@ -237,27 +240,21 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let (body, payload) = codec::encode_append(&request);
         let frame = self.frame(Kind::Call, 0, Tag::Append.body(&body));
         let frame = Frame { payload, ..frame };
         let asked = self.asked_by(&request);
         let reply = self.links.call(self.place, self.lane, frame, option.hard_ttl()).await;
         let reply = reply.map_err(|error| unreachable(&error))?;
-        let result = self.note_answer(asked, &reply.body)?;
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        Ok(match result {
-            Ok(matched) if matched == last => AppendEntriesResponse::Success,
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(error) => AppendEntriesResponse::from(Err(error)),
-        })
+        self.note_answer(asked, &reply.body)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> LocalBoxFuture<'s, Rpc<LocalBoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> LocalBoxFuture<'s, Rpc<LocalBoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
     {
@@ -311,11 +308,10 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             return Err(unreachable(&error).into());
         };
         let snapshots = SnapshotV1::list(pin.snapshots());
-        let (hidden, held_bytes) = (pin.hidden().encode(), pin.held_bytes());
+        let (hidden, held_bytes) = (pin.hidden().encode(), Some(pin.held_bytes()));
         let transfer = self.transfers.begin(pin, self.to, self.env.now());
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
-        let is_large = state.len() > state_parts::part_bytes(&self.env)
-            && self.links.level().has(Feature::StateInParts);
+        let is_large = state.len() > state_parts::part_bytes(&self.env);
         let parts = is_large.then(|| transfer.keep_state(std::mem::take(&mut state)));
         let offer = OfferV1 {
             parts,

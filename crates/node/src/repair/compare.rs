@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{Feature, GroupId, NodeId, NodeShard, ReplicaId, Sequence};
+use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, Sequence};
 use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::replica::{Stretch, Written};
 use ballast_volume::group::Group;
@@ -103,8 +103,6 @@ pub(crate) type Member = (NodeShard, ReplicaId);
 /// Why a replica was not compared, or not read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum CompareError {
-    #[error("it runs an older program, which can't be asked")]
-    OlderProgram,
     #[error("its replica is being resynced")]
     Resyncing,
     #[error("{0}")]
@@ -190,10 +188,6 @@ pub(crate) async fn ask(
         let group = repair.groups.group(group_id).filter(|group| group.replica().id() == to);
         repair.answer_stretch(&group.ok_or(PeerError::ReplicaNotHere)?, ask).await?
     } else {
-        // Every version with feature levels supports this call.
-        if repair.links.peer(node).is_some_and(|it| !it.known.has(Feature::RaisedLevel)) {
-            return Err(CompareError::OlderProgram);
-        }
         repair.links.ask(Callee::replica(node, group_id, to), &ask, ANSWER_MAX).await?
     };
     let is_block = |it: &ChangeV1| it.branch == ONLY_BRANCH && it.start < BLOCKS_MAX;

@@ -3,7 +3,7 @@
 //! Damaged blocks are repaired from other replicas first. One that no replica has any more travels
 //! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
 
-use ballast_block::{Feature, ReplicaId, Sequence};
+use ballast_block::{ReplicaId, Sequence};
 use ballast_cluster::changes::Motive;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
@@ -133,7 +133,6 @@ impl Repair {
         }
         let page_max =
             copying.map_or(page_max, |it| self.pace.page_bytes(self.env.now(), it).min(page_max));
-        let takes_damaged = ask.history && self.pool.level().has(Feature::History);
         let mut hopeless = Vec::new();
         for _ in 0..REPAIR_ROUNDS_MAX {
             let blocks = match replica.diff_despite(pin, since, from, page_max, &hopeless).await {
@@ -143,7 +142,7 @@ impl Repair {
             for &block in &blocks {
                 match self.repair_block(replica, block, Some(to)).await {
                     Ok(()) => {}
-                    Err(NoCopy::Anywhere) if takes_damaged => hopeless.push(block),
+                    Err(NoCopy::Anywhere) if ask.history => hopeless.push(block),
                     Err(_) => return Err(ReadError::Damaged { replica: replica.id(), blocks }),
                 }
             }

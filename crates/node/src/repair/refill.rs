@@ -15,7 +15,7 @@ use ballast_block::{ReplicaId, Sequence};
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{
-    DiffCursor, HiddenV1, Pin, Replica, Resync, ResyncBase, ResyncError, SnapshotV1,
+    DiffCursor, Hidden, HiddenV1, Pin, Replica, Resync, ResyncBase, ResyncError, SnapshotV1,
 };
 use ballast_volume::group::Group;
 use ballast_volume::machine::Machine;
@@ -243,7 +243,7 @@ async fn fill(
     if sequence < resync.since() {
         return Err(Stopped::Peer(refused("its pin is older than what is here")));
     }
-    let hidden = repair.accept_hidden(&hidden).await.map_err(Stopped::Peer)?;
+    let hidden = Hidden::decode(&hidden);
     resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, &hidden, sequence);
     // Until it has applied as much, the replica mixes different points in time and can't be read.
     catch_up(&repair.env, group, sequence).await;

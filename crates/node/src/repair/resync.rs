@@ -10,12 +10,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, Feature, NodeShard, Sequence};
+use ballast_block::{BLOCK_SIZE, NodeShard, Sequence};
 use ballast_cluster::changes::Motive;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
-    DiffChange, DiffCursor, DiffPage, Hidden, HiddenV1, Replica, Resync, ResyncBase, ResyncError,
-    Snapshots,
+    DiffCursor, DiffPage, Hidden, Replica, Resync, ResyncBase, ResyncError, Snapshots,
 };
 use ballast_raft_store::types::{LogId, Vote, log_id};
 use ballast_volume::group::Group;
@@ -67,7 +66,7 @@ impl Repair {
         if replica.lost().is_some() && sequence < replica.applied_sequence() {
             return Err(refused("the offer is older than the blocks that are lost here"));
         }
-        let hidden = self.accept_hidden(&offer.hidden).await?;
+        let hidden = Hidden::decode(&offer.hidden);
         let Some(share) = self.share_for(&replica, offer.held_bytes) else {
             replica.note_no_space_for_resync();
             return Err(not_taken(self, &replica, ResyncError::Full(replica.id())).await);
@@ -99,15 +98,6 @@ impl Repair {
             "resync installed");
         counter::add(&self.resyncs, 1);
         Ok(installed.vote)
-    }
-
-    /// Decodes what a sender has hidden of a clone's base. The sender may have learnt of the level
-    /// that this takes before the pool here has.
-    pub(super) async fn accept_hidden(&self, runs: &[HiddenV1]) -> Result<Hidden, PeerError> {
-        if !runs.is_empty() && !self.pool.level().has(Feature::WideHoles) {
-            self.pool.raise_level(Feature::WideHoles.since()).await.map_err(refused)?;
-        }
-        Ok(Hidden::decode(runs))
     }
 
     /// Sets space aside for what a volume of `held_bytes` adds to the replica. `None` if the pool
@@ -143,7 +133,8 @@ async fn commit_if_held(
             entries: Vec::new(),
             leader_commit: offered,
         };
-        group.raft().append_entries(heartbeat).await.map_err(refused)?;
+        // If a higher vote refuses the heartbeat, it also refuses the offer.
+        let _ = group.raft().append_entries(heartbeat).await.map_err(refused)?;
     }
     Ok(())
 }
@@ -358,10 +349,8 @@ impl Pulling<'_> {
     async fn holes(&self, incoming: &mut Incoming) -> Result<(), Stopped> {
         let mut next = incoming.holes_from.map(DiffCursor::from);
         while let Some(from) = next {
-            let mut page = self.page(incoming.resync.since(), from, from == 0.into(), true).await?;
+            let page = self.page(incoming.resync.since(), from, from == 0.into(), true).await?;
             next = page.cursor();
-            // An older version sends data too.
-            page.records.retain(|record| record.change == DiffChange::Hole);
             incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
             incoming.holes_from = page.next;
         }

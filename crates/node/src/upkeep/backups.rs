@@ -42,7 +42,7 @@ pub(super) struct Rounds {
 
 pub(super) async fn round(upkeep: &Upkeep, rounds: &mut Rounds) {
     let is_unused = *upkeep.cluster.state().backups() == Default::default();
-    if is_unused || !upkeep.may_act() || !upkeep.leads_cluster() {
+    if is_unused || !upkeep.admin.is_ready() || !upkeep.leads_cluster() {
         return;
     }
     rounds.count += 1;

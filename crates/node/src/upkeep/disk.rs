@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::Feature;
 use ballast_cluster::disks::{Condition, DiskChange};
 use ballast_cluster::limits::SLOW_WRITE_MICROS;
 use ballast_cluster::{Command, Pool};
@@ -21,7 +20,7 @@ impl Upkeep {
     pub(crate) async fn run_disk(self: Rc<Self>) {
         // A restart proves nothing about the disk, so it counts as the last time that it was slow.
         let mut slow_at = self.env.now();
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             self.env.sleep(ROUND).await;
             let Some(pool) = self.own_pool() else { continue };
             let is_slow = round.is_multiple_of(COMPARISON_ROUNDS) && self.is_slow(&pool).await;
@@ -49,11 +48,9 @@ impl Upkeep {
         }
     }
 
-    /// The cluster's record of this shard's pool, once that can hold anything about its disk.
+    /// The cluster's record of this shard's pool, once the cluster has accepted it.
     fn own_pool(&self) -> Option<Pool> {
-        let state = self.cluster.state();
-        let may_tell = self.admin.is_ready() && state.level().has(Feature::Disks);
-        state.pool(self.pool.id()).copied().filter(|_| may_tell)
+        self.cluster.state().pool(self.pool.id()).copied().filter(|_| self.admin.is_ready())
     }
 
     async fn is_slow(&self, pool: &Pool) -> bool {

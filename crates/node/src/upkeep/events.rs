@@ -50,7 +50,7 @@ impl Upkeep {
             told.retain(|subject, _| now.contains_key(subject));
             for (subject, &condition) in now.iter().filter(|(key, it)| last.get(*key) == Some(it)) {
                 let is_news = told.insert(subject.clone(), condition) != Some(condition);
-                if is_news && self.may_act() && self.leads_cluster() {
+                if is_news && self.admin.is_ready() && self.leads_cluster() {
                     recorder.record(&self, format!("{subject} {condition}")).await;
                 }
             }

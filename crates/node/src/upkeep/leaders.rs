@@ -72,7 +72,7 @@ impl Upkeep {
             (Returns::default(), BTreeMap::new(), BTreeMap::new());
         loop {
             self.env.sleep(ROUND).await;
-            if !self.may_act() {
+            if !self.admin.is_ready() {
                 continue;
             }
             if self.links.identity().is_stand_in {

@@ -21,7 +21,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, ShardId, VolumeId};
+use ballast_block::{ShardId, VolumeId};
 use ballast_cluster::planner::Patience;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -96,10 +96,6 @@ impl Upkeep {
             backups::round(&self, &mut rounds).await;
             snapshot_groups::round(&self, &mut of_groups).await;
         }
-    }
-
-    fn may_act(&self) -> bool {
-        self.admin.is_ready() && self.cluster.state().level().has(Feature::Upkeep)
     }
 
     fn leads_cluster(&self) -> bool {

@@ -33,7 +33,7 @@ impl Upkeep {
         let (mut requests, mut rounds_left) = (self.requests(), 0_usize);
         loop {
             self.env.sleep(ROUND).await;
-            if !self.may_act() {
+            if !self.admin.is_ready() {
                 continue;
             }
             watch.tick(&self.cluster.state(), self.silent().into_iter());

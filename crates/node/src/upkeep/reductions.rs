@@ -62,7 +62,7 @@ impl Upkeep {
 async fn reduce(upkeep: &Upkeep, volume: &Volume, count: u32) -> Result<(), Obstacle> {
     let admin = &upkeep.admin;
     let is_same = |it: &&Volume| (it.goal, &it.replicas) == (volume.goal, &volume.replicas);
-    let mut next = Some(0).filter(|_| !upkeep.env.is_planted(PlantedBug::ReducedUnverified));
+    let mut next = (!upkeep.env.is_planted(PlantedBug::ReducedUnverified)).then_some(0);
     while let Some(from) = next {
         let found = admin.verify_volume(&volume.id.to_string(), from).await?;
         if !(found.unrepaired.is_empty() && found.differing.is_empty() && found.left_out.is_empty())

@@ -31,7 +31,7 @@ impl Upkeep {
         loop {
             self.env.sleep(ROUND).await;
             let is_unused = self.cluster.state().backups().repositories().is_empty();
-            if is_unused || !self.may_act() || !self.leads_cluster() {
+            if is_unused || !self.admin.is_ready() || !self.leads_cluster() {
                 continue;
             }
             next.retain(|_, at| *at > self.env.now());

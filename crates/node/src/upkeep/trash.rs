@@ -42,7 +42,8 @@ pub(super) async fn round(upkeep: &Upkeep, recorder: &mut Recorder) {
     // Once one time is long, all go with it, so that many volumes share a command.
     let are_all_due = due.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
     due.retain(|&(_, left)| are_all_due || left == 0);
-    for some in due.chunks(TRASH_COUNTS_MAX).filter(|_| upkeep.may_act() && upkeep.leads_cluster())
+    for some in
+        due.chunks(TRASH_COUNTS_MAX).filter(|_| upkeep.admin.is_ready() && upkeep.leads_cluster())
     {
         commit(upkeep, some, recorder).await;
     }

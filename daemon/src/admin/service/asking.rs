@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::v1 as api;
+use ballast_block::ShardId;
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
 use tonic::{Code, Request, Status};
 
-use crate::admin::access::{Access, Near};
+use crate::admin::access::Access;
 use crate::admin::change::Change;
 use crate::admin::diagnostics::Diagnostics;
 use crate::admin::errors::{self, volume_unknown};
@@ -41,6 +42,7 @@ impl Service {
         Change::asked(request, what, of).recorded_by(Some(self.access.first()))
     }
 
+    /// Asks shard 0, unless the cluster waits for its migration.
     pub(super) async fn ask<T, F, Fut>(&self, question: F) -> Result<T, Status>
     where
         T: Send + 'static,
@@ -48,7 +50,11 @@ impl Service {
         Fut: Future<Output = T> + 'static,
     {
         self.access.check_serves().map_err(Status::unavailable)?;
-        self.access.first().ask(question).await.map_err(unavailable)
+        let unless_migrating = async move |node: Node| match node.admin().migration() {
+            Some(waiting) => Err(Status::unavailable(waiting)),
+            None => Ok(question(node).await),
+        };
+        self.access.first().ask(unless_migrating).await.map_err(unavailable)?
     }
 
     /// A volume, and the shard of this node that serves its replicas.
@@ -62,15 +68,11 @@ impl Service {
         let name = volume.to_owned();
         let find = async move |node: Node| {
             let volume = node.admin().find_any_volume(&name).await.map_err(errors::status)?;
-            let near = Near::to(&node.admin().cluster_state(), node.identity().node, &volume);
+            let near = node.admin().cluster_state().shard_for(node.identity().node, &volume);
             Ok((volume, near))
         };
         let (volume, near) = self.ask(find).await.flatten()?;
-        let shard = self.access.near(near).ok_or_else(|| {
-            let (node, shard) = (self.access.node(), volume.shard);
-            Status::unavailable(format!("{node} has no pool for {shard}: ask a node that has"))
-        })?;
-        Ok((volume, shard))
+        Ok((volume, self.access.near(near)))
     }
 
     /// Asks the shard of the volume that `find` finds, which can call that volume's leader at once.
@@ -88,10 +90,9 @@ impl Service {
         self.check_is_not_refused().await?;
         let near = async move |node: Node| {
             let state = node.admin().cluster_state();
-            Some(Near::to(&state, node.identity().node, find(&state)?))
+            Some(state.shard_for(node.identity().node, find(&state)?))
         };
-        let shard = self.ask(near).await?.and_then(|it| self.access.near(it));
-        let shard = shard.filter(|shard| shard.is_serving()).unwrap_or(self.access.first());
+        let shard = self.access.near(self.ask(near).await?.unwrap_or(ShardId(0)));
         shard.ask(question).await.map_err(unavailable)?
     }
 

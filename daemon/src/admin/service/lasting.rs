@@ -54,15 +54,24 @@ pub(super) async fn level(
     request: Request<api::ClusterLevelRequest>,
 ) -> Result<Response<api::ClusterLevelResponse>, Status> {
     Visitor::of(&request).check_is_admin_if(request.get_ref().raise, "raise the level")?;
-    let raise = request.get_ref().raise;
-    let change = raise.then(|| service.event(&request, "raise feature level", ""));
+    let api::ClusterLevelRequest { raise, without } = request.get_ref().clone();
+    let of =
+        if without.is_empty() { String::new() } else { format!("without {}", without.join(", ")) };
+    let change = raise.then(|| service.event(&request, "raise feature level", &of));
     let asked = async move |node: Node| {
         if raise {
-            node.admin().raise_level().await?;
+            let find = |name: &String| {
+                let found = node.admin().cluster_state().find_node(name).map(|it| it.id);
+                found.ok_or_else(|| errors::node_unknown(name))
+            };
+            let without = without.iter().map(find).collect::<Result<_, _>>()?;
+            node.admin().raise_level(&without).await.map_err(errors::status)?;
         }
         Ok(node.admin().level().await)
     };
-    let now = service.ask(asked).await.and_then(|now| now.map_err(errors::status));
+    // Unlike other calls, this one is answered while the cluster waits for its migration.
+    service.access.check_serves().map_err(Status::unavailable)?;
+    let now = service.access.first().ask(asked).await.map_err(super::unavailable).flatten();
     let now = match change {
         Some(change) => change.came_to(now)?,
         None => now?,

@@ -3,7 +3,6 @@
 use ballast_api::v1 as api;
 use ballast_node::cluster::changes::source_of;
 use ballast_node::cluster::disks::DiskChange;
-use ballast_node::cluster::health::Objection;
 use ballast_node::cluster::roster::RosterCommand;
 use ballast_node::cluster::{Command, Reply};
 use ballast_node::node::Node;
@@ -70,25 +69,15 @@ pub(super) fn wanted(
     mut seen: StatusReport,
     request: &api::GetPlanRequest,
 ) -> Result<api::GetPlanResponse, Status> {
-    // A plan without some volumes would call a node empty that is not.
-    if let Some(unseen) = seen.state.volumes().find(|it| !seen.sees(it.shard)) {
-        return Err(status(Objection::ShardUnseen(unseen.shard).into()));
-    }
     let drained =
         (!request.drain_of.is_empty()).then(|| find_node(&seen, &request.drain_of)).transpose()?;
     let retired = drained.zip(request.pool_id.as_ref());
     let retired = retired.map(|(node, id)| pools::find(&seen.state, node, id)).transpose()?;
     let retire = retired.map(|pool| Command::Disk(pool, DiskChange::Retire));
     if let Some(drain) = retire.or(drained.map(|node| Command::Roster(RosterCommand::Drain(node))))
+        && let Reply::Refused(refusal) = seen.state.apply(drain)
     {
-        seen.state.check_level(&drain).map_err(|_| {
-            Status::failed_precondition(
-                "moves need feature level 6: see `ballastctl cluster level`",
-            )
-        })?;
-        if let Reply::Refused(refusal) = seen.state.apply(drain) {
-            return Err(status(refusal.into()));
-        }
+        return Err(status(refusal.into()));
     }
     let mut moves = seen.moves();
     moves.retain(|it| drained.is_none_or(|node| it.places(&seen.state).any(|it| it.node == node)));

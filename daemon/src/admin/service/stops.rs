@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::NodeId;
-use ballast_node::cluster::health::Objection;
 use ballast_node::node::Node;
 use tonic::{Request, Status};
 
@@ -19,7 +18,6 @@ pub(super) async fn check(
     request: api::CheckStopRequest,
 ) -> Result<api::CheckStopResponse, Status> {
     let (status_report, nodes) = observe(service, &request.nodes).await?;
-    check_sees_all(&status_report, &nodes)?;
     let check = move |seen: StatusReport| api::CheckStopResponse {
         in_the_way: seen.shortfalls(&nodes).iter().map(ToString::to_string).collect(),
         leaders: count(seen.leads_to_hand_over(&nodes)),
@@ -51,9 +49,6 @@ async fn set(
     }
     let (status_report, nodes) = observe(service, &request.nodes).await?;
     let lasts = Duration::from_secs(request.seconds.into());
-    if !lasts.is_zero() {
-        check_sees_all(&status_report, &nodes)?;
-    }
     let set = async move |node: Node| {
         if !lasts.is_zero() {
             return node
@@ -81,13 +76,4 @@ async fn observe(
     let status_report = service.fresh_status_report().await?;
     let nodes = names.iter().map(|it| find_node(&status_report, it)).collect::<Result<_, _>>()?;
     Ok((status_report, nodes))
-}
-
-/// Sends the client on to another node if this one can't see some of the replicas that stop.
-fn check_sees_all(seen: &StatusReport, nodes: &BTreeSet<NodeId>) -> Result<(), Status> {
-    let mut pools = seen.state.pools().filter(|it| !seen.sees(it.shard));
-    match pools.find(|it| nodes.contains(&it.node) && seen.needed_on(it).next().is_some()) {
-        Some(pool) => Err(errors::status(Objection::ShardUnseen(pool.shard).into())),
-        None => Ok(()),
-    }
 }

@@ -29,6 +29,17 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     }
     reasons.extend(standby::behind(state, now_ms).into_iter().map(behind));
     reasons.extend(standby::takeovers(state).map(takeover));
+    for node in state.nodes() {
+        let missing = seen.node_report(node.id).map_or_default(|it| &it.zones_missing[..]);
+        for it in state.backups().schedules().values().filter(|it| missing.contains(&it.zone)) {
+            let message = format!(
+                "schedule {} does not run while node {} leads the cluster, because that node lacks \
+                 the time zone {}: install or update its package tzdata",
+                it.name, node.name, it.zone
+            );
+            reasons.push(degraded("schedule-failing", &it.name, message));
+        }
+    }
     for schedule in state.backups().schedules().values().filter(|it| !it.problem.is_empty()) {
         let (name, problem) = (&schedule.name, &schedule.problem);
         let what =

@@ -1,13 +1,11 @@
 //! What is wrong with nodes, and with the links between them.
 
-use std::collections::BTreeSet;
-
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
 use ballast_node::cluster::changes::has_majority;
 use ballast_node::cluster::health::handle;
 use ballast_node::cluster::roster::{self, Duty};
-use ballast_node::cluster::{ClusterState, NodeState, Volume};
+use ballast_node::cluster::{ClusterState, NodeState};
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -48,17 +46,6 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
              restart the node, {remedy}"
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
-    }
-    let unseen = |volume: &&Volume| !status_report.sees(volume.shard);
-    let unseen: BTreeSet<_> =
-        status_report.state.volumes().filter(unseen).map(|volume| volume.shard).collect();
-    for shard in unseen {
-        let count = status_report.state.volumes().filter(|volume| volume.shard == shard).count();
-        let message = format!(
-            "this node does not serve {shard} and can't tell how its {count} volumes are: ask a \
-             node that does"
-        );
-        reasons.push(reason(api::ClusterHealth::Degraded, "shard-unseen", &object, message));
     }
 }
 

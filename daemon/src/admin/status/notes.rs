@@ -1,8 +1,8 @@
 //! Notes for administrators that do not affect the cluster's health.
 
 use ballast_api::v1 as api;
+use ballast_block::Level;
 use ballast_block::show::{show_seconds, show_size};
-use ballast_block::{Feature, Level};
 use ballast_node::cluster::health::{Provisioning, handle};
 use ballast_node::cluster::roster::Duty;
 use ballast_node::cluster::{Node, Replica, ReplicaState, Volume, VolumePhase, trash};
@@ -118,19 +118,9 @@ fn changing(status_report: &StatusReport, volume: &Volume) -> Option<api::Health
 fn level(status_report: &StatusReport) -> Option<api::HealthReason> {
     let (level, newest) = (status_report.state.level(), Level::NEWEST);
     status_report.state.nodes().next().filter(|_| level < newest)?;
-    let features = [
-        (Feature::Snapshots, "snapshots"),
-        (Feature::Clones, "clones"),
-        (Feature::OwnWrites, "rollback and flatten"),
-        (Feature::ReplicaChanges, "moves of replicas"),
-        (Feature::Attributes, "limits or trash"),
-    ];
-    let lacking = features.iter().filter(|(feature, _)| !level.has(*feature));
-    let lacking: Vec<&str> = lacking.map(|(_, name)| *name).collect();
     let message = format!(
-        "the cluster is at feature {level}, and this program knows {newest}; until it rises there are no {}: \
-         `ballastctl cluster level` says what it waits for",
-        lacking.join(", ")
+        "the cluster is at feature {level}, and this program knows {newest}: `ballastctl cluster \
+         level` says what the rise waits for"
     );
     Some(reason(api::ClusterHealth::Ok, "level-behind", "", message))
 }

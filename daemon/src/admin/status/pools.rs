@@ -1,8 +1,8 @@
 //! What is wrong with pools, and with their space.
 
 use ballast_api::v1 as api;
+use ballast_block::ShardId;
 use ballast_block::show::show_size;
-use ballast_block::{Feature, ShardId};
 use ballast_node::cluster::health::{Provisioning, Role};
 use ballast_node::cluster::{Pool, PoolState, Replica, ReplicaState};
 
@@ -18,7 +18,6 @@ pub const NEARLY_FULL_PERCENT: u64 = 15;
 fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
     let mut gone = Vec::new();
     let mut left = Vec::new();
-    let mut serving = Vec::new();
     for volume in status_report.state.volumes() {
         let all: Vec<&Replica> = status_report.counted(volume).collect();
         let is_lost = |it: &&&Replica| it.state == ReplicaState::Lost;
@@ -30,19 +29,13 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
             lost if lost * 2 >= all.len() && status_report.leader(volume.group_id).is_none() => {
                 left.push(volume.name.as_str())
             }
-            _ => serving.push(volume.name.as_str()),
+            _ => {}
         }
     }
     if gone.is_empty() && left.is_empty() {
-        let volumes = serving.join(", ");
-        if status_report.state.level().has(Feature::Upkeep) {
-            return "its replicas are yet to be replaced: see `ballastctl plan`, and the volumes \
-                    that are changing"
-                .to_owned();
-        }
-        return format!(
-            "new replicas of {volumes} are made from feature level 2 on: `ballastctl cluster level --raise`"
-        );
+        return "its replicas are yet to be replaced: see `ballastctl plan`, and the volumes that \
+                are changing"
+            .to_owned();
     }
     match left.is_empty() {
         true => format!(

@@ -1,35 +1,12 @@
 //! The driver's calls about snapshots, restores and clones.
 
-use ballast_api::v1::ClusterLevelRequest;
 use ballast_csi_shim::v1::volume_content_source::{SnapshotSource, Type, VolumeSource};
 use ballast_csi_shim::v1::*;
-use ballast_e2e::cluster::Cluster;
-use ballast_e2e::wait::until_true;
 use tonic::Status;
 
 use super::{Csi, Driver, MIB, Used};
 
-/// Waits until a new cluster has risen to the newest feature level, which clones need.
-#[track_caller]
-pub fn await_newest_level(cluster: &Cluster) {
-    for node in cluster.nodes() {
-        until_true("the newest feature level", 60, || {
-            let ask = ClusterLevelRequest { raise: false };
-            let answer = cluster.ask(node.id, async |it| it.cluster_level(ask).await);
-            answer.and_then(Result::ok).is_some_and(|level| level.get_ref().next == 0)
-        });
-    }
-}
-
-impl Csi {
-    /// As [`Csi::start`], once the cluster can take snapshots and clones.
-    #[track_caller]
-    pub fn with_snapshots(test: &str) -> Csi {
-        let csi = Csi::start(test);
-        await_newest_level(&csi.cluster);
-        csi
-    }
-}
+impl Csi {}
 
 /// A snapshot as the source of a new volume.
 pub fn from_snapshot(snapshot: &Snapshot) -> VolumeContentSource {

@@ -20,7 +20,7 @@ const ANOTHER: &str = "
 cluster: 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21
 nodes:
   - {id: 1, name: node-a, address: 'fd00::1', pools: [/dev/nowhere/0, /dev/nowhere/1]}
-settings: {keys: level_max = 2, tables: \"[volumes]\\nscrub_days = 7\"}
+settings: {keys: level_max = 6, tables: \"[volumes]\\nscrub_days = 7\"}
 metrics: 0.0.0.0
 logLevel: debug
 image: {name: 'another.example:5000/ballast', tag: next, pullSecrets: [registry]}
@@ -120,7 +120,7 @@ fn the_chart_applies_its_values() {
     assert!(message.contains("/dev/nowhere/0"), "{message}");
     assert!(config.contains("metrics = \"0.0.0.0:7432\"") && config.contains("level = \"debug\""));
     assert!(!config.contains("nvme ="), "an update must not add a key that older nodes refuse");
-    assert!(config.contains("\nlevel_max = 2\n") && config.contains("[volumes]\nscrub_days = 7"));
+    assert!(config.contains("\nlevel_max = 6\n") && config.contains("[volumes]\nscrub_days = 7"));
 
     let pod = &find("DaemonSet", "ballastd")["spec"]["template"]["spec"];
     let container = &pod["containers"][0];

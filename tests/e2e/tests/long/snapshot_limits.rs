@@ -1,54 +1,10 @@
-//! When snapshots and clones are refused: below their feature levels, and on pools that fill up.
+//! When snapshots and clones are refused: on pools that fill up.
 
-use ballast_e2e::cluster::{Cluster, MIB, Options};
+use ballast_e2e::cluster::MIB;
 use ballast_e2e::process::{Running, run};
 use ballast_e2e::wait;
 
 use crate::snapshots::{assert_refused, ctl, json, refusal, start};
-use crate::stored::{sum_of_snapshot, unpack};
-
-/// Restarts node 3 with this first line in its configuration, and raises the level.
-fn raise_with(cluster: &mut Cluster, line: &str) -> serde_json::Value {
-    let path = cluster.data().join("node-3/config.toml");
-    let config = std::fs::read_to_string(&path).expect("the node has a configuration");
-    let (_, rest) = config.split_once('\n').expect("it begins with a comment");
-    cluster.kill(3);
-    std::fs::write(&path, format!("{line}\n{rest}")).expect("it is ours");
-    cluster.restart(3);
-    wait::until_true("all in sync", 60, || json(cluster, "status")["health"] == "ok");
-    json(cluster, "cluster level --raise")["level"].clone()
-}
-
-#[test]
-fn an_older_cluster_refuses_snapshots_and_clones_until_its_level_rises() {
-    let options = Options { volume_mib: 4, ..Options::default() };
-    let mut cluster = Cluster::on(unpack("level2-killed", "snapshot-levels"), &options);
-    let (snapshot, clone) =
-        ("snapshot create s --volume three", "volume create c --from-volume three");
-    assert_refused(&cluster, snapshot, "level");
-    assert_refused(&cluster, clone, "level");
-
-    assert_eq!(raise_with(&mut cluster, "level_max = 4"), 4);
-    let before = cluster.sum_of("three");
-    ctl(&cluster, snapshot);
-    assert_refused(&cluster, clone, "level");
-    assert_refused(&cluster, "volume delete three --yes", "snapshots");
-    run("qemu-io", &["-f", "raw", "-c", "write -P 0x53 0 12M", &cluster.uri_of(1, "three")]);
-    assert_eq!(sum_of_snapshot(&cluster, 3, "s"), before);
-
-    assert_eq!(raise_with(&mut cluster, "level_max = 5"), 5);
-    ctl(&cluster, "volume delete three --yes");
-    ctl(&cluster, "volume create c --from-snapshot s --wait");
-    cluster.wait_known("c");
-    assert_eq!(cluster.sum_of("c"), before);
-    assert_refused(&cluster, "volume flatten c", "level");
-
-    assert_eq!(raise_with(&mut cluster, "# No limit."), 6);
-    ctl(&cluster, "volume flatten c --wait");
-    ctl(&cluster, "snapshot detach s --host reader");
-    ctl(&cluster, "snapshot delete s --yes");
-    assert_eq!(cluster.sum_of("c"), before);
-}
 
 #[test]
 fn a_nearly_full_pool_refuses_snapshots_and_deleting_one_releases_waiting_writes() {

@@ -54,7 +54,9 @@ impl Image {
         let mut connection = open(&cluster.uri_of(1, &self.name));
         let written = &mut self.bytes[offset as usize..(offset + length) as usize];
         written.fill(stamp);
-        for (block, at) in written.chunks_exact_mut(BLOCK).zip((offset..).step_by(BLOCK)) {
+        for (block, at) in
+            written.as_chunks_mut::<BLOCK>().0.iter_mut().zip((offset..).step_by(BLOCK))
+        {
             block[..8].copy_from_slice(&at.to_be_bytes());
         }
         for (piece, at) in written.chunks(PIECE).zip((offset..).step_by(PIECE)) {

@@ -32,7 +32,6 @@ fn origin(page: &Page) -> &str {
 #[test]
 fn only_the_browser_that_opened_the_link_is_let_in() {
     let cluster = Cluster::start("ui-access");
-    await_newest_level(&cluster);
     let mut shell = Shell::beside(&cluster);
     let page = Page::start(&shell, "ballastctl ui", "ui.log");
     let port = origin(&page).rsplit(':').next().unwrap();
@@ -113,7 +112,6 @@ fn a_plan_runs_once_and_only_as_it_was_shown(page: &Page, shell: &mut Shell, kno
 #[test]
 fn the_page_acts_as_its_caller_and_a_reader_sees_no_action() {
     let mut cluster = Cluster::start("ui-roles");
-    await_newest_level(&cluster);
     let mut shell = give_certificates(&mut cluster, "host-1", "");
     shell.run("ballastctl cluster issue reader eve --ca ca --out reader");
     shell.run("ballastctl snapshot create monday --volume demo");

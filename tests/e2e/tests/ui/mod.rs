@@ -15,7 +15,6 @@ use ballast_e2e::process::Running;
 use ballast_e2e::wait::until;
 use serde_json::Value;
 
-use crate::csi_driver::snapshots::await_newest_level;
 use crate::snapshots::await_repository;
 
 /// Seconds within which the page must show what is no matter of time.
@@ -62,7 +61,6 @@ impl Scene {
     fn start(test: &str, moves: &str) -> Scene {
         let options = Options { nodes: 4, volume_mib: 16, has_worker: true, ..Options::default() };
         let mut cluster = Cluster::with(test, &options);
-        await_newest_level(&cluster);
         cluster.interrupt();
         for (node, zone) in (1..).zip(["north", "north", "south", "south"]) {
             let config = fs::read_to_string(cluster.config(node)).expect("it is there");

@@ -11,9 +11,6 @@ const INSTALL_MS: u64 = 4_000;
 /// An administrative action on a node.
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
-    /// Raises the feature level where a volume needs that to get a lost replica back, as `status`
-    /// advises.
-    RaiseLevel,
     /// Moves the leaders of all volumes to the node.
     TakeLeads,
     /// Stops the node cleanly, as SIGTERM does.
@@ -33,12 +30,6 @@ pub(super) async fn carry_out(world: World, node: Node, act: Act) {
             let is_here = |it: &&_| node.admin().cluster_state().shard_for(own, it) == node.shard();
             for volume in volumes.iter().filter(is_here) {
                 let _ = node.admin().move_leader(&volume.name, own).await;
-            }
-        }
-        Act::RaiseLevel => {
-            let state = node.admin().cluster_state().clone();
-            if node.shard().0 == 0 && state.replicas().any(|it| state.is_left_behind(it.id)) {
-                let _ = node.admin().raise_level().await;
             }
         }
         Act::Stop => {

@@ -1,7 +1,7 @@
 //! Reads the nodes' counters and reports, for coverage marks and for health. Sends no message, so
 //! it never changes a run.
 
-use ballast_block::{Feature, NodeId, ShardId};
+use ballast_block::{NodeId, ShardId};
 use ballast_cluster::health::Observation;
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
@@ -20,18 +20,13 @@ impl Ballast {
         };
         let first = answering(through, ShardId(0))?;
         let mut seen = first.admin().observation();
-        let has_any_pool = seen.state.level().has(Feature::AnyPool);
         for shard in self.shards() {
-            let Some(asker) = answering(through, if has_any_pool { ShardId(0) } else { shard })
-            else {
-                continue;
-            };
             let report = |id: NodeId| {
-                let is_admitted = |it: &Node| shard == asker.shard() || it.admin().is_known_pool();
+                let is_admitted = |it: &Node| shard == first.shard() || it.admin().is_known_pool();
                 let node = answering(id, shard).filter(is_admitted)?;
                 Some((id.at(shard), node.admin().report(Cover::All)))
             };
-            let linked = self.nodes().filter(|id| asker.admin().is_linked(*id));
+            let linked = self.nodes().filter(|id| first.admin().is_linked(*id));
             seen.add(linked.filter_map(report).collect());
         }
         Some(seen)

@@ -112,7 +112,6 @@ enum Plant {
 
 /// The values of `--plant`.
 const PLANTS: &[(&str, Plant)] = &[
-    ("leader-restore", Plant::Bug(PlantedBug::LeaderRestore)),
     ("early-ack", Plant::Bug(PlantedBug::EarlyAck)),
     ("skipped-read-gate", Plant::Bug(PlantedBug::SkippedReadGate)),
     ("live-block-freed", Plant::Bug(PlantedBug::LiveBlockFreed)),

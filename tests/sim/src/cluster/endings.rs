@@ -2,7 +2,7 @@
 //! because the oracle could not tell what may be lost. The run's faults have left the maps, logs
 //! and snapshots in a state that no script would build.
 
-use ballast_block::{Feature, NodeId, ShardId};
+use ballast_block::{NodeId, ShardId};
 use ballast_cluster::{ClusterState, ReplicaState, Volume};
 use ballast_node::node::Node;
 
@@ -117,7 +117,6 @@ impl Cluster {
         let (id, shard) = (*rng.pick(&self.nodes), *rng.pick(&shards));
         let pool = pool_of(shard);
         self.save(id, rng.chance(500_000)).await;
-        let level = self.ballast.shard(id, shard).expect("all nodes run").pool().level();
         self.unharmed.set(false);
         self.nodes.iter().for_each(|id| self.kill(*id));
         let disk = self.world.disk(id);
@@ -140,11 +139,7 @@ impl Cluster {
         self.kill(id);
         let after = export().await;
         agree(&whole, &before).and(agree(&whole, &after)).map_err(Failure::LastCopy)?;
-        // The older formats can't store which pages are lost, only one range around them.
-        match level.has(Feature::LostPages) {
-            true => shows_no_less(&before, &after).map_err(Failure::LastCopy),
-            false => Ok(()),
-        }
+        shows_no_less(&before, &after).map_err(Failure::LastCopy)
     }
 
     async fn delete_without(&self, rng: &Rng) -> Result<(), Failure> {

@@ -163,17 +163,6 @@ impl History {
         answer.unwrap_or_else(|| Err(AdminError::NotHeard(String::new())))
     }
 
-    /// Tries once to raise the feature level, as a refusal for a low one advises.
-    pub(super) async fn raise_level(&self) {
-        let through = self.ballast.any_node(&self.rng);
-        let call = |node: Node| async move { node.admin().raise_level().await };
-        tokio::select! {
-            biased;
-            _ = self.ballast.call(&self.world, through, ShardId(0), call) => {}
-            () = self.world.sleep_ms(PATIENCE_MS) => {}
-        }
-    }
-
     /// Takes a reader's lease of the snapshot, or returns the one that was taken before.
     ///
     /// # Errors

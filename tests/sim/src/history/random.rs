@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ballast_block::NodeId;
-use ballast_node::admin::AdminError;
 
 use super::{History, READER, Source, Taken};
 use crate::ballast::keys::KEY_VERSIONS_MAX;
@@ -143,7 +142,7 @@ impl Administrator {
         self.working.set(self.working.get() - 1);
     }
 
-    /// A refusal is no failure: the level may be too low, a pool too full, or a key away.
+    /// A refusal is no failure: a pool may be too full, or a key away.
     async fn change_keys(&self, rng: &Rng) {
         let History { ballast, world, .. } = &*self.history;
         let give_all = |id| ballast.keys().give(id, 1..=self.key_version.get());
@@ -176,15 +175,13 @@ impl Administrator {
         self.history.volumes().into_iter().filter(|it| it.is_clone()).collect()
     }
 
-    /// A refusal is no failure: the level may be too low, a pool too full or the source deleted.
+    /// A refusal is no failure: a pool may be too full or the source deleted.
     async fn take_snapshot(&self) {
         if self.history.snapshots().len() >= self.plan.snapshots {
             self.delete_snapshot().await;
         }
         let source = self.any(&self.history.volumes()).expect("the run's own volumes stay");
-        if let Err(AdminError::LevelTooLow { .. }) = self.history.snapshot(&source).await {
-            self.history.raise_level().await;
-        }
+        let _ = self.history.snapshot(&source).await;
     }
 
     async fn read_snapshot(&self) {

@@ -5,7 +5,7 @@ mod chain;
 
 use std::time::Duration;
 
-use ballast_block::{Level, NodeId};
+use ballast_block::NodeId;
 use ballast_cluster::RefusalCode;
 use ballast_cluster::backups::Schedule;
 use ballast_env::planted::PlantedBug;
@@ -112,14 +112,6 @@ fn requests_for_one_name_get_one_group_also_after_its_volumes_are_deleted() {
         assert_eq!(scene.node(N2).admin().cluster_state().snapshots().count(), 0);
         assert_eq!(scene.ask(N3, delete).await, Ok(None));
         assert_eq!(ask(N3, 2).await.unwrap_err(), AdminError::VolumeUnknown("vol-0".to_owned()));
-    });
-}
-
-#[test]
-fn a_group_needs_level_6() {
-    play(0, Sizes::default(), None, async |scene: Scene| {
-        let refused = scene.ask(N1, |node| creation(node, "g", 1)).await;
-        assert!(matches!(refused, Err(AdminError::LevelTooLow { needed: Level(6), .. })));
     });
 }
 

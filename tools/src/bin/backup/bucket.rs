@@ -8,9 +8,9 @@ use ballast_repository::Version;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use chrono::{DateTime, SecondsFormat, Utc};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt, TryStreamExt};
+use jiff::Timestamp;
 use md5::{Digest, Md5};
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpError, HttpRequest};
@@ -50,7 +50,7 @@ pub struct Stored {
     pub key: String,
     pub version_id: String,
     pub size: u64,
-    last_modified: DateTime<Utc>,
+    last_modified: Timestamp,
     pub e_tag: Option<String>,
 }
 
@@ -58,7 +58,7 @@ impl Stored {
     /// When it was put, in ms since 1970. SeaweedFS counts the renewal of a lock as a modification,
     /// but begins its ids with the nanoseconds that were left until the end of an `i64`.
     pub fn put_ms(&self) -> i64 {
-        let (id, modified_ms) = (&self.version_id, self.last_modified.timestamp_millis());
+        let (id, modified_ms) = (&self.version_id, self.last_modified.as_millisecond());
         let is_such = id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit());
         let left = is_such.then(|| i64::from_str_radix(&id[..16], 16).ok()).flatten();
         let put_ms = left.map(|it| (i64::MAX - it) / 1_000_000);
@@ -104,7 +104,7 @@ struct Retention {
     mode: Option<String>,
     days: Option<u32>,
     years: Option<u32>,
-    retain_until_date: Option<DateTime<Utc>>,
+    retain_until_date: Option<Timestamp>,
 }
 
 /// How a bucket locks new objects.
@@ -234,12 +234,11 @@ impl Bucket {
     pub async fn keep(&self, version: &Version, until_ms: u64) -> Result<()> {
         let key = escaped(&format!("{}{}", self.prefix, version.name)).replace("%2F", "/");
         let url = format!("{}/{key}?retention=&versionId={}", self.url, escaped(&version.id));
-        let until = DateTime::from_timestamp(until_ms.div_ceil(1000) as i64, 0);
+        let until = Timestamp::from_second(until_ms.div_ceil(1000) as i64);
         let until = until.expect("a lock's time has a limit");
         let body = format!(
             "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{COMPLIANCE}</Mode>\
-             <RetainUntilDate>{}</RetainUntilDate></Retention>",
-            until.to_rfc3339_opts(SecondsFormat::Secs, true)
+             <RetainUntilDate>{until}</RetainUntilDate></Retention>"
         );
         let failed = match self.send(&url, Some(body)).await {
             // For an object from before the versioning, SeaweedFS says yes and does nothing.

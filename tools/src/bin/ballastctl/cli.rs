@@ -185,8 +185,7 @@ pub enum ClusterCommand {
         first endpoint only, and formats that node's empty disks."
     )]
     Create,
-    /// Show the feature level, which rises by itself: at once in a new cluster, else a day after
-    /// the last node was updated
+    /// Show the feature level, which rises by itself a day after the last node was updated
     #[command(
         after_help = "What the next level brings is used from then on, and no node can go back to a \
         program that does not know it.\n\n\
@@ -196,6 +195,9 @@ pub enum ClusterCommand {
         /// Raise it now
         #[arg(long)]
         raise: bool,
+        /// Do not wait for this node, because it is gone for good; may be repeated
+        #[arg(long, value_name = "NODE", requires = "raise")]
+        without: Vec<String>,
     },
     /// Change a setting of the cluster
     #[command(subcommand)]

@@ -7,7 +7,6 @@ use ballast_attach::address::Address;
 use ballast_attach::servers;
 use ballast_nvme_tcp::names::{OPTIONS, Subsystem, host_id, host_nqn};
 use serde::Serialize;
-use tonic::Code;
 
 use crate::leases::Lease;
 
@@ -48,7 +47,6 @@ async fn secrets(client: &Client, lease: &Lease) -> Option<Secrets> {
         Ok(v1::RevealLeaseSecretsResponse { host_secret, controller_secret }) => {
             (!host_secret.is_empty()).then_some(Secrets { host_secret, controller_secret })
         }
-        Err(older_node) if older_node.code() == Code::Unimplemented => None,
         Err(refusal) => {
             eprintln!("warning: the line for NVMe has no secrets: {}", refusal.message());
             None

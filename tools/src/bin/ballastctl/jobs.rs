@@ -256,7 +256,7 @@ impl Answer for OneJob {
             ("Worker", it.worker.clone()),
             ("Asked", Some(show_time(it.asked_ms))),
             ("Ended", it.ended_ms.map(show_time)),
-            ("Progress", Some(it.progress()).filter(|_| it.size_bytes > 0)),
+            ("Progress", (it.size_bytes > 0).then(|| it.progress())),
             ("Problem", it.problem.clone()),
             ("Note", it.note.clone()),
         ];

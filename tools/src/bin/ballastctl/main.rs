@@ -90,7 +90,8 @@ fn fail(failure: &Failure) -> ExitCode {
     | Failure::Degraded(answer)
     | Failure::Unavailable(answer) = failure
     {
-        print(answer);
+        // The failure decides the exit code.
+        let _ = print(answer);
     }
     // Nothing is left to be done if standard error is closed as well.
     let _ = writeln!(io::stderr(), "error: {failure}");

@@ -239,6 +239,9 @@ impl Answer for Level {
     fn text(&self) -> String {
         let Level { level, next, in_the_way } = self;
         let Some(next) = next else { return format!("level {level}, the newest\n") };
+        if in_the_way.is_empty() && *level < ballast_block::Level::OLDEST.0 {
+            return format!("level {level}; {next} comes as soon as the cluster has a leader\n");
+        }
         if in_the_way.is_empty() {
             return format!(
                 "level {level}; {next} comes by itself when all nodes have run for a day, or now with \

@@ -324,8 +324,9 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
 async fn cluster(cli: &Cli, client: &Client, command: &ClusterCommand) -> Result<String, Failure> {
     match command {
         ClusterCommand::Create => nodes::create_cluster(cli, client).await,
-        ClusterCommand::Level { raise } => {
-            let it = client.cluster_level(v1::ClusterLevelRequest { raise: *raise }).await?;
+        ClusterCommand::Level { raise, without } => {
+            let request = v1::ClusterLevelRequest { raise: *raise, without: without.clone() };
+            let it = client.cluster_level(request).await?;
             let next = Some(it.next).filter(|&next| next != 0);
             Ok(show(cli, &record::Level { level: it.level, next, in_the_way: it.in_the_way }))
         }

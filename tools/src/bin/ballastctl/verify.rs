@@ -108,9 +108,7 @@ pub async fn whole(cli: &Cli, client: &Client, named: Named<'_>) -> Result<Verif
             }
         };
         let next = piece.next_bytes;
-        // An older node reads the volume's own blocks only, and sends no percentage.
-        let by_bytes = u128::from(next) * 100 / u128::from(piece.size_bytes.max(1));
-        let percent = piece.percent.map_or(by_bytes, u128::from);
+        let percent = piece.percent();
         verified.take(piece);
         if next <= from_bytes {
             return Ok(verified);

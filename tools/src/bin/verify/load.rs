@@ -165,7 +165,7 @@ impl Load {
             data.clear();
             if let (Command::Write, Content::Write(number)) = (request.command, request.content) {
                 data.resize(length, 0);
-                for (block, buffer) in request.blocks.clone().zip(data.chunks_exact_mut(BLOCK)) {
+                for (block, buffer) in request.blocks.clone().zip(data.as_chunks_mut::<BLOCK>().0) {
                     pattern::fill(buffer, self.settings.seed, number, block as u64);
                 }
             }
@@ -221,7 +221,7 @@ impl Load {
             let data = &mut buffer[..blocks.len() * BLOCK];
             receiver.fill(data, &|| self.should_stop())?;
             let seed = self.settings.seed;
-            let each = blocks.clone().zip(data.chunks_exact(BLOCK));
+            let each = blocks.clone().zip(data.as_chunks::<BLOCK>().0);
             found.extend(each.map(|(b, data)| pattern::recognise(data, seed, b as u64)));
         }
         let mut state = self.state();

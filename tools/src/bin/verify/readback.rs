@@ -93,7 +93,7 @@ impl<'a> Reader<'a> {
         self.buffer.resize(length, 0);
         self.receiver.fill(&mut self.buffer, &should_stop)?;
         let seed = self.load.settings.seed;
-        let each = blocks.zip(self.buffer.chunks_exact(BLOCK));
+        let each = blocks.zip(self.buffer.as_chunks::<BLOCK>().0);
         Ok(each.map(|(block, data)| pattern::recognise(data, seed, block as u64)).collect())
     }
 }

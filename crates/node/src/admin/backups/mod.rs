@@ -15,8 +15,8 @@ mod workers;
 
 use std::time::Duration;
 
+use ballast_block::VolumeId;
 use ballast_block::limits::VOLUME_BYTES_MIN;
-use ballast_block::{Feature, VolumeId};
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Listing, Purpose, Question};
 use ballast_cluster::backups::{
     self, Ask, BackupCommand, BackupRefusal, BackupWork, CheckWork, Edit, EditWork, End, Finish,
@@ -38,17 +38,12 @@ impl From<BackupRefusal> for AdminError {
     }
 }
 
-async fn need(admin: &Admin) -> Result<(), AdminError> {
-    admin.need(Feature::Backups, "backups and schedules").await
-}
-
 pub(crate) fn new_id(admin: &Admin) -> Id {
     VolumeId::from_random(admin.env.random_16()).0.into()
 }
 
 /// The repository with that name, or the only one if the name is empty.
 async fn repository(admin: &Admin, name: &str) -> Result<Repository, AdminError> {
-    need(admin).await?;
     let find = |state: &ClusterState| {
         let all = state.backups().repositories();
         let name = match all.keys().next() {
@@ -333,7 +328,7 @@ pub async fn restore(
         absent: admin.absent(),
         disks,
         key,
-        profile: attributes::storable(admin, profile).await?,
+        profile: attributes::storable(profile),
     };
     let Restorable { asked, repository, series, backup } = from;
     let work = match standby {

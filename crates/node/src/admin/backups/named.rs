@@ -5,7 +5,7 @@ use ballast_cluster::backups::{
     Ask, BackupCommand, BackupWork, Edit, Handle, Id, Job, NamedBackup, Outcome, Release, Work,
 };
 
-use super::{BackupError, CUT_MAX, absent, need, new_id, one_series, repository, until_cut};
+use super::{BackupError, CUT_MAX, absent, new_id, one_series, repository, until_cut};
 use crate::admin::{Admin, AdminError};
 
 /// Asks for a backup of the volume, unless one has that name, and waits for its cut.
@@ -64,7 +64,6 @@ async fn ask(
 }
 
 async fn own(admin: &Admin, handle: Handle) -> Result<Option<NamedBackup>, AdminError> {
-    need(admin).await?;
     admin.hear_all().await?;
     let state = admin.cluster_state();
     Ok(state.backups().named_by(handle).map(|it| it.now(&state)))

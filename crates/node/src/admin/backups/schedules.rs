@@ -8,7 +8,7 @@ use ballast_cluster::backups::calendar::Calendar;
 use ballast_cluster::backups::schedules::{check_name, find};
 use ballast_cluster::backups::{BackupCommand, Id, Run, Schedule, Seen, SetSchedule};
 
-use super::{absent, need, repository};
+use super::{absent, repository};
 use crate::admin::{Admin, AdminError};
 
 /// Longest wait for the group of a run. It stays owed after that.
@@ -27,7 +27,6 @@ pub async fn set(
 ) -> Result<Schedule, AdminError> {
     check_name(&schedule.name)?;
     Calendar::new(&schedule.cron, &schedule.zone)?;
-    need(admin).await?;
     admin.hear_all().await?;
     if let Some(name) = &mut schedule.repository {
         *name = repository(admin, name).await?.name;

@@ -12,7 +12,7 @@ use ballast_cluster::backups::{BackupCommand, BackupRefusal, Id, Job, Series};
 use ballast_cluster::{ClusterState, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;
 
-use super::{BackupError, CUT_MAX, job_of_request, need, new_id, one_series, repository};
+use super::{BackupError, CUT_MAX, job_of_request, new_id, one_series, repository};
 use crate::admin::{Admin, AdminError};
 use crate::groups::restored;
 
@@ -30,7 +30,6 @@ async fn take(admin: &Admin, volume: &Volume, random: Id, step: Step) -> Result<
 }
 
 async fn as_it_is_now(admin: &Admin, volume: &str) -> Result<Volume, AdminError> {
-    need(admin).await?;
     admin.hear_all().await?;
     admin.find_volume(volume)
 }

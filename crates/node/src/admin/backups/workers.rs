@@ -12,7 +12,7 @@ use ballast_cluster::{ClusterState, Volume};
 use ballast_volume::content::Content as VolumeContent;
 
 use super::desk::WAIT_MAX;
-use super::{BackupError, absent, blocks, need, standby, until_cut};
+use super::{BackupError, absent, blocks, standby, until_cut};
 use crate::admin::{Admin, AdminError};
 use crate::groups::restored;
 
@@ -55,7 +55,6 @@ pub async fn answer(admin: &Admin, call: Call) -> Result<Answer, AdminError> {
 
 async fn register(admin: &Admin, Register { name, id }: Register) -> Result<Answer, AdminError> {
     if let Some(id) = id {
-        need(admin).await?;
         admin.decide(BackupCommand::Register(Repository { name: name.clone(), id }).into()).await?;
     }
     Ok(Answer {

@@ -7,7 +7,7 @@ mod cut;
 
 use std::time::Duration;
 
-use ballast_block::{Feature, VolumeId};
+use ballast_block::VolumeId;
 use ballast_cluster::backups::{Id, Schedule, calendar};
 use ballast_cluster::snapshot_groups::{
     self, Confirm, Delete, NoteProblem, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupRefusal,
@@ -53,7 +53,6 @@ pub async fn create(
     let end = admin.env.now().after(ready_max);
     check_snapshot_name(name)?;
     snapshot_groups::check_count(volumes.len()).map_err(Refusal::from)?;
-    admin.need(Feature::SnapshotGroups, "groups of snapshots").await?;
     // An old copy may still have a group that is deleted. This also wakes the cluster group.
     admin.hear_all().await?;
     let find = |asked: &String| volume_to_cut(&admin.cluster_state(), asked, name);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ballast_block::command::{ReadPart, StatusExtent};
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{ByteRange, IoCommand, IoError, IoReply, Level};
+use ballast_block::{ByteRange, IoCommand, IoError, IoReply};
 use ballast_volume::split::{self, Operation};
 use ballast_volume::volume_group::OperationReply;
 use bytes::Bytes;
@@ -79,21 +79,15 @@ impl VolumeClient {
         }
     }
 
-    /// The cluster's feature level, which every possible leader supports.
-    fn level(&self) -> Level {
-        self.hosts.cluster.state().level()
-    }
-
     async fn read(&self, range: ByteRange) -> Result<IoReply, IoError> {
-        if split::is_one_piece(range, self.level()) {
+        if split::is_one_piece(range) {
             let reply = self.query(SnapshotQuery::Read(range)).await?;
             let OperationReply::Data(parts, _) = reply else {
                 unreachable!("a read is answered with data");
             };
             return Ok(IoReply::Data(parts));
         }
-        let operations =
-            split::pieces(range, self.level()).map(|piece| self.query(SnapshotQuery::Read(piece)));
+        let operations = split::pieces(range).map(|piece| self.query(SnapshotQuery::Read(piece)));
         let mut parts: Vec<ReadPart> = Vec::new();
         for reply in join_all(operations).await {
             let OperationReply::Data(mut more, _) = reply? else {
@@ -105,11 +99,11 @@ impl VolumeClient {
     }
 
     async fn write(&self, range: ByteRange, data: Bytes) -> Result<IoReply, IoError> {
-        if split::is_one_piece(range, self.level()) {
+        if split::is_one_piece(range) {
             self.run_at_leader(Operation::write(range.offset, data)).await?;
             return Ok(IoReply::Done);
         }
-        let operations = split::pieces(range, self.level()).map(|piece| {
+        let operations = split::pieces(range).map(|piece| {
             let at = usize::try_from(piece.offset - range.offset).expect("a request fits memory");
             let length = usize::try_from(piece.length).expect("a request fits memory");
             Operation::write(piece.offset, data.slice(at..at + length))

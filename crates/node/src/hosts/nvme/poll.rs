@@ -38,7 +38,7 @@ const CUT_OFF_MAX: Duration = Duration::from_secs(3);
 
 impl Hosts {
     pub(crate) async fn run_paths(self: Rc<Self>) {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             while self.nvme.living.borrow().is_empty() {
                 self.nvme.added.notified().await;
             }

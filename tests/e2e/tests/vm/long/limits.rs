@@ -3,7 +3,6 @@
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_e2e::wait::until_true;
 
-use crate::csi_driver::snapshots::await_newest_level;
 use crate::csi_driver::{MIB, Used, block};
 use crate::csi_health::await_on_host;
 use crate::guest_driver::{InGuest, Way};
@@ -11,7 +10,6 @@ use crate::limits::assert_is_at;
 
 fn with_device(test: &str, has_nvme: bool, script: impl FnOnce(&mut InGuest, &Used, &str)) {
     let mut host = InGuest::start_by(test, &Way { has_nvme, ..Way::default() });
-    await_newest_level(&host.cluster);
     let used = host.create("raw", 32, block(Mode::SingleNodeWriter));
     host.stage(&used).expect("it is staged");
     let device = host.publish(&used, "pod").expect("it is published");

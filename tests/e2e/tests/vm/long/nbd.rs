@@ -1,7 +1,7 @@
 //! The kernel's NBD client under the CSI driver and `ballastctl volume map`, and a node in the
 //! guest.
 
-use crate::csi_driver::snapshots::{await_newest_level, from_snapshot, from_volume};
+use crate::csi_driver::snapshots::{from_snapshot, from_volume};
 use crate::csi_driver::{HOST, MIB, Used, block, bytes_of, code, mounted};
 use crate::guest_driver::{InGuest, SOCKET, Way, Writer};
 use ballast_csi_shim::steps::{OF_KERNEL, Step};
@@ -16,7 +16,6 @@ use tonic::Code;
 #[test]
 fn a_larger_restore_and_a_clone_are_mounted_beside_their_source() {
     let host = InGuest::start("vm-copies");
-    await_newest_level(&host.cluster);
     for (fs_type, mib) in [("ext4", 64), ("xfs", 320)] {
         let capability = mounted(Mode::SingleNodeWriter, fs_type);
         let source = host.create(fs_type, mib, capability.clone());

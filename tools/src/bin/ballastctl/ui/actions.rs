@@ -294,7 +294,7 @@ mod tests {
         let volume = v1::Volume { name: "db".into(), id: "its-id".into(), ..Default::default() };
         let action = ALL.iter().find(|it| it.key == key).unwrap();
         let snapshot = v1::Snapshot { name: "s".into(), id: "s-id".into(), ..Default::default() };
-        let snapshot = Some(snapshot).filter(|_| action.about == About::Snapshot);
+        let snapshot = (action.about == About::Snapshot).then_some(snapshot);
         let subject = Subject { volume: Some(volume.into()), snapshot, ..Subject::default() };
         action.command(&subject, &Query::parse(form.as_bytes())).map(|it| it.1)
     }

@@ -8,7 +8,7 @@ use ballast_tools::time::show_time;
 use super::actions::{Action, Subject};
 use super::limits::OVERVIEW_ROWS_MAX;
 use super::query::Query;
-use super::survey::{Survey, unless_too_old};
+use super::survey::Survey;
 use crate::amounts::parse_size;
 use crate::names::some_names;
 use crate::record::Volume;
@@ -195,7 +195,7 @@ fn in_use(volume: &Volume) -> Vec<String> {
 
 async fn delete(client: &Client, volume: &Volume) -> Result<Plan, Failure> {
     let request = v1::ListVolumesRequest { page_size: 1, page_token: String::new() };
-    let of_all = unless_too_old(client.list_trash(request).await)?.keep_deleted_seconds;
+    let of_all = client.list_trash(request).await?.keep_deleted_seconds;
     let own = volume.profile.attributes.get(Attribute::KeepDeleted.name());
     let own = own.and_then(|it| Attribute::KeepDeleted.parse(it).ok()?).unwrap_or(0);
     let name = &volume.name;

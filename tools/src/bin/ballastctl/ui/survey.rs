@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::{Client, v1};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::limits::OVERVIEW_ROWS_MAX;
 use super::pace::now_ms;
@@ -34,21 +34,11 @@ pub struct Survey {
     pub allowed_calls: Vec<String>,
 }
 
-/// A cluster under feature level 6 has no events, jobs, repositories or schedules.
-pub fn unless_too_old<T: Default>(answer: Result<T, Status>) -> Result<T, Status> {
-    match answer {
-        Err(it) if matches!(it.code(), Code::FailedPrecondition | Code::Unimplemented) => {
-            Ok(T::default())
-        }
-        answer => answer,
-    }
-}
-
 impl Survey {
     pub async fn take(client: &Client) -> Result<Self, Status> {
         let at_ms = now_ms();
         let found = client.get_survey().await?;
-        let events = unless_too_old(client.list_events(v1::ListEventsRequest { after: 0 }).await)?;
+        let events = client.list_events(v1::ListEventsRequest { after: 0 }).await?;
         let repositories = client.list_repositories(v1::ListRepositoriesRequest {}).await;
         let schedules = client.list_schedules(v1::ListSchedulesRequest {}).await;
         names::remember(&found.nodes);
@@ -71,8 +61,8 @@ impl Survey {
             rebuilding: found.rebuilding,
             plan: found.plan.ok_or(found.plan_problem),
             events: events.events.into_iter().rev().take(OVERVIEW_ROWS_MAX).collect(),
-            repositories: unless_too_old(repositories)?.repositories,
-            schedules: unless_too_old(schedules)?.schedules,
+            repositories: repositories?.repositories,
+            schedules: schedules?.schedules,
             caller: found.caller,
             allowed_calls: found.allowed_calls,
         })

@@ -19,7 +19,7 @@ use super::limits::{
 };
 use super::pace::{Pace, now_ms};
 use super::samples::Samples;
-use super::survey::{Survey, unless_too_old};
+use super::survey::Survey;
 
 /// What the cluster has last said.
 pub struct Seen {
@@ -190,7 +190,7 @@ impl Watch {
             rounds.nodes = nodes;
         }
         if is_urgent || rounds.jobs.is_due(now_ms()) {
-            jobs = unless_too_old(self.client.list_jobs(v1::ListJobsRequest {}).await)?.jobs.into();
+            jobs = self.client.list_jobs(v1::ListJobsRequest {}).await?.jobs.into();
             rounds.jobs.note(now_ms(), jobs.len() as u64 * LIST_MS_PER_ITEM);
         }
         let mut samples = before.samples.clone();
