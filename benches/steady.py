@@ -20,7 +20,6 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 import bench
 import compare
@@ -30,7 +29,6 @@ import report
 import targets
 
 Figures = dict[str, float]
-Side = TypeVar("Side")
 
 MIB = 1 << 20
 SMALL_MIB = 32
@@ -97,8 +95,8 @@ def writes(target: targets.Target, flags: list[str]) -> Figures:
                     "moved": used["ballast_cleaner_moved_bytes_total"] / found["bytes"]}
 
 
-def in_turns(sides: Sequence[Side], rounds: int,
-             turn: Callable[[Side], Figures]) -> list[list[Figures]]:
+def in_turns[Side](sides: Sequence[Side], rounds: int,
+                   turn: Callable[[Side], Figures]) -> list[list[Figures]]:
     """For each side, its figures of each round."""
     found = defaultdict(list)
     for _ in range(rounds):

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs what the tests need on a Debian 12 machine that has Rust (rustup). Run as root. Does nothing, in a fraction of a
-# second, when everything is there.
+# Installs what the tests need on a Debian 12 machine that has Rust (rustup), and the Python of .python-version as
+# `python3`. Run as root. Does nothing, in a fraction of a second, when everything is there.
 #
 #   install-test-tools.sh [--bench | --deny | --fuzz | --seaweedfs | --vault]
 #
@@ -18,31 +18,34 @@ packages=(
     nftables iproute2                              # cut networks
     prometheus                                     # promtool, checks /metrics
     qemu-system-x86 busybox-static cpio kmod       # a stock kernel as a client
-    shellcheck python3-pip                         # scripts/lint.sh
+    shellcheck                                     # scripts/lint.sh
     git ca-certificates xz-utils dash socat binutils curl
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
-    python3-cryptography python3-zstandard strace  # the second reader of backups, and what they sync
+    strace tzdata                                  # what backups sync, and the time zones of schedules
     udev systemd iputils-ping                      # the guide's rule, units and MTU check
     chromium chromium-driver fonts-inter           # the page of `ballastctl ui`
 )
-bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf python3)
+bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf)
 # Where tools go that Debian does not have; /usr/local/bin gets links.
 own=/usr/local/lib/ballast-tests
 
-axe=4.14.1
-nextest=0.9.132
-cargo_deny=0.20.2
+axe=4.14.2
+cargo_deny=0.22.3
 cargo_fuzz=0.13.2
+cryptography=51.0.1
+# These come from conda-forge, ready to run, so they follow its releases.
+nextest=0.9.132
 seaweedfs=4.18
-vault=1.21.4
+vault=2.0.1
 # Debian 12's Go is too old for csi-sanity and Kubernetes. This one is used unless the machine has one as new.
-go_minor=25
-go_toolchain=go1.25.5
+go_minor=27
+go_toolchain=go1.27.5
 
 # The conformance tests of CSI drivers, built from the Go module proxy.
-csi_sanity=v5.6.0
+csi_sanity=v5.7.0
 
 log() { printf 'install-test-tools: %s\n' "$*"; }
+fail() { log "$*" >&2; exit 1; }
 
 missing_packages() {
     local state
@@ -57,10 +60,7 @@ install_packages() {
     mapfile -t missing < <(missing_packages "$@")
     ((${#missing[@]})) || return 0
     log "installing ${missing[*]}"
-    if ((EUID != 0)); then
-        log "this needs root: apt-get install ${missing[*]}" >&2
-        exit 1
-    fi
+    ((EUID == 0)) || fail "this needs root: apt-get install ${missing[*]}"
     # The tests run servers of their own: no package may start one here.
     mkdir -p /etc/postgresql-common
     [[ -e /etc/postgresql-common/createcluster.conf ]] ||
@@ -80,26 +80,38 @@ build_crate() {
 
 has_version() { [[ $(cargo "$1" --version 2>/dev/null) == "cargo-$1 $2"* ]]; }
 
+has_conda() { command -v micromamba >/dev/null; }
+
+# install_from_conda PACKAGE VERSION PROGRAM: without micromamba, the machine's own PROGRAM has to do, in any version.
+install_from_conda() {
+    if ! has_conda; then
+        command -v "$3" >/dev/null || fail "Debian has no $1: install it, or micromamba"
+        return
+    fi
+    if ! compgen -G "$own/$1/conda-meta/$1-$2-*.json" >/dev/null; then
+        log "installing $1 $2 from conda-forge"
+        rm -rf "${own:?}/$1"
+        micromamba create --quiet --yes --prefix "$own/$1" --channel conda-forge "$1==$2" >/dev/null
+    fi
+    [[ /usr/local/bin/$3 -ef $own/$1/bin/$3 ]] || ln -sf "$own/$1/bin/$3" /usr/local/bin/
+}
+
 install_nextest() {
     has_version nextest "$nextest" && return
-    if command -v micromamba >/dev/null; then
-        log "installing cargo-nextest $nextest from conda-forge"
-        rm -rf "$own/nextest"
-        micromamba create --quiet --yes --prefix "$own/nextest" --channel conda-forge "cargo-nextest=$nextest" >/dev/null
-        ln -sf "$own/nextest/bin/cargo-nextest" /usr/local/bin/
-    fi
+    if has_conda; then install_from_conda cargo-nextest "$nextest" cargo-nextest; fi
     # Another version in cargo's own folder would hide that one.
     has_version nextest "$nextest" || build_crate cargo-nextest "$nextest" --no-default-features
 }
 
-# install_from_conda PACKAGE VERSION PROGRAM
-install_from_conda() {
-    command -v "$3" >/dev/null && return
-    command -v micromamba >/dev/null || { log "Debian has no $1: install it, or micromamba" >&2; exit 1; }
-    log "installing $1 $2 from conda-forge"
-    rm -rf "${own:?}/$1"
-    micromamba create --quiet --yes --prefix "$own/$1" --channel conda-forge "$1=$2" >/dev/null
-    ln -sf "$own/$1/bin/$3" /usr/local/bin/
+# For the second reader of backups. Debian's Python libraries are built for Debian's Python.
+install_python() {
+    local wanted
+    wanted=$(<.python-version)
+    [[ -x $own/python/bin/python3 && -d $own/python/lib/python$wanted/site-packages/cryptography-$cryptography.dist-info ]] && return
+    [[ $(python3 --version) == "Python $wanted."* ]] || fail "python3 is not Python $wanted: put that first on the PATH"
+    log "installing cryptography $cryptography for Python $wanted"
+    python3 -m venv --clear "$own/python"
+    "$own/python/bin/python3" -m pip install --quiet --disable-pip-version-check "cryptography==$cryptography"
 }
 
 has_go() {
@@ -124,7 +136,7 @@ install_go() {
     find "$own/go" -name _go.mod -exec sh -c 'cp "$1" "${1%_go.mod}go.mod"' - {} \;
     ln -sf "$own/go/bin/go" /usr/local/bin/
     hash -r
-    has_go || { log "$(command -v go) is too old and hides /usr/local/bin/go: take it off the PATH" >&2; exit 1; }
+    has_go || fail "$(command -v go) is too old and hides /usr/local/bin/go: take it off the PATH"
 }
 
 install_csi_sanity() {
@@ -149,8 +161,10 @@ install_axe() {
     rm -r "$work"
 }
 
-cd / # away from the project's toolchain file
+cd "$(dirname "${BASH_SOURCE[0]}")/.." # where pyenv finds .python-version
 install_packages "${packages[@]}"
+install_python
+cd / # away from the project's toolchain file
 install_nextest
 install_go
 install_csi_sanity

@@ -10,10 +10,10 @@ well, 3 if it wrote zeroes for unreadable blocks, and 1 on any other problem.
 import base64
 import re
 import sys
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
-import zstandard
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -80,7 +80,9 @@ def unseal(data: bytes, key: bytes, name: str) -> list[bytes]:
             packed = cipher.decrypt(len(frames).to_bytes(12, "little"), data[at + 4 : end], None)
         except InvalidTag:
             raise ValueError(f"{name}: frame {len(frames)} is damaged") from None
-        frames.append(zstandard.ZstdDecompressor().decompress(packed, max_output_size=MAX_FRAME))
+        frame = zstd.decompress(packed)
+        require(len(frame) <= MAX_FRAME, f"{name}: frame {len(frames)} is too large")
+        frames.append(frame)
         at = end
     return frames
 
@@ -165,7 +167,7 @@ if __name__ == "__main__":
         require(len(sys.argv) == 6, "usage: reader.py REPOSITORY_FOLDER KEY_FILE NAME NUMBER IMAGE")
         folder, key_file, name, number, image = sys.argv[1:]
         unreadable = restore(Path(folder), Path(key_file), name, int(number), Path(image))
-    except (OSError, ValueError, zstandard.ZstdError) as error:
+    except (OSError, ValueError, zstd.ZstdError) as error:
         sys.exit(f"error: {error}")
     if unreadable:
         print(f"unreadable blocks, written as zeroes: {unreadable}", file=sys.stderr)
