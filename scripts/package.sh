@@ -80,6 +80,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: Ballast maintainers
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
+Depends: ${glibc:+libc6 (>= $glibc), }tzdata${glibc:+, libgcc-s1}
 Recommends: ca-certificates, iproute2, kmod
 Section: admin
 Priority: optional
@@ -88,7 +89,6 @@ Description: replicated block storage
  and backups (ballast-backup).
  Volumes are kept on several nodes by Raft, and served to hosts over NBD.
 CONTROL
-[[ -z $glibc ]] || echo "Depends: libc6 (>= $glibc), libgcc-s1" >>"$root/DEBIAN/control"
 cat >"$root/DEBIAN/postinst" <<'SCRIPT'
 #!/bin/sh
 # A node goes on with the program that it runs until it is restarted: one node after the other, by hand.

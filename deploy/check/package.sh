@@ -132,7 +132,7 @@ boot_debian() {
     } </dev/null >/dev/null
     if [[ ! -d $debian ]]; then
         rm -rf --one-file-system "$debian.new"
-        unshare --mount debootstrap --variant=minbase --include=systemd bookworm "$debian.new" >/dev/null
+        unshare --mount debootstrap --variant=minbase --include=systemd,tzdata bookworm "$debian.new" >/dev/null
         mv "$debian.new" "$debian"
     fi
     cp -a "$debian/." "$root"
