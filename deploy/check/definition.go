@@ -47,8 +47,7 @@ func compare(path string, schema extensions.JSONSchemaProps, of reflect.Type) (p
 		return nil
 	}
 	fields := map[string]bool{}
-	for index := range of.NumField() {
-		field := of.Field(index)
+	for field := range of.Fields() {
 		// The server itself knows apiVersion, kind and metadata.
 		if field.Anonymous {
 			continue

@@ -3,14 +3,16 @@ package main
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"helm.sh/helm/v3/pkg/chart/loader"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v4/pkg/chart/common"
+	"helm.sh/helm/v4/pkg/chart/common/util"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	"helm.sh/helm/v4/pkg/engine"
 )
 
 func main() {
@@ -29,12 +31,12 @@ func render(folder, file string) error {
 	if err != nil {
 		return err
 	}
-	given, err := chartutil.ReadValuesFile(file)
+	given, err := common.ReadValuesFile(file)
 	if err != nil {
 		return err
 	}
-	release := chartutil.ReleaseOptions{Name: "ballast", Namespace: "ballast-system", IsInstall: true}
-	values, err := chartutil.ToRenderValues(chart, given, release, nil)
+	release := common.ReleaseOptions{Name: "ballast", Namespace: "ballast-system", IsInstall: true}
+	values, err := util.ToRenderValues(chart, given, release, nil)
 	if err != nil {
 		return err
 	}
@@ -42,15 +44,10 @@ func render(folder, file string) error {
 	if err != nil {
 		return err
 	}
-	var names []string
-	for name := range rendered {
-		if filepath.Ext(name) == ".yaml" && strings.TrimSpace(rendered[name]) != "" {
-			names = append(names, name)
+	for _, name := range slices.Sorted(maps.Keys(rendered)) {
+		if text := strings.TrimSpace(rendered[name]); filepath.Ext(name) == ".yaml" && text != "" {
+			fmt.Printf("---\n%s\n", strings.TrimPrefix(text, "---\n"))
 		}
-	}
-	slices.Sort(names)
-	for _, name := range names {
-		fmt.Printf("---\n%s\n", strings.TrimPrefix(strings.TrimSpace(rendered[name]), "---\n"))
 	}
 	return nil
 }
