@@ -65,7 +65,7 @@ filePools: false
 snapshots: false
 
 # Whether VolumeGroupSnapshots are served too, with the VolumeGroupSnapshotClass ballast. Their API
-# comes with `snapshots: with-api`. If the cluster lacks it, this stops all snapshots.
+# comes with `snapshots: with-api`. A cluster with another snapshot API needs it first.
 groupSnapshots: false
 
 # The Secret with backup.toml and the files that it names. If given, a worker does the cluster's

@@ -107,7 +107,7 @@ spec:
               # What is mounted here must be seen by the host, its kubelet and the pods.
               mountPropagation: Bidirectional
         - name: node-driver-registrar
-          image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.16.0
+          image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.1
           args:
             - --csi-address=/csi/csi.sock
             # The same socket, as the kubelet on the host sees it.
@@ -127,7 +127,7 @@ spec:
             - {name: socket, mountPath: /csi}
             - {name: registration, mountPath: /registration}
         - name: liveness-probe
-          image: registry.k8s.io/sig-storage/livenessprobe:v2.18.0
+          image: registry.k8s.io/sig-storage/livenessprobe:v2.20.1
           args: [--csi-address=/csi/csi.sock, "--http-endpoint=127.0.0.1:7440", --probe-timeout=3s]
           resources: {requests: {cpu: 5m, memory: 16Mi}, limits: {memory: 128Mi}}
           securityContext:

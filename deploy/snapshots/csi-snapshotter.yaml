@@ -47,7 +47,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: csi-snapshotter
-          image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+          image: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
           args:
             - --csi-address=/csi/csi.sock
             # Keeps the old and the new pod of an update apart.
@@ -61,7 +61,7 @@ spec:
             - --kube-api-qps=100
             - --kube-api-burst=200
             - --feature-gates=CSIVolumeGroupSnapshot=$(GROUP_SNAPSHOTS)
-          # deploy/group-snapshots sets it. Without their API, the sidecar would wait for ever.
+          # deploy/group-snapshots sets it, and grants the rights that groups need.
           env: [{name: GROUP_SNAPSHOTS, value: "false"}]
           # It keeps every VolumeSnapshotContent of the cluster in memory.
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 512Mi}}

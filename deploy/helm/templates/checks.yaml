@@ -17,7 +17,7 @@
 {{- end }}
 {{- $lacksGroups := and (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") (not (.Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1")) }}
 {{- if and .Values.groupSnapshots $lacksGroups (ne (toString .Values.snapshots) "with-api") }}
-{{- fail "groupSnapshots: the cluster lacks the API groupsnapshot.storage.k8s.io/v1, and all snapshots would stop. Install it first (docs/guide/kubernetes-backups.md)" }}
+{{- fail "groupSnapshots: the cluster lacks the API groupsnapshot.storage.k8s.io/v1. Install it first (docs/guide/kubernetes-backups.md)" }}
 {{- end }}
 {{- range $key := list "id" "name" "address" }}
 {{- $seen := list }}

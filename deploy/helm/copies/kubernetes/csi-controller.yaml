@@ -74,7 +74,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: csi-provisioner
-          image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.0
+          image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
           args:
             - --csi-address=/csi/csi.sock
             - --leader-election
@@ -101,13 +101,13 @@ spec:
           securityContext: *locked-down
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: csi-attacher
-          image: registry.k8s.io/sig-storage/csi-attacher:v4.13.0
+          image: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
           args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=60s]
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 256Mi}}
           securityContext: *locked-down
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: csi-resizer
-          image: registry.k8s.io/sig-storage/csi-resizer:v2.3.0
+          image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
           # Volumes grow while they are used, so it need not watch pods. It also applies a claim's
           # VolumeAttributesClass.
           args:
@@ -119,7 +119,7 @@ spec:
           securityContext: *locked-down
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: liveness-probe
-          image: registry.k8s.io/sig-storage/livenessprobe:v2.18.0
+          image: registry.k8s.io/sig-storage/livenessprobe:v2.20.1
           args: [--csi-address=/csi/csi.sock, "--http-endpoint=:9808", --probe-timeout=3s]
           resources: {requests: {cpu: 5m, memory: 16Mi}, limits: {memory: 128Mi}}
           securityContext: *locked-down

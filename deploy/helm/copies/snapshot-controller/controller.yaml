@@ -115,11 +115,10 @@ spec:
         seccompProfile: {type: RuntimeDefault}  # nothing here needs more
       containers:
         - name: snapshot-controller
-          image: registry.k8s.io/sig-storage/snapshot-controller:v8.6.0
+          image: registry.k8s.io/sig-storage/snapshot-controller:v8.7.1
           args:
             # Keeps the old and the new pod of an update apart.
             - --leader-election
-            - --feature-gates=CSIVolumeGroupSnapshot=true
             # At the default of 5 a second, a group can be ready seconds before it has its finalizer.
             # If it is deleted meanwhile, its content and its snapshots stay.
             - --kube-api-qps=100
