@@ -59,7 +59,7 @@ impl PublishContext {
         let wrong =
             |key: &str, value: &str| Refusal::ContextInvalid(format!("{key} can't be {value:?}"));
         let (epoch, mode, read_only) = (text(EPOCH)?, text(MODE)?, text(READ_ONLY)?);
-        let addresses = map.get(ADDRESSES).map(String::as_str).unwrap_or_default();
+        let addresses = map.get(ADDRESSES).map_or_default(String::as_str);
         let volume = text(VOLUME)?;
         if !is_label(volume) {
             return Err(wrong(VOLUME, volume));

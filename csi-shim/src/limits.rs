@@ -37,27 +37,27 @@ pub const LAST_CALLS: Duration = Duration::from_secs(15);
 pub const LAST_WORK: Duration = Duration::from_secs(5);
 
 /// How long making a file system may take: little is written to a blank volume.
-pub const MAKE_TIME: Duration = Duration::from_secs(120);
+pub const MAKE_TIME: Duration = Duration::from_mins(2);
 
 /// How long a check may take: it replays a journal, and walks everything only after errors.
-pub const CHECK_TIME: Duration = Duration::from_secs(900);
+pub const CHECK_TIME: Duration = Duration::from_mins(15);
 
 /// Timeout for inspecting the journal, which includes listing its transactions.
-pub const JOURNAL_TIME: Duration = Duration::from_secs(60);
+pub const JOURNAL_TIME: Duration = Duration::from_mins(1);
 
 /// Time limit for the full check that an offline resize needs, since a pod is waiting. A file
 /// system that takes longer keeps its size.
-pub const WHOLE_CHECK_TIME: Duration = Duration::from_secs(60);
+pub const WHOLE_CHECK_TIME: Duration = Duration::from_mins(1);
 
 /// How long growing a file system may take: it writes a little metadata per group.
-pub const GROW_TIME: Duration = Duration::from_secs(300);
+pub const GROW_TIME: Duration = Duration::from_mins(5);
 
 /// How long removing a bind mount may take: nothing is written.
 pub const UNMOUNT_TIME: Duration = Duration::from_secs(20);
 
 /// How long one call waits for write-back to responsive servers: less than the kubelet's two-minute
 /// call timeout. The next call continues waiting.
-pub const WRITE_BACK_TIME: Duration = Duration::from_secs(60);
+pub const WRITE_BACK_TIME: Duration = Duration::from_mins(1);
 
 /// How long I/O may stall before the servers are probed, and how long the probe waits: longer than
 /// an election or a restart.
@@ -99,4 +99,4 @@ pub const UNKNOWN_NAME_CHARS_MAX: usize = 64;
 pub const METADATA_RESULTS_MAX: usize = 4096;
 
 /// Longest wait for one page of changed blocks, whichever nodes must be asked.
-pub const METADATA_PAGE_TIME: Duration = Duration::from_secs(60);
+pub const METADATA_PAGE_TIME: Duration = Duration::from_mins(1);

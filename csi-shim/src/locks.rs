@@ -45,13 +45,15 @@ impl Drop for Held {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_second_call_for_a_volume_is_turned_away_until_the_first_ends() {
         let locks = Locks::default();
         let held = locks.hold("a").unwrap();
-        assert!(matches!(locks.hold("a"), Err(Refusal::CallRunning(volume)) if volume == "a"));
+        assert_matches!(locks.hold("a"), Err(Refusal::CallRunning(volume)) if volume == "a");
         let _other = locks.hold("b").unwrap();
         drop(held);
         locks.hold("a").unwrap();

@@ -102,7 +102,7 @@ pub struct Admitted {
 impl Admitted {
     /// The client's address; empty if it has hung up.
     pub fn address(&self) -> String {
-        self.stream.peer_addr().map(|address| address.to_string()).unwrap_or_default()
+        self.stream.peer_addr().map_or_default(|address| address.to_string())
     }
 
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {

@@ -1,6 +1,5 @@
 //! Metrics and health over HTTP/1.1: a few pages, one request per connection.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -41,7 +40,7 @@ pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
 
 async fn answer(mut stream: Admitted, access: &Access, metrics: &Metrics) -> hyper::Result<()> {
     let service = service_fn(|request: Request<Incoming>| async move {
-        Ok::<_, Infallible>(match *request.method() {
+        Ok::<_, !>(match *request.method() {
             Method::GET | Method::HEAD => page(request.uri(), access, metrics).await,
             _ => text(StatusCode::METHOD_NOT_ALLOWED, "use GET\n"),
         })

@@ -75,7 +75,7 @@ impl<S: Subscriber> Layer<S> for Limit {
 /// Renews the allowances and logs the dropped counts every minute, until the process ends.
 pub async fn renew() {
     loop {
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        tokio::time::sleep(Duration::from_mins(1)).await;
         let left_out = accounts().end_minute();
         if !left_out.is_empty() {
             tracing::warn!(?left_out, "repeated log lines were suppressed in the last minute");

@@ -31,7 +31,7 @@ use crate::tls::Tls;
 /// Shortest heartbeat: below it, heartbeats of many idle volumes alone load a core.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 /// Longest election timeout: hosts abandon a volume that stalls for more than about a minute.
-const ELECTION_MAX: Duration = Duration::from_secs(60);
+const ELECTION_MAX: Duration = Duration::from_mins(1);
 
 /// A sanity limit, above any plausible setting.
 const OVERCOMMIT_PERCENT_MAX: u64 = 1_000_000;

@@ -218,7 +218,7 @@ impl ShardRun {
                 _ = self.stopping.wait_for(|&stop| stop) => break,
                 failed = failure.wait_for(Option::is_some) => {
                     let reason = match failed {
-                        Ok(reason) => reason.as_ref().map(ToString::to_string).unwrap_or_default(),
+                        Ok(reason) => reason.as_ref().map_or_default(ToString::to_string),
                         Err(_) => "the pool was closed".to_owned(),
                     };
                     node.admin().report_failure().await;

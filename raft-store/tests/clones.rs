@@ -1,5 +1,7 @@
 //! Clones: replicas that read through to a snapshot in another replica of their pool.
 
+use std::assert_matches;
+
 use ballast_block::{BLOCK_SIZE, BlockRange, ReplicaId, Sequence, VolumeId};
 use ballast_raft_store::pool::{Base, DropReplicaError, ReplicaDescriptor};
 use ballast_raft_store::replica::{Condition, ReadContent, ReadError, ResyncBase};
@@ -95,7 +97,7 @@ fn a_base_that_is_not_here_is_never_read_as_empty_and_serves_once_it_has_come() 
 
         let all = BlockRange::new(0, 6);
         let refused = words(follower.replica(), None, all).await;
-        assert!(matches!(refused, Err(ReadError::BaseMissing(_))), "{refused:?}");
+        assert_matches!(refused, Err(ReadError::BaseMissing(_)));
         assert_eq!(follower.replica().condition(), Condition::BaseMissing);
         here.take(&[write(0, 0, blocks(8, 1)), cut(1, 1), write(2, 0, blocks(8, 3))]).await;
         let shown = [1 << 16, 2 << 16, 0, 0, (1 << 16) + 4, 0];
@@ -104,7 +106,7 @@ fn a_base_that_is_not_here_is_never_read_as_empty_and_serves_once_it_has_come() 
 
         here.take(&[delete(3, 1), cut(4, 2)]).await;
         let refused = words(follower.replica(), None, all).await;
-        assert!(matches!(refused, Err(ReadError::BaseMissing(_))), "{refused:?}");
+        assert_matches!(refused, Err(ReadError::BaseMissing(_)));
     });
 }
 
@@ -134,10 +136,10 @@ fn a_saved_base_is_there_after_a_crash_and_stays_as_long_as_its_clone() {
         let clone = beside(&node, 2);
         assert_eq!(clone.replica().condition(), Condition::Whole, "before any entry is applied");
         let salvaged = clone.replica().salvage(BlockRange::new(0, 8)).await;
-        assert!(matches!(&salvaged[0].content, Some(ReadContent::Data(it)) if *it == blocks(8, 1)));
+        assert_matches!(&salvaged[0].content, Some(ReadContent::Data(it)) if *it == blocks(8, 1));
 
         let refused = node.pool.drop_replica(ReplicaId(1)).await;
-        assert!(matches!(refused, Err(DropReplicaError::IsBase { .. })), "{refused:?}");
+        assert_matches!(refused, Err(DropReplicaError::IsBase { .. }));
         node.pool.drop_replica(ReplicaId(2)).await.unwrap();
         node.pool.drop_replica(ReplicaId(1)).await.unwrap();
     });

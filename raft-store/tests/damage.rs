@@ -1,6 +1,7 @@
 //! Each kind of damage has the outcome given by the decision table in
 //! docs/internals/disk-format.md.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use crate::support::pool::{append, format, ids, path, reopen};
@@ -341,9 +342,9 @@ fn superblocks() {
         image.rot(0, 120);
         image.make_unreadable(16);
         let refused = open_image(&image).await.err().unwrap();
-        assert!(matches!(refused, OpenStoreError::SuperblocksDamaged { .. }), "{refused}");
+        assert_matches!(refused, OpenStoreError::SuperblocksDamaged { .. });
         let refused = open_image(&Image::new(64 << 20)).await.err().unwrap();
-        assert!(matches!(refused, OpenStoreError::NotAPool), "{refused}");
+        assert_matches!(refused, OpenStoreError::NotAPool);
     });
 }
 
@@ -384,10 +385,7 @@ fn a_disk_that_reads_nothing_is_not_a_torn_tail() {
             image.make_unreadable(block);
         }
         let refused = open_image(&image).await.err().unwrap();
-        assert!(
-            matches!(refused, OpenStoreError::Stream(ScanError::Unreadable { .. })),
-            "{refused}"
-        );
+        assert_matches!(refused, OpenStoreError::Stream(ScanError::Unreadable { .. }));
     });
 }
 

@@ -1,5 +1,7 @@
 //! Entries that a recovery forces into the log of a group's surviving replica.
 
+use std::assert_matches;
+
 use crate::store::{self, append, blocks, write};
 use crate::support::pool::path;
 use crate::support::{MemoryEnv, run};
@@ -17,7 +19,7 @@ fn forced_entries_continue_a_suspects_log() {
         let replica = pool.create_replica(store::descriptor(1)).await.unwrap();
         append(&replica, (0..3).map(|at| write(at, at, blocks(1, at))).collect()).await.unwrap();
         assert!(replica.suspect_of_forgetting(9, log_id(9, 7)).await.is_ok());
-        assert!(matches!(replica.health(), Health::Suspect { vote_lost: true, .. }));
+        assert_matches!(replica.health(), Health::Suspect { vote_lost: true, .. });
         let end = replica.force(1, vec![EntryPayload::Blank, EntryPayload::Blank]).await.unwrap();
         let image = env.image(&path());
         // Reopen as after an immediate crash.

@@ -1,5 +1,7 @@
 //! Formatting never overwrites a pool or the remains of one (guarantee **never-format-data**).
 
+use std::assert_matches;
+
 use crate::support::crash::{IN_FLIGHT, Random, crash, env_of};
 use crate::support::pool::{append, expectation, format, options, path, reopen};
 use crate::support::{AsEnv, Image, MemoryEnv, run};
@@ -26,7 +28,7 @@ fn a_pool_is_never_formatted_again() {
         let env = MemoryEnv::default();
         format(&env, &path()).await;
         let again = create(&env.as_env(), &path(), options(Some(PoolGeometry::BYTES_MIN))).await;
-        assert!(matches!(again, Err(FormatPoolError::Io(_))), "the file exists");
+        assert_matches!(again, Err(FormatPoolError::Io(_)), "the file exists");
         let whole = env.image(&path());
         // Refused with both superblocks intact, with either one zeroed, and with both damaged.
         for damage in 0..4 {
@@ -42,7 +44,7 @@ fn a_pool_is_never_formatted_again() {
             }
             for force in [false, true] {
                 let refused = create_on(&image, force).await.err().unwrap();
-                assert!(matches!(refused, FormatPoolError::HoldsPool { .. }), "{refused}");
+                assert_matches!(refused, FormatPoolError::HoldsPool { .. });
             }
         }
     });
@@ -54,7 +56,7 @@ fn foreign_data_is_destroyed_only_on_demand() {
         let mut image = Image::new(PoolGeometry::BYTES_MIN);
         image.set_block(255, &[7; 4096]);
         let refused = create_on(&image, false).await.err().unwrap();
-        assert!(matches!(refused, FormatPoolError::HoldsForeignData { .. }), "{refused}");
+        assert_matches!(refused, FormatPoolError::HoldsForeignData { .. });
         let env = create_on(&image, true).await.unwrap();
         assert_eq!(env.image(&path()).block(255), [0; 4096]);
         assert!(reopen(&env, &path()).await.is_ok());
@@ -111,17 +113,17 @@ fn only_the_expected_pool_is_opened() {
         };
         let cluster = ClusterId(uuid::Uuid::from_u128(9));
         let refused = open_as(PoolExpectation { cluster, ..expectation() }).await;
-        assert!(matches!(refused, OpenStoreError::WrongCluster { .. }), "{refused}");
+        assert_matches!(refused, OpenStoreError::WrongCluster { .. });
         let refused = open_as(PoolExpectation { node: NodeId(9), ..expectation() }).await;
-        assert!(matches!(refused, OpenStoreError::WrongNode { .. }), "{refused}");
+        assert_matches!(refused, OpenStoreError::WrongNode { .. });
         let pool = Some(ballast_block::PoolId(uuid::Uuid::from_u128(9)));
         let refused = open_as(PoolExpectation { pool, ..expectation() }).await;
-        assert!(matches!(refused, OpenStoreError::WrongPool { .. }), "{refused}");
+        assert_matches!(refused, OpenStoreError::WrongPool { .. });
         let mut image = env.image(&path());
         assert_eq!(env.disk.borrow().writes.len(), 2, "a refused open changes nothing");
         image.size -= 1 << 20;
         let refused = reopen(&env_of(&image), &path()).await.err().unwrap();
-        assert!(matches!(refused, OpenStoreError::Shrunk { .. }), "{refused}");
+        assert_matches!(refused, OpenStoreError::Shrunk { .. });
         // One opener at a time, until the last handle is gone.
         let opened = reopen(&env, &path()).await.unwrap();
         assert!(matches!(reopen(&env, &path()).await, Err(OpenStoreError::Io(_))));

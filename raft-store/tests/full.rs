@@ -472,7 +472,7 @@ fn entries_waiting_for_map_memory_are_not_applied_to_a_dropped_replica() {
             let (applied, waited, available) = tokio::select! {
                 biased;
                 ended = ended => ended,
-                () = env.sleep(Duration::from_secs(60)) => panic!("no space"),
+                () = env.sleep(Duration::from_mins(1)) => panic!("no space"),
             };
             let refused = applied.unwrap_err().to_string();
             assert!(refused.ends_with("was dropped"), "{refused}");
@@ -526,7 +526,7 @@ fn an_install_without_changes_waits_for_no_space() {
         tokio::select! {
             biased;
             installed = installed => installed.unwrap(),
-            () = env.sleep(Duration::from_secs(60)) => panic!("it waits for space"),
+            () = env.sleep(Duration::from_mins(1)) => panic!("it waits for space"),
         }
         machine.replica.wait_for_map_memory().await.unwrap();
         assert!(machine.replica.lost().is_some(), "what can't be merged is abandoned");

@@ -1,5 +1,6 @@
 //! What snapshots cost a pool: its pages, its space, its time, and what is lost with their pages.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, BlockRange};
@@ -105,7 +106,7 @@ fn a_damaged_page_of_history_spares_the_head_and_newer_snapshots_and_goes_with_i
         let node = Node::on(image).await;
         let first = BlockRange::new(0, 1);
         let refused = words(node.replica(), Some(snapshot(1)), first).await;
-        assert!(matches!(refused, Err(ReadError::MapLost(_))), "{refused:?}");
+        assert_matches!(refused, Err(ReadError::MapLost(_)));
         node.pool.checkpoint().await.unwrap();
 
         let node = node.crash().await;

@@ -1,6 +1,7 @@
 //! A resync in place: it replaces the replica's data as it goes, because there is no space for both
 //! old and new (docs/decisions/0004-resync-in-place.md).
 
+use std::assert_matches;
 use std::rc::Rc;
 
 use crate::store::node::{Node, carry, history};
@@ -104,7 +105,7 @@ fn a_resync_in_place_catches_a_replica_up() {
         // A pin taken while partly resynced is inconsistent and never serves a resync, even later.
         let pin = follower.replica().pin();
         let refused = follower.replica().diff(&pin, Sequence(0), 0, BLOCK_SIZE).await;
-        assert!(matches!(refused, Err(ReadError::PartlyResynced(_))));
+        assert_matches!(refused, Err(ReadError::PartlyResynced(_)));
         carry(&offer.pin, &resync).await;
         assert!(is_partly_resynced(&follower).await, "not before the install");
         resync.install(offer.state.clone()).await.unwrap();
@@ -112,7 +113,7 @@ fn a_resync_in_place_catches_a_replica_up() {
         assert!(!is_partly_resynced(&follower).await);
         assert_eq!(follower.content().await, offer.content);
         let refused = follower.replica().diff(&pin, Sequence(0), 0, BLOCK_SIZE).await;
-        assert!(matches!(refused, Err(ReadError::PartlyResynced(_))));
+        assert_matches!(refused, Err(ReadError::PartlyResynced(_)));
         drop(pin);
         let log = follower.replica().log().get_log_state().await.unwrap();
         assert_eq!(log.last_log_id, Some(offer.state.applied));
@@ -245,7 +246,7 @@ fn a_second_try_stores_only_what_is_missing() {
             change: DiffChange::Hole,
         };
         let refused = resync.put(vec![late]).await;
-        assert!(matches!(refused, Err(ResyncError::TooLate { block: 3, .. })));
+        assert_matches!(refused, Err(ResyncError::TooLate { block: 3, .. }));
         resync.install(offer.state.clone()).await.unwrap();
         assert_eq!(follower.content().await, offer.content);
     });
@@ -279,7 +280,7 @@ fn a_full_pool_takes_a_resync_in_place() {
         let applied = follower.replica().applied().unwrap();
         let aside = follower.replica().resync(ResyncBase::Applied).await.unwrap();
         let refused = aside.put(vec![record(0, slots + 1)]).await;
-        assert!(matches!(refused, Err(ResyncError::Full(_))), "{refused:?}");
+        assert_matches!(refused, Err(ResyncError::Full(_)));
         assert!(!follower.replica().lacks_space_for_resync(), "in place there may be space");
         drop(aside);
 
@@ -321,7 +322,7 @@ fn a_full_pool_takes_a_resync_in_place() {
                 break;
             }
         }
-        assert!(matches!(refused, Err(ResyncError::Full(_))), "{refused:?}");
+        assert_matches!(refused, Err(ResyncError::Full(_)));
         assert!(again.replica().lacks_space_for_resync());
         drop(resync);
         again.pool.checkpoint().await.unwrap();

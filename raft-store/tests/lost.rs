@@ -5,6 +5,7 @@ mod last_copy;
 mod leaks;
 mod search;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::store::node::trim;
@@ -150,7 +151,7 @@ impl Pair {
             let page = page.unwrap();
             self.go_on(3).await;
             if let Err(error) = resync.put(page.records).await {
-                assert!(matches!(error, ResyncError::Read(ReadError::MapLost(_))), "{error}");
+                assert_matches!(error, ResyncError::Read(ReadError::MapLost(_)));
                 // The resync hit another damaged page.
                 return;
             }
@@ -181,7 +182,7 @@ impl Pair {
 
 async fn story(seed: u64, seen: &mut [u64; 3]) {
     let (whole, damaged) = (Node::fresh().await, Node::fresh().await);
-    if seed % 4 != 1 {}
+
     let mut pair = Pair { random: Random(seed), whole, damaged, behind: Vec::new(), index: 0 };
     for _ in 0..10 {
         pair.go_on(6).await;

@@ -1,6 +1,7 @@
 //! No replica keeps its neighbours on the pool waiting: not by a backlog, by a clone's trims, or by
 //! blocks that nobody can repair.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -105,7 +106,7 @@ fn the_cleaner_moves_a_damaged_block_as_it_is() {
         node.env.sleep(Duration::from_secs(1)).await;
         assert!(!node.pool.segments().is_live(place), "it keeps its segment");
         assert_eq!(node.replica().take_damaged().len(), 1, "it is not reported for repair");
-        assert!(matches!(read(node.replica(), 0, 1).await, Err(ReadError::Damaged { .. })));
+        assert_matches!(read(node.replica(), 0, 1).await, Err(ReadError::Damaged { .. }));
         assert!(read(node.replica(), 1, 34).await.unwrap() == blocks(35, 1)[BLOCK_SIZE..]);
         let image = node.env.image(&path());
         assert_eq!(image.written_blocks().filter(|at| image.block(*at) == rotten).count(), 2);

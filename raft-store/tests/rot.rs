@@ -1,5 +1,7 @@
 //! How a replica handles a disk that corrupts or loses data.
 
+use std::assert_matches;
+
 use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
@@ -66,7 +68,7 @@ fn a_rotten_block_is_named_and_repaired() {
         assert!(damaged.iter().all(|one| one.sequence.0 == 1));
         assert_eq!(read(&machine.replica, 100, 2).await.unwrap(), whole[..2 * BLOCK_SIZE]);
         let refused = machine.replica.repair(damaged[0], block(3)).await;
-        assert!(matches!(refused, Err(RepairError::WrongBytes { block: 102 })));
+        assert_matches!(refused, Err(RepairError::WrongBytes { block: 102 }));
         for (one, nth) in damaged.iter().zip([2, 4]) {
             machine.replica.repair(*one, block(nth)).await.unwrap();
         }
@@ -108,7 +110,7 @@ fn a_rotten_entry_is_withheld_until_it_is_repaired() {
             assert_eq!(log.try_get_log_entries(0..5).await.unwrap().len(), 5);
             assert_eq!(machine.replica.damaged_entries(), [log_id(1, 2)]);
             let refused = machine.replica.repair_entry(log_id(1, 2), blocks(2, 3)).await;
-            assert!(matches!(refused, Err(RepairError::WrongEntry { index: 2 })));
+            assert_matches!(refused, Err(RepairError::WrongEntry { index: 2 }));
             machine.replica.repair_entry(log_id(1, 2), blocks(2, 2)).await.unwrap();
             assert_eq!(machine.replica.damaged_entries(), []);
             apply(&machine).await;
@@ -266,7 +268,7 @@ fn a_replica_stays_suspect_when_its_lost_batch_is_readable_again() {
         let mut log = machine.replica.log();
         assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 1)));
         let early = machine.replica.clear_suspect(1, log_id(1, 1));
-        assert!(matches!(early, Err(ClearSuspectError::OldTerm { .. })), "{early:?}");
+        assert_matches!(early, Err(ClearSuspectError::OldTerm { .. }));
 
         append(&machine.replica, vec![of_term(3, 2, 2, blocks(1, 32))]).await.unwrap();
         append(&machine.replica, vec![of_term(3, 3, 3, blocks(1, 33))]).await.unwrap();
@@ -459,7 +461,7 @@ fn a_suspect_that_lost_its_vote_is_never_cleared() {
         let slot = ballast_raft_store::format::vote_slot::SlotNumber(0).offset();
         image.rot(slot / BLOCK_SIZE as u64, 60);
         let (_, _, _, machine) = open(image).await;
-        assert!(matches!(machine.replica.health(), Health::Suspect { vote_lost: true, .. }));
+        assert_matches!(machine.replica.health(), Health::Suspect { vote_lost: true, .. });
         let refused = machine.replica.clear_suspect(99, log_id(99, 0));
         assert_eq!(refused, Err(ClearSuspectError::VoteLost(ReplicaId(1))));
     });
@@ -498,7 +500,7 @@ fn a_failed_write_stops_the_pool() {
         assert!(append(&other, vec![write(0, 0, blocks(1, 1))]).await.is_err());
         assert!(other.log().save_vote(&Vote::new(1, 1)).await.is_err());
         assert!(pool.checkpoint().await.is_err());
-        assert!(matches!(read(&machine.replica, 0, 1).await, Err(ReadError::Pool(_))));
+        assert_matches!(read(&machine.replica, 0, 1).await, Err(ReadError::Pool(_)));
         drop((pool, other, machine));
         let (_, _, report, machine) = open(env.image(&path())).await;
         assert!(report.suspects.is_empty());
@@ -529,7 +531,7 @@ fn a_lost_map_is_resynced_from_nothing() {
         let (env, pool2, report, lost) = open(image).await;
         assert_eq!(report.suspects, [], "its log and its vote are whole");
         assert!(lost.replica.lost().is_some());
-        assert!(matches!(read(&lost.replica, 0, 1).await, Err(ReadError::MapLost(_))));
+        assert_matches!(read(&lost.replica, 0, 1).await, Err(ReadError::MapLost(_)));
         pool2.checkpoint().await.unwrap();
         let (env, pool2, _, lost) = open(env.image(&path())).await;
         assert!(lost.replica.lost().is_some());

@@ -3,6 +3,7 @@
 //! Whatever it answers of a snapshot is that snapshot; at the end it has them all, and nothing
 //! else.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -43,8 +44,7 @@ struct Pair {
 struct Ended;
 
 async fn node() -> Node {
-    let node = Node::new().await;
-    node
+    Node::new().await
 }
 
 impl Pair {
@@ -354,7 +354,7 @@ fn a_block_that_no_replica_can_read_travels_as_damaged() {
 
         let (pin, since, bytes) = (leader.replica().pin(), Sequence(0), 1 << 20);
         let refused = leader.replica().diff(&pin, since, 0, bytes).await;
-        assert!(matches!(refused, Err(ReadError::Damaged { .. })), "{refused:?}");
+        assert_matches!(refused, Err(ReadError::Damaged { .. }));
         let page =
             leader.replica().diff_despite(&pin, since, 0.into(), bytes, &scrubbed.damaged).await;
         let resync = follower.replica().resync(ResyncBase::Applied).await.unwrap();
@@ -370,9 +370,7 @@ fn a_block_that_no_replica_can_read_travels_as_damaged() {
             (read(10).await.unwrap(), read(12).await.unwrap()),
             (vec![1 << 16], vec![(1 << 16) + 2])
         );
-        assert!(
-            matches!(read(11).await, Err(ReadError::Damaged { blocks, .. }) if blocks == scrubbed.damaged)
-        );
+        assert_matches!(read(11).await, Err(ReadError::Damaged { blocks, .. }) if blocks == scrubbed.damaged);
         follower
             .replica()
             .repair(scrubbed.damaged[0], old.slice(BLOCK_SIZE..2 * BLOCK_SIZE))

@@ -1,5 +1,6 @@
 //! Streams of an open pool: append, watermark, reads, space, failure.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -106,7 +107,7 @@ fn callbacks_come_in_order_and_a_failed_write_fails_all() {
         assert_eq!(*log.borrow(), [(41, false)]);
         env.disk.borrow_mut().fail_write = None;
         let refused = append_as(&streams, SpaceClass::Normal, 1, 42, 1);
-        assert!(matches!(refused, Err(AppendError::PoolFailed(_))), "nothing is retried");
+        assert_matches!(refused, Err(AppendError::PoolFailed(_)), "nothing is retried");
         assert!(streams.failure().borrow().is_some());
         streams
             .durable(StreamId::Hot, ballast_raft_store::stream::StreamPosition(1))

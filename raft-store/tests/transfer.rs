@@ -1,5 +1,6 @@
 //! Resyncing a replica from a peer, by delta and in full, across crashes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::store::node::{Node, carry, history, trim};
@@ -168,13 +169,13 @@ fn a_resync_that_is_dropped_leaves_nothing() {
             }
         }
         let refused = resync.put(records).await;
-        assert!(matches!(refused, Err(ResyncError::WrongBytes { .. })));
+        assert_matches!(refused, Err(ResyncError::WrongBytes { .. }));
         let backwards = InstallState {
             applied: follower.replica().applied().unwrap(),
             ..leader.install_state()
         };
         let refused = resync.install(backwards).await;
-        assert!(matches!(refused, Err(ResyncError::Backwards { .. })));
+        assert_matches!(refused, Err(ResyncError::Backwards { .. }));
     });
 }
 
@@ -226,7 +227,7 @@ fn a_pool_opens_in_the_middle_of_a_large_install() {
         let again = tokio::select! {
             biased;
             again = Node::on(follower.env.image(&path())) => again,
-            () = follower.env.sleep(std::time::Duration::from_secs(60)) => panic!("it never opens"),
+            () = follower.env.sleep(std::time::Duration::from_mins(1)) => panic!("it never opens"),
         };
         assert_eq!(again.replica().applied(), Some(applied));
         let unmerged = again.pool.stats().map_delta_bytes;
@@ -234,7 +235,7 @@ fn a_pool_opens_in_the_middle_of_a_large_install() {
         tokio::select! {
             biased;
             available = again.replica().wait_for_map_memory() => available.unwrap(),
-            () = again.env.sleep(std::time::Duration::from_secs(60)) => panic!("nobody merges"),
+            () = again.env.sleep(std::time::Duration::from_mins(1)) => panic!("nobody merges"),
         }
     });
 }

@@ -104,7 +104,7 @@ impl Driver {
     pub async fn connect(socket: &Path) -> Driver {
         let address = format!("unix://{}", socket.display());
         let endpoint = Endpoint::from_shared(address).expect("a good address");
-        let endpoint = endpoint.timeout(Duration::from_secs(300));
+        let endpoint = endpoint.timeout(Duration::from_mins(5));
         let channel = endpoint.connect().await.expect("the driver answers");
         Driver {
             controller: ControllerClient::new(channel.clone()),

@@ -80,7 +80,7 @@ struct Leader {
 
 impl Leader {
     /// One round at a time, with as many writes as the host has in flight.
-    fn serve(&mut self, mut host: Host) -> io::Result<std::convert::Infallible> {
+    fn serve(&mut self, mut host: Host) -> io::Result<!> {
         let mut round = Round::new();
         loop {
             host.gather(&mut round)?;

@@ -105,7 +105,7 @@ fn parse() -> Result<Wanted, String> {
             "--only" => {
                 wanted.only = value.split(',').map(str::to_owned).collect();
                 let is_known = |name: &String| PARTS.iter().any(|part| part.0 == name);
-                wanted.only.iter().all(is_known).then_some(()).ok_or_else(wrong)?;
+                wanted.only.iter().all(is_known).ok_or_else(wrong)?;
                 continue;
             }
             "--programs" => {

@@ -96,7 +96,7 @@ impl Nightly {
             if has_snapshots {
                 let create =
                     |it: &String| nodes.admin.create_snapshot(it, &format!("{it}-{night}"));
-                in_parallel(&names, Instant::now() + Duration::from_secs(60), create);
+                in_parallel(&names, Instant::now() + Duration::from_mins(1), create);
                 snapshots.extend(names.iter().map(|it| format!("{it}-{night}")));
             }
             disks.iter_mut().for_each(|disk| disk.scatter(WRITE, NIGHTLY_BLOCKS));

@@ -177,7 +177,7 @@ impl Node {
         if !is_node {
             return Err(invalid());
         }
-        let address = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let address = endpoint.uri().authority().map_or_default(ToString::to_string);
         let endpoint = endpoint
             .user_agent(asker())
             .map_err(|_| invalid())?
@@ -199,6 +199,8 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -219,6 +221,6 @@ mod tests {
         assert_eq!(first.unwrap(), "http://a:7431 http://b:1");
         assert_eq!(second.unwrap(), "http://b:1 http://[::1]:7431");
         assert_eq!(wrong, Err(EndpointError::Invalid("a:x".into())));
-        assert!(matches!(huge, Err(EndpointError::File(..))));
+        assert_matches!(huge, Err(EndpointError::File(..)));
     }
 }

@@ -23,7 +23,7 @@ fn parse(header: &str) -> Option<Duration> {
         "n" => Some(Duration::from_nanos(number)),
         _ => None,
     }
-    .map(|timeout| timeout.min(Duration::from_secs(24 * 3600)))
+    .map(|timeout| timeout.min(Duration::from_hours(24)))
 }
 
 #[cfg(test)]
@@ -34,8 +34,8 @@ mod tests {
     fn timeouts_are_read_as_grpc_writes_them() {
         assert_eq!(parse("15S"), Some(Duration::from_secs(15)));
         assert_eq!(parse("14999987u"), Some(Duration::from_micros(14_999_987)));
-        assert_eq!(parse("2M"), Some(Duration::from_secs(120)));
-        assert_eq!(parse("99999999H"), Some(Duration::from_secs(24 * 3600)));
+        assert_eq!(parse("2M"), Some(Duration::from_mins(2)));
+        assert_eq!(parse("99999999H"), Some(Duration::from_hours(24)));
         for wrong in ["", "S", "15", "15x", "-1S", "é"] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }

@@ -76,7 +76,7 @@ pub const NOTICE_TIME: Duration = Duration::from_millis(100);
 pub const UNUSED_TIME: Duration = Duration::from_secs(5);
 
 /// Minimum time between changes to a device's connections, except repairs: each may pause I/O.
-pub const CHANGE_TIME: Duration = Duration::from_secs(60);
+pub const CHANGE_TIME: Duration = Duration::from_mins(1);
 
 /// Time limit for one search for a server, unless servers hang: enough for about twenty attempts
 /// when the kernel does not accept a connection.
@@ -124,7 +124,7 @@ pub const SERVER_LIST_ROUNDS: u64 = 12;
 pub const NVME_RESCAN_TIME: Duration = Duration::from_secs(2);
 
 /// The deadline of a CSI call that has none: longer than any sidecar's own by default.
-pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
+pub const DEFAULT_DEADLINE: Duration = Duration::from_mins(1);
 
 /// Reserved from a deadline, so that the caller gets our reply and not just a timeout.
 pub const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
@@ -173,7 +173,7 @@ pub const KILL_TIME: Duration = Duration::from_secs(2);
 pub const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
 
 /// How long mount(8) may take, including journal replay.
-pub const MOUNT_TIME: Duration = Duration::from_secs(120);
+pub const MOUNT_TIME: Duration = Duration::from_mins(2);
 
 /// The kernel's limit on symlinks in a path.
 pub const SYMLINKS_MAX: u32 = 40;

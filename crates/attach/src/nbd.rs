@@ -421,6 +421,8 @@ pub fn parse_reply(header: &[u8; REPLY_BYTES]) -> Option<(u32, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -482,7 +484,7 @@ mod tests {
                 connect_holding(None, &address, "db@lease=1", Some(own)).await.map(|it| it.sent);
             let (options, bytes) = server.await.unwrap();
             if told == Some(other) {
-                assert!(matches!(sent, Err(ConnectError::OtherVolume { .. })), "{sent:?}");
+                assert_matches!(sent, Err(ConnectError::OtherVolume { .. }));
                 assert_eq!(options, [OPTION_INFO]);
             } else {
                 assert_eq!((options, bytes), (vec![OPTION_INFO, OPTION_GO], sent.unwrap()));

@@ -97,7 +97,7 @@ impl Attachers {
         if self.nvme.has_paths_of(&by_nvme(Vec::new()).attachment) {
             // It may be in use, and must be found attached even while the cluster is silent.
             let before = recorded()?.filter(|plan| plan.protocol == Protocol::Nvme);
-            return Ok(by_nvme(before.map(|it| it.attachment.addresses).unwrap_or_default()));
+            return Ok(by_nvme(before.map_or_default(|it| it.attachment.addresses)));
         }
         if !self.may_use_nvme || !self.nbd.devices(&offered.attachment)?.is_empty() {
             return Ok(offered.clone());

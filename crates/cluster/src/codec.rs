@@ -297,7 +297,7 @@ impl ClusterState {
             places.push(pool.place());
         }
         places.sort();
-        if places.windows(2).any(|pair| pair[0] == pair[1]) {
+        if places.array_windows().any(|[a, b]| a == b) {
             return Err(StateProblem::SharedNode);
         }
         Ok(())

@@ -143,7 +143,7 @@ fn as_it_is(volume: &Volume) -> Outcome {
 pub(crate) fn are_sound(volume: &Volume) -> bool {
     let leases = &volume.leases;
     let by_host = leases.is_sorted_by(|a, b| a.host < b.host);
-    let beside = leases.windows(2).all(|pair| pair[0].mode.goes_with(pair[1].mode));
+    let beside = leases.array_windows().all(|[a, b]| a.mode.goes_with(b.mode));
     let each = leases.iter().all(|lease| {
         Some(lease.epoch) <= volume.last_epoch
             && check_host(&lease.host).is_ok()

@@ -72,7 +72,7 @@ impl ReplicaTable {
 
     /// The pools that share a volume with `pool`.
     pub(crate) fn partners_of(&self, pool: PoolId) -> impl ExactSizeIterator<Item = PoolId> {
-        self.loads.get(&pool).map(|load| load.partners.keys()).unwrap_or_default().copied()
+        self.loads.get(&pool).map_or_default(|load| load.partners.keys()).copied()
     }
 
     fn count(&mut self, &Replica { group_id, pool, .. }: &Replica) {

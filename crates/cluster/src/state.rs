@@ -378,13 +378,13 @@ impl ClusterState {
     /// The replicas of a volume group that count, by id; empty if there is no such group.
     pub fn replicas_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
         let volume = self.volume_of_group(group_id);
-        let ids = volume.map(|volume| volume.replicas.as_slice()).unwrap_or_default();
+        let ids = volume.map_or_default(|volume| volume.replicas.as_slice());
         ids.iter().map(|id| &self.replicas[id])
     }
 
     /// The replicas that count, and then those that join. Any of them may have data, or lead.
     pub fn members_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
-        let joining = self.volume_of_group(group_id).map(Volume::joining).unwrap_or_default();
+        let joining = self.volume_of_group(group_id).map_or_default(Volume::joining);
         self.replicas_of(group_id).chain(joining.iter().map(|id| &self.replicas[id]))
     }
 

@@ -217,7 +217,7 @@ fn a_nightly_schedule_runs_once_a_night_for_two_years() {
     // Half past two is missing on one night of Rome's year, and comes twice on another.
     let steady = runs("30 2 * * *", "Europe/Rome", ticks());
     assert_eq!(steady.len(), 730);
-    assert!(steady.windows(2).all(|it| (23 * HOUR_MS..=25 * HOUR_MS).contains(&(it[1] - it[0]))));
+    assert!(steady.array_windows().all(|[a, b]| (23 * HOUR_MS..=25 * HOUR_MS).contains(&(b - a))));
     // Leaders whose clocks are hours apart take turns.
     let jumping = ticks().enumerate().map(|(nth, it)| it - (nth as u64 / 7 % 2) * 5 * HOUR_MS);
     assert_eq!(runs("30 2 * * *", "Europe/Rome", jumping).len(), 730);

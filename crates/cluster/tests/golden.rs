@@ -1,6 +1,7 @@
 //! Pins the formats with frozen golden files. A changed encoding is a new format: keep reading the
 //! old one, and add a file.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use crate::changes;
@@ -591,6 +592,6 @@ fn a_command_that_is_too_new_is_not_skipped() {
     let newer = [0x08, needs as u8, 0x9a, 0x06, 0];
     assert_eq!(Command::decode(&newer), Err(CommandError::TooNew { needs }));
     let unknown_kind = [0x08, 1, 0x9a, 0x06, 0];
-    assert!(matches!(Command::decode(&unknown_kind), Err(CommandError::Malformed(_))));
-    assert!(matches!(Command::decode(&[]), Err(CommandError::Malformed(_))));
+    assert_matches!(Command::decode(&unknown_kind), Err(CommandError::Malformed(_)));
+    assert_matches!(Command::decode(&[]), Err(CommandError::Malformed(_)));
 }

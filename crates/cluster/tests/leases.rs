@@ -1,5 +1,6 @@
 //! Leases: each rule by itself, and random sequences against a dumb model.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::{
@@ -103,7 +104,7 @@ fn only_leases_of_the_same_shared_mode_coexist() {
             assert_eq!(hosts(&created(reply)), [("n1", last - 1), ("n2", last)]);
         } else {
             let refusal = refused(reply);
-            assert!(matches!(refusal, Refusal::VolumeLeased { .. }), "{first} {second}");
+            assert_matches!(refusal, Refusal::VolumeLeased { .. }, "{first} {second}");
         }
     }
     let mut state = leasable();

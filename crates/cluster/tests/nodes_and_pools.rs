@@ -1,5 +1,7 @@
 //! Registration, starts, rolled-back and lost pools.
 
+use std::assert_matches;
+
 use crate::common::{
     alive, booted, booted_with, cluster_of, create, created, pool_id, ready_volume, refused,
     register, report,
@@ -25,7 +27,7 @@ fn a_node_is_registered_once_and_may_move() {
 
     moved.name = "other".to_owned();
     let refusal = refused(state.apply(Command::RegisterNode(moved.clone())));
-    assert!(matches!(refusal, Refusal::NodeDiffers { .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::NodeDiffers { .. });
     (moved.node, moved.name) = (NodeId(2), "n1".to_owned());
     let refusal = refused(state.apply(Command::RegisterNode(moved)));
     assert_eq!(refusal.code(), RefusalCode::AlreadyExists);
@@ -124,7 +126,7 @@ fn a_report_that_arrives_late_loses_no_pool() {
     assert_eq!(state.apply(booted(2, 4, 79, 1 << 30)), Reply::Done);
     let Command::NodeBooted(late) = late else { unreachable!() };
     let repeated = Command::NodeBooted(NodeBooted { told: Some(known), ..late });
-    assert!(matches!(state.apply(repeated), Reply::PoolOlder { known } if known.boot_counter == 4));
+    assert_matches!(state.apply(repeated), Reply::PoolOlder { known } if known.boot_counter == 4);
     assert_eq!(state.pool(pool_id(2)).unwrap().state, PoolState::Ok);
 }
 
@@ -151,7 +153,7 @@ fn an_older_copy_is_refused_however_often_it_starts() {
     // The pool was copied after start 1 and restored after start 2. Higher counters don't help it.
     for boot in 3..9 {
         let reply = alive(&mut known(), marked(1, 1, boot, (11, 1), 77));
-        assert!(matches!(reply, Reply::PoolRolledBack { .. }), "start {boot}: {reply:?}");
+        assert_matches!(reply, Reply::PoolRolledBack { .. }, "start {boot}: {reply:?}");
     }
     // A lost reply is not a rollback: the pool offers the same mark again.
     let mut state = known();
@@ -160,10 +162,10 @@ fn an_older_copy_is_refused_however_often_it_starts() {
     assert_eq!(state.apply(marked(1, 1, 7, (12, 3), 15)), Reply::Done);
     // A pool from before marks were kept.
     let reply = alive(&mut state, marked(1, 1, 9, (0, 0), 99));
-    assert!(matches!(reply, Reply::PoolRolledBack { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::PoolRolledBack { .. });
     // A cluster group that was itself rolled back does not declare its pools lost.
     let refusal = refused(known().apply(marked(1, 1, 9, (15, 7), 19)));
-    assert!(matches!(refusal, Refusal::PoolAhead { .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::PoolAhead { .. });
     assert_eq!(ClusterState::decode(&known().encode()), Ok(known()));
 }
 
@@ -187,7 +189,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
         Command::NodeBooted(it)
     };
     // No other pool is accepted until an administrator asks for a replacement.
-    assert!(matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. }));
+    assert_matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. });
     let replace = |guarded| Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded };
     let refusal = refused(state.apply(replace(true)));
     let name = state.volume_of_group(single.group_id).unwrap().name.clone();
@@ -197,7 +199,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
     let Reply::Replacing { member } = state.apply(replace.clone()) else { panic!() };
     assert_eq!(state.apply(replace.clone()), Reply::Replacing { member });
     assert_eq!(state.pool(pool_id(2)).unwrap().state, PoolState::Lost);
-    assert!(matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. }));
+    assert_matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. });
     assert_eq!(state.apply(fresh(member.0)), Reply::Done);
     assert_eq!(state.node(NodeId(2)).unwrap().cluster_member(), member);
     let replicas: Vec<_> = state.replicas_of(many.group_id).copied().collect();
@@ -215,7 +217,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
     assert_eq!(state.apply(damaged.clone()), Reply::Done);
     assert_eq!(state.apply(damaged), Reply::Done);
     let second = Command::ReplaceReplica { replica: many.replicas[2] };
-    assert!(matches!(refused(state.apply(second)), Refusal::ReplicaNotReplaceable { .. }));
+    assert_matches!(refused(state.apply(second)), Refusal::ReplicaNotReplaceable { .. });
     state.check().unwrap();
 }
 
@@ -226,21 +228,21 @@ fn a_pool_that_a_majority_needs_is_abandoned_only_by_force() {
         let pool = pool_id(node as u8);
         Command::ReplacePool { node: NodeId(node), pool, guarded }
     };
-    assert!(matches!(state.clone().apply(replace(1, true)), Reply::Replacing { .. }));
+    assert_matches!(state.clone().apply(replace(1, true)), Reply::Replacing { .. });
     ready_volume(&mut state, "db", 1, 3);
-    assert!(matches!(state.apply(replace(1, true)), Reply::Replacing { .. }));
-    assert!(matches!(state.apply(replace(1, true)), Reply::Replacing { .. }), "asked again");
+    assert_matches!(state.apply(replace(1, true)), Reply::Replacing { .. });
+    assert_matches!(state.apply(replace(1, true)), Reply::Replacing { .. }, "asked again");
     let refusal = refused(state.apply(replace(2, true)));
     let (pool, name) = (pool_id(2), "db".to_owned());
     assert_eq!(refusal, Refusal::PoolHoldsMajority { pool, name, left: 1, replicas: 3 });
     assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
-    assert!(matches!(state.clone().apply(replace(2, false)), Reply::Replacing { .. }));
+    assert_matches!(state.clone().apply(replace(2, false)), Reply::Replacing { .. });
 
     let mut state = cluster_of(3);
     state.apply(replace(1, true));
     let refusal = refused(state.apply(replace(2, true)));
     assert_eq!(refusal, Refusal::PoolHoldsClusterMajority { pool: pool_id(2), left: 1, nodes: 3 });
-    assert!(matches!(state.apply(replace(2, false)), Reply::Replacing { .. }));
+    assert_matches!(state.apply(replace(2, false)), Reply::Replacing { .. });
 }
 
 #[test]
@@ -249,7 +251,7 @@ fn a_pool_stays_on_its_node() {
     let Command::NodeBooted(mut moved) = booted(1, 5, 5, 0) else { unreachable!() };
     moved.node = NodeId(2);
     let refusal = refused(state.apply(Command::NodeBooted(moved)));
-    assert!(matches!(refusal, Refusal::PoolOnOtherNode { .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::PoolOnOtherNode { .. });
     assert_eq!(state.pool(pool_id(1)).unwrap().boot_counter, 1);
 }
 
@@ -293,12 +295,12 @@ fn each_row_of_the_table_of_starts_gives_its_answer() {
     let before = state.revision();
     assert_eq!((state.apply(start(5, 0)), state.revision()), (Reply::Done, before + 1), "B6");
     assert_eq!(state.apply(start(5, 0)), Reply::Done, "B4");
-    assert!(matches!(refused(state.apply(start(7, 6))), Refusal::PoolAhead { .. }), "B5");
-    assert!(matches!(state.apply(start(4, 0)), Reply::PoolOlder { .. }), "B1");
+    assert_matches!(refused(state.apply(start(7, 6))), Refusal::PoolAhead { .. }, "B5");
+    assert_matches!(state.apply(start(4, 0)), Reply::PoolOlder { .. }, "B1");
     assert_eq!(state.revision(), before + 1, "B4, B5 and B1 change nothing");
-    assert!(matches!(alive(&mut state, start(4, 0)), Reply::PoolRolledBack { .. }), "B2");
-    assert!(matches!(state.apply(start(4, 0)), Reply::PoolRolledBack { .. }), "B2 before B3");
+    assert_matches!(alive(&mut state, start(4, 0)), Reply::PoolRolledBack { .. }, "B2");
+    assert_matches!(state.apply(start(4, 0)), Reply::PoolRolledBack { .. }, "B2 before B3");
     for report in [start(5, 0), start(6, 0), start(7, 6)] {
-        assert!(matches!(refused(state.apply(report)), Refusal::PoolLost { .. }), "B3");
+        assert_matches!(refused(state.apply(report)), Refusal::PoolLost { .. }, "B3");
     }
 }

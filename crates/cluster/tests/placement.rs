@@ -1,5 +1,6 @@
 //! Compares every placement with that of a brute-force model.
 
+use std::assert_matches;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,7 +154,7 @@ fn absent_nodes_are_taken_last_even_if_preferred() {
     };
     assert_eq!(nodes(1, 1, &[]), [2]);
     for id in 2..8 {
-        assert!(matches!(nodes(id, 1, &[2]).as_slice(), [1 | 3]));
+        assert_matches!(nodes(id, 1, &[2]).as_slice(), [1 | 3]);
     }
     assert_eq!(nodes(8, 1, &[1, 2, 3, 9]), [2], "there is no other");
     assert_eq!(nodes(9, 3, &[1])[2], 1, "all are needed");
@@ -206,7 +207,7 @@ fn pools_of_different_shards_do_not_add_up() {
     state.apply(report(10, PoolState::Ok, 1 << 30, 1 << 30));
     let refusal = refused(state.apply(create("a", 1, 3)));
     assert_eq!(refusal.code(), RefusalCode::ResourceExhausted);
-    assert!(matches!(refusal, Refusal::NoSpaceOnOneShard { .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::NoSpaceOnOneShard { .. });
     assert!(refusal.to_string().contains("(shard-0: 2, shard-1: 2)"), "{refusal}");
 
     // With too few pools overall, the refusal does not mention shards.
@@ -214,11 +215,11 @@ fn pools_of_different_shards_do_not_add_up() {
         state.apply(report(pool, PoolState::Ok, 1 << 30, 1 << 30));
     }
     let refusal = refused(state.apply(create("a", 1, 3)));
-    assert!(matches!(refusal, Refusal::NoSpace { usable: 2, .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::NoSpace { usable: 2, .. });
     for pool in [10, 11] {
         state.apply(report(pool, PoolState::Failed, 1 << 30, 0));
     }
     let refusal = refused(state.apply(create("a", 1, 3)));
-    assert!(matches!(refusal, Refusal::TooFewUsableNodes { usable: 2, .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::TooFewUsableNodes { usable: 2, .. });
     assert_eq!(created(state.apply(create("a", 1, 1))).shard, ShardId(0));
 }

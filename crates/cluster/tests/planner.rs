@@ -1,5 +1,6 @@
 //! The planner on made-up reports: when it acts, and that it comes to an end.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -132,9 +133,9 @@ impl Model {
 fn a_repair_waits_half_an_hour_for_a_node_and_ten_minutes_for_a_failed_pool() {
     let mut model = Model::new("a a a a", &[1]);
     model.watch.silent_seconds.insert(3, 600);
-    assert_eq!(model.turn(), Turn::Held(Hold::Early(Duration::from_secs(1200))));
+    assert_eq!(model.turn(), Turn::Held(Hold::Early(Duration::from_mins(20))));
     model.state.apply(report(3, PoolState::Failed, 1 << 30, 0));
-    assert!(matches!(model.turn(), Turn::Due(_)));
+    assert_matches!(model.turn(), Turn::Due(_));
     model.state.apply(Command::Roster(RosterCommand::PausePlanner(true)));
     assert_eq!(model.turn(), Turn::Held(Hold::Paused));
     assert_eq!(model.plan()[0].to, Some(first(4)));
@@ -160,8 +161,9 @@ fn a_drain_moves_one_large_volume_at_a_time_and_names_what_does_not_fit() {
     let mut model = Model::new("a a a a", &[300, 300, 300]);
     model.drain(3);
     let turns = Vec::from_iter(model.plan().into_iter().map(|it| it.turn));
-    assert!(
-        matches!(turns[..], [Turn::Due(_), Turn::Queued, Turn::Held(Hold::NoPlace)]),
+    assert_matches!(
+        turns[..],
+        [Turn::Due(_), Turn::Queued, Turn::Held(Hold::NoPlace)],
         "{turns:?}"
     );
 }
@@ -264,7 +266,7 @@ fn an_only_replica_leaves_a_failing_disk_only_when_that_is_retired() {
     change(&mut model.state, 1, FAILING);
     assert_eq!(model.turn(), Turn::Held(Hold::LastCopy));
     change(&mut model.state, 1, DiskChange::Retire);
-    assert!(matches!(model.turn(), Turn::Due(_)));
+    assert_matches!(model.turn(), Turn::Due(_));
 }
 
 #[test]

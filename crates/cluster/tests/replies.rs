@@ -1,5 +1,7 @@
 //! The encoding of replies that the cluster group's leader sends to other nodes.
 
+use std::assert_matches;
+
 use crate::common::{cluster_of, create, pool_id};
 use ballast_block::ReplicaId;
 use ballast_cluster::{Refusal, RefusalCode, Reply};
@@ -11,7 +13,7 @@ fn replies_round_trip() {
     let rolled_back =
         Reply::PoolRolledBack { pool, known: 5, reported: 4, lost: vec![ReplicaId(1000)] };
     let volume = state.apply(create("a", 1, 3));
-    assert!(matches!(volume, Reply::Volume(_)));
+    assert_matches!(volume, Reply::Volume(_));
     for reply in [Reply::Done, volume, rolled_back, Reply::Abandoned] {
         assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
     }

@@ -1,5 +1,7 @@
 //! Nodes with several shards: which pools are accepted, replace a lost one, or can be combined.
 
+use std::assert_matches;
+
 use crate::common::{
     alive, booted_with, cluster_of_shards, create, on_shard, pool_id, ready_volume, refused, report,
 };
@@ -65,11 +67,11 @@ fn invalid_shards_and_members_outside_shard_0_are_refused() {
     let before = state.clone();
     for shard in [NODE_SHARDS_MAX as u32, u32::MAX] {
         let refusal = refused(state.apply(start(shard, 21, 1)));
-        assert!(matches!(refusal, Refusal::ShardInvalid { .. }), "{refusal}");
+        assert_matches!(refusal, Refusal::ShardInvalid { .. });
         assert_eq!(refusal.code(), RefusalCode::InvalidArgument);
     }
     let refusal = refused(state.apply(with_member(start(1, 21, 1), 2)));
-    assert!(matches!(refusal, Refusal::MemberOnOtherShard { .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::MemberOnOtherShard { .. });
     assert_eq!(refusal.code(), RefusalCode::InvalidArgument);
     assert_eq!(state, before);
     assert_eq!(state.apply(start(NODE_SHARDS_MAX as u32 - 1, 21, 1)), Reply::Done);
@@ -147,7 +149,7 @@ fn the_first_pools_replacement_leaves_other_shards_alone() {
     let Reply::Replacing { member } = state.apply(replace(20)) else { panic!() };
     assert_eq!(state.apply(replace(20)), Reply::Replacing { member });
     let stranger = refused(state.apply(with_member(start(0, 98, 1), 2)));
-    assert!(matches!(stranger, Refusal::PoolNotExpected { .. }), "{stranger}");
+    assert_matches!(stranger, Refusal::PoolNotExpected { .. });
 
     // Shard 1's new pool does not complete the replacement on shard 0.
     assert_eq!(state.apply(start(1, 99, 1)), Reply::Done);
@@ -174,7 +176,7 @@ fn a_node_starts_its_shards_in_any_order() {
 fn two_nodes_can_not_bring_a_shards_pool_back() {
     let mut state = cluster_of_shards(2, 2);
     let refusal = refused(state.apply(replace(21)));
-    assert!(matches!(refusal, Refusal::NotReplaceable { nodes: 2, .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::NotReplaceable { nodes: 2, .. });
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! A volume from creation to the last confirmed removal, and where it is placed.
 
+use std::assert_matches;
+
 use crate::common::{
     MIB, booted, booted_with, cluster_of, create, create_sized, created, ready_volume, refused,
     register, report, volume_id,
@@ -58,7 +60,7 @@ fn bad_parameters_are_refused() {
     let before = state.clone();
     let mut refuse = |command| refused(state.apply(command));
     for name in ["", "Data", "a/b", "-a", "00000000-0000-4000-8000-000000000000"] {
-        assert!(matches!(refuse(create(name, 1, 3)), Refusal::VolumeNameInvalid { .. }), "{name}");
+        assert_matches!(refuse(create(name, 1, 3)), Refusal::VolumeNameInvalid { .. }, "{name}");
     }
     for (size, expected) in [
         (0, SizeProblem::Zero),
@@ -73,7 +75,7 @@ fn bad_parameters_are_refused() {
     }
     for replicas in [0, 2, 4, 6, u32::MAX] {
         let refusal = refuse(create("a", 1, replicas));
-        assert!(matches!(refusal, Refusal::ReplicaCountInvalid { .. }), "{refusal}");
+        assert_matches!(refusal, Refusal::ReplicaCountInvalid { .. });
     }
     let refusal = refuse(create("a", 1, 5));
     assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
@@ -92,12 +94,12 @@ fn placement_needs_working_pools_with_space() {
     state.apply(report(1, PoolState::Failed, 1 << 30, 0));
     let refusal = refused(state.apply(create("a", 1, 3)));
     assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
-    assert!(matches!(refusal, Refusal::TooFewUsableNodes { usable: 2, .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::TooFewUsableNodes { usable: 2, .. });
 
     state.apply(report(1, PoolState::Ok, 1 << 30, 1 << 30));
     let refusal = refused(state.apply(create("a", 1, 3)));
     assert_eq!(refusal.code(), RefusalCode::ResourceExhausted);
-    assert!(matches!(refusal, Refusal::NoSpace { usable: 2, .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::NoSpace { usable: 2, .. });
 
     state.apply(booted_with(1, 11, 1, 1, 1 << 20));
     let volume = created(state.apply(create("a", 1, 3)));
@@ -144,9 +146,9 @@ fn resize_grows_only() {
     assert_eq!(created(state.apply(resize(32 * MIB))).size_bytes, 32 * MIB);
     assert_eq!(state.revision(), revision);
     let refusal = refused(state.apply(resize(16 * MIB)));
-    assert!(matches!(refusal, Refusal::ShrinkRefused { .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::ShrinkRefused { .. });
     let refusal = refused(state.apply(resize(32 * MIB + 1)));
-    assert!(matches!(refusal, Refusal::VolumeSizeInvalid { .. }), "{refusal}");
+    assert_matches!(refusal, Refusal::VolumeSizeInvalid { .. });
     let unknown = Command::ResizeVolume { volume: volume_id(2), size_bytes: MIB };
     assert_eq!(refused(state.apply(unknown)).code(), RefusalCode::NotFound);
 }

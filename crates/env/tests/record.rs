@@ -5,6 +5,7 @@
     reason = "looks at real files; the dumb model"
 )]
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -167,6 +168,6 @@ fn saved_and_loaded() {
     let bytes = std::fs::read(&path).unwrap();
     for length in [0, 7, 9, bytes.len() - 1] {
         std::fs::write(&path, &bytes[..length]).unwrap();
-        assert!(matches!(Log::load(&path), Err(RecordError::Malformed { .. })), "{length}");
+        assert_matches!(Log::load(&path), Err(RecordError::Malformed { .. }), "{length}");
     }
 }

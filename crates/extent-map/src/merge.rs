@@ -246,7 +246,7 @@ impl Work {
     /// The end of each block of payload that a later version has replaced. If history is lacking,
     /// an end may be too high, but by as much before a merge as after it.
     fn ends(&self) -> Vec<u64> {
-        let pairs = self.entries.windows(2).map(|pair| (&pair[0].version, &pair[1].version));
+        let pairs = self.entries.array_windows().map(|[a, b]| (&a.version, &b.version));
         let replaced = pairs.filter(|(old, new)| old.is_replaced_by(new) && !old.is_tombstone());
         replaced.map(|(_, new)| new.sequence).collect()
     }

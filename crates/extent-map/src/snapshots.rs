@@ -11,7 +11,7 @@ use crate::types::{FreedSink, MapError, PageIo, PageSubject};
 /// The sequences of the snapshots in a root; none if it is damaged.
 pub fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
     let sequences = |root: Root| root.holds.snapshots().map(Sequence).collect();
-    Root::decode(root).map(sequences).unwrap_or_default()
+    Root::decode(root).map_or_default(sequences)
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {

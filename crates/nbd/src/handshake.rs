@@ -3,6 +3,8 @@
 //! Owns the negotiated state. Does not know which exports exist; it asks the caller, which also
 //! does TLS. Extended headers are unsupported and are refused as the protocol specifies.
 
+use std::assert_matches;
+
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_session::{Input, ReplyQueue};
@@ -313,7 +315,7 @@ impl Handshake {
         exports: Result<Vec<String>, ListExportsError>,
         out: &mut ReplyQueue,
     ) {
-        assert!(matches!(self.state, State::Listing), "exports were listed unasked");
+        assert_matches!(self.state, State::Listing, "exports were listed unasked");
         self.state = State::Header;
         match exports {
             Ok(names) => {

@@ -214,6 +214,8 @@ fn beyond_end(command: u16) -> Errno {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const EXPORT: Negotiated =
@@ -287,13 +289,10 @@ mod tests {
         };
         assert_eq!(found, range);
         let zeroes = ok(command::WRITE_ZEROES, command_flag::FAST_ZERO);
-        assert!(matches!(
-            zeroes,
-            Action::Submit(IoCommand::WriteZeroes { may_unmap: true, .. }, _)
-        ));
-        assert!(matches!(ok(command::WRITE, 0), Action::Write(found, _) if found == range));
-        assert!(matches!(ok(command::CACHE, 0), Action::Answer(_)));
-        assert!(matches!(ok(command::DISC, 0xffff), Action::Disconnect));
+        assert_matches!(zeroes, Action::Submit(IoCommand::WriteZeroes { may_unmap: true, .. }, _));
+        assert_matches!(ok(command::WRITE, 0), Action::Write(found, _) if found == range);
+        assert_matches!(ok(command::CACHE, 0), Action::Answer(_));
+        assert_matches!(ok(command::DISC, 0xffff), Action::Disconnect);
         assert_eq!(refusal(request(9, 0, 0, 0), &EXPORT), Errno::Invalid);
     }
 
@@ -311,7 +310,7 @@ mod tests {
         assert_eq!(refusal(request(command::BLOCK_STATUS, 0, 0, 1), &export), Errno::Invalid);
         for command in [command::READ, command::WRITE, command::TRIM, command::WRITE_ZEROES] {
             let empty = check(&request(command, 0, 0, 0), &EXPORT);
-            assert!(matches!(empty, Ok(Action::Answer(_))), "{command}");
+            assert_matches!(empty, Ok(Action::Answer(_)), "{command}");
         }
     }
 

@@ -2,6 +2,8 @@
 
 mod endings;
 
+use std::assert_matches;
+
 use crate::client::{
     SIZE, converse, converse_across_threads, export, go, meta, option, request, string,
 };
@@ -90,7 +92,7 @@ fn list_that_is_denied() {
     for (needs_tls, code) in [(false, 2), (true, 5)] {
         let mut session = Session::new();
         feed(&mut session, &[FLAGS, &option(3, b"")].concat());
-        assert!(matches!(session.next_event(), Ok(Some(Event::ListExports))));
+        assert_matches!(session.next_event(), Ok(Some(Event::ListExports)));
         session
             .exports_listed(Err(ListExportsError::Denied(Denied { why: "no".into(), needs_tls })));
         assert_eq!(sent(&mut session), [GREETING, &error(3, code, "no")].concat());
@@ -106,12 +108,12 @@ fn tls_begins_once_and_nothing_from_before_it_counts() {
         session
     };
     let mut session = offered(&[FLAGS, &option(5, b""), &go(7, "disk", &[])]);
-    assert!(matches!(session.next_event(), Err(SessionError::DataBeforeTls)));
+    assert_matches!(session.next_event(), Err(SessionError::DataBeforeTls));
     let mut session = offered(&[FLAGS, &option(8, b""), &option(5, b"")]);
-    assert!(matches!(session.next_event(), Ok(Some(Event::StartTls))));
+    assert_matches!(session.next_event(), Ok(Some(Event::StartTls)));
     assert_eq!(sent(&mut session), [GREETING, &ack(8), &ack(5)].concat());
     feed(&mut session, &[option(5, b""), option(8, b"")].concat());
-    assert!(matches!(session.next_event(), Ok(None)));
+    assert_matches!(session.next_event(), Ok(None));
     assert_eq!(sent(&mut session), [error(5, 3, "TLS has begun already"), ack(8)].concat());
 }
 
@@ -333,7 +335,7 @@ fn sent(session: &mut Session) -> Vec<u8> {
 fn attached() -> Session {
     let mut session = Session::new();
     feed(&mut session, &[FLAGS, &go(7, "disk", &[])].concat());
-    assert!(matches!(session.next_event(), Ok(Some(Event::OpenExport(_)))));
+    assert_matches!(session.next_event(), Ok(Some(Event::OpenExport(_))));
     session.export_opened(Ok(ballast_nbd::ExportInfo { size: 1 << 40, ..export() }));
     sent(&mut session);
     session
@@ -355,11 +357,11 @@ fn commands_in_flight_are_bounded() {
     }
     assert_eq!(ids.len(), CONNECTION_INFLIGHT_COMMANDS_MAX);
     assert_eq!(session.commands_in_flight(), ids.len());
-    assert!(matches!(session.want(), Want::Nothing));
+    assert_matches!(session.want(), Want::Nothing);
     // out of order
     session.complete(ids.pop().expect("many"), Ok(IoReply::Done));
-    assert!(matches!(session.next_event(), Ok(Some(Event::Command { .. }))));
-    assert!(matches!(session.next_event(), Ok(None)));
+    assert_matches!(session.next_event(), Ok(Some(Event::Command { .. })));
+    assert_matches!(session.next_event(), Ok(None));
 }
 
 #[test]
@@ -372,27 +374,27 @@ fn bytes_in_flight_are_bounded() {
         ids.push(id);
     }
     assert_eq!(ids.len() * NBD_REQUEST_BYTES_MAX, CONNECTION_INFLIGHT_BYTES_MAX);
-    assert!(matches!(session.want(), Want::Nothing));
+    assert_matches!(session.want(), Want::Nothing);
     let hole = ballast_block::command::ReadPart::Hole(u64::from(large));
     session.complete(ids[0], Ok(IoReply::Data(vec![hole])));
     // the reply counts until it is sent
-    assert!(matches!(session.next_event(), Ok(None)));
-    assert!(matches!(session.want(), Want::Nothing));
+    assert_matches!(session.next_event(), Ok(None));
+    assert_matches!(session.want(), Want::Nothing);
     session.replies().advance(NBD_REQUEST_BYTES_MAX + 16);
-    assert!(matches!(session.next_event(), Ok(Some(Event::Command { .. }))));
+    assert_matches!(session.next_event(), Ok(Some(Event::Command { .. })));
 }
 
 #[test]
 fn handshake_answers_are_bounded() {
     let mut session = Session::new();
     feed(&mut session, FLAGS);
-    assert!(matches!(session.next_event(), Ok(None)));
+    assert_matches!(session.next_event(), Ok(None));
     let options = option(77, b"").repeat(NBD_OPTIONS_MAX);
     let mut left = &options[..];
     loop {
         let taken = feed(&mut session, left);
         left = &left[taken..];
-        assert!(matches!(session.next_event(), Ok(None)));
+        assert_matches!(session.next_event(), Ok(None));
         if matches!(session.want(), Want::Nothing) {
             break;
         }
@@ -400,20 +402,20 @@ fn handshake_answers_are_bounded() {
     assert!(!left.is_empty());
     assert!(session.replies().remaining() < 65 << 10);
     sent(&mut session);
-    assert!(matches!(session.next_event(), Ok(None)));
-    assert!(matches!(session.want(), Want::Read { .. }));
+    assert_matches!(session.next_event(), Ok(None));
+    assert_matches!(session.want(), Want::Read { .. });
 }
 
 #[test]
 fn payload_goes_straight_into_the_buffer() {
     let mut session = attached();
     feed(&mut session, &request(0, 1, 1, 0, 8192));
-    assert!(matches!(session.next_event(), Ok(Some(Event::PayloadBuffer { length: 8192 }))));
-    assert!(matches!(session.want(), Want::Nothing));
+    assert_matches!(session.next_event(), Ok(Some(Event::PayloadBuffer { length: 8192 })));
+    assert_matches!(session.want(), Want::Nothing);
     let buffer = AlignedBuf::zeroed(8192);
     let memory = buffer.as_ptr();
     session.payload_buffer(buffer);
-    assert!(matches!(session.next_event(), Ok(None)));
+    assert_matches!(session.next_event(), Ok(None));
     match session.want() {
         Want::Read { first, then } => {
             assert_eq!((first.as_ptr(), first.len()), (memory, 8192));
@@ -436,7 +438,7 @@ fn payload_goes_straight_into_the_buffer() {
         }
         other => panic!("{other:?}"),
     }
-    assert!(matches!(session.next_event(), Ok(Some(Event::PayloadBuffer { length: 4096 }))));
+    assert_matches!(session.next_event(), Ok(Some(Event::PayloadBuffer { length: 4096 })));
 }
 
 #[test]
@@ -444,12 +446,12 @@ fn a_disconnect_waits_for_commands_in_flight() {
     let mut session = attached();
     feed(&mut session, &[request(0, 3, 1, 0, 0), request(0, 2, 2, 0, 0)].concat());
     let Ok(Some(Event::Command { id, .. })) = session.next_event() else { panic!("a flush") };
-    assert!(matches!(session.next_event(), Ok(None)));
-    assert!(matches!(session.want(), Want::Nothing));
+    assert_matches!(session.next_event(), Ok(None));
+    assert_matches!(session.want(), Want::Nothing);
     session.complete(id, Ok(IoReply::Done));
-    assert!(matches!(session.want(), Want::Nothing));
+    assert_matches!(session.want(), Want::Nothing);
     assert_eq!(sent(&mut session).len(), 16);
-    assert!(matches!(session.want(), Want::Close));
+    assert_matches!(session.want(), Want::Close);
 }
 
 #[test]
@@ -497,14 +499,14 @@ fn exports_are_opened_by_other_threads() {
 fn unsent_replies_survive_suspend_and_resume() {
     let mut session = Session::new();
     feed(&mut session, &[FLAGS, &option(8, b""), &go(7, "disk", &[])].concat());
-    assert!(matches!(session.next_event(), Ok(Some(Event::OpenExport(_)))));
+    assert_matches!(session.next_event(), Ok(Some(Event::OpenExport(_))));
     session.begin_shutdown();
     let mut session = Session::resume(session.suspend());
     session.export_opened(Ok(export()));
     let opened = [export_info(7, 0x0ced), ack(7)].concat();
     assert_eq!(sent(&mut session), [GREETING, &ack(8), &opened].concat());
     assert!(session.is_over(), "it still knows that the node stops");
-    assert!(matches!(session.want(), Want::Close));
+    assert_matches!(session.want(), Want::Close);
 }
 
 #[test]

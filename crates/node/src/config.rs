@@ -24,7 +24,7 @@ pub const SLEEP_AFTER: Duration = Duration::from_secs(10);
 
 /// How long a voter of the cluster group may be behind before a learner takes its place. Longer
 /// than the restart of a machine.
-pub const VOTER_PATIENCE: Duration = Duration::from_secs(300);
+pub const VOTER_PATIENCE: Duration = Duration::from_mins(5);
 
 /// A node, and where it is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,4 +199,4 @@ pub enum LeasePolicy {
 
 /// How long all nodes must have run before the level rises automatically. An upgrade can be rolled
 /// back during this time.
-pub const RISE_AFTER: Duration = Duration::from_secs(24 * 3600);
+pub const RISE_AFTER: Duration = Duration::from_hours(24);

@@ -361,7 +361,7 @@ impl Security {
         if let Some(TlsConfig { certificates, require, plain_hosts, takes_secrets }) = &self.tls {
             report.takes_secrets = *takes_secrets;
             (report.certificate, report.requires) = (Some(dates(&certificates.own())), *require);
-            report.problem = certificates.problem().map(|it| it.to_string()).unwrap_or_default();
+            report.problem = certificates.problem().map_or_default(|it| it.to_string());
             report.plain_hosts = plain_hosts.iter().map(IpNet::to_string).collect();
         }
         let state = self.state();

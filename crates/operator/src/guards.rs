@@ -105,6 +105,8 @@ fn deployment(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::nodes::tests::object;
 
@@ -130,7 +132,7 @@ mod tests {
         assert!(plan(&members, &[], made.iter(), &template("old")).is_empty());
         let steps =
             plan(&[member(1, 0, true), member(2, 4, true)], &[], made.iter(), &template("new"));
-        assert!(matches!(Vec::from_iter(steps.values())[..], [Step::Delete, Step::Replace(_)]));
+        assert_matches!(Vec::from_iter(steps.values())[..], [Step::Delete, Step::Replace(_)]);
     }
 
     #[test]
@@ -144,6 +146,6 @@ mod tests {
         assert_eq!(*tolerations, json!([{"key": "storage", "operator": "Exists"}]));
         let before = created(plan(&[member(1, 1, false)], &[], [].iter(), &template("")));
         let steps = plan(&[member(1, 1, false)], &nodes, before.iter(), &template(""));
-        assert!(matches!(steps["ballast-guard-1"], Step::Replace(_)), "the taint came later");
+        assert_matches!(steps["ballast-guard-1"], Step::Replace(_), "the taint came later");
     }
 }

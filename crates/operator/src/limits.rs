@@ -23,7 +23,7 @@ pub const ANSWER_TIME: Duration = Duration::from_secs(10);
 
 /// How long a certificate lasts. It is renewed after a third of that, so the operator may be down
 /// for twenty days before the controller's calls are refused.
-pub const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const LIFETIME: Duration = Duration::from_hours(720);
 
 /// Seconds from a new CA to its first use. A kubelet takes up to 90 to show a changed ConfigMap.
 pub const SPREAD_SECONDS: u64 = 600;

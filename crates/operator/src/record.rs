@@ -174,6 +174,8 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::Answer::{Member, Silent, Waits};
     use super::*;
     use crate::nodes::tests::object;
@@ -197,9 +199,9 @@ mod tests {
     #[test]
     fn one_node_is_chosen_once_all_wait_and_never_another() {
         let mut record = Record::new("drawn".into());
-        assert!(matches!(advance(&mut record, &[]), Err(Problem::NoNodes)));
+        assert_matches!(advance(&mut record, &[]), Err(Problem::NoNodes));
         let waited = advance(&mut record, &[("a", Waits), ("b", Silent)]);
-        assert!(matches!(waited, Err(Problem::NotAllWait(names)) if names == ["b"]));
+        assert_matches!(waited, Err(Problem::NotAllWait(names)) if names == ["b"]);
         assert_eq!(record.stage, Stage::New);
         for answers in [&[("a", Waits), ("b", Waits)][..], &[("b", Waits)], &[]] {
             advance(&mut record, answers).unwrap();
@@ -215,13 +217,13 @@ mod tests {
     fn a_given_id_creates_nothing_and_can_be_corrected_until_its_cluster_answers() {
         let mut record = Record::new("drawn".into());
         record.take_id("mistyped").unwrap();
-        assert!(matches!(advance(&mut record, &[("a", Waits)]), Err(Problem::NotFound(_))));
+        assert_matches!(advance(&mut record, &[("a", Waits)]), Err(Problem::NotFound(_)));
         let member = [("a", Member("right".into()))];
-        assert!(matches!(advance(&mut record, &member), Err(Problem::OtherCluster { .. })));
+        assert_matches!(advance(&mut record, &member), Err(Problem::OtherCluster { .. }));
         record.take_id("right").unwrap();
         advance(&mut record, &member).unwrap();
         record.take_id("right").unwrap();
-        assert!(matches!(record.take_id("another"), Err(Problem::OtherId { .. })));
+        assert_matches!(record.take_id("another"), Err(Problem::OtherId { .. }));
         assert_eq!((record.cluster.as_str(), record.stage), ("right", Stage::Running));
     }
 

@@ -257,7 +257,7 @@ pub(crate) fn decode_packs(frame: &[u8]) -> Result<Vec<Pack>, Problem> {
 }
 
 fn require(holds: bool, otherwise: &'static str) -> Result<(), Problem> {
-    holds.then_some(()).ok_or(Problem::Invalid(otherwise))
+    holds.ok_or(Problem::Invalid(otherwise))
 }
 
 fn message<M: Message + Default>(frame: &[u8]) -> Result<M, Problem> {

@@ -1,5 +1,6 @@
 //! Damaged objects: all are found, none gives a wrong block, and the next backup is whole.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use ballast_repository::limits::DAY_MS;
@@ -186,7 +187,7 @@ fn a_store_that_fails_is_not_taken_for_damage() {
             Ok(_) => {
                 return assert_eq!((requests > 10, snapshot.lost(&repository)), (true, vec![]));
             }
-            Err(error) => assert!(matches!(error, Error::Store(_)), "{error}"),
+            Err(error) => assert_matches!(error, Error::Store(_)),
         }
     }
 }
@@ -243,5 +244,5 @@ fn nothing_is_committed_to_a_store_that_was_emptied_meanwhile() {
     Volume::full(20).back_up(&world, &repository);
     let writer = writer(&repository, Terms::default()).unwrap();
     world.objects.borrow_mut().clear();
-    assert!(matches!(now(writer.finish()), Err(Error::Forgetful(_))));
+    assert_matches!(now(writer.finish()), Err(Error::Forgetful(_)));
 }

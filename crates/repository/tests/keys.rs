@@ -1,5 +1,7 @@
 //! Making and opening a repository, and its keys.
 
+use std::assert_matches;
+
 use ballast_repository::{Error, Fingerprint, Repository, Terms};
 
 use crate::volume::{SERIES, Volume, writer};
@@ -14,7 +16,7 @@ fn only_an_empty_store_becomes_a_repository() {
     assert!(matches!(again, Err(Error::Exists)));
     assert_eq!(*world.objects.borrow(), before);
     world.remove("repository");
-    assert!(matches!(now(Repository::check_empty(&*world.store(None))), Err(Error::NotEmpty(_))));
+    assert_matches!(now(Repository::check_empty(&*world.store(None))), Err(Error::NotEmpty(_)));
 }
 
 #[test]

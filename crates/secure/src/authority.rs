@@ -223,6 +223,8 @@ fn address(text: &str) -> Result<SanType, CertificateError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -237,7 +239,7 @@ mod tests {
         let with =
             |key: &Key| Files::new(authority.certificate().to_vec(), chain.clone(), key.pem());
         assert_eq!(with(&key).certified().unwrap().identity, order.identity);
-        assert!(matches!(with(&new()).certified(), Err(CertificateError::KeyDiffers(_))));
+        assert_matches!(with(&new()).certified(), Err(CertificateError::KeyDiffers(_)));
         let other = Key(Zeroizing::new(KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap()));
         for wrong in [&other.request().unwrap(), &request[..100], &chain, &request.repeat(100)] {
             assert_eq!(authority.answer(&order, wrong), Err(CertificateError::NoRequest));

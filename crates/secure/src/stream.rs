@@ -421,7 +421,7 @@ mod tests {
 
     /// It expired in 1970.
     fn files(by: &Authority, identity: &str) -> Files {
-        let (identity, lifetime) = (identity.parse().unwrap(), Duration::from_secs(60));
+        let (identity, lifetime) = (identity.parse().unwrap(), Duration::from_mins(1));
         let order = Order { identity, addresses: Vec::new(), issued: 1000, lifetime };
         by.issue(&order, &Key::generate().unwrap()).unwrap()
     }

@@ -450,7 +450,7 @@ impl VolumeState {
             return Ok(());
         }
         let written = self.is_written();
-        self.content.set(content, by, written).then_some(()).ok_or(Refusal::ContentConflict)
+        self.content.set(content, by, written).ok_or(Refusal::ContentConflict)
     }
 
     /// Asserts the invariants that hold after every control command.
@@ -568,7 +568,7 @@ impl Machine for VolumeState {
         self.size = state.size;
         self.generation = Generation(state.generation);
         self.writers = Writers::from_state(state.writers);
-        self.leases = state.leases.as_ref().map(LeaseTable::from_state).unwrap_or_default();
+        self.leases = state.leases.as_ref().map_or_default(LeaseTable::from_state);
         self.content = content;
         self.keys = state.keys.unwrap_or_default();
         (self.is_restored, self.filled_under) = (state.is_restored, Epoch::new(state.filled_under));

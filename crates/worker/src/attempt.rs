@@ -75,7 +75,7 @@ impl<'a> Attempt<'a> {
     }
 
     pub(crate) fn settings(&self) -> Settings {
-        self.place().map(Place::settings).unwrap_or_default()
+        self.place().map_or_default(Place::settings)
     }
 
     pub(crate) fn log(&self, text: &str) {

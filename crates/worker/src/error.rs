@@ -53,10 +53,12 @@ impl From<Error> for Stop {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_job_that_has_lost_its_series_asks_nobody_to_run_it_again() {
-        assert!(matches!(Error::Superseded.into(), Stop::Later(it) if it.contains("by itself")));
+        assert_matches!(Error::Superseded.into(), Stop::Later(it) if it.contains("by itself"));
     }
 }

@@ -14,7 +14,7 @@ pub const REPORT_EVERY: Duration = Duration::from_secs(5);
 pub const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a job repeats a call before it gives up: longer than an election and a restart.
-pub const UNANSWERED_MAX: Duration = Duration::from_secs(60);
+pub const UNANSWERED_MAX: Duration = Duration::from_mins(1);
 
 /// Time between looks at which nodes there are, and whether the cluster knows the repositories.
 pub const LOOK_EVERY: Duration = Duration::from_secs(10);

@@ -83,7 +83,7 @@ async fn listen_at(worker: &Worker, node: String) -> String {
             if heard.is_err() {
                 worker.machine.sleep(PAUSE).await;
             }
-            heard.map(|it| it.questions).unwrap_or_default()
+            heard.map_or_default(|it| it.questions)
         });
         let questions = loop {
             match select(&mut heard, pin!(next(&mut answering))).await {
@@ -212,6 +212,6 @@ fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) ->
         cluster,
         volume,
         backups: catalog.states().filter(|(it, _)| is_chosen(it)).map(backup).collect(),
-        warning: newest.lost().map(ToString::to_string).unwrap_or_default(),
+        warning: newest.lost().map_or_default(ToString::to_string),
     }
 }

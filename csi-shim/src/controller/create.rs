@@ -44,7 +44,7 @@ impl ControllerService {
                     size_bytes,
                     replicas: parameters.replicas,
                     preferred_nodes,
-                    disks: parameters.disks.map(|it| it.to_string()).unwrap_or_default(),
+                    disks: parameters.disks.map_or_default(|it| it.to_string()),
                     encryption_key: parameters.key.clone().unwrap_or_default(),
                     source: None,
                     attributes: attributes::to_text(&parameters.attributes),

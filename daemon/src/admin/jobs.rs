@@ -115,7 +115,7 @@ fn job(job: Job) -> api::Job {
         repository: job.repository,
         name: job.name,
         schedule,
-        worker: job.holder.map(|it| it.worker).unwrap_or_default(),
+        worker: job.holder.map_or_default(|it| it.worker),
         asked_ms: job.asked_ms,
         begun_ms: job.begun_ms,
         ended_ms: job.end.and_then(|it| it.at_ms),
@@ -149,7 +149,7 @@ pub fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsR
             Handle { repository: id, series: series.id, snapshot }.to_string()
         }),
         is_final: it.is_final,
-        cluster_id: series.cluster.map(|it| it.uuid().to_string()).unwrap_or_default(),
+        cluster_id: series.cluster.map_or_default(|it| it.uuid().to_string()),
     };
     let warning =
         |it: &ListedSeries| format!("{}, so newer backups of {} may be lost", it.warning, it.name);
@@ -160,7 +160,7 @@ pub fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsR
             .flat_map(|series| series.backups.iter().map(move |it| one(series, it)))
             .collect(),
         warnings: all.filter(|it| !it.warning.is_empty()).map(warning).collect(),
-        next_page_token: listing.next.map(|it| it.uuid().to_string()).unwrap_or_default(),
+        next_page_token: listing.next.map_or_default(|it| it.uuid().to_string()),
     }
 }
 

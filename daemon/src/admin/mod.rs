@@ -26,7 +26,6 @@ mod verify;
 mod visitor;
 mod volumes;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ pub async fn serve(
         .max_decoding_message_size(WORKER_REQUEST_BYTES_MAX);
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
     let incoming = futures_util::stream::poll_fn(move |context| {
-        accepted.poll_recv(context).map(|next| next.map(Ok::<_, Infallible>))
+        accepted.poll_recv(context).map(|next| next.map(Ok::<_, !>))
     });
     let served = tonic::transport::Server::builder()
         .concurrency_limit_per_connection(ADMIN_REQUESTS_MAX)

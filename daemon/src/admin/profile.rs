@@ -78,11 +78,7 @@ pub fn backups(state: &ClusterState, volume: &Volume) -> Option<api::VolumeBacku
     let backups = api::VolumeBackups {
         series: volume.series().iter().map(series).collect(),
         schedules: schedules.into_iter().cloned().collect(),
-        restored_from: volume
-            .backups
-            .as_ref()
-            .map(|it| it.restored_from.clone())
-            .unwrap_or_default(),
+        restored_from: volume.backups.as_ref().map_or_default(|it| it.restored_from.clone()),
         restored_number: volume.backups.as_ref().map_or(0, |it| it.restored_number),
         restoring_job: volume.backups.as_ref().and_then(|it| it.restoring),
         standby: standby(volume),
@@ -99,7 +95,7 @@ fn standby(volume: &Volume) -> Option<api::Standby> {
         demoted: standby.is_demoted,
         backup: whole.filter(|it| !it.is_kept).and(series.last).map(|it| it.backup.number),
         time_ms: whole.map(|it| it.time_ms),
-        snapshot: volume.whole_snapshot().map(|it| it.name.clone()).unwrap_or_default(),
+        snapshot: volume.whole_snapshot().map_or_default(|it| it.name.clone()),
         max_age_seconds: standby.max_age_seconds,
         problem: match standby.is_in_doubt {
             true => BackupRefusal::StandbyInDoubt(volume.name.clone()).to_string(),

@@ -241,7 +241,7 @@ pub async fn changed(
         next_offset_bytes: page.end * BLOCK_SIZE_U64,
         size_bytes,
         snapshot_id: id.to_string(),
-        since_id: since.map(|id| id.to_string()).unwrap_or_default(),
+        since_id: since.map_or_default(|id| id.to_string()),
     })
 }
 

@@ -165,8 +165,8 @@ impl StatusReport {
             flattening: volume.rewrites.flatten.is_some(),
             progress: self.leader(volume.group_id).and_then(|(_, it)| api_progress(volume, it)),
             change: self.change(volume),
-            change_cancelled: volume.changes.cancelled.map(|it| it.to_string()).unwrap_or_default(),
-            disks: volume.disks.map(|it| it.to_string()).unwrap_or_default(),
+            change_cancelled: volume.changes.cancelled.map_or_default(|it| it.to_string()),
+            disks: volume.disks.map_or_default(|it| it.to_string()),
             encryption: self.encryption(volume),
             backups: profile::backups(&self.state, volume),
             ..profile::shown(volume)
@@ -236,8 +236,8 @@ impl StatusReport {
         let live = self.report(replica);
         api::Replica {
             id: replica.id.0,
-            volume_id: volume.map(|volume| volume.id.to_string()).unwrap_or_default(),
-            volume: volume.map(|volume| volume.name.clone()).unwrap_or_default(),
+            volume_id: volume.map_or_default(|volume| volume.id.to_string()),
+            volume: volume.map_or_default(|volume| volume.name.clone()),
             node: replica.node.0,
             pool_id: replica.pool.to_string(),
             state: state.into(),
@@ -351,8 +351,8 @@ impl StatusReport {
             replicas: count(self.state.replica_count_of(pool.id)),
             boot_counter: pool.boot_counter,
             shard: pool.shard.0,
-            path: self.live_pool(pool).map(|it| it.pool_path.clone()).unwrap_or_default(),
-            class: pool.disk.class.map(|it| it.to_string()).unwrap_or_default(),
+            path: self.live_pool(pool).map_or_default(|it| it.pool_path.clone()),
+            class: pool.disk.class.map_or_default(|it| it.to_string()),
             condition: condition.into(),
             retired: pool.disk.is_retired,
         }

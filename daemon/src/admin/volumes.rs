@@ -318,12 +318,13 @@ pub fn page(
     let last = volumes.last().filter(|_| more).map(|volume| key(volume));
     Ok(api::ListVolumesResponse {
         volumes: volumes.into_iter().map(|volume| with_conditions(status_report, volume)).collect(),
-        next_page_token: last.map(|(name, id)| format!("{name}/{id}")).unwrap_or_default(),
+        next_page_token: last.map_or_default(|(name, id)| format!("{name}/{id}")),
     })
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::assert_matches;
     use std::collections::BTreeMap;
 
     use ballast_block::{ClusterId, Level, PoolId, ShardId, SnapshotId};
@@ -391,7 +392,7 @@ pub(super) mod tests {
                     unique_epoch: true,
                     seen_revision: None,
                 };
-                assert!(matches!(state.apply(Command::AcquireLease(lease)), Reply::Volume(_)));
+                assert_matches!(state.apply(Command::AcquireLease(lease)), Reply::Volume(_));
             }
         }
         state
@@ -415,7 +416,7 @@ pub(super) mod tests {
                     created_at_ms: night,
                     absent: Vec::new(),
                 };
-                assert!(matches!(state.apply(Command::CreateSnapshot(create)), Reply::Snapshot(_)));
+                assert_matches!(state.apply(Command::CreateSnapshot(create)), Reply::Snapshot(_));
             }
         }
         state

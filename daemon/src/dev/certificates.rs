@@ -7,7 +7,7 @@ use ballast_secure::{Authority, CertificateError, Identity, Key, Order, Role};
 use super::folder::{Description, Folder};
 use crate::process::wall_ms;
 
-const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+const LIFETIME: Duration = Duration::from_hours(8760);
 
 /// Renews them at every start, so none expires. Makes the CA if it is missing.
 pub fn issue(folder: &Folder, cluster: &Description) -> Result<(), CertificateError> {

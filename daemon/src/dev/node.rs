@@ -70,7 +70,7 @@ pub fn config_text(cluster: &Description, node: &NodeDescription) -> String {
     if node.nbd_unix.is_some() {
         nbd.push("\"unix:nbd.sock\"".to_owned());
     }
-    let nvme = node.nvme.map(|address| format!("nvme = \"{address}\"\n")).unwrap_or_default();
+    let nvme = node.nvme.map_or_default(|address| format!("nvme = \"{address}\"\n"));
     let tls = if cluster.tls_dir.is_some() { "local = \"\"\n\n[tls]\ndir = \"tls\"\n" } else { "" };
     let mut text = format!(
         "# Written by `ballastd dev`, once. Yours to change while the node is stopped.\n\

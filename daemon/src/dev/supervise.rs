@@ -20,7 +20,7 @@ use crate::run::EndSignals;
 use crate::size::Size;
 
 /// Longest that the nodes may take to form the cluster.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_MAX: Duration = Duration::from_mins(1);
 /// Longest that the nodes may take to stop: a little more than a node gives itself.
 const STOP_MAX: Duration = Duration::from_secs(20);
 /// Polling interval while waiting for nodes.
@@ -206,7 +206,7 @@ impl Plan {
                 Some(_) => {}
             }
         }
-        let nbd = description.nodes.first().map(|node| node.nbd.clone()).unwrap_or_default();
+        let nbd = description.nodes.first().map_or_default(|node| node.nbd.clone());
         let volumes = client::volumes(&client).await?;
         let volumes = volumes.into_iter().map(|volume| VolumeDescription {
             nbd: format!("{nbd}/{}", volume.name),
@@ -282,7 +282,7 @@ impl Plan {
         }
         // Nodes that were started by hand belong to the cluster too.
         let mut by_hand = Vec::new();
-        for node in self.folder.read().map(|description| description.nodes).unwrap_or_default() {
+        for node in self.folder.read().map_or_default(|description| description.nodes) {
             let runs = matches!(self.folder.lock_node(node.id), Ok(None));
             if runs && !children.contains_key(&node.id) {
                 by_hand.push(node.id);

@@ -1,6 +1,5 @@
 //! The backup worker of a development cluster, with a repository in the cluster's folder.
 
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -77,7 +76,7 @@ pub fn start(program: &Path, folder: &Folder, cluster: &Description) -> Result<C
 }
 
 /// The cluster goes on without it, so nothing else would show that.
-pub async fn tell_if_failed(worker: Option<&mut Child>, folder: &Folder) -> Infallible {
+pub async fn tell_if_failed(worker: Option<&mut Child>, folder: &Folder) -> ! {
     if let Some(worker) = worker
         && let Ok(status) = worker.wait().await
         && !status.success()

@@ -391,6 +391,8 @@ read_number!(u64_of, u64, get_u64_le);
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use ballast_block::buffer::BufferPool;
 
     use super::*;
@@ -453,7 +455,7 @@ mod tests {
             let mut wrong = header.clone();
             wrong[at] = value;
             let decoded = decode(&wrong, Some(WriteData::Stored));
-            assert!(matches!(decoded, Err(DecodeEntryError::FieldOutOfRange(_))), "{decoded:?}");
+            assert_matches!(decoded, Err(DecodeEntryError::FieldOutOfRange(_)));
         }
     }
 
@@ -469,7 +471,7 @@ mod tests {
             let data = encode(&entry, &mut header);
             assert_eq!(header[BRANCH_AT..][..4], [branch, 0, 0, 0]);
             header[BRANCH_AT] = 2;
-            assert!(matches!(decode(&header, data), Err(DecodeEntryError::UnknownBranch(2))));
+            assert_matches!(decode(&header, data), Err(DecodeEntryError::UnknownBranch(2)));
         }
     }
 

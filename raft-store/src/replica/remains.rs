@@ -22,7 +22,7 @@ pub struct Remains {
 impl Remains {
     /// No block yet of exactly that write in the log of `replica`.
     pub fn new(replica: &Replica, id: LogId) -> Self {
-        let crcs = find(replica, id).map(|(_, crcs)| crcs).unwrap_or_default();
+        let crcs = find(replica, id).map_or_default(|(_, crcs)| crcs);
         Self { blocks: vec![None; crcs.len()], crcs }
     }
 
@@ -31,7 +31,7 @@ impl Remains {
     pub async fn copy_in(replica: &Replica, id: LogId) -> Bytes {
         let Some((place, crcs)) = find(replica, id) else { return Bytes::new() };
         let read = replica.inner.read_payload(place, &crcs).await;
-        read.map(|(payload, _bad)| payload).unwrap_or_default()
+        read.map_or_default(|(payload, _bad)| payload)
     }
 
     /// Whether no block has been found.

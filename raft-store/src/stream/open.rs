@@ -464,7 +464,7 @@ fn queue_starts(superblock: &Superblock, scan: &Scan) -> [QueueStart; 3] {
         planned: Some(scan.planned),
         segment_sequence: scan.segment_sequence,
         sequence: scan.sequence,
-        last_ops: before.map(|batch| batch.last_ops()).unwrap_or_default(),
+        last_ops: before.map_or_default(|batch| batch.last_ops()),
         last_crc: before.map_or(0, |batch| batch.crc),
         in_doubt: scan.is_in_doubt(),
     };

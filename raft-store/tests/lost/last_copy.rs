@@ -1,6 +1,7 @@
 //! An only copy with a damaged map: running its node loses nothing more, an export is never certain
 //! of wrong bytes, and its owner can write over the loss.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -179,7 +180,7 @@ fn a_lost_page_of_history_takes_no_block_that_could_be_read_without_it() {
         let node = after_a_run(image).await.crash().await;
         let exported = export_view(node.replica(), Some(snapshot(1))).await;
         for (block, &right) in expected.ever[&snapshot(1)].iter().enumerate().take(256) {
-            let right = Some(right).filter(|_| ![10, 200].contains(&block));
+            let right = (![10, 200].contains(&block)).then_some(right);
             let range = BlockRange::new(block as u64, 1);
             let read = words(node.replica(), Some(snapshot(1)), range).await;
             assert_eq!(read.ok().map(|words| words[0]), right, "block {block}");
@@ -437,6 +438,6 @@ fn a_snapshot_of_rewritten_blocks_has_a_whole_map() {
         replica.check_snapshot_map(at, 0..BLOCKS).await.unwrap();
         let older = replica.snapshots()[&snapshot(3)];
         let lost = replica.check_snapshot_map(older, 0..BLOCKS).await;
-        assert!(matches!(lost, Err(ReadError::MapLost(_))), "{lost:?}");
+        assert_matches!(lost, Err(ReadError::MapLost(_)));
     });
 }

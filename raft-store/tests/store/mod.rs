@@ -61,7 +61,7 @@ pub fn descriptor(id: u64) -> ReplicaDescriptor {
 /// Blocks in which every word encodes `stamp` and the block's index.
 pub fn blocks(count: u32, stamp: u64) -> Payload {
     let mut buffer = AlignedBuf::zeroed(count as usize * BLOCK_SIZE);
-    for (nth, word) in buffer.chunks_exact_mut(8).enumerate() {
+    for (nth, word) in buffer.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         let block = (nth * 8 / BLOCK_SIZE) as u64;
         word.copy_from_slice(&(stamp.wrapping_mul(1 << 16) + block).to_le_bytes());
     }

@@ -278,7 +278,7 @@ impl File for MemoryFile {
                 return (Err(io::ErrorKind::UnexpectedEof.into()), buffer);
             }
             assert!(offset.is_multiple_of(4096) && buffer.len().is_multiple_of(4096));
-            for (index, block) in buffer.chunks_exact_mut(BLOCK_SIZE).enumerate() {
+            for (index, block) in buffer.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().enumerate() {
                 let at = offset / BLOCK_SIZE as u64 + index as u64;
                 if let Some(left) = image.unreadable.get(&at).filter(|left| left.get() > 0) {
                     left.set(left.get() - 1);

@@ -41,7 +41,7 @@ pub async fn reopen(env: &impl AsEnv, path: &Path) -> Result<Opened, OpenStoreEr
 /// `blocks` blocks stamped with their replica and operation.
 pub fn payload(replica: u64, op: u64, blocks: u32) -> Bytes {
     let mut buffer = AlignedBuf::zeroed(blocks as usize * BLOCK_SIZE);
-    for (index, block) in buffer.chunks_exact_mut(BLOCK_SIZE).enumerate() {
+    for (index, block) in buffer.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().enumerate() {
         block[..8].copy_from_slice(&replica.to_le_bytes());
         block[8..16].copy_from_slice(&op.to_le_bytes());
         block[4000] = index as u8;

@@ -158,7 +158,7 @@ impl Shell {
     pub fn run_failing(&self, command: &str) -> String {
         let output = process::output("env", &self.bash(&[&self.script(command)]));
         assert!(!output.status.success(), "`{command}` did not fail: {output:?}");
-        String::from_utf8_lossy(&output.stderr).into_owned()
+        String::from_utf8_lossy_owned(output.stderr)
     }
 
     /// Runs the section's next `count` commands, and returns what they printed.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const OPTION_MAGIC: &[u8; 8] = b"IHAVEOPT";
 /// Read timeout; longer than any operation should take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 
 /// `READ`.
 pub const READ: u16 = 0;

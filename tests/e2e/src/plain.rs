@@ -152,7 +152,7 @@ impl Plain {
     pub fn say(&self, node: usize, line: &str) -> String {
         let done = self.ctl(node, &line.split(' ').collect::<Vec<_>>());
         assert!(done.status.success(), "{line}: {done:?}");
-        String::from_utf8_lossy(&done.stdout).into_owned()
+        String::from_utf8_lossy_owned(done.stdout)
     }
 
     /// Like `say`, with JSON output.

@@ -18,7 +18,7 @@ const FAILED: &str = "test-failed";
 
 /// How long a failed test's folder is kept. Each test may be a process of its own, so the next one
 /// begins before anybody has read the logs.
-const KEEP_FAILED: Duration = Duration::from_secs(3600);
+const KEEP_FAILED: Duration = Duration::from_hours(1);
 
 /// A folder of its own for one test.
 #[derive(Debug)]
@@ -157,7 +157,7 @@ fn clear(folder: &Path) {
 pub fn unmount_below(folder: &Path) {
     let folder = folder.display().to_string();
     let loops = Command::new("losetup").args(["-nO", "NAME,BACK-FILE"]).output();
-    let loops = loops.map(|o| String::from_utf8_lossy(&o.stdout).into_owned()).unwrap_or_default();
+    let loops = loops.map_or_default(|o| String::from_utf8_lossy_owned(o.stdout));
     let loops = loops.lines().filter_map(|line| line.split_once(' '));
     let loops: Vec<(&str, &str)> = loops.map(|(device, file)| (device, file.trim())).collect();
     // The driver names a read-only device after the volume, which is also in its link's path.

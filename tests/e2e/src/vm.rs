@@ -31,7 +31,7 @@ const SHELL: u16 = 9001;
 const BOOT: u64 = 180;
 
 /// How long a script may be silent.
-const SILENCE: Duration = Duration::from_secs(120);
+const SILENCE: Duration = Duration::from_mins(2);
 
 /// Lines of its console that a failed test prints.
 const CONSOLE_LINES: usize = 120;

@@ -230,7 +230,7 @@ mod long {
         let plain = Plain::described("foreign", 1);
         let refusal = || {
             let refused = output(&ballastd(), &["format", "--config", &plain.file(1)]);
-            String::from_utf8_lossy(&refused.stderr).into_owned()
+            String::from_utf8_lossy_owned(refused.stderr)
         };
         run("mkfs.ext4", &["-q", "-L", "photos", &plain.scratch.file("pool-1"), "384M"]);
         assert_has(&refusal(), &["TYPE=ext4", "LABEL=photos", "--overwrite-foreign"]);

@@ -99,7 +99,7 @@ pub fn text(value: &Value) -> String {
 }
 
 fn texts(value: &Value) -> Vec<String> {
-    value.as_array().map(|all| all.iter().map(text).collect()).unwrap_or_default()
+    value.as_array().map_or_default(|all| all.iter().map(text).collect())
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -307,7 +307,7 @@ mod long {
             fs::write(&file, text.replacen(from, to, 1)).expect("a file can be written");
             let output = output(checker(), &[&file]);
             assert!(!output.status.success(), "{to:?} passes in {manifest}");
-            String::from_utf8_lossy(&output.stderr).into_owned()
+            String::from_utf8_lossy_owned(output.stderr)
         };
         let daemon = "deploy/kubernetes/ballastd.yaml";
         let definitions = "deploy/snapshot-controller/crds.yaml";
@@ -420,7 +420,7 @@ mod long {
             fs::write(&file, &contents).expect("a file can be written");
             let ballastd = scratch::program("ballastd").display().to_string();
             let refused = output(&ballastd, &["format", "--config", &file]);
-            let message = String::from_utf8_lossy(&refused.stderr).into_owned();
+            let message = String::from_utf8_lossy_owned(refused.stderr);
             // The only error is that this machine lacks the disk.
             assert_eq!(refused.status.code(), Some(1), "{name}: {message}");
             assert!(message.contains("/dev/disk/by-id/nvme-example_"), "{name}: {message}");

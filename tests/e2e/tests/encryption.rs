@@ -1,5 +1,6 @@
 //! Encrypted volumes and their keys, as `docs/guide/security.md` says.
 
+use std::assert_matches;
 use std::fs;
 
 use ballast_e2e::guide::{Section, Shell};
@@ -25,7 +26,7 @@ fn is_on_a_pool(plain: &Plain, letter: char) -> bool {
     let pools = [1, 2, 3].map(|node| plain.scratch.file(&format!("pool-{node}")));
     let row = letter.to_string().repeat(64);
     let code = output("grep", &["-qaF", &row, &pools[0], &pools[1], &pools[2]]).status.code();
-    assert!(matches!(code, Some(0 | 1)), "grep has ended with {code:?}");
+    assert_matches!(code, Some(0 | 1), "grep has ended with {code:?}");
     code == Some(0)
 }
 

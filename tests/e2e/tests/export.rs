@@ -66,7 +66,7 @@ fn export(cluster: &Cluster, id: u32, more: &[&str]) -> (i32, Value, String) {
 
 fn refused(arguments: &[&str]) -> String {
     let done = inspect(arguments);
-    let text = String::from_utf8_lossy(&done.stderr).into_owned();
+    let text = String::from_utf8_lossy_owned(done.stderr);
     assert_eq!(done.status.code(), Some(1), "{text}");
     text
 }

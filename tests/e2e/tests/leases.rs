@@ -24,7 +24,7 @@ fn ctl(cluster: &Cluster, arguments: &[&str]) -> Output {
 #[track_caller]
 fn assert_refused(cluster: &Cluster, arguments: &[&str], code: i32, says: &str) {
     let refused = ctl(cluster, arguments);
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let text = String::from_utf8_lossy_owned(refused.stderr);
     assert_eq!(refused.status.code(), Some(code), "{arguments:?}: {text}");
     assert!(text.contains(says), "{arguments:?} does not say {says:?}: {text}");
 }
@@ -173,7 +173,7 @@ fn force_at_once(cluster: &Cluster, round: u32, nodes: &[u32]) -> Vec<(String, O
         let words = ["--endpoint", &endpoint, "-o", "json", "lease", "acquire", "demo"];
         let more = ["--host", &host, "--force", "--yes", "--reason", "a race"];
         let ended = output(&program, &[&words[..], &more[..]].concat());
-        let says = String::from_utf8_lossy(&ended.stderr).into_owned();
+        let says = String::from_utf8_lossy_owned(ended.stderr);
         assert!(ended.status.success() || says.contains("taken away"), "{says}");
         let json = serde_json::from_slice::<Value>(&ended.stdout).ok();
         (host, json.filter(|_| ended.status.success()).and_then(|it| it["lease"]["epoch"].as_u64()))
@@ -241,7 +241,7 @@ mod long {
         run("qemu-io", &["-f", "raw", "-c", "write -P 0x42 0 64k", &new_uri]);
         for node in 1..=3 {
             let late = qemu_io(&uri(&cluster, node, &old_export), "write -P 0x41 0 4k");
-            let told = String::from_utf8_lossy(&late.stderr).into_owned();
+            let told = String::from_utf8_lossy_owned(late.stderr);
             assert!(!late.status.success() && told.contains("lease"), "{told}");
         }
         run("qemu-io", &["-f", "raw", "-c", "read -P 0x42 0 64k", &new_uri]);
@@ -361,7 +361,7 @@ mod long {
             lost += told.iter().filter(|(_, epoch)| epoch.is_none()).count();
             // An acquire goes to the cluster group, whereas a list shows only one node's view.
             let late = ctl(&cluster, &["lease", "acquire", "demo", "--host", "late"]);
-            let refusal = String::from_utf8_lossy(&late.stderr).into_owned();
+            let refusal = String::from_utf8_lossy_owned(late.stderr);
             told.sort_by_key(|(_, epoch)| *epoch);
             let (holder, epoch) = told.pop().expect("several asked");
             assert!(

@@ -115,7 +115,7 @@ mod long {
         let mut mute = TcpStream::connect(&address).unwrap();
         let mut http = TcpStream::connect(&address).unwrap();
         http.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
-        http.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        http.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
         let mut said = Vec::new();
         http.read_to_end(&mut said).unwrap();
         assert_eq!(said[0], 3, "a termination request");
@@ -135,7 +135,7 @@ mod long {
         until_true("its memory", 60, || cluster.metric(1, "ballast_nbd_request_memory_bytes") == 0);
         let mut next = Path::open(&cluster.node(2).nvme, &bad, Habits::default());
         assert!(next.io.run(Request::read(3, 1)).unwrap().data == vec![9; 4096]);
-        mute.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        mute.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
         assert_eq!(mute.read(&mut [0]).unwrap(), 0, "a host that never speaks is dropped");
     }
 

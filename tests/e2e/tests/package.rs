@@ -146,10 +146,14 @@ fn committed_copy(folder: &str) {
 }
 
 mod long {
+    use std::path::PathBuf;
+
+    use ballast_e2e::cluster::{Cluster, Options};
+
     use super::*;
 
     #[test]
-    fn the_documented_cargo_install_command_installs_the_programs() {
+    fn the_documented_cargo_install_command_gives_programs_that_serve_a_volume() {
         let [command, in_guide] = ["README.md", "docs/guide/install.md"].map(|page| {
             let text = fs::read_to_string(repository().join(page)).expect("it is there");
             let start = text.find("cargo install --locked --git URL ").expect(page);
@@ -165,8 +169,9 @@ mod long {
         let manifest = format!("--manifest-path={source}/Cargo.toml");
         run("cargo", &["clean", "--workspace", &manifest, "--target-dir", &build]);
         let (url, root) = (format!("file://{source}"), scratch.file("root"));
-        let mut words: Vec<&str> =
-            command.split(' ').map(|it| if it == "URL" { &url } else { it }).collect();
+        // As a user runs it: outside the checkout, and so with the machine's default Rust.
+        let mut words = vec!["env", "--chdir=/", "--unset=RUSTUP_TOOLCHAIN"];
+        words.extend(command.split(' ').map(|it| if it == "URL" { &url } else { it }));
         words.extend(["--debug", "--root", &root, "--target-dir", &build]);
         let mut cargo = Running::start(&scratch.path().join("cargo.log"), &words, false);
         assert_eq!(cargo.wait(1800), 0, "{}", cargo.log());
@@ -177,5 +182,13 @@ mod long {
             let version = run(&format!("{root}/bin/{program}"), &["--version"]);
             assert!(version.contains(&commit[..7]), "{version} is not built from {commit}");
         }
+
+        let ballastd = PathBuf::from(format!("{root}/bin/ballastd"));
+        let mut cluster = Cluster::of_program(scratch, &Options::volume(8), &ballastd);
+        run("qemu-io", &["-f", "raw", "-c", "write -P 7 0 4M", &cluster.uri(1)]);
+        let verify = ["--endpoint", &cluster.node(2).grpc, "volume", "verify", "demo"];
+        run(&format!("{root}/bin/ballastctl"), &verify);
+        cluster.kill(1);
+        run("qemu-io", &["-f", "raw", "-c", "read -P 7 0 4M", &cluster.uri(2)]);
     }
 }

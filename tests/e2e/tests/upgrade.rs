@@ -106,7 +106,7 @@ fn refusal(cluster: &Cluster, node: u32, line: &str) -> String {
     let words = ["--endpoint", &grpc, "--timeout", "2"].into_iter().chain(line.split(' '));
     let asked = output(&program.display().to_string(), &Vec::from_iter(words));
     assert!(!asked.status.success(), "{line}: {asked:?}");
-    String::from_utf8_lossy(&asked.stderr).into_owned()
+    String::from_utf8_lossy_owned(asked.stderr)
 }
 
 /// Starts this release on node 3 while the others run `old`, and then `old` again.

@@ -1,5 +1,6 @@
 //! Lists of changed blocks lack none that differs (hazard **missed-change**).
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ballast_block::changed::ChangedPage;
@@ -97,7 +98,7 @@ async fn a_copy_follows_a_volume(scene: Scene) {
     let third = scene.snapshot().await;
     assert_eq!(follow(&scene, &mut copy, &third, Some(&second)).await, 15);
     let unknown = changes(&scene, N1, third.id, Some(SnapshotId::from_bytes([7; 16]))).await;
-    assert!(matches!(unknown, Err(AdminError::BookmarkUnknown { .. })), "{unknown:?}");
+    assert_matches!(unknown, Err(AdminError::BookmarkUnknown { .. }));
 }
 
 #[test]
@@ -168,7 +169,7 @@ async fn a_recovery_comes_between_a_request_and_its_cut(scene: Scene) {
     let first = scene.ask(N3, cut("first", 20_000)).await.unwrap();
     let second = scene.ask(N3, cut("second", 20_000)).await.unwrap();
     let listed = changes(&scene, N3, second.id, Some(first.id)).await;
-    assert!(matches!(listed, Err(AdminError::BookmarkUnknown { .. })), "it is trusted: {listed:?}");
+    assert_matches!(listed, Err(AdminError::BookmarkUnknown { .. }), "it is trusted: {listed:?}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Scripts for copies of a running node's pool: a cloned machine, a rolled-back disk. A copy that
 //! lacks acknowledged state must not act as the node.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -142,10 +143,7 @@ async fn a_greeting_arrives_late(scene: Scene) {
     scene.until("it is refused", || answer.borrow().is_some()).await;
     let refusal = answer.take().expect("an answer");
     // The refusal is final for that process, but the pool stays in use.
-    assert!(
-        matches!(&refusal, Refusal::ForGood(text) if text.contains("later start")),
-        "{refusal:?}"
-    );
+    assert_matches!(&refusal, Refusal::ForGood(text) if text.contains("later start"));
     // This command commits after anything that the node proposed because of the greeting.
     let made =
         scene.ask(N1, |node| async move { node.admin().create_volume("late", 64 << 20, 3).await });

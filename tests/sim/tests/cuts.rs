@@ -59,7 +59,7 @@ impl Load {
         let answers = self.answers.borrow();
         let inside = answers.iter().copied().filter(|at| (from..to).contains(at));
         let points: Vec<u64> = [from].into_iter().chain(inside).chain([to]).collect();
-        points.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
+        points.array_windows().map(|[a, b]| b - a).max().unwrap_or(0)
     }
 }
 

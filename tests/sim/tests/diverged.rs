@@ -1,6 +1,8 @@
 //! Disks lose the end of their log unnoticed, and a group goes on without entries that one of its
 //! replicas has applied (hazard **forked-log**).
 
+use std::assert_matches;
+
 use ballast_block::{BlockRange, ByteRange, NodeId, ReplicaId};
 use ballast_env::planted::PlantedBug;
 use ballast_node::offline::recover::RecoverError;
@@ -146,7 +148,7 @@ fn the_export_of_a_diverged_replica_has_the_lost_writes_and_is_in_doubt() {
         node_2_diverges(&scene, 0).await;
         scene.world.sleep_ms(500).await;
         let block = exported_from_2(&scene, LOST).await;
-        assert!(matches!(block, Exported::Doubtful(1..)), "{block:?}");
+        assert_matches!(block, Exported::Doubtful(1..));
     });
 }
 
@@ -169,7 +171,7 @@ fn a_clone_is_served_without_its_diverged_base() {
         let read = async move |_| member.read_snapshot(id, ByteRange::new(0, 4096)).await.is_ok();
         assert!(!scene.ask(N2, read).await, "node 2 reads through its diverged replica");
         scene.read_snapshot(&of_clone, N2).await;
-        assert!(matches!(exported_from_2(&scene, BLOCKS).await, Exported::Doubtful(_)));
+        assert_matches!(exported_from_2(&scene, BLOCKS).await, Exported::Doubtful(_));
     });
 }
 
@@ -220,7 +222,7 @@ fn a_recovery_leaves_a_diverged_replica_out() {
         scene.world.sleep_ms(500).await;
         scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
         let refused = scene.recover(N2, &[N3, N4, N5]).await;
-        assert!(matches!(refused, Err(RecoverError::Diverged(_))), "{refused:?}");
+        assert_matches!(refused, Err(RecoverError::Diverged(_)));
         let lost = [N2, N3, N4, N5];
         let plan = scene.recover(N1, &lost).await.expect("it is left");
         lost.iter().for_each(|&id| scene.give_new_disks(id, &plan));

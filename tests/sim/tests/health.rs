@@ -1,5 +1,7 @@
 //! What health says while a disk hangs (guarantee **told-true**), and the guard of a replacement.
 
+use std::assert_matches;
+
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::health::{Objection, Observation, VolumeHealth};
 use ballast_env::planted::PlantedBug;
@@ -59,7 +61,7 @@ async fn a_disk_hangs(scene: Scene, id: NodeId) {
     assert_eq!(objection().await, Objection::Serves { pool, node: THIRD });
     scene.machine(THIRD).crash(Crash::Kill);
     let said = objection().await;
-    assert!(matches!(said, Objection::NotKnown { .. } | Objection::VolumeNeedsIt { .. }), "{said}");
+    assert_matches!(said, Objection::NotKnown { .. } | Objection::VolumeNeedsIt { .. });
     scene.machine(id).crash(Crash::PowerLoss);
     scene.end().await;
 }

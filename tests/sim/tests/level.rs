@@ -1,6 +1,7 @@
 //! A new cluster rises to the newest feature level at once, and that of an old release when it is
 //! migrated. No pool's level may be below the cluster level that its node knows.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use ballast_block::{BlockRange, Feature, Level, NodeId};
@@ -116,10 +117,10 @@ async fn a_node_stays_away(scene: Scene) {
         scene.ask(N2, async move |node: Node| node.admin().raise_level(&without).await)
     };
     for without in [&[][..], &[N1]] {
-        assert!(matches!(raise(without).await, Err(AdminError::LevelHeld { .. })));
+        assert_matches!(raise(without).await, Err(AdminError::LevelHeld { .. }));
     }
     let need = || scene.ask(N1, async |it: Node| it.admin().need(Feature::Clones, "clones").await);
-    assert!(matches!(need().await, Err(AdminError::LevelTooLow { needed: Level(5), .. })));
+    assert_matches!(need().await, Err(AdminError::LevelTooLow { needed: Level(5), .. }));
 
     assert_eq!(raise(&[N3]).await, Ok(()));
     scene.until("two nodes serve", || scene.is_ready(N1) && scene.is_ready(N2)).await;

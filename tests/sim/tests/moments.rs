@@ -1,5 +1,7 @@
 //! Tests the oracle of snapshots and clones on constructed histories, both valid and invalid.
 
+use std::assert_matches;
+
 use ballast_block::BlockRange;
 use ballast_sim::oracle::Outcome::{Done, Unknown};
 use ballast_sim::oracle::Value::{self, Written, Zero};
@@ -65,7 +67,7 @@ fn a_snapshot_has_all_of_a_write_or_nothing() {
     let oracle = Oracle::default();
     let open = oracle.write_begins(VOLUME, BlockRange::new(0, 2), false);
     let made = snapshot(&oracle, VOLUME);
-    assert!(matches!(shows(&oracle, made, &[Written(open), Zero]), Some(Violation::Torn { .. })));
+    assert_matches!(shows(&oracle, made, &[Written(open), Zero]), Some(Violation::Torn { .. }));
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn a_snapshot_never_changes() {
     oracle.write_ends(open, Unknown).unwrap();
     let made = snapshot(&oracle, VOLUME);
     assert_eq!(shows(&oracle, made, &[Zero]), None);
-    assert!(matches!(shows(&oracle, made, &[Written(open)]), Some(Violation::Changed { .. })));
+    assert_matches!(shows(&oracle, made, &[Written(open)]), Some(Violation::Changed { .. }));
 }
 
 #[test]
@@ -90,8 +92,8 @@ fn a_clone_of_a_clone_begins_with_its_snapshot_and_goes_its_own_way() {
         read(clone, &inherited).unwrap();
     }
     let later = stamp(VOLUME, 0, change(&oracle, VOLUME, 0, 1, false));
-    assert!(matches!(read(2, &later), Err(Violation::Foreign { .. })));
-    assert!(matches!(read(3, &[0; 4096]), Err(Violation::Stale { old: None, .. })));
+    assert_matches!(read(2, &later), Err(Violation::Foreign { .. }));
+    assert_matches!(read(3, &[0; 4096]), Err(Violation::Stale { old: None, .. }));
     change(&oracle, 4, 0, 1, true);
-    assert!(matches!(read(4, &inherited), Err(Violation::Stale { .. })));
+    assert_matches!(read(4, &inherited), Err(Violation::Stale { .. }));
 }

@@ -73,7 +73,7 @@ fn a_write_waits_for_a_full_pool_through_many_associations() {
 /// A repeated write loses its place in the queue for space, but so do those of its rivals.
 #[test]
 fn a_write_that_is_repeated_gets_its_share_of_scarce_space() {
-    let sizes = Sizes { volumes: 3, no_space_patience: Duration::from_secs(600), ..small_pools() };
+    let sizes = Sizes { volumes: 3, no_space_patience: Duration::from_mins(10), ..small_pools() };
     play(0, sizes, None, |scene| async move {
         let [filler, greedy, modest] = &devices(&scene, 3).await[..] else { unreachable!() };
         let (filled, _) = fill(filler).await;

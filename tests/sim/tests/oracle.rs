@@ -1,5 +1,7 @@
 //! Tests the oracle on constructed histories, both valid and invalid.
 
+use std::assert_matches;
+
 use ballast_block::BlockRange;
 use ballast_sim::oracle::Outcome::{Done, Refused, Unknown};
 use ballast_sim::oracle::{Oracle, ReadToken, Value, Violation, WriteId};
@@ -80,7 +82,7 @@ fn an_unknown_write_may_show_late_or_never_but_not_come_back() {
     read(&oracle, 5, &[Some(first)]).unwrap();
     read(&oracle, 5, &[Some(unknown)]).unwrap();
     let found = read(&oracle, 5, &[Some(first)]);
-    assert!(matches!(found, Err(Violation::Stale { .. })), "once observed it stays: {found:?}");
+    assert_matches!(found, Err(Violation::Stale { .. }), "once observed it stays: {found:?}");
 
     let oracle = Oracle::default();
     let never = begin(&oracle, 5, 1);
@@ -90,7 +92,7 @@ fn an_unknown_write_may_show_late_or_never_but_not_come_back() {
     // The unanswered write may take effect after the second one, but only once.
     read(&oracle, 5, &[Some(never)]).unwrap();
     let found = read(&oracle, 5, &[Some(second)]);
-    assert!(matches!(found, Err(Violation::Stale { .. })), "resurrected: {found:?}");
+    assert_matches!(found, Err(Violation::Stale { .. }), "resurrected: {found:?}");
 }
 
 #[test]
@@ -117,7 +119,7 @@ fn a_value_that_comes_back_is_found() {
     read(&oracle, 5, &[Some(first)]).unwrap();
     read(&oracle, 5, &[Some(second)]).unwrap();
     let found = read(&oracle, 5, &[Some(first)]);
-    assert!(matches!(found, Err(Violation::Stale { .. })), "{found:?}");
+    assert_matches!(found, Err(Violation::Stale { .. }));
 }
 
 #[test]
@@ -130,7 +132,7 @@ fn concurrent_operations_may_take_either_order_but_one() {
     // This read began before the other one, so it may have looked before it.
     read_ends(&oracle, token, &[Some(old)]).unwrap();
     let found = read(&oracle, 5, &[Some(old)]);
-    assert!(matches!(found, Err(Violation::Stale { .. })), "{found:?}");
+    assert_matches!(found, Err(Violation::Stale { .. }));
 }
 
 #[test]
@@ -152,7 +154,7 @@ fn a_torn_write_is_found() {
     oracle.write_ends(torn, Unknown).unwrap();
     read(&oracle, 0, &[Some(torn)]).unwrap();
     let found = read(&oracle, 1, &[Some(old)]);
-    assert!(matches!(found, Err(Violation::Stale { .. })), "torn over two reads: {found:?}");
+    assert_matches!(found, Err(Violation::Stale { .. }), "torn over two reads: {found:?}");
 }
 
 #[test]

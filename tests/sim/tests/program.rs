@@ -7,7 +7,7 @@ pub fn simulate(arguments: &str) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
     let output = command.args(arguments.split_whitespace()).output();
     let output = output.expect("the program was built for this test");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let said = String::from_utf8_lossy_owned(output.stdout);
     assert!(said.contains("seed"), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
     (output.status.success(), said)
 }

@@ -1,5 +1,6 @@
 //! Most disks are lost for good, and the cluster is recovered from the remaining ones.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -273,13 +274,13 @@ async fn refused_while_it_is_not_needed(scene: Scene) {
     writer.must_write(BLOCKS).await;
     scene.machine(N3).crash(Crash::PowerLoss);
     let answers = scene.recover(N3, &[N1, N2]).await.expect_err("they live");
-    assert!(matches!(answers, RecoverError::Answers { .. }), "{answers}");
+    assert_matches!(answers, RecoverError::Answers { .. });
     let majority = scene.recover(N3, &[N1]).await.expect_err("two are left");
-    assert!(matches!(majority, RecoverError::ClusterHasMajority { .. }), "{majority}");
+    assert_matches!(majority, RecoverError::ClusterHasMajority { .. });
     let plan = scene.recover(N3, &[]).await.expect("nothing is to be done");
     assert!(!plan.does_something());
     let own = scene.recover(N3, &[N3]).await.expect_err("it is left");
-    assert!(matches!(own, RecoverError::Own(_)), "{own}");
+    assert_matches!(own, RecoverError::Own(_));
     scene.end().await;
 }
 

@@ -1,5 +1,7 @@
 //! Retried requests: only the leader may report one as done, and none is proposed twice.
 
+use std::assert_matches;
+
 use ballast_block::buffer::AlignedBuf;
 use ballast_block::{BlockRange, NodeId};
 use ballast_raft_store::entry::Origin;
@@ -38,7 +40,7 @@ async fn only_the_leader_answers(scene: Scene) {
         let retry = Operation::write(0, AlignedBuf::zeroed(4096).freeze());
         let said = scene.ask(node, |_| async move { member.execute(first, retry).await }).await;
         match node == leader {
-            true => assert!(matches!(said, Ok(OperationReply::Done)), "{said:?}"),
+            true => assert_matches!(said, Ok(OperationReply::Done)),
             false => {
                 let hint = Some(leader);
                 let hint = hint.map(Member::on);

@@ -1,6 +1,7 @@
 //! Rollbacks and flattens while leaders die, hosts write and nodes are away, and restores that no
 //! dead node or depth stands against (guarantee **restorable**).
 
+use std::assert_matches;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -171,7 +172,7 @@ fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
         let made =
             scene.ask(N1, |node| async move { node.admin().clone_volume(ask, patience).await });
         let made = made.await;
-        assert!(matches!(made, Err(AdminError::CloneNotCut(_))), "{made:?}");
+        assert_matches!(made, Err(AdminError::CloneNotCut(_)));
     });
 }
 

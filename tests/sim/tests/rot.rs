@@ -1,6 +1,7 @@
 //! Scripts in which data rots on the leader while other replicas need it. Damage on one disk must
 //! not stop service while another replica has the data.
 
+use std::assert_matches;
 use std::path::Path;
 
 use ballast_block::{BlockRange, GroupId, NodeId, ReplicaId, ShardId};
@@ -144,7 +145,7 @@ async fn a_disk_dies_under_a_read(scene: Scene) {
         .disk(N2)
         .set_faults(DiskFaults { write_error_rate: 1_000_000, ..Default::default() });
     let read = writer.read(ROTTEN).within(30_000).await;
-    assert!(matches!(read, Some(Some(_))), "two of three have the blocks: {read:?}");
+    assert_matches!(read, Some(Some(_)), "two of three have the blocks: {read:?}");
     let failure = format!("{:?}", failure.borrow());
     assert!(failure.contains("cold"), "the repair was to stop the pool: {failure}");
     scene.check();

@@ -34,7 +34,7 @@ const BEHIND: BlockRange = BlockRange { start: 300, count: 4 };
 const LONG_MS: u64 = 900_000;
 
 fn scrubbed() -> Sizes {
-    Sizes { scrub_period: Some(Duration::from_secs(60)), ..Sizes::default() }
+    Sizes { scrub_period: Some(Duration::from_mins(1)), ..Sizes::default() }
 }
 
 /// Waits until `done`; scrubs take their time.

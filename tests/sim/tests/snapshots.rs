@@ -1,5 +1,6 @@
 //! Snapshots as hosts see them, and on pools that are full, rotten, lost or at a rising level.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::path::Path;
 
@@ -296,7 +297,7 @@ fn a_block_lost_on_all_replicas_keeps_no_new_replica_out() {
         let lost = reader.ask(Command::Read { offset: 2 * 4096, length: 4096 }).await;
         assert_eq!(lost, Err(NbdError::Errno(EIO)));
         let shown = reader.ask(FIRST_BLOCK).await.expect("its other blocks are whole");
-        assert!(matches!(recognise(0, 0, &shown), Some(Value::Written(_))));
+        assert_matches!(recognise(0, 0, &shown), Some(Value::Written(_)));
         scene.delete_snapshot(&taken).await;
         scene.end().await;
     });

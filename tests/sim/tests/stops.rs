@@ -1,6 +1,7 @@
 //! Nodes stop by plan and return: maintenance, readiness, and where the leaders go
 //! (docs/decisions/0028-stops.md).
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -161,10 +162,7 @@ fn of_two_requests_at_once_one_is_refused_and_the_other_expires() {
         scene.until("either may stop", || both.iter().all(|&id| may_stop(&scene, id))).await;
         let answers = futures_util::future::join_all(both.map(|id| ask(&scene, id, 20))).await;
         let refusals = Vec::from_iter(answers.into_iter().filter_map(Result::err));
-        assert!(
-            matches!(&refusals[..], [one] if one.contains("is in maintenance")),
-            "{refusals:?}"
-        );
+        assert_matches!(&refusals[..], [one] if one.contains("is in maintenance"), "{refusals:?}");
         scene.world.sleep_ms(15_000).await;
         assert!(!may_stop(&scene, NodeId(3)), "a node in maintenance counts as stopped");
         scene.until_within(10_000, "it expires", || may_stop(&scene, NodeId(3))).await;

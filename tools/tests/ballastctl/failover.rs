@@ -67,8 +67,8 @@ fn a_node_that_hangs_is_left_long_before_a_long_time_limit() {
     let node = Node::start();
     on_runtime(async {
         let client = Client::new([hanging, node.url()]).unwrap();
-        let client = client.with_call_timeout(Duration::from_secs(3600));
-        let answer = tokio::time::timeout(Duration::from_secs(60), async {
+        let client = client.with_call_timeout(Duration::from_hours(1));
+        let answer = tokio::time::timeout(Duration::from_mins(1), async {
             client.get_status(v1::GetStatusRequest {}).await
         });
         answer.await.expect("it is left").unwrap();

@@ -405,7 +405,7 @@ impl Admin for Fixture {
         let last = page.last().filter(|_| volumes.len() > page.len());
         Ok(Response::new(v1::ListVolumesResponse {
             volumes: page.iter().map(|volume| world.volume(volume)).collect(),
-            next_page_token: last.map(|it| it.name.clone()).unwrap_or_default(),
+            next_page_token: last.map_or_default(|it| it.name.clone()),
         }))
     }
 
@@ -563,7 +563,7 @@ impl Admin for Fixture {
         let world = self.world()?;
         let node = world.find_node(&request.into_inner().node)?;
         let pool = world.cluster.pools_on(node.id).next();
-        let pool_id = pool.map(|pool| pool.id.to_string()).unwrap_or_default();
+        let pool_id = pool.map_or_default(|pool| pool.id.to_string());
         let (node, replacement) = (node.id.0, 1007);
         let answer = v1::ReplacePoolResponse { pool_id, node, replacement, ..Default::default() };
         Ok(Response::new(answer))

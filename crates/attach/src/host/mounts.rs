@@ -194,7 +194,7 @@ pub fn bind(source: &Path, target: &Path) -> Result<(), HostError> {
 /// # Errors
 /// When the kernel refuses.
 pub fn remount_read_only(target: &Path) -> Result<(), HostError> {
-    let options = at(target)?.map(|mount| mount.options).unwrap_or_default();
+    let options = at(target)?.map_or_default(|mount| mount.options);
     let flag = |option: &str| match option {
         "nosuid" => MsFlags::MS_NOSUID,
         "nodev" => MsFlags::MS_NODEV,

@@ -138,6 +138,8 @@ fn read_all(mut pipe: impl Read + Send + 'static) -> std::thread::JoinHandle<Str
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -156,7 +158,7 @@ mod tests {
         let error = must("sh", &["-c", "echo why >&2; exit 3"], second).unwrap_err().to_string();
         assert!(error.contains("exit code 3") && error.contains("why"), "{error}");
         let slow = run("sleep", &["60"], Duration::from_millis(50)).unwrap_err();
-        assert!(matches!(slow, HostError::Slow { .. }));
+        assert_matches!(slow, HostError::Slow { .. });
         let much = must("head", &["--bytes=1000000", "/dev/zero"], second).unwrap();
         assert_eq!(much.len() as u64, OUTPUT_BYTES_MAX);
     }
@@ -168,7 +170,7 @@ mod tests {
         // The killed shell's child keeps the pipes open until it exits by itself.
         let holds = ["-c", "sleep 20 & wait"];
         let slow = run("sh", &holds, Duration::from_millis(500)).unwrap_err();
-        assert!(matches!(slow, HostError::Slow { .. }));
+        assert_matches!(slow, HostError::Slow { .. });
         assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
     }
 }

@@ -215,7 +215,7 @@ impl Upstream {
 }
 
 fn follow(route: &mut Route, servers: Option<&ServerList>) {
-    route.follow(&servers.map(ServerList::read).unwrap_or_default());
+    route.follow(&servers.map_or_default(ServerList::read));
 }
 
 async fn find(

@@ -137,7 +137,7 @@ pub(crate) fn settle(
         }
     }
     together.is_owed = false;
-    schedule.problem = gone.first().map(|&id| left_out(state, name, id)).unwrap_or_default();
+    schedule.problem = gone.first().map_or_default(|&id| left_out(state, name, id));
     state.backups.schedules.insert(schedule.name.clone(), schedule);
     Ok(())
 }

@@ -24,13 +24,13 @@ impl Observation {
     /// The replicas of which a volume needs a majority, lost ones included. Only this function and
     /// [`Self::is_good`] decide which replicas count.
     pub fn counted(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        let ids = self.recorded(volume).map(|it| it.replicas.as_slice()).unwrap_or_default();
+        let ids = self.recorded(volume).map_or_default(|it| it.replicas.as_slice());
         ids.iter().map(|id| &self.state.replicas[id])
     }
 
     /// The [`Self::counted`] replicas, and then those that join.
     pub fn with_joining(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        let joining = self.recorded(volume).map(Volume::joining).unwrap_or_default();
+        let joining = self.recorded(volume).map_or_default(Volume::joining);
         self.counted(volume).chain(joining.iter().map(|id| &self.state.replicas[id]))
     }
 

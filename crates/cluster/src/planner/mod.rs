@@ -32,7 +32,7 @@ pub struct Patience {
 
 impl Default for Patience {
     fn default() -> Self {
-        Self { repair: Some(Duration::from_secs(1800)), spread: Some(Duration::from_secs(3600)) }
+        Self { repair: Some(Duration::from_mins(30)), spread: Some(Duration::from_hours(1)) }
     }
 }
 
@@ -49,7 +49,7 @@ impl Patience {
 
     /// For a silent node where a mistake is cheap, such as the one that a replica moves to.
     fn brief(&self) -> Duration {
-        self.repair.unwrap_or(Duration::MAX).min(Duration::from_secs(300))
+        self.repair.unwrap_or(Duration::MAX).min(Duration::from_mins(5))
     }
 }
 

@@ -208,8 +208,7 @@ fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Refusal> 
     let Some(group) = state.snapshot_groups.pending.get(&id).filter(is_confirmed).cloned() else {
         return Err(SnapshotGroupRefusal::NotAsConfirmed(name).into());
     };
-    let (schedule, created_at_ms) =
-        (schedule.map(|it| it.name).unwrap_or_default(), group.created_at_ms);
+    let (schedule, created_at_ms) = (schedule.map_or_default(|it| it.name), group.created_at_ms);
     if let Some(owing) = state.backups.schedules().get(&schedule) {
         let is_for_backups = owing.repository.is_some();
         together::settle(state, &schedule, &group)?;

@@ -30,7 +30,7 @@ pub async fn detached(env: &Env) {
 pub async fn aborted(env: &Env) {
     let went_on = Rc::new(Cell::new(false));
     let (held, ended) = oneshot::channel::<()>();
-    let (pause, flag) = (env.sleep(Duration::from_secs(3600)), went_on.clone());
+    let (pause, flag) = (env.sleep(Duration::from_hours(1)), went_on.clone());
     let task = OwnedTask(env.spawn(async move {
         pause.await;
         flag.set(true);

@@ -126,6 +126,7 @@ pub(super) fn result(failed: Option<i32>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::disk::OpenMode;
     use crate::linux::open::open;

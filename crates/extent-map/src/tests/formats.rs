@@ -1,5 +1,6 @@
 //! Golden bytes of pages. Damage anywhere in a page or the root gives an error that says where.
 
+use std::assert_matches;
 use std::rc::Rc;
 
 use ballast_block::checksum::crc32;
@@ -408,7 +409,7 @@ fn a_wipe_passes_over_damage() {
         let of_range_1 = map.state.borrow().directory.range(1).unwrap().slots()[0].at;
         disk.pages.borrow_mut().insert(of_range_1.offset, Bytes::from_static(&[0; 3872]));
         let error = map.wipe().await.unwrap_err();
-        assert!(matches!(error, MapError::DamagedPage { what: PageSubject::Blocks(256), .. }));
+        assert_matches!(error, MapError::DamagedPage { what: PageSubject::Blocks(256), .. });
         disk.doomed.borrow_mut().sort();
         let doomed = disk.doomed.take();
         assert_eq!(doomed.len(), disk.pages.borrow().len(), "every page, once");

@@ -1,6 +1,8 @@
 //! Sessions that the server ends: nothing more is run or answered, and the connection closes. Also
 //! request handles, which the caller needs to decide that.
 
+use std::assert_matches;
+
 use ballast_block::{AlignedBuf, IoError, IoReply};
 use ballast_nbd::{CommandId, Event, Session, Want};
 use bytes::Buf;
@@ -27,14 +29,14 @@ fn answered_and_two_more() -> (Session, [CommandId; 2]) {
 #[track_caller]
 fn assert_ended(mut session: Session, in_flight: &[CommandId]) {
     assert!(session.is_over());
-    assert!(matches!(session.next_event(), Ok(None)));
-    assert!(matches!(session.want(), Want::Nothing), "an answer is half sent");
+    assert_matches!(session.next_event(), Ok(None));
+    assert_matches!(session.want(), Want::Nothing, "an answer is half sent");
     for id in in_flight {
         session.complete(*id, Ok(IoReply::Done));
     }
     assert_eq!(sent(&mut session), [&[0; 3][..], &1_u64.to_be_bytes()].concat());
-    assert!(matches!(session.next_event(), Ok(None)));
-    assert!(matches!(session.want(), Want::Close));
+    assert_matches!(session.next_event(), Ok(None));
+    assert_matches!(session.want(), Want::Close);
 }
 
 #[test]
@@ -83,8 +85,8 @@ fn requests_are_not_run_after_the_session_has_ended() {
         if awaits_buffer {
             session.payload_buffer(AlignedBuf::zeroed(4096));
         }
-        assert!(matches!(session.next_event(), Ok(None)), "{cut}");
-        assert!(matches!(session.want(), Want::Close), "{cut}");
+        assert_matches!(session.next_event(), Ok(None), "{cut}");
+        assert_matches!(session.want(), Want::Close, "{cut}");
     }
 }
 

@@ -111,8 +111,7 @@ impl Groups {
     ) -> Result<ContentReply, LeaseError> {
         let known = self.cluster.state().volume(volume).cloned();
         let known = known.ok_or(LeaseError::VolumeUnknown(volume))?;
-        let SetContentV1 { kind, fs_type } =
-            content.as_ref().map(SetContentV1::of).unwrap_or_default();
+        let SetContentV1 { kind, fs_type } = content.as_ref().map_or_default(SetContentV1::of);
         let ask = ContentAskV1 { kind, fs_type, epoch: Epoch::encode(by.lease()) };
         let attempt = async |target| {
             if target == self.place() {

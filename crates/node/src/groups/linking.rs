@@ -22,11 +22,11 @@ use crate::peers::links::{Handler, OTHER_CREATION};
 const ROUND_MIN: Duration = Duration::from_millis(50);
 
 /// A link that is not kept ends when it was not needed between two sweeps this far apart.
-const SWEEP_PAUSE: Duration = Duration::from_secs(60);
+const SWEEP_PAUSE: Duration = Duration::from_mins(1);
 
 /// Time between two inquiries while a node can't be reached, and while all can.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
-const IDLE_PAUSE: Duration = Duration::from_secs(60);
+const IDLE_PAUSE: Duration = Duration::from_mins(1);
 
 /// What a round depends on. It takes time for every node, and most changes are of volumes only.
 struct Basis {

@@ -240,7 +240,7 @@ fn set_strays_aside(groups: &Groups, state: &ClusterState) {
 fn groups_with_predecessors(groups: &Groups) -> BTreeSet<GroupId> {
     let mut ids: Vec<GroupId> = groups.pool.replicas().iter().map(|it| it.group_id()).collect();
     ids.sort_unstable();
-    ids.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()
+    ids.array_windows().filter(|[a, b]| a == b).map(|[a, _]| *a).collect()
 }
 
 /// Whether the replica runs, with the volume's size and leases.

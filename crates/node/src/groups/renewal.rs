@@ -18,7 +18,7 @@ use crate::context::marks_of;
 
 /// Minimum interval between two marks of a pool. A mark costs an entry in the cluster group's log
 /// and eight block reads and writes.
-const INTERVAL_MIN: Duration = Duration::from_secs(60);
+const INTERVAL_MIN: Duration = Duration::from_mins(1);
 
 /// The interval grows by this much per pool, so that the whole cluster renews at most one mark a
 /// second.

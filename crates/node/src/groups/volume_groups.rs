@@ -44,7 +44,7 @@ impl NodeServices for Services {
     }
 
     fn keyring(&self) -> Arc<Keyring> {
-        self.groups.upgrade().map(|groups| groups.config.keys.clone()).unwrap_or_default()
+        self.groups.upgrade().map_or_default(|groups| groups.config.keys.clone())
     }
 
     fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool {

@@ -45,7 +45,7 @@ use crate::peers::redirect::Redirect;
 
 /// Longest that an operation is retried before its host is told that the outcome is unknown. Hosts
 /// prefer a long stall to an error: file systems turn read-only at the first one.
-pub const OPERATION_MAX: Duration = Duration::from_secs(300);
+pub const OPERATION_MAX: Duration = Duration::from_mins(5);
 
 /// Longest wait for the leader's answer before the operation is sent again, under the same number.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);

@@ -159,6 +159,7 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::task::Waker;
 
     use super::*;
@@ -180,7 +181,7 @@ mod tests {
     fn a_large_payload_is_received_a_quantum_at_a_time() {
         let (mut quantum, context) = (Quantum::default(), &mut Context::from_waker(Waker::noop()));
         let count = quantum.poll_receive(&mut tokio::io::repeat(7), &mut vec![0; MIB], context);
-        assert!(matches!(count, Poll::Ready(Ok(CONNECTION_QUANTUM_BYTES))));
+        assert_matches!(count, Poll::Ready(Ok(CONNECTION_QUANTUM_BYTES)));
         assert!(quantum.is_used_up());
     }
 

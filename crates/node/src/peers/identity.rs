@@ -148,7 +148,7 @@ impl Identity {
             pool: self.pool.as_bytes().to_vec(),
             boot: self.boot,
             incarnation: self.incarnation,
-            refusal: refusal.map(Refusal::to_string).unwrap_or_default(),
+            refusal: refusal.map_or_default(Refusal::to_string),
             lost: matches!(refusal, Some(Refusal::ForGood(_))),
             settled: self.marks.settled,
             settled_boot: self.marks.settled_boot,

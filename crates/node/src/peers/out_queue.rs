@@ -132,6 +132,7 @@ impl OutQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::task::{Context, Waker};
 
     use futures_util::FutureExt;
@@ -166,7 +167,7 @@ mod tests {
         let mut wire = Vec::new();
         while !queue.is_empty() {
             let context = &mut Context::from_waker(Waker::noop());
-            assert!(matches!(queue.poll_write(&mut wire, context), Poll::Ready(Ok(()))));
+            assert_matches!(queue.poll_write(&mut wire, context), Poll::Ready(Ok(())));
         }
         assert_eq!((queue.bytes(), queue.has_waiting(GroupId(3))), (0, false));
         let mut reader = FrameReader::new(&wire[..], BufferPool::default());

@@ -45,7 +45,7 @@ const VOTE_MAX: Duration = Duration::from_secs(1);
 const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
 
 /// Longest that a receiver may take to pull and install a state.
-const RESYNC_MAX: Duration = Duration::from_secs(6 * 3600);
+const RESYNC_MAX: Duration = Duration::from_hours(6);
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 

@@ -20,7 +20,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(15);
 const FAILURES_MIN: u32 = 2;
 
 /// How long after its last attempt a resync is forgotten: its replica is away, or needs none.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
 
 /// A resync that gets nowhere.
 #[derive(Clone, Debug, PartialEq, Eq)]

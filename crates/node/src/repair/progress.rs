@@ -108,7 +108,7 @@ impl Repair {
             replica: it.replica.0,
             seconds: it.lasts.as_secs(),
             failures: it.failures,
-            last_error: it.last_error.map(|error| error.to_string()).unwrap_or_default(),
+            last_error: it.last_error.map_or_default(|error| error.to_string()),
         });
         told.collect()
     }

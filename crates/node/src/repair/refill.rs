@@ -35,7 +35,7 @@ use crate::peers::links::Lane;
 const PIN_MAX: Duration = Duration::from_millis(2 * PIN_WAIT_MS_MAX);
 
 /// Pause after an attempt that ran out of space. Each attempt costs all the data that it pulled.
-const FULL_PAUSE: Duration = Duration::from_secs(60);
+const FULL_PAUSE: Duration = Duration::from_mins(1);
 
 /// Blocks of one page of the extent map.
 const PAGE_BLOCKS: u64 = 256;

@@ -43,7 +43,7 @@ const FULL_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long the data of an interrupted resync may occupy the pool. Longer than a reconnect plus an
 /// election.
-const KEPT_MAX: Duration = Duration::from_secs(60);
+const KEPT_MAX: Duration = Duration::from_mins(1);
 
 impl Repair {
     /// Accepts an offered snapshot: pulls the changes and installs them. Returns this replica's

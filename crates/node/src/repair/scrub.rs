@@ -27,7 +27,7 @@ use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN, SCRU
 const BEGIN_AFTER: Duration = Duration::from_secs(10);
 
 /// How often unrepaired and differing blocks are rechecked.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
+const RECHECK_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Pause before retrying a replica that has lost part of its map and is being refilled.
 const TRY_AGAIN: Duration = Duration::from_secs(30);

@@ -355,7 +355,7 @@ mod tests {
         SpaceReportV1 { flag: credit > 0 && !full, credit, full, rest: None, spread_ms: None }
     }
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const PATIENCE: Duration = Duration::from_mins(1);
 
     fn table() -> SpaceTable {
         SpaceTable::new(PATIENCE)

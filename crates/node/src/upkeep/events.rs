@@ -28,7 +28,7 @@ pub(super) struct Recorder {
 impl Recorder {
     pub(super) async fn record(&mut self, upkeep: &Upkeep, text: String) {
         tracing::info!("{text}");
-        if upkeep.env.now().since(self.minute) >= Duration::from_secs(60) {
+        if upkeep.env.now().since(self.minute) >= Duration::from_mins(1) {
             *self = Self { minute: upkeep.env.now(), count: 0 };
         }
         self.count += 1;

@@ -30,7 +30,7 @@ const PASS_MAX: Duration = Duration::from_secs(10);
 
 /// How long a lead stays with a slow or failing disk if it comes back there. It may have come for a
 /// reason that weighs more, such as a bad link.
-const SHED_PAUSE: Duration = Duration::from_secs(60);
+const SHED_PAUSE: Duration = Duration::from_mins(1);
 
 impl Upkeep {
     /// Gives each leadership to a member that is in sync, so that no host waits for an election

@@ -147,7 +147,7 @@ fn in_words(state: &ClusterState, one: &Move) -> String {
             false => format!("{node} ({})", place.shard),
         }
     };
-    let [from, to] = [one.from, one.to].map(|place| place.map(name).unwrap_or_default());
+    let [from, to] = [one.from, one.to].map(|place| place.map_or_default(name));
     let does = if volume.change().is_some() { "no longer moves" } else { "begins to move" };
     format!("{}: volume {} {does} from {from} to {to}", one.motive.name(), handle(volume))
 }

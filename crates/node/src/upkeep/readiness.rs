@@ -18,7 +18,7 @@ use crate::groups::Cover;
 
 /// After this long without a leader, a volume is not waited for. It would otherwise block the
 /// update that repairs it.
-const LEADERLESS_MAX: Duration = Duration::from_secs(300);
+const LEADERLESS_MAX: Duration = Duration::from_mins(5);
 
 /// How long the writer of a volume is given to connect its NVMe path again, if it has one.
 const PATHS_MAX: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use crate::admin::{Admin, snapshot_groups};
 const PENDING_ROUNDS: u32 = 60;
 
 /// The pause before a schedule tries again. Each failure may have kept hosts waiting.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
+const AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 /// What one round leaves for the next.
 #[derive(Default)]

@@ -2,6 +2,8 @@
 
 mod restored;
 
+use std::assert_matches;
+
 use ballast_block::{AlignedBuf, SnapshotId, VolumeId};
 use ballast_raft_store::pool::Base;
 
@@ -78,11 +80,11 @@ fn only_the_newest_generation_writes() {
     let mut state = fresh();
     assert_eq!(write(&mut state, 7, 1, 1), rejected(Rejection::StaleGeneration));
     assert_eq!(attach(&mut state, 7, 0).generation, 1);
-    assert!(matches!(write(&mut state, 7, 1, 1), Decision::Write { .. }));
+    assert_matches!(write(&mut state, 7, 1, 1), Decision::Write { .. });
     assert!(attach(&mut state, 8, 0).refusal().is_some(), "a race lost");
     assert_eq!(attach(&mut state, 8, 1).generation, 2);
     assert_eq!(write(&mut state, 7, 1, 2), rejected(Rejection::StaleGeneration));
-    assert!(matches!(write(&mut state, 8, 2, 1), Decision::Write { .. }));
+    assert_matches!(write(&mut state, 8, 2, 1), Decision::Write { .. });
     assert!(attach(&mut state, 8, 1).refusal().is_none(), "a retry is answered alike");
     let detach = DetachV1 { attachment: 7, generation: 1 };
     control(&mut state, VolumeCommand::Detach(detach));
@@ -112,7 +114,7 @@ fn a_retry_is_applied_once_also_after_a_restore() {
     let mut state = fresh();
     attach(&mut state, 7, 0);
     for request in [1, 3, 2, 9] {
-        assert!(matches!(write(&mut state, 7, 1, request), Decision::Write { .. }));
+        assert_matches!(write(&mut state, 7, 1, request), Decision::Write { .. });
     }
     let mut again = fresh();
     again.restore(&state.encode()).unwrap();
@@ -120,7 +122,7 @@ fn a_retry_is_applied_once_also_after_a_restore() {
     for request in [1, 3, 9, 4] {
         assert_eq!(write(&mut again, 7, 1, request), rejected(Rejection::Duplicate));
     }
-    assert!(matches!(write(&mut again, 7, 1, 6), Decision::Write { .. }));
+    assert_matches!(write(&mut again, 7, 1, 6), Decision::Write { .. });
 }
 
 #[test]
@@ -134,7 +136,7 @@ fn size_only_grows_and_bounds_writes() {
     let command = Command { origin: origin((7, 1, 0), 1), body };
     assert_eq!(state.decide(&command), rejected(Rejection::OutsideVolume));
     control(&mut state, VolumeCommand::Resize(ResizeV1 { size: 2 << 20 }));
-    assert!(matches!(state.decide(&command), Decision::Trim { .. }));
+    assert_matches!(state.decide(&command), Decision::Trim { .. });
 }
 
 #[test]
@@ -312,7 +314,7 @@ fn an_unknown_command_or_content_halts_and_changes_nothing() {
     let empty_field_15 = Bytes::from_static(&[15 << 3 | 2, 0]);
     for command in [empty_field_15, unknown_content.to_log()] {
         let mut state = fresh();
-        assert!(matches!(state.decide(&Command::control(command)), Decision::Halt(_)));
+        assert_matches!(state.decide(&Command::control(command)), Decision::Halt(_));
         assert_eq!(state.encode(), fresh().encode());
     }
 }

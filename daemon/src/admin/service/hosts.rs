@@ -88,7 +88,7 @@ pub(super) async fn check_clone(
         is_own && asked == api::CreateVolumeRequest { name, source, ..Default::default() }
     };
     let is_allowed = is_allowed(service, visitor, allows).await?;
-    is_allowed.then_some(()).ok_or_else(|| refuse(visitor, "clone only to replay a journal"))
+    is_allowed.ok_or_else(|| refuse(visitor, "clone only to replay a journal"))
 }
 
 /// For a deletion, or a change of the lease of `holder`.
@@ -108,9 +108,7 @@ pub(super) async fn check_copy(
             && by_id(state, &id).map_or_else(is_gone, |it| is_copy(state, it, host))
     };
     let is_allowed = is_allowed(service, visitor, allows).await?;
-    is_allowed
-        .then_some(())
-        .ok_or_else(|| refuse(visitor, "lease and delete only its replay copies"))
+    is_allowed.ok_or_else(|| refuse(visitor, "lease and delete only its replay copies"))
 }
 
 pub(super) async fn check_content(

@@ -26,7 +26,7 @@ fn shown(admin: &Admin, it: NamedBackup) -> api::NamedBackup {
     let problem = match outcome {
         None => {
             let job = admin.cluster_state().backups().job(it.job).cloned();
-            jobs::shown(admin, job).pop().map(|job| job.problem).unwrap_or_default()
+            jobs::shown(admin, job).pop().map_or_default(|job| job.problem)
         }
         Some(Outcome::Cancelled) => format!("job {} was cancelled", it.job),
         Some(_) => it.problem,

@@ -69,7 +69,7 @@ fn check_same(
     is_plain: bool,
 ) -> Result<(), Status> {
     let key = volume.encryption.as_ref().map_or("", |it| it.key.as_str());
-    let disks = volume.disks.map(|it| it.to_string()).unwrap_or_default();
+    let disks = volume.disks.map_or_default(|it| it.to_string());
     let differences = [
         ("size", ![0, volume.size_bytes].contains(&new.size_bytes)),
         ("number of replicas", ![0, volume.replica_count].contains(&new.replicas)),

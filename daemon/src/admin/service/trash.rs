@@ -57,7 +57,7 @@ pub(super) async fn purge(
     let change = service.event(&request, "purge volume", &request.get_ref().volume);
     let purge = async move |node: Node| {
         let purged = trash::purge(node.admin(), &request.get_ref().volume).await.map_err(status)?;
-        Ok(purged.map(|id| volumes::remains(&node.admin().cluster_state(), id)).unwrap_or_default())
+        Ok(purged.map_or_default(|id| volumes::remains(&node.admin().cluster_state(), id)))
     };
     change.came_to_if(service.ask(purge).await.flatten(), |it| it.deleted)
 }

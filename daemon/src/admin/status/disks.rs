@@ -63,7 +63,7 @@ fn slow(seen: &StatusReport, pool: &Pool) -> Option<String> {
     let (id, on) = (pool.id, seen.name_of(pool.node));
     (pool.disk.condition == Condition::Slow).then(|| {
         let micros = seen.live_pool(pool).and_then(|it| it.write_micros);
-        let now = micros.map(|it| format!(" ({} ms now)", it / 1000)).unwrap_or_default();
+        let now = micros.map_or_default(|it| format!(" ({} ms now)", it / 1000));
         format!(
             "writes to pool {id} of {on} took much longer than its partners' within the last \
              hour{now}, so others lead: check its disk, or retire it (docs/guide/pools.md)"

@@ -126,7 +126,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
 fn failed(status_report: &StatusReport, pool: &Pool) -> String {
     let (id, on, shard) = (pool.id, status_report.name_of(pool.node), pool.shard);
     let why = status_report.shard_report(pool.place()).filter(|it| it.is_stand_in);
-    let why = why.map(|it| format!(" ({})", it.pool_failure)).unwrap_or_default();
+    let why = why.map_or_default(|it| format!(" ({})", it.pool_failure));
     match status_report.is_silent(pool) && pool.state == PoolState::Ok {
         true => format!(
             "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \

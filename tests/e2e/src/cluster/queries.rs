@@ -153,7 +153,7 @@ impl Cluster {
             sums.push((node, sum.split(' ').next().unwrap_or_default().to_owned()));
             assert_eq!(self.leader(volume), node, "the leader moved during the comparison");
         }
-        assert!(sums.windows(2).all(|pair| pair[0].1 == pair[1].1), "replicas differ: {sums:?}");
+        assert!(sums.array_windows().all(|[a, b]| a.1 == b.1), "replicas differ: {sums:?}");
         sums.pop().expect("a volume has a replica").1
     }
 

@@ -220,7 +220,7 @@ impl Driver {
 
     async fn channel(endpoint: &str) -> Result<Channel, Status> {
         let endpoint = Endpoint::from_shared(endpoint.to_owned()).expect("a good address");
-        let endpoint = endpoint.timeout(Duration::from_secs(120));
+        let endpoint = endpoint.timeout(Duration::from_mins(2));
         endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))
     }
 

@@ -350,5 +350,5 @@ impl Writer<'_> {
 fn longest_stall(log: &[String]) -> f64 {
     let times = log.iter().filter_map(|line| line.split_once(' ')?.1.parse::<f64>().ok());
     let times: Vec<f64> = times.collect();
-    times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)
+    times.array_windows().map(|[a, b]| b - a).fold(0.0, f64::max)
 }

@@ -146,7 +146,7 @@ impl Life {
             assert!(!opened.status.success(), "node {} opens {export}", node.id);
             let link = ["fuse-link", "--file", &file, "--export", &export, "--address", server];
             let link = output(&program, &link);
-            let said = String::from_utf8_lossy(&link.stderr).into_owned();
+            let said = String::from_utf8_lossy_owned(link.stderr);
             assert!(!link.status.success() && said.contains("is not in force"), "{said}");
         }
     }

@@ -82,7 +82,7 @@ fn trickle(link: u32, device: &str, seconds: u64) {
         let (before, moment) = (writes(), Instant::now());
         process::send(link, Signal::SIGCONT);
         while writes() == before {
-            assert!(moment.elapsed() < Duration::from_secs(60), "no write ends");
+            assert!(moment.elapsed() < Duration::from_mins(1), "no write ends");
         }
         process::send(link, Signal::SIGSTOP);
     }

@@ -93,7 +93,7 @@ fn placement_skips_down_nodes_and_pool_replacement_needs_a_majority() {
     let (grpc, node) = (cluster.node(asked).grpc, first.to_string());
     let replace = ["--endpoint", &grpc, "pool", "replace", "--yes", "--node", &node];
     let refused = output(&program, &replace);
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let text = String::from_utf8_lossy_owned(refused.stderr);
     // The count is 1, or 0 once the leader notices that it has no followers.
     let says = "of the 3 replicas of volume \"demo\" are in sync, which is no majority";
     assert!(!refused.status.success() && text.contains(says), "{text}");
@@ -116,7 +116,7 @@ fn more_replicas_than_nodes_and_even_numbers_are_refused() {
         let create = ["volume", "create", "x", "--size", "64MiB", "--replicas", replicas];
         let answer = output(&program, &[&["--endpoint", &grpc][..], &create].concat());
         assert!(!answer.status.success(), "{replicas} replicas were taken");
-        let text = String::from_utf8_lossy(&answer.stderr).into_owned();
+        let text = String::from_utf8_lossy_owned(answer.stderr);
         assert!(text.contains("replicas"), "{replicas}: {text}");
     }
 }

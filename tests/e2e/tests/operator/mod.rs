@@ -4,6 +4,7 @@
 mod api;
 mod tls;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -139,7 +140,7 @@ fn assert_survives_mistakes(bed: &Bed) {
     wrong["data"]["cluster"] = "11111111-2222-3333-4444-555555555555".into();
     (wrong["data"]["shared"], wrong["data"]["revision"]) = ("[".into(), "2".into());
     bed.api.put(SETTINGS, wrong);
-    assert!(matches!(bed.round()[..], [Problem::OtherId { .. }, Problem::Shared(_)]));
+    assert_matches!(bed.round()[..], [Problem::OtherId { .. }, Problem::Shared(_)]);
     assert_eq!((bed.record("n2.toml"), bed.record("revision")), (file, "2".to_owned()));
     bed.api.put(SETTINGS, right);
     bed.api.delete(RECORD);
@@ -150,7 +151,7 @@ fn assert_survives_mistakes(bed: &Bed) {
 #[test]
 fn labelled_nodes_become_one_cluster_and_never_a_second() {
     let mut bed = Bed::new("operator");
-    assert!(matches!(bed.round()[..], [Problem::NoNodes]));
+    assert_matches!(bed.round()[..], [Problem::NoNodes]);
     // The first node is not the first by name, and knows no other when it starts.
     bed.label(3);
     let used = ["a-file-system", "raw-data"].map(|name| bed.disk(3, name));
@@ -174,7 +175,7 @@ fn labelled_nodes_become_one_cluster_and_never_a_second() {
     until_true("its refusal", 60, || matches!(bed.round()[..], [Problem::OldVolumes(_)]));
     bed.api.delete("/api/v1/persistentvolumes/old");
     bed.api.put("/api/v1/nodes/unasked", json!({}));
-    assert!(matches!(bed.round()[..], [Problem::NoAddress(_)]));
+    assert_matches!(bed.round()[..], [Problem::NoAddress(_)]);
     bed.api.delete("/api/v1/nodes/unasked");
     assert_eq!(bed.record("stage"), "new");
     bed.until_guarded(&[1, 2, 3]);
@@ -218,7 +219,7 @@ fn assert_makes_no_second_cluster(bed: &mut Bed) {
         bed.start(node);
     }
     for _ in 0..3 {
-        assert!(matches!(bed.round()[..], [Problem::MembersUnknown(_)]));
+        assert_matches!(bed.round()[..], [Problem::MembersUnknown(_)]);
     }
     assert_eq!(bed.api.below(GUARDS).len(), 3);
 }

@@ -1,5 +1,6 @@
 //! The operator issues all certificates. `tests/e2e/tests/kubernetes/tls.rs` has the real tokens.
 
+use std::assert_matches;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 
@@ -120,7 +121,7 @@ fn a_new_cluster_gets_tls_and_a_lost_ca_is_replaced() {
     bed.round();
     assert!(matches!(first.step(), Err(Problem::TrustBehind)) && first.files() == old);
     assert!(!first.settle(&bed) && !second.settle(&bed), "the new CA must spread first");
-    assert!(matches!(Sidecar::new(&bed, 2).step(), Err(Problem::Spreading)), "also at a start");
+    assert_matches!(Sidecar::new(&bed, 2).step(), Err(Problem::Spreading), "also at a start");
     restart(&mut bed, 1);
     let mut trust = bed.api.get(TRUST);
     trust["data"]["since"] = "0".into();

@@ -36,7 +36,7 @@ pub fn refusal(cluster: &Cluster, line: &str) -> Option<String> {
     let program = scratch::program("ballastctl").display().to_string();
     let line = format!("--endpoint {} {line}", cluster.node(1).grpc);
     let asked = output(&program, &line.split(' ').collect::<Vec<_>>());
-    (asked.status.code() == Some(1)).then(|| String::from_utf8_lossy(&asked.stderr).into_owned())
+    (asked.status.code() == Some(1)).then(|| String::from_utf8_lossy_owned(asked.stderr))
 }
 
 #[track_caller]

@@ -55,7 +55,7 @@ impl Counter {
         let number = |block: &[u8]| u64::from_be_bytes(block[..8].try_into().expect("8 bytes"));
         let mut numbers: Vec<u64> = ring.map(number).collect();
         numbers.sort_unstable();
-        assert!(numbers.windows(2).all(|it| it[0] + 1 == it[1]), "no one moment: {numbers:?}");
+        assert!(numbers.array_windows().all(|[a, b]| a + 1 == *b), "no one moment: {numbers:?}");
         numbers[numbers.len() - 1]
     }
 }

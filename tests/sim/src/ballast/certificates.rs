@@ -30,7 +30,7 @@ impl Loaded {
         let (plain_hosts, takes_secrets) = (Vec::new(), true);
         let tls =
             own.map(|certificates| TlsConfig { certificates, require, plain_hosts, takes_secrets });
-        self.0.borrow_mut().insert(id, Arc::new(tls.map(Security::new).unwrap_or_default()));
+        self.0.borrow_mut().insert(id, Arc::new(tls.map_or_default(Security::new)));
     }
 
     pub(super) fn of(&self, id: NodeId) -> Arc<Security> {

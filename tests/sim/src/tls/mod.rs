@@ -14,7 +14,7 @@ use ballast_secure::{Authority, Certificates, Files, Key, Order};
 use crate::oracle::stamp;
 
 /// Outlasts every wall clock of a run.
-pub const LONG: Duration = Duration::from_secs(200 * 365 * 24 * 3600);
+pub const LONG: Duration = Duration::from_hours(1752000);
 
 /// PKCS #8 of an Ed25519 key, before its 32 bytes. Its signatures need no randomness.
 const KEY_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];

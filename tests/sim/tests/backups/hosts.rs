@@ -230,7 +230,7 @@ fn a_backup_gives_way_no_longer_than_it_is_told_or_the_time_since_the_last_allow
         let give_way = |give_way| site.settings.set(Settings { give_way, ..site.settings.get() });
         give_way(Duration::ZERO);
         assert_eq!(reads_beside_host(&scene, &site, N1).await, 2);
-        give_way(Duration::from_secs(3_600));
+        give_way(Duration::from_hours(1));
         let soon = reads_beside_host(&scene, &site, N1).await;
         scene.world.sleep_ms(60_000).await;
         let later = reads_beside_host(&scene, &site, N1).await;

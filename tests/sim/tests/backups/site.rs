@@ -79,7 +79,7 @@ impl Site {
             (scene.world.clone(), scene.ballast.clone(), Bucket::new(&scene.world));
         Repository::create(bucket.clone(), bucket.clone(), key()).await.unwrap();
         let shape = Shape { pack_blocks: 64, frame_blocks: 8, depth: 8 };
-        let give_way = Duration::from_secs(3_600);
+        let give_way = Duration::from_hours(1);
         let settings = Cell::new(Settings { shape, give_way, ..Settings::default() });
         let (losses, drops_ends, blocks_read, reads, read_ms, asked, images) = Default::default();
         let site = Self(Rc::new(Shared {

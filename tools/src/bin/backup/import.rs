@@ -52,8 +52,7 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     if is_suspect && session.objects.locks().is_some() {
         warn("this backup builds on a damaged pack, so its lock may not keep it: import again");
     }
-    let damaged =
-        source.last.take().map(|(reader, _)| reader.damaged().clone()).unwrap_or_default();
+    let damaged = source.last.take().map_or_default(|(reader, _)| reader.damaged().clone());
     drop(source);
     writer.mark_damaged(&damaged.keys().copied().collect());
     let catalog = session.finish(writer).await?;

@@ -24,7 +24,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const CHECK_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
 
 /// The longest time for which a backup slows down for hosts, unless the file says otherwise.
-const GIVE_WAY_DEFAULT: Duration = Duration::from_secs(3_600);
+const GIVE_WAY_DEFAULT: Duration = Duration::from_hours(1);
 
 /// The lowest rate, in bytes a second. At less, one read would take half a minute.
 const RATE_MIN: u64 = 64 << 10;

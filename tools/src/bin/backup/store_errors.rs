@@ -38,11 +38,11 @@ pub fn words(error: &(dyn Error + 'static), server: Option<&str>) -> String {
     let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let said = match element("Code") {
         Some(code) => format!("{code}: {}", element("Message").unwrap_or_default()),
-        None => causes(error).last().map(ToString::to_string).unwrap_or_default(),
+        None => causes(error).last().map_or_default(ToString::to_string),
     };
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
     let said: String = said.trim_end_matches(['.', ':']).chars().take(ANSWER_CHARS_MAX).collect();
     let remedy = REMEDIES.iter().find(|(words, _)| said.contains(words));
-    let server = server.map(|it| format!("{it}: ")).unwrap_or_default();
-    format!("{server}{said}{}", remedy.map(|(_, it)| format!("; {it}")).unwrap_or_default())
+    let server = server.map_or_default(|it| format!("{it}: "));
+    format!("{server}{said}{}", remedy.map_or_default(|(_, it)| format!("; {it}")))
 }

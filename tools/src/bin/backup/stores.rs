@@ -31,9 +31,9 @@ use crate::place::{Location, Place, read_text};
 use crate::store_errors::{is_unanswered, words};
 
 /// For a whole request. A pack of 64 MiB then needs 75 kB/s.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(900);
+const REQUEST_TIME_MAX: Duration = Duration::from_mins(15);
 /// For the next bytes of an answer. It would also count an upload, so puts do without it.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// After so long, the user is told what a read waits for.
 const SLOW: Duration = Duration::from_secs(15);
 

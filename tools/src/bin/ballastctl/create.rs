@@ -87,7 +87,7 @@ pub fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status>
         size_bytes: size.unwrap_or_default(),
         replicas: replicas.unwrap_or_default(),
         preferred_nodes: prefer.clone(),
-        disks: create.disks.map(|it| it.to_string()).unwrap_or_default(),
+        disks: create.disks.map_or_default(|it| it.to_string()),
         attributes: create.attributes.given(),
         claim: None,
         schedules: create.schedule.clone(),

@@ -93,6 +93,8 @@ pub async fn run(cli: &Cli, client: &Client, kept: Option<&Head>) -> Result<Stri
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -117,8 +119,8 @@ mod tests {
             after(|it| it.events.truncate(9)),
             after(|it| it.earlier_hash[0] = 0),
         ] {
-            assert!(matches!(broken, Err(Failure::HistoryDiffers(7))), "{broken:?}");
+            assert_matches!(broken, Err(Failure::HistoryDiffers(7)));
         }
-        assert!(matches!(after(|it| drop(it.events.drain(..4))), Err(Failure::HeadTooOld(7))));
+        assert_matches!(after(|it| drop(it.events.drain(..4))), Err(Failure::HeadTooOld(7)));
     }
 }

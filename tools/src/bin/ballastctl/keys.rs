@@ -108,7 +108,7 @@ impl From<v1::Encryption> for Encryption {
 impl Encryption {
     /// Its line in `volume show`.
     pub fn text(&self) -> String {
-        let version = self.key_version.map(|it| format!(".{it}")).unwrap_or_default();
+        let version = self.key_version.map_or_default(|it| format!(".{it}"));
         let state =
             if self.rekeying == Some(true) { "; older blocks are being rewritten" } else { "" };
         format!("with key {}{version}{state}", self.key)

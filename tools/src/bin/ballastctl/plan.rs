@@ -136,7 +136,7 @@ impl Answer for Plan {
         let row = |it: &Move| {
             let ends = [(it.from_node, it.from_shard), (it.to_node, it.to_shard)];
             let [from, to] = ends.map(|(node, shard)| {
-                let shard = shard.map(|number| format!(" (shard-{number})")).unwrap_or_default();
+                let shard = shard.map_or_default(|number| format!(" (shard-{number})"));
                 or_dash(node.map(|id| node_name(id) + &shard))
             });
             [
@@ -246,6 +246,6 @@ async fn look(
 }
 
 fn not_empty(emptied: &v1::GetPlanRequest, why: String) -> Failure {
-    let pool = emptied.pool_id.as_ref().map(|id| format!("pool {id} of ")).unwrap_or_default();
+    let pool = emptied.pool_id.as_ref().map_or_default(|id| format!("pool {id} of "));
     Failure::NotDrained(format!("{pool}node {}", emptied.drain_of), why)
 }

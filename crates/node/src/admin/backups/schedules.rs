@@ -101,7 +101,7 @@ pub(crate) async fn run(
         at_ms,
         random: VolumeId::from_random(admin.env.random_16()).0.into(),
         absent: absent(admin),
-        no_room: no_room.map(|it| it.to_string()).unwrap_or_default(),
+        no_room: no_room.map_or_default(|it| it.to_string()),
     };
     admin.decide(BackupCommand::Run(run).into()).await
 }

@@ -142,7 +142,7 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
         cut,
         keep: schedule.map(|it| it.keep),
         gaps: schedule.and_then(|it| Some(it.together.as_ref()?.gaps())).unwrap_or_default(),
-        zone: schedule.map(|it| it.zone.clone()).unwrap_or_default(),
+        zone: schedule.map_or_default(|it| it.zone.clone()),
         in_use: backups
             .open()
             .filter(|it| it.series == job.series)

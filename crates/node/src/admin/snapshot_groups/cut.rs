@@ -107,5 +107,5 @@ async fn ask_for_cuts(admin: &Admin, begin: Begin) -> Result<Vec<Member>, AdminE
     admin.decide(SnapshotGroupCommand::Begin(begin).into()).await?;
     admin.cluster.until(&admin.env, HOLD_MAX, |it| it.snapshot_groups().get(id).is_some()).await;
     let state = admin.cluster_state();
-    Ok(state.snapshot_groups().get(id).map(|it| it.members.clone()).unwrap_or_default())
+    Ok(state.snapshot_groups().get(id).map_or_default(|it| it.members.clone()))
 }

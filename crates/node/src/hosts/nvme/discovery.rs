@@ -21,7 +21,7 @@ use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::links::Lane;
 
 /// How long a host without keep-alives may be silent: what the specification suggests.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const SILENCE_MAX: Duration = Duration::from_mins(2);
 
 /// Longest wait for a node's address.
 const ASK_MAX: Duration = Duration::from_secs(1);

@@ -1,6 +1,8 @@
 //! The kernel's NBD client under the CSI driver and `ballastctl volume map`, and a node in the
 //! guest.
 
+use std::assert_matches;
+
 use crate::csi_driver::snapshots::{from_snapshot, from_volume};
 use crate::csi_driver::{HOST, MIB, Used, block, bytes_of, code, mounted};
 use crate::guest_driver::{InGuest, SOCKET, Way, Writer};
@@ -463,7 +465,7 @@ END
     let log = guest.run("cat /var/lib/node/log");
     // The guest has no disk.
     let warnings: Vec<&str> = log.lines().filter(|line| line.contains("WARN")).collect();
-    assert!(matches!(warnings[..], [only] if only.contains("the pool lies in memory")), "{log}");
+    assert_matches!(warnings[..], [only] if only.contains("the pool lies in memory"), "{log}");
     guest.run("kill -9 $(cat /var/lib/node/pid); rm -rf /var/lib/node");
 }
 

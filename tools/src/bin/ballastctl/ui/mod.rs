@@ -18,7 +18,6 @@ mod survey;
 mod views;
 mod watch;
 
-use std::convert::Infallible;
 use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
 use std::rc::Rc;
@@ -118,7 +117,7 @@ fn secret_from_stdin() -> Result<[u8; SECRET_BYTES], UiFailure> {
     Ok(secret)
 }
 
-async fn accept(listener: TcpListener, site: &Rc<Site>) -> Infallible {
+async fn accept(listener: TcpListener, site: &Rc<Site>) -> ! {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("it is never closed");
@@ -129,7 +128,7 @@ async fn accept(listener: TcpListener, site: &Rc<Site>) -> Infallible {
         };
         let site = site.clone();
         spawn_local(async move {
-            let answer = async |request| Ok::<_, Infallible>(routes::answer(&site, request).await);
+            let answer = async |request| Ok::<_, !>(routes::answer(&site, request).await);
             let mut server = http1::Builder::new();
             server.timer(TokioTimer::new()).header_read_timeout(HEAD_WAIT_MAX);
             server.max_buf_size(HEAD_BYTES_MAX);

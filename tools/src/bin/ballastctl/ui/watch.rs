@@ -4,7 +4,6 @@
 //! its pace, or when that answer has changed.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -149,7 +148,7 @@ impl Watch {
         (latest.seen.survey.at_ms..=now_ms()).contains(&self.changed_ms.get())
     }
 
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         let mut rounds = Rounds::after(&self.latest.borrow().seen.survey);
         loop {
             let outcome = self.round(&mut rounds).await;
