@@ -33,8 +33,7 @@ tls: ""
 # must then be its InternalIP. Use 0.0.0.0 if storage has a network of its own.
 metrics: ""
 
-# Whether `nodes` also serve NVMe/TCP, on port 4420; with `disks` or `directory` all do. Nodes of
-# release 0.0.1 do not start with this setting, so update them all first.
+# Whether `nodes` also serve NVMe/TCP, on port 4420; with `disks` or `directory` all do.
 nvme: false
 
 # error, warn, info, debug or trace. Empty: info.
@@ -42,7 +41,7 @@ logLevel: ""
 
 # Further lines for each node's configuration, which docs/reference/configuration.md explains.
 settings:
-  # Top-level keys, such as: level_max = 5
+  # Top-level keys, such as: level_max = 6
   keys: ""
   # Tables with their keys, except [listen], [log] and [[nodes]], which the chart generates. [tls]
   # takes `plain_hosts` and `hosts`.
