@@ -4,6 +4,7 @@
 #
 #   benches/run.sh [--rounds 5] [--seconds 3] [--targets raw,nbdkit,qemu-nbd,ceph,floor,ours] [...]
 #   benches/run.sh --before FOLDER [...]     ratios to the ballastd in that folder instead
+#   benches/run.sh --before FOLDER --many N  the same for idle volumes, and the stall after a kill
 #   benches/run.sh --steady PART [...]       cleaner, neighbour, floor or pgbench
 #   benches/run.sh --counts [...]            system calls, allocations and waits per request
 #   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
@@ -24,6 +25,7 @@ if [[ " $* " != *" --help "* ]]; then
     cargo build --release --locked -p ballast-daemon -p ballast-tools -p ballast-benches
 fi
 [[ " $* " != *" --steady"* ]] || exec python3 benches/steady.py "$@"
+[[ " $* " != *" --before"*" --many"* ]] || exec python3 benches/compare_idle.py "$@"
 [[ " $* " != *" --before"* ]] || exec python3 benches/compare.py "$@"
 [[ " $* " != *" --counts "* ]] || exec python3 benches/counts.py "$@"
 [[ " $* " != *" --many"* ]] || exec python3 benches/volumes.py "$@"

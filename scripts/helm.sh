@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Helm for the Kubernetes tests, in the major version that deploy/check/go.mod locks: conda-forge's newest if the
+# Installs Helm for the Kubernetes tests, in the major version that deploy/check/chart/go.mod locks: conda-forge's newest if the
 # machine has micromamba, and otherwise built from that Go module. The machine's own Helm is left alone.
 #
 #   helm.sh FOLDER     leaves FOLDER/bin/helm
@@ -11,7 +11,7 @@ folder=$(realpath "$1")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 module=helm.sh/helm/v4
-version=$(awk -v module="$module" '$1 == module { print substr($2, 2) }' deploy/check/go.mod)
+version=$(awk -v module="$module" '$1 == module { print substr($2, 2) }' deploy/check/chart/go.mod)
 major=${version%%.*}
 
 [[ $("$folder/bin/helm" version --template '{{.Version}}' 2>/dev/null) != "v$major."* ]] || exit 0

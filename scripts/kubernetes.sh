@@ -152,7 +152,7 @@ make_own_image() {
     (cd "$programs" && cp "${own[@]}" "$root/usr/local/bin/")
     strip "$root"/usr/local/bin/*
     tar -C "$root" --numeric-owner -cf "$folder/layers/own.tar" .
-    image "$folder/images/ballast.tar" $'registry.example/ballast:0.2.0\nregistry.example/ballast:next' "" \
+    image "$folder/images/ballast.tar" $'registry.example/ballast:0.3.0\nregistry.example/ballast:next' "" \
         "$folder/layers/ballast.tar" "$folder/layers/own.tar"
     rm -rf "$root"
 }

@@ -9,7 +9,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files = protox::compile(services, ["proto"])?;
     // Ordered maps keep labels sorted in tables and JSON.
     let builder = tonic_prost_build::configure().btree_map(".").bytes(".ballast.v1.WorkerMessage");
-    // A server that lacks a call answers UNIMPLEMENTED, as a node of an earlier version does.
+    // A server that lacks a call answers UNIMPLEMENTED.
     builder.generate_default_stubs(true).compile_fds(files)?;
     Ok(())
 }

@@ -149,7 +149,9 @@ impl DaemonError {
             | DaemonError::Config(_)
             | DaemonError::Recover(RecoverError::Unknown { .. } | RecoverError::Own(_))
             | DaemonError::StartNode(
-                StartNodeError::NodeNotListed(_) | StartNodeError::ListInvalid(_),
+                StartNodeError::NodeNotListed(_)
+                | StartNodeError::ListInvalid(_)
+                | StartNodeError::ReleaseSkipped { .. },
             ) => 2,
             DaemonError::ShardEnded(error) => error.exit_code(),
             _ => 1,

@@ -52,7 +52,7 @@ fn the_status_comes_from_a_node_that_has_joined_if_one_answers() {
 }
 
 #[test]
-fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
+fn a_new_cluster_has_the_newest_level_as_soon_as_a_majority_runs() {
     let scratch = Scratch::new("founding");
     let addresses: [String; 6] = free_addresses();
     let (peers, grpc) = addresses.split_at(3);
@@ -71,11 +71,13 @@ fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
 
     let _first = start(1);
     second.wait_printed("node is part of the cluster");
+    let now = runtime.block_on(client.cluster_level(api::ClusterLevelRequest::default()));
+    assert_eq!(now.unwrap().level, Level::NEWEST.0);
     drop(second);
     let _others = [2, 3].map(start);
-    until("the newest level", || {
-        let now = runtime.block_on(client.cluster_level(api::ClusterLevelRequest::default()));
-        now.ok().filter(|now| now.level == Level::NEWEST.0)
+    until("all nodes", || {
+        let status = runtime.block_on(client.get_status(api::GetStatusRequest {})).ok()?;
+        (status.counts?.pools_ok == 3).then_some(())
     });
     let verified = runtime.block_on(async {
         let (volume, snapshot) = ("db".to_owned(), "first".to_owned());

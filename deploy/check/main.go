@@ -18,8 +18,7 @@ import (
 	"io"
 	"os"
 
-	groups "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumegroupsnapshot/v1"
-	groupsbeta "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumegroupsnapshot/v1beta2"
+	groups "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumegroupsnapshot/v1beta2"
 	snapshot "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumesnapshot/v1"
 	admission "k8s.io/api/admissionregistration/v1"
 	apps "k8s.io/api/apps/v1"
@@ -85,13 +84,17 @@ var types = map[string]func() any{
 	"snapshot.storage.k8s.io/v1 VolumeSnapshot":        func() any { return new(snapshot.VolumeSnapshot) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotClass":   func() any { return new(snapshot.VolumeSnapshotClass) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotContent": func() any { return new(snapshot.VolumeSnapshotContent) },
+}
 
-	"groupsnapshot.storage.k8s.io/v1 VolumeGroupSnapshot":             func() any { return new(groups.VolumeGroupSnapshot) },
-	"groupsnapshot.storage.k8s.io/v1 VolumeGroupSnapshotClass":        func() any { return new(groups.VolumeGroupSnapshotClass) },
-	"groupsnapshot.storage.k8s.io/v1 VolumeGroupSnapshotContent":      func() any { return new(groups.VolumeGroupSnapshotContent) },
-	"groupsnapshot.storage.k8s.io/v1beta2 VolumeGroupSnapshot":        func() any { return new(groupsbeta.VolumeGroupSnapshot) },
-	"groupsnapshot.storage.k8s.io/v1beta2 VolumeGroupSnapshotClass":   func() any { return new(groupsbeta.VolumeGroupSnapshotClass) },
-	"groupsnapshot.storage.k8s.io/v1beta2 VolumeGroupSnapshotContent": func() any { return new(groupsbeta.VolumeGroupSnapshotContent) },
+// The two versions of group snapshots have the same fields, and the types of v1 need newer libraries
+// than those of the oldest supported Kubernetes, which go.mod keeps.
+func init() {
+	for _, version := range []string{"v1", "v1beta2"} {
+		kind := "groupsnapshot.storage.k8s.io/" + version + " VolumeGroupSnapshot"
+		types[kind] = func() any { return new(groups.VolumeGroupSnapshot) }
+		types[kind+"Class"] = func() any { return new(groups.VolumeGroupSnapshotClass) }
+		types[kind+"Content"] = func() any { return new(groups.VolumeGroupSnapshotContent) }
+	}
 }
 
 func main() {

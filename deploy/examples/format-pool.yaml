@@ -15,7 +15,7 @@ spec:
   containers:
     - name: format
       # kustomize does not process this file, so give the image's full name.
-      image: registry.example/ballast:0.2.0
+      image: registry.example/ballast:0.3.0
       command: [ballastd]
       args: [format, --config=/etc/ballast/node-a.toml]
       securityContext:

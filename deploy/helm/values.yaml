@@ -48,7 +48,7 @@ settings:
   tables: ""
 
 # One image has all programs; deploy/Containerfile builds it. The tag defaults to the chart's
-# appVersion. Append a digest to the tag: 0.2.0@sha256:...
+# appVersion. Append a digest to the tag: 0.3.0@sha256:...
 image: {name: registry.example/ballast, tag: "", pullSecrets: []}
 
 # Where the images of Kubernetes' sidecars come from.

@@ -15,4 +15,4 @@ resources:
 images:
   - name: ballast
     newName: registry.example/ballast
-    newTag: 0.2.0
+    newTag: 0.3.0

@@ -111,12 +111,12 @@ fn a_base_that_is_not_here_is_never_read_as_empty_and_serves_once_it_has_come() 
 }
 
 #[test]
-fn a_trim_leaves_tombstones_only_where_the_base_has_data() {
+fn a_short_trim_leaves_tombstones_only_where_the_base_has_data() {
     run(async {
         let node = source().await;
         let clone = clone_on(&node, 2, 1, 1 << 16).await;
         assert!(!clone.replica().trim_hides_base(BlockRange::new(256, 1 << 15)));
-        clone.take(&[trim(0, 4, (1 << 16) - 4)]).await;
+        clone.take(&[trim(0, 4, 252), trim(1, 260, 252), trim(2, 512, (1 << 16) - 512)]).await;
         let page = clone.replica().diff(&clone.replica().pin(), Sequence(0), 0, 1 << 30).await;
         let holes: Vec<_> = page.unwrap().records.iter().map(|it| (it.start, it.count)).collect();
         assert_eq!(holes, [(4, 252)]);

@@ -19,6 +19,9 @@ use crate::v1::admin_client::AdminClient;
 use crate::v1::surveys_client::SurveysClient;
 use crate::{probe, v1};
 
+/// What UNIMPLEMENTED means, in place of the server's empty message.
+const CALL_UNKNOWN: &str = "the node does not know this request, because ballastd is older than this program: update all nodes";
+
 /// Default time that one node may take to answer: longer than the node itself waits for a new
 /// volume to become usable, or for a leader to move.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -179,16 +182,13 @@ impl Client {
         answer.or_else(|error| ignorant.into_inner().ok_or(error))
     }
 
-    /// The whole cluster in one answer, from the first node that is new enough to give it.
+    /// The whole cluster in one answer.
     ///
     /// # Errors
     /// As the other calls.
     pub async fn get_survey(&self) -> Result<v1::GetSurveyResponse, Status> {
         let method = |mut surveys: SurveysClient<Channel>, request| async move {
-            surveys.get_survey(request).await.map_err(|status| match status.code() {
-                Code::Unimplemented => Status::unavailable("ballastd is older than ballastctl"),
-                _ => status,
-            })
+            surveys.get_survey(request).await
         };
         self.call(v1::GetSurveyRequest {}, method).await
     }
@@ -296,7 +296,10 @@ impl Client {
                 }
                 answer => {
                     self.asked_first.store(index, Ordering::Relaxed);
-                    return answer.map(Response::into_inner);
+                    return answer.map(Response::into_inner).map_err(|it| match it.code() {
+                        Code::Unimplemented => Status::unimplemented(CALL_UNKNOWN),
+                        _ => it,
+                    });
                 }
             }
         }

@@ -64,8 +64,8 @@ impl ClusterState {
 
     /// Plans the next rise. `said` has the report of every node, or `None` for a node that does not
     /// answer. The rise does not wait for the pools of the nodes in `without`. Below
-    /// [`Level::OLDEST`] nothing is served meanwhile, so it waits only for pools that hold replicas.
-    /// A pool that is passed over is raised when it returns, and an old program is refused then.
+    /// [`Level::OLDEST`] nothing is served meanwhile, so it waits only for pools with replicas. A
+    /// pool that is passed over is raised when it returns, and an old program is refused then.
     pub fn plan_rise(
         &self,
         said: &BTreeMap<NodeId, Option<NodeLevel>>,

@@ -48,7 +48,7 @@ pub const NODE_ID_PERIOD: u32 = 1000;
 /// More than any shared-disk file system supports; each is fenced by an entry in the volume's log.
 pub const LEASES_PER_VOLUME_MAX: usize = 64;
 
-/// Concurrent leases for readers of a volume or snapshot, from feature level 6 on. Each change of
+/// Concurrent leases for readers of a volume or snapshot. Each change of
 /// one logs all of them, in about a block.
 pub const READERS_MAX: usize = 256;
 

@@ -60,7 +60,7 @@ fn a_lost_pool_holds_nothing_back() {
     assert_eq!(state.apply(Command::RaiseLevel { to: NEXT, starts: known }), Reply::Done);
 }
 
-/// What is in the way after `change` to the report of node 2. A rise that nothing blocks must apply.
+/// What is in the way after `change` to the report of node 2. An unblocked rise must apply.
 fn in_the_way(
     state: &ClusterState,
     without: &[u32],

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::show::show_size;
-use ballast_block::{GroupId, Level, NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use ballast_cluster::Marks;
 use ballast_cluster::limits::CLUSTER_NODES_MAX;
 use ballast_env::Env;
@@ -15,14 +15,12 @@ use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::pool::{Lineage, Pool, PoolExpectation, RecoveryReport};
 use ballast_raft_store::replica::Replica;
-use ballast_raft_store::stream::stored_level;
 use ballast_volume::raft_snapshot::Checkpoint;
 use tokio::sync::watch;
 
 use crate::config::{Contact, NodeConfig};
 use crate::error::StartNodeError;
 use crate::pace::Pace;
-use crate::peers::inquiry::InquiryV1;
 
 /// Each module copies the handles that it needs from here.
 pub(crate) struct ShardContext {
@@ -96,30 +94,9 @@ pub(crate) async fn open(
     pool: Option<PoolId>,
 ) -> Result<(Pool, RecoveryReport), StartNodeError> {
     let expect = PoolExpectation { cluster: config.cluster, node: config.node, pool };
-    let failed =
-        |problem| StartNodeError::OpenPool { path: config.pool.display().to_string(), problem };
-    let level = stored_level(env, &config.pool).await.map_err(|it| failed(it.into()))?;
-    if level < Level::OLDEST {
-        check_no_old_peer(env, config).await?;
-    }
-    Pool::open(env.clone(), &config.pool, expect).await.map_err(failed)
-}
-
-/// Opening a pool migrates it, after which its old program refuses it. So this fails while another
-/// node still serves the cluster below [`Level::OLDEST`]: this node could work with neither program.
-async fn check_no_old_peer(env: &Env, config: &NodeConfig) -> Result<(), StartNodeError> {
-    let inquiry = InquiryV1::about(config.cluster);
-    for (address, answered) in inquiry.ask_all(env, &config.security, &config.others()).await {
-        if let Ok((peer, _)) = answered
-            && peer.cluster == config.cluster
-            && (peer.oldest..Level::OLDEST).contains(&peer.level)
-        {
-            let listed = config.listed.iter().find(|it| it.node == peer.node);
-            let name = listed.map_or_else(|| peer.node.to_string(), |it| it.name.clone());
-            return Err(StartNodeError::ReleaseSkipped { name, address, level: peer.level });
-        }
-    }
-    Ok(())
+    Pool::open(env.clone(), &config.pool, expect).await.map_err(|problem| {
+        StartNodeError::OpenPool { path: config.pool.display().to_string(), problem }
+    })
 }
 
 pub(crate) fn marks_of(pool: &Pool) -> Marks {

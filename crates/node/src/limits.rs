@@ -124,7 +124,7 @@ pub const SCRUB_FINDINGS_MAX: usize = 1000;
 /// twice, and few enough for a peer that refuses all.
 pub const REFILL_REFUSALS_MAX: usize = 64;
 
-/// Longest trim of a clone in one log entry, in blocks (256 MiB). Before feature level 6 it leaves
+/// Longest trim of a clone in one log entry, in blocks (256 MiB). At worst it leaves
 /// a record for each MiB in which the base has data, and apply must not take long.
 pub const CLONE_TRIM_BLOCKS_MAX: u64 = 1 << 16;
 
@@ -190,7 +190,7 @@ pub const SHARD_CALLS_MAX: usize = 64;
 /// spinning disk.
 pub const RECOUNT_TIME_ONE_IN: u32 = 50;
 
-// A frame holds the largest AppendEntries message, or for an older program the whole state.
+// A frame holds the largest AppendEntries message, or a cluster state that is sent whole.
 const _: () = assert!(APPEND_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
 const _: () = assert!(CLUSTER_STATE_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
 

@@ -1,7 +1,7 @@
 //! Splits a host's command into operations that each fit one log entry or reply.
 //!
-//! A maximum-size transfer is one operation at any alignment. The whole blocks of a trim become one range; its partial blocks
-//! become writes of zeroes, which the leader merges.
+//! A maximum-size transfer is one operation at any alignment. The whole blocks of a trim become one
+//! range; its partial blocks become writes of zeroes, which the leader merges.
 //!
 //! Before: `crates/node/src/hosts/client/commands.rs`. After: `crates/node/src/hosts/client.rs`,
 //! which takes the operations to the leader.

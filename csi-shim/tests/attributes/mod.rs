@@ -76,7 +76,12 @@ async fn only_the_word_that_all_is_well_is_health() {
         (Ok, vec![], ""),
         (Ok, one(Effect::DataLoss, "blocks-damaged"), "DataLoss BlocksDamaged"),
         (Ok, one(Effect::Inaccessible, "writes-wait"), "Inaccessible WritesWait"),
-        (Unavailable, vec![], "Inaccessible VolumeUnavailable"),
+        (
+            Unavailable,
+            one(Effect::Inaccessible, "volume-unavailable"),
+            "Inaccessible VolumeUnavailable",
+        ),
+        (Unavailable, vec![], "Degraded HealthUnknown"),
         (Unspecified, vec![], "Degraded HealthUnknown"),
     ] {
         fake.report(said, &conditions);

@@ -32,7 +32,6 @@ pub fn page(number: u64) -> BlockRange {
 }
 
 /// A pool with head pages, history, unmerged changes with moves, and a log beyond its checkpoint.
-/// Below feature level 4, so that no two pages share a block.
 pub async fn written() -> (Image, Expected) {
     let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
     let mut index = 0..;
@@ -67,7 +66,7 @@ async fn pages_of(image: &Image) -> BTreeSet<u64> {
 }
 
 fn rot(image: &mut Image, offset: u64) {
-    image.rot(offset / BLOCK_SIZE as u64, 40);
+    image.rot(offset / BLOCK_SIZE as u64, offset as usize % BLOCK_SIZE + 40);
 }
 
 /// For each block of each view: its first word if it is in the export, and whether that is certain.
@@ -359,7 +358,8 @@ async fn without_heads(numbers: &[u32]) -> (Node, Expected) {
 pub async fn rot_heads(mut image: Image, numbers: &[u32]) -> Image {
     for offset in pages_of(&image).await {
         // docs/internals/extent-map.md, "Page header".
-        let header = image.block(offset / BLOCK_SIZE as u64);
+        let block = image.block(offset / BLOCK_SIZE as u64);
+        let header = &block[offset as usize % BLOCK_SIZE..];
         let number = u32::from_le_bytes(header[8..12].try_into().unwrap());
         if matches!(header[4], 1 | 2) && numbers.contains(&number) {
             rot(&mut image, offset);

@@ -109,10 +109,9 @@ pub fn binaries() -> PathBuf {
     }
     let test = std::env::current_exe().expect("a process knows its program");
     let folder = test.parent().expect("a program lies in a folder");
-    match folder.ends_with("deps") {
-        true => folder.parent().expect("tests lie in target/PROFILE/deps").to_path_buf(),
-        false => folder.to_path_buf(),
-    }
+    // Tests lie in target/PROFILE/build/PACKAGE/HASH/out.
+    let levels = if folder.ends_with("out") { 4 } else { 0 };
+    folder.ancestors().nth(levels).expect("it is in cargo's folder").to_path_buf()
 }
 
 /// A program of this project.

@@ -12,8 +12,12 @@ use tonic::{Code, Status};
 
 /// Name fragments of the tests that csi-sanity may skip: exactly the features that the driver does
 /// not advertise, and two tests that need information a driver does not report.
-const NOT_ADVERTISED: [&str; 2] =
-    ["snapshot with accessibility requirements", "node max attach limit"];
+const NOT_ADVERTISED: [&str; 4] = [
+    "ControllerGetNodeInfo",
+    "controller_get_node_info",
+    "snapshot with accessibility requirements",
+    "node max attach limit",
+];
 
 #[test]
 fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {

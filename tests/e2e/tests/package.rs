@@ -21,7 +21,10 @@ fn installed(scratch: &Scratch) -> String {
     run("dpkg-deb", &["-x", package, &root]);
     assert_eq!(run("dpkg-deb", &["-f", package, "Package"]).trim(), "ballast");
     let needs = run("dpkg-deb", &["-f", package, "Depends"]);
-    assert!(needs.starts_with("libc6 (>= 2.") && needs.trim().ends_with("libgcc-s1"), "{needs}");
+    assert!(
+        needs.starts_with("libc6 (>= 2.") && needs.trim().ends_with("tzdata, libgcc-s1"),
+        "{needs}"
+    );
     let copy = format!(
         "ldd {root}/usr/bin/ballastd {root}/usr/bin/ballastctl {root}/usr/bin/ballast-inspect \
          | grep -oE '/[^ ]*(ld-linux|libc|libm|libgcc_s)[^ ]*' | sort -u \

@@ -105,6 +105,8 @@ fn a_migration_survives_crashes_at_any_point() {
 }
 
 async fn a_node_stays_away(scene: Scene) {
+    let need = || scene.ask(N1, async |it: Node| it.admin().need(Feature::Clones, "clones").await);
+    assert_matches!(need().await, Err(AdminError::LevelTooLow { needed: Level(5), .. }));
     update(&scene, &[N1, N2]).await;
     scene.world.sleep_ms(30_000).await;
     check_is_closed(&scene);
@@ -119,8 +121,6 @@ async fn a_node_stays_away(scene: Scene) {
     for without in [&[][..], &[N1]] {
         assert_matches!(raise(without).await, Err(AdminError::LevelHeld { .. }));
     }
-    let need = || scene.ask(N1, async |it: Node| it.admin().need(Feature::Clones, "clones").await);
-    assert_matches!(need().await, Err(AdminError::LevelTooLow { needed: Level(5), .. }));
 
     assert_eq!(raise(&[N3]).await, Ok(()));
     scene.until("two nodes serve", || scene.is_ready(N1) && scene.is_ready(N2)).await;

@@ -62,17 +62,6 @@ fn zeroes_in_parts_of_blocks_add_nothing_to_a_full_pool() {
     });
 }
 
-/// Below level 6 an offer does not tell the volume's size, so the resync fills the pool.
-#[test]
-fn a_full_replacement_pool_holds_no_write_for_the_voter_that_it_replaces() {
-    play(0, Sizes { pool_bytes: 160 << 20, ..small_pools() }, None, async |scene: Scene| {
-        let (host, end) = outgrow_a_replacement(&scene).await;
-        assert!(scene.node(N3).pool().space_report().full);
-        scene.world.sleep_ms(500).await;
-        assert_eq!(host.write(BlockRange::new(end, 1)).within(1_000).await, Some(Outcome::Done));
-    });
-}
-
 /// Gives node 3 a pool that is too small for volume 0. Returns its host, and the blocks written.
 async fn outgrow_a_replacement(scene: &Scene) -> (ScriptHost, u64) {
     let host = host_of(scene, 0).await;

@@ -99,16 +99,17 @@ fn hosts_that_share_a_volume_keep_one_open_path_each() {
 }
 
 #[test]
-fn a_reader_has_all_paths_open_prefers_the_leader_and_cannot_write() {
+fn a_reader_has_all_paths_open_prefers_one_replica_and_cannot_write() {
     with_seeds(|scene| async move {
         let device = Device::connected(&scene, LeaseMode::Readers).await;
+        let count = |state| device.paths.states().iter().filter(|it| **it == Some(state)).count();
+        let has_one_best = || (count(Optimized), count(NonOptimized)) == (1, 2);
+        scene.until_within(1_000, "one path is the best", has_one_best).await;
+        let first = device.paths.states();
         for leader in scene.nodes() {
             scene.move_leader(leader).await;
-            let state = |node| Some(if node == leader { Optimized } else { NonOptimized });
-            let wanted: Vec<_> = scene.nodes().into_iter().map(state).collect();
-            scene
-                .until_within(1_000, "the states follow", || device.paths.states() == wanted)
-                .await;
+            scene.world.sleep_ms(1_000).await;
+            assert_eq!(device.paths.states(), first, "a reader does not follow the leader");
         }
         assert_eq!(device.write(1, 1_000).await, Some(Err(NbdError::Errno(5))));
         assert_eq!(device.read().await, 0);

@@ -70,12 +70,12 @@ async fn a_further_shard_fails(scene: Scene) {
     let ended = || scene.ballast.shard(N1, FURTHER).is_none();
     scene.until("its thread ends", ended).await;
     goes_on(&first, "shard 0 of the same process").await;
-    // Its client is cut off; another node serves the volume, and this one refuses it.
+    // Its client is cut off; another node serves the volume, and so does shard 0 of this one.
     assert_ne!(write.within(1_000).await, None, "the connection ended with the shard");
     let second = scene.host();
     second.attach(N2).await;
     goes_on(&second, "the volume elsewhere").await;
-    assert!(!second.can_attach_reader(N1).await, "below level 6, it needs that shard");
+    assert!(scene.host().can_attach_reader(N1).await, "shard 0 stands in");
     assert!(scene.serves(N1, FIRST) && ended());
     assert_eq!(scene.machine(N1).starts(), starts, "the process goes on");
     // Only a new process brings it back.

@@ -24,6 +24,13 @@ const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 /// The script finds a volume of the second pools selected, with data.
 fn holds(replicas: u32, script: impl AsyncFn(&Scene)) {
     let whole = async |scene: Scene| {
+        let has_voters = |id| {
+            let node = scene.node(id);
+            node.admin().cluster_state().nodes().filter(|it| it.votes).count() == 3
+        };
+        scene
+            .until("the nodes that joined vote", || [N1, N2, N3].into_iter().all(has_voters))
+            .await;
         scene.use_shard(SECOND);
         let host = scene.host();
         host.attach(N2).await;

@@ -286,7 +286,7 @@ fn clones_show_their_source_and_space() {
 fn a_node_without_clones_makes_no_empty_volume_instead() {
     let node = Node::start();
     let refused = failed(&node, "volume create copy --from-volume db --size 1GiB", 1);
-    assert!(refused.contains("ballastd is older than ballastctl"), "{refused}");
+    assert!(refused.contains("ballastd is older than this program"), "{refused}");
     assert_eq!(done(&node, "volume list").lines().count(), 1);
 }
 

@@ -5,10 +5,6 @@ use prost::Message;
 
 use crate::keys::KeyV1;
 
-/// How many entries a replica may lag and still count as in sync. Used only if the leader's version
-/// does not report which members are caught up.
-const NEAR_ENTRIES: u64 = 256;
-
 /// A replica's part in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -90,7 +86,7 @@ pub struct ReplicaReportV1 {
     /// On the leader: the members that are caught up (`ballast_volume::in_sync`).
     #[prost(uint64, repeated, tag = "15")]
     pub caught_up: Vec<u64>,
-    /// Whether `caught_up` is filled in; older versions leave it empty.
+    /// Always true. Release 0.2.0 reads `caught_up` only then.
     #[prost(bool, tag = "16")]
     pub reports_caught_up: bool,
     /// Blocks that a scrub found to differ on another replica.
@@ -108,7 +104,7 @@ pub struct ReplicaReportV1 {
     /// The group sleeps, so the data on other members dates from when it fell asleep.
     #[prost(bool, tag = "21")]
     pub asleep: bool,
-    /// Bytes of the volume that are written and not trimmed. Older versions omit it.
+    /// Bytes of the volume that are written and not trimmed.
     #[prost(uint64, optional, tag = "22")]
     pub used_bytes: Option<u64>,
     /// On the leader: the members that are resyncing from it.
@@ -189,12 +185,7 @@ impl ReplicaReportV1 {
         if self.asleep && replica.last_index < self.last_index {
             return false;
         }
-        if self.reports_caught_up {
-            return self.caught_up.contains(&replica.replica);
-        }
-        let matched = self.matched.get(&replica.replica).copied().unwrap_or(0);
-        let near = |index: u64| index > 0 && index + NEAR_ENTRIES >= self.last_index;
-        self.replica == replica.replica || near(matched) && near(replica.applied_index)
+        self.caught_up.contains(&replica.replica)
     }
 }
 
@@ -273,7 +264,7 @@ pub struct NodeReportV1 {
     /// The nodes that this one has a link to.
     #[prost(uint32, repeated, tag = "6")]
     pub links: Vec<u32>,
-    /// The pool's disk or file. Older versions leave this and the following fields empty.
+    /// The pool's disk or file.
     #[prost(string, tag = "7")]
     pub pool_path: String,
     /// The pool is a file in memory, and is gone after the machine's next start.
@@ -303,7 +294,7 @@ pub struct NodeReportV1 {
     /// Of shard 0: where the node listens for NVMe/TCP hosts; empty if it does not.
     #[prost(string, tag = "14")]
     pub nvme_address: String,
-    /// From feature level 6 on: what it has seen over time.
+    /// What it has seen over time.
     #[prost(message, optional, tag = "42")]
     pub watch: Option<WatchV1>,
     /// How long a write to the pool's log typically took in the last minute, if there were enough.
@@ -318,7 +309,7 @@ pub struct NodeReportV1 {
     /// It meets nodes of another cluster that has the same id.
     #[prost(bool, tag = "46")]
     pub meets_other_cluster: bool,
-    /// Of shard 0, in a report on all volumes. Older versions omit it.
+    /// Of shard 0, in a report on all volumes.
     #[prost(message, optional, tag = "47")]
     pub security: Option<SecurityV1>,
     /// Of shard 0, unless the report is on one volume: the node's wrapping keys.
@@ -437,9 +428,6 @@ mod tests {
         let asleep = ReplicaReportV1 { asleep: true, ..leader.clone() };
         assert!(asleep.says_in_sync(&ReplicaReportV1 { last_index: 9_000, ..of(2) }));
         assert!(!asleep.says_in_sync(&ReplicaReportV1 { last_index: 8_999, ..of(2) }));
-        let older = ReplicaReportV1 { caught_up: Vec::new(), reports_caught_up: false, ..leader };
-        assert!(older.says_in_sync(&of(3)));
-        assert!(!older.says_in_sync(&ReplicaReportV1 { applied_index: 5_000, ..of(3) }));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 
@@ -68,6 +69,10 @@ impl Mpsc for LocalQueue {
         let shared =
             Rc::new(Shared { messages, limit, has_senders, has_receiver, receiver, space });
         (Sender(Rc::new(Senders(shared.clone()))), Receiver(shared))
+    }
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=usize::MAX
     }
 }
 

@@ -64,6 +64,7 @@ pub(crate) struct LevelReportV1 {
     /// The pools that it serves and that have reached the requested level.
     #[prost(message, repeated, tag = "4")]
     pools: Vec<PoolStartV1>,
+    // Release 0.2.0 sends tag 5.
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -39,6 +39,7 @@ pub struct ClusterFoundingV1 {
     /// The founding nodes. Empty on a node that joined.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
+    // Release 0.2.0 has stored tag 40.
     /// Drawn by `cluster create`, and given to each node that joins. It tells apart two clusters
     /// that were created from one file. 0 in a cluster that listed nodes have founded.
     #[prost(fixed64, tag = "41")]

@@ -1,5 +1,6 @@
 //! Which nodes the cluster consists of: those that the file lists, and those in the cluster's
-//! state. Until an old cluster is migrated, only its list counts. A running node asks here, and never reads either by itself.
+//! state. Until an old cluster is migrated, only its list counts. A running node asks here, and
+//! never reads either by itself.
 //!
 //! It includes nodes that have not started yet, and does not say who votes in the cluster group.
 

@@ -74,7 +74,7 @@ pub(crate) struct EntryReplyV1 {
     /// The entry at that index is committed, and is not known to differ from the requested one.
     #[prost(bool, tag = "1")]
     committed: bool,
-    /// It has a damaged copy. Older versions omit it.
+    /// It has a damaged copy.
     #[prost(bool, tag = "2")]
     has_damaged: bool,
 }

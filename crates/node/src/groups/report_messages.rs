@@ -15,7 +15,7 @@ use crate::peers::links::Lane;
 pub enum Cover {
     /// All of them. The time grows with their number.
     All,
-    /// That of one group. Older versions report the others as well.
+    /// That of one group.
     Group(GroupId),
 }
 

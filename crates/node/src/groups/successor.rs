@@ -197,7 +197,7 @@ impl Others {
 mod tests {
     use super::*;
 
-    fn told(reports_caught_up: bool, caught_up: &[u64], matched: &[(u64, u64)]) -> (bool, bool) {
+    fn told(caught_up: &[u64], matched: &[(u64, u64)]) -> (bool, bool) {
         let member = |replica| ReplicaReportV1 {
             replica,
             applied_index: 1_000,
@@ -207,7 +207,6 @@ mod tests {
             last_index: 1_000,
             voters: vec![1, 2, 3],
             caught_up: caught_up.to_vec(),
-            reports_caught_up,
             matched: matched.iter().copied().collect(),
             ..member(1)
         };
@@ -218,10 +217,8 @@ mod tests {
 
     #[test]
     fn only_caught_up_replicas_count_towards_a_majority() {
-        assert_eq!(told(true, &[1, 2], &[]), (true, true));
-        assert_eq!(told(true, &[1, 3], &[(2, 1_000)]), (false, false), "made, and empty");
-        assert_eq!(told(false, &[], &[(2, 900)]), (true, true));
-        assert_eq!(told(false, &[], &[(2, 0), (3, 1_000)]), (false, false));
+        assert_eq!(told(&[1, 2], &[]), (true, true));
+        assert_eq!(told(&[1, 3], &[(2, 1_000)]), (false, false), "made, and empty");
         let nobody_leads = Others::default();
         assert!(!nobody_leads.have_majority() && !nobody_leads.are_all());
     }

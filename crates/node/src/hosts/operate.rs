@@ -80,7 +80,7 @@ pub struct OperateV1 {
     /// The lease that the attachment was made under; 0 = none.
     #[prost(uint64, tag = "9")]
     pub epoch: u64,
-    /// For a write: one CRC-32 per block, over the part that is written. Older versions send none.
+    /// For a write: one CRC-32 per block, over the part that is written.
     #[prost(fixed32, repeated, tag = "10")]
     pub crcs: Vec<u32>,
     /// The snapshot's id, for operations 6 and 7.
@@ -128,8 +128,7 @@ pub struct OperateReplyV1 {
     /// Runs of a read or a status: length, and whether it has data.
     #[prost(message, repeated, tag = "3")]
     pub runs: Vec<RunV1>,
-    /// For a read: one CRC-32 per block with data, over the requested part. Older versions send
-    /// none.
+    /// For a read: one CRC-32 per block with data, over the requested part.
     #[prost(fixed32, repeated, tag = "4")]
     pub crcs: Vec<u32>,
 }
@@ -237,7 +236,6 @@ pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operati
             }
             let operation = Operation::write(start, data);
             if let Operation::Write { crcs, .. } = &operation
-                && !message.crcs.is_empty()
                 && message.crcs[..] != crcs[..]
             {
                 tracing::warn!(start, length, "data of a write was damaged on its way here");
@@ -350,7 +348,7 @@ fn read_parts(
     if runs.iter().map(|run| run.length).sum::<u64>() != range.length {
         return Err(ExecuteError::Stopped);
     }
-    if !crcs.is_empty() && !crcs_of(range.offset, &parts).eq(crcs.iter().copied()) {
+    if !crcs_of(range.offset, &parts).eq(crcs.iter().copied()) {
         tracing::warn!(?range, "data of a read was damaged on its way here: asking again");
         return Err(ExecuteError::Stopped);
     }
@@ -426,7 +424,7 @@ mod tests {
         let damaged = [Bytes::from_static(b"abd")];
         assert!(decode(&message, &damaged).is_err());
         message.crcs.clear();
-        assert!(decode(&message, &damaged).is_ok(), "an older sender has no checksums");
+        assert!(decode(&message, &damaged).is_err(), "checksums are required");
 
         let read = Operation::Read(ByteRange::new(4095, 7));
         let parts = vec![ReadPart::Hole(4), ReadPart::Data(Bytes::from_static(b"abc"))];
@@ -440,7 +438,7 @@ mod tests {
             ExecuteError::Stopped
         );
         reply.crcs.clear();
-        assert!(decode_reply(&read, reply, &damaged).is_ok(), "an older sender has no checksums");
+        assert!(decode_reply(&read, reply, &damaged).is_err(), "checksums are required");
     }
 
     #[test]

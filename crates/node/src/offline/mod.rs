@@ -2,6 +2,7 @@
 
 pub mod format;
 pub mod join;
+mod migration;
 pub mod recover;
 pub(crate) mod stand_in;
 pub mod trial;

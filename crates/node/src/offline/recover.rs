@@ -26,6 +26,7 @@ use ballast_volume::offline;
 use openraft::storage::RaftLogStorage;
 
 pub use self::error::RecoverError;
+use super::migration::check_no_old_peer;
 use crate::cluster_group::{ClusterMachine, Members};
 use crate::config::NodeConfig;
 use crate::context::open;
@@ -506,6 +507,7 @@ pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<()
         if here.is_empty() {
             continue;
         }
+        check_no_old_peer(env, config).await?;
         let (pool, _) = open(env, config, None).await?;
         for (group, left) in here {
             let replica = pool.replica(group.replica).expect("it was there when it was planned");

@@ -11,6 +11,7 @@ use ballast_env::Env;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::stream::OpenStoreError;
 
+use super::migration::check_no_old_peer;
 use super::{format, join};
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
@@ -27,7 +28,11 @@ pub(crate) async fn open_or_stand_in(
     config: NodeConfig,
     shard: ShardId,
 ) -> Result<ShardContext, StartNodeError> {
-    let error = match ShardContext::open(env.clone(), config.clone(), shard).await {
+    let opened = async {
+        check_no_old_peer(&env, &config).await?;
+        ShardContext::open(env.clone(), config.clone(), shard).await
+    };
+    let error = match opened.await {
         Err(error) if is_of_the_disk(&error) => error,
         opened => return opened,
     };

@@ -7,6 +7,7 @@ use ballast_env::overlay::Overlay;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::stream::OpenStoreError;
 
+use super::migration::check_no_old_peer;
 use crate::config::NodeConfig;
 use crate::context::{check, member_on, open};
 use crate::error::StartNodeError;
@@ -45,6 +46,7 @@ pub async fn try_start(
             });
         }
     }
+    check_no_old_peer(env, config).await?;
     let (pool, recovery) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;
     member_on(config, &pool, shard)?;
     Ok(Trial::Opens { gains: recovery.grown_bytes })

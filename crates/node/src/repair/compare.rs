@@ -53,7 +53,7 @@ pub(crate) struct StretchAskV1 {
     /// Whether the replica must also read the range from disk and repair any damage.
     #[prost(bool, tag = "4")]
     pub(crate) reads: bool,
-    /// The sequence of a snapshot whose map of the range must be whole. Older versions ignore it.
+    /// The sequence of a snapshot whose map of the range must be whole.
     #[prost(uint64, optional, tag = "40")]
     pub(crate) snapshot: Option<u64>,
 }
@@ -92,7 +92,7 @@ pub(crate) struct StretchV1 {
     /// The damaged blocks that no other replica could supply.
     #[prost(uint64, repeated, tag = "6")]
     unrepaired: Vec<u64>,
-    /// The sequence of the write that made each of those. Older versions leave it empty.
+    /// The sequence of the write that made each of those.
     #[prost(uint64, repeated, tag = "40")]
     unrepaired_writes: Vec<u64>,
 }

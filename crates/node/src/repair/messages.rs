@@ -24,7 +24,7 @@ pub struct ResyncPageAskV1 {
     /// From this block on.
     #[prost(uint64, tag = "3")]
     pub from_block: u64,
-    /// Asks only for trimmed ranges. An older version ignores this and sends everything.
+    /// Asks only for trimmed ranges.
     #[prost(bool, tag = "4")]
     pub holes: bool,
     /// The asker takes the versions of snapshots, and damaged blocks. A volume with snapshots

@@ -30,12 +30,10 @@ pub struct SpaceReportV1 {
     /// Live data fills the pool.
     #[prost(bool, tag = "3")]
     pub full: bool,
-    /// Bytes left for live data, if they are few and several volumes share them. Older versions
-    /// omit it.
+    /// Bytes left for live data, if they are few and several volumes share them.
     #[prost(uint64, optional, tag = "4")]
     pub rest: Option<u64>,
-    /// How long the credit must last, if that is under [`SPACE_SPREAD_MS_MAX`]. Older versions omit
-    /// and ignore it.
+    /// How long the credit must last, if that is under [`SPACE_SPREAD_MS_MAX`].
     #[prost(uint64, optional, tag = "5")]
     pub spread_ms: Option<u64>,
 }

@@ -12,7 +12,7 @@ use ballast_secure::NVME_KEY;
 use super::reason;
 use crate::admin::status_report::StatusReport;
 
-/// What a node says, if it answers. An older program has no certificate.
+/// What a node says, if it answers.
 pub fn report_of(seen: &StatusReport, node: NodeId) -> Option<SecurityV1> {
     Some(seen.node_report(node)?.security.clone().unwrap_or_default())
 }

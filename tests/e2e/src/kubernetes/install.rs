@@ -263,16 +263,16 @@ impl Cluster {
     }
 }
 
-/// A program of `deploy/check`, built by Go; its modules are pinned by go.sum.
+/// A program of `deploy/check`, built by Go; each has a go.sum of its own.
 ///
 /// # Panics
 /// When it can't be built.
 pub fn build_check(package: &str, name: &str) -> String {
     let program = scratch::root().join(name).display().to_string();
     fs::create_dir_all(scratch::root()).expect("a folder can be made");
-    let sources = path("deploy/check");
+    let sources = path(&format!("deploy/check/{package}"));
     let go = if output("which", &["go"]).status.success() { "go" } else { "/usr/local/go/bin/go" };
-    run("env", &["GOFLAGS=-mod=readonly", go, "build", "-C", &sources, "-o", &program, package]);
+    run("env", &["GOFLAGS=-mod=readonly", go, "build", "-C", &sources, "-o", &program]);
     program
 }
 

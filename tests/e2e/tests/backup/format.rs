@@ -8,7 +8,9 @@ use ballast_e2e::scratch::Scratch;
 use super::{ends, scribble, shell};
 
 fn python_reader() -> String {
-    format!("/usr/bin/python3 '{}'", repository().join("tests/e2e/backup/reader.py").display())
+    // scripts/install-test-tools.sh makes that environment.
+    let python = "/usr/local/lib/ballast-tests/python/bin/python3";
+    format!("{python} '{}'", repository().join("tests/e2e/backup/reader.py").display())
 }
 
 /// It has growth, shrinking, holes, dropped packs, and a deleted and an unfinished backup. Number 4

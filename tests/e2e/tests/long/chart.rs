@@ -86,7 +86,7 @@ fn assert_same(mut made: Objects, folders: &[&str]) {
         // Substitute the image as kustomization.yaml does.
         let whole = object
             .to_string()
-            .replace("\"image\":\"ballast\"", "\"image\":\"registry.example/ballast:0.2.0\"");
+            .replace("\"image\":\"ballast\"", "\"image\":\"registry.example/ballast:0.3.0\"");
         is_ours.then(|| serde_json::from_str(&whole).expect("JSON"))
     });
     let mut manifests = by_name(manifests);
@@ -371,7 +371,7 @@ fn the_operator_gets_a_file_that_ballastd_reads_and_pods_get_the_operators() {
         "only the folder and the cluster are missing: {said:?}"
     );
     fs::write(&guard, text(&data["guard"])).expect("a file can be written");
-    assert!(objects_of(&[guard])[0].1.to_string().contains("registry.example/ballast:0.2.0"));
+    assert!(objects_of(&[guard])[0].1.to_string().contains("registry.example/ballast:0.3.0"));
 
     let storage = pod_of(&objects, "DaemonSet", "ballastd");
     assert_eq!(storage["containers"][0]["securityContext"]["privileged"], false);
@@ -444,7 +444,7 @@ fn groups_are_served_only_if_asked_for_and_their_class_waits_for_its_api() {
 
 /// Only Helm's program can be told which APIs a cluster has.
 #[test]
-fn groups_are_refused_where_their_missing_api_would_stop_all_snapshots() {
+fn groups_are_refused_where_their_api_is_missing() {
     const SNAPSHOTS: &str = "--api-versions=snapshot.storage.k8s.io/v1";
     const GROUPS: &str = "--api-versions=groupsnapshot.storage.k8s.io/v1";
     let helm = scratch::root().with_file_name("kubernetes").join("bin/helm");

@@ -150,9 +150,6 @@ impl Link for Nodes {
         let failed = |status: tonic::Status| match (status.code(), status.message().to_owned()) {
             (Code::Unavailable, text) => CallError::Unanswered(text),
             (Code::OutOfRange, text) => CallError::Impossible(text),
-            (Code::Unimplemented, _) => {
-                CallError::Refused("ballastd is older than this worker".to_owned())
-            }
             (_, text) => CallError::Refused(text),
         };
         // A task is cancelled only when the program ends.

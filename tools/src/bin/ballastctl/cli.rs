@@ -195,7 +195,7 @@ pub enum ClusterCommand {
         /// Raise it now
         #[arg(long)]
         raise: bool,
-        /// Do not wait for this node, because it is gone for good; may be repeated
+        /// Do not wait for this node or its pools, which are gone for good; may be repeated
         #[arg(long, value_name = "NODE", requires = "raise")]
         without: Vec<String>,
     },

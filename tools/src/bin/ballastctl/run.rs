@@ -7,7 +7,7 @@ use ballast_api::{Client, EndpointError, v1};
 use ballast_secure::{CertificateError, Certificates, IdentityError};
 use clap::CommandFactory;
 use thiserror::Error;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::cli::{Cli, ClusterCommand, Command, Format, LeaseCommand, PoolCommand, VolumeCommand};
 use crate::confirm::{self, confirm_delete};
@@ -470,9 +470,6 @@ pub fn all<A, B: From<A>>(items: Vec<A>) -> Vec<B> {
 /// The cluster's error message, or the status code if the message is empty.
 fn status_text(status: &Status) -> String {
     match (status.code(), status.message()) {
-        (Code::Unimplemented, _) => {
-            "the node does not know this request: ballastd is older than ballastctl".to_owned()
-        }
         (code, "") => format!("the node answered {code:?} and did not say why: see its log"),
         (_, message) => message.to_owned(),
     }

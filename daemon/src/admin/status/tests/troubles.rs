@@ -283,7 +283,7 @@ fn a_low_level_a_pool_in_memory_and_a_grown_disk_are_notes() {
     assert_says(&report, &["of n1 is larger than its pool can grow"], &[]);
     assert_says(
         &report,
-        &["no snapshots, clones", "of n2 lies in memory", "of n3 has grown by 1 GiB"],
+        &["is at feature level 1", "of n2 lies in memory", "of n3 has grown by 1 GiB"],
         &[],
     );
     assert_eq!(status(&report).health(), api::ClusterHealth::Ok);

@@ -1,0 +1,39 @@
+//! Refuses an update that skips a release, before anything is written.
+//!
+//! Opening a pool raises it to [`Level::OLDEST`], after which its old program refuses it. A node
+//! whose peers still serve below that level could then work with neither program.
+
+use ballast_block::Level;
+use ballast_env::Env;
+use ballast_raft_store::stream::stored_level;
+
+use crate::config::NodeConfig;
+use crate::error::StartNodeError;
+use crate::peers::inquiry::InquiryV1;
+
+/// Fails if the pool is below [`Level::OLDEST`], and another node serves the cluster below it.
+pub(super) async fn check_no_old_peer(
+    env: &Env,
+    config: &NodeConfig,
+) -> Result<(), StartNodeError> {
+    let level =
+        stored_level(env, &config.pool).await.map_err(|problem| StartNodeError::OpenPool {
+            path: config.pool.display().to_string(),
+            problem: problem.into(),
+        })?;
+    if level >= Level::OLDEST {
+        return Ok(());
+    }
+    let inquiry = InquiryV1::about(config.cluster);
+    for (address, answered) in inquiry.ask_all(env, &config.security, &config.others()).await {
+        if let Ok((peer, _)) = answered
+            && peer.cluster == config.cluster
+            && (peer.oldest..Level::OLDEST).contains(&peer.level)
+        {
+            let listed = config.listed.iter().find(|it| it.node == peer.node);
+            let name = listed.map_or_else(|| peer.node.to_string(), |it| it.name.clone());
+            return Err(StartNodeError::ReleaseSkipped { name, address, level: peer.level });
+        }
+    }
+    Ok(())
+}
