@@ -126,6 +126,9 @@ fn tell(plan: &Plan) -> String {
                  Keep such hosts off until `ballastctl lease list` is right.\nThe lost disks must never be started again: they would \
                  form the old cluster beside this one.\n";
     }
+    if plan.does_something() && plan.level < ballast_block::Level::OLDEST {
+        text += "The pools are migrated, so the earlier release can't open them afterwards.\n";
+    }
     text
 }
 

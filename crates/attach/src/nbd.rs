@@ -32,7 +32,6 @@ const REPLY_ACK: u32 = 1;
 const REPLY_INFO: u32 = 3;
 const REPLY_ERROR: u32 = 1 << 31;
 const ERROR_POLICY: u32 = REPLY_ERROR + 2;
-const ERROR_INVALID: u32 = REPLY_ERROR + 3;
 const ERROR_UNKNOWN: u32 = REPLY_ERROR + 6;
 /// Part of a server's error message when an export's lease has ended.
 const LEASE_OVER: &str = "is not in force";
@@ -101,8 +100,6 @@ pub enum Meaning {
     LeaseOver,
     /// The server knows no volume of this name, perhaps because it has just started.
     NoVolume,
-    /// The server can't parse the export name.
-    Unclear,
     /// A retry or another server may succeed.
     NotNow,
 }
@@ -160,13 +157,7 @@ pub async fn connect_holding(
     volume_id: Option<&str>,
 ) -> Result<Export, ConnectError> {
     let joint = if export.contains('@') { ',' } else { '@' };
-    match connect(own, address, &format!("{export}{joint}hold"), volume_id).await {
-        // Older storage nodes do not support `hold`.
-        Err(ConnectError::Refused { meaning: Meaning::Unclear, .. }) => {
-            connect(own, address, export, volume_id).await
-        }
-        opened => opened,
-    }
+    connect(own, address, &format!("{export}{joint}hold"), volume_id).await
 }
 
 /// Asks a server whether an export is the volume of this id, and opens nothing.
@@ -362,14 +353,13 @@ async fn ask(
 fn meaning(kind: u32, message: &str) -> Meaning {
     match kind {
         ERROR_UNKNOWN => Meaning::NoVolume,
-        ERROR_INVALID => Meaning::Unclear,
         // NBD has one code for all policy errors. This one is permanent, since epochs only grow.
         ERROR_POLICY if message.contains(LEASE_OVER) => Meaning::LeaseOver,
         _ => Meaning::NotNow,
     }
 }
 
-/// The volume id in a description reply. Older storage nodes send none.
+/// The volume id in a description reply.
 fn parse_volume_id(data: &[u8]) -> Option<&str> {
     let text = data.strip_prefix(&INFO_DESCRIPTION.to_be_bytes())?;
     std::str::from_utf8(text).ok().filter(|text| is_volume_id(text))

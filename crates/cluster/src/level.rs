@@ -74,18 +74,20 @@ impl ClusterState {
         let highest = |node: &NodeLevel| node.known.min(node.level_max);
         let common = said.values().flatten().map(highest).min().unwrap_or(Level::FIRST);
         let to = common.max(Level(self.level.0 + 1)).max(Level::OLDEST);
-        let is_closed = self.level < Level::OLDEST;
+        let serves_nothing = self.level < Level::OLDEST;
         let is_passed_over = |pool: &&Pool| {
-            without.contains(&pool.node) || is_closed && self.replica_count_of(pool.id) == 0
+            without.contains(&pool.node) || serves_nothing && self.replica_count_of(pool.id) == 0
         };
         let mut starts: BTreeMap<_, _> =
             said.values().flatten().flat_map(|it| it.starts.clone()).collect();
         starts.extend(self.pools().filter(is_passed_over).map(|it| (it.id, newest_start(it))));
         let mut in_the_way = Vec::new();
-        for (&node, said) in said {
+        // A node that the configuration no longer lists is not asked, and still has its pools.
+        let nodes = BTreeSet::from_iter(said.keys().copied().chain(self.nodes().map(|it| it.id)));
+        for node in nodes {
             let mut away = self.pools_on(node).filter(|pool| !is_started(pool, &starts));
-            match said {
-                None if without.contains(&node) || is_closed && away.next().is_none() => {}
+            match said.get(&node).and_then(Option::as_ref) {
+                None if without.contains(&node) || serves_nothing && away.next().is_none() => {}
                 None => in_the_way.push(InTheWay::Silent(node)),
                 Some(it) if it.known < to => in_the_way.push(InTheWay::OldProgram(node, it.known)),
                 Some(it) => {

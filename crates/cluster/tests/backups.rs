@@ -247,6 +247,8 @@ fn wrong_times_and_counts_are_refused_with_an_example() {
             "{cron}"
         );
     }
+    // Release 0.2.0 would not run a schedule whose zone is spelled otherwise.
+    assert!(Calendar::new("@daily", "europe/rome").is_err());
     assert!(Calendar::new("@daily", "Rome").unwrap_err().to_string().contains("Europe/Rome"));
     for keep in ["", "7", "daily=0", "daily=1,daily=2", "days=7", "last=3001", "last=-1"] {
         assert!(keep.parse::<Keep>().unwrap_err().to_string().contains("daily=7"), "{keep}");

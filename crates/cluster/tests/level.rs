@@ -91,6 +91,9 @@ fn nodes_in_the_way_are_named() {
     assert_eq!(in_the_way(&state, &[2], no_pool), []);
     assert_eq!(in_the_way(&state, &[1], |it| *it = None), [InTheWay::Silent(node)]);
     assert_eq!(in_the_way(&state, &[2], |it| *it = None), []);
+    let mut unlisted = well(&state);
+    unlisted.remove(&node);
+    assert_eq!(state.plan_rise(&unlisted, &BTreeSet::new()).in_the_way, [InTheWay::Silent(node)]);
 }
 
 #[test]

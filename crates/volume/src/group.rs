@@ -285,7 +285,7 @@ impl Group {
 
     /// The vote of the leader that handed over to `candidate`, if this replica follows that leader.
     /// A term has one leader, and its heir campaigns in the next term.
-    pub fn leader_before(&self, candidate: &Vote) -> Option<Vote> {
+    pub fn handover_vote(&self, candidate: &Vote) -> Option<Vote> {
         let own = self.inner.raft.metrics().borrow_watched().vote;
         (own.committed && own.leader_id.term + 1 == candidate.leader_id.term).then_some(own)
     }
@@ -509,7 +509,7 @@ impl Group {
         let Some(term) = self.leading_term() else { return };
         let mut request =
             VoteRequest::new(Vote::new(term + 1, suspect.0), Some(log_id(term + 1, 0)));
-        request.leadership_transfer_from = self.leader_before(&request.vote);
+        request.leadership_transfer_from = self.handover_vote(&request.vote);
         tracing::warn!(replica = %self.inner.replica.id(), term, %suspect,
             "the leader steps down: no majority follows it, and a suspect replica waits for a newer term");
         // A group that has stopped leads nothing.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::show::show_size;
+use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::backups::protocol::{Assignment, Cut};
 use ballast_cluster::backups::{BackupWork, Finish, Outcome};
 use ballast_repository::checks::{self, Compared};
@@ -20,6 +21,13 @@ use crate::world::Purpose;
 
 pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Finish, Stop> {
     let cut = attempt.assignment.cut.as_ref().ok_or_else(source::garbled)?;
+    let Assignment { keep, zone, .. } = &attempt.assignment;
+    if keep.is_some() && time_zone(zone).is_none() {
+        return Err(Stop::Later(format!(
+            "the worker cannot tell which backups have expired, because its machine lacks the time \
+             zone {zone}: install or update the package tzdata there, and restart the worker"
+        )));
+    }
     let mut writer = attempt.writer(&attempt.open(Purpose::Add).await?, Purpose::Add).await?;
     let request = request(attempt, work, cut);
     let is_own = |it: &&Backup| it.deleted_ms.is_none() && it.origin == request.origin;

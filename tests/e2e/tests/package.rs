@@ -25,10 +25,12 @@ fn installed(scratch: &Scratch) -> String {
         needs.starts_with("libc6 (>= 2.") && needs.trim().ends_with("tzdata, libgcc-s1"),
         "{needs}"
     );
+    // A compiler of its own may keep libgcc where only this machine's loader looks.
     let copy = format!(
         "ldd {root}/usr/bin/ballastd {root}/usr/bin/ballastctl {root}/usr/bin/ballast-inspect \
          | grep -oE '/[^ ]*(ld-linux|libc|libm|libgcc_s)[^ ]*' | sort -u \
-         | xargs cp --parents -L -t {root}"
+         | xargs cp --parents -L -t {root} \
+         && find {root} -name 'libgcc_s*' | xargs cp -n -t {root}/lib"
     );
     run("bash", &["-c", &copy]);
     fs::create_dir_all(format!("{root}/etc/ballast")).expect("a folder can be made");

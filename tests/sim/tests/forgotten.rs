@@ -266,7 +266,6 @@ fn a_suspect_that_has_lost_its_whole_log_finds_its_leader() {
                 found.set(a_young_pool_loses_a_header(scene, node, nth).await);
             });
             let Some(count) = found.get() else { break };
-            eprintln!("DBG {node} {nth} {count}");
             emptied += count;
         }
         assert!(emptied >= 2, "{node}: the cluster's log and the volume's were not both emptied");

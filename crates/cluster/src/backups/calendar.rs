@@ -96,9 +96,10 @@ pub(super) fn is_since(cut_ms: u64, due_ms: u64, now_ms: u64) -> bool {
     (due_ms.saturating_sub(SKEW_MS)..=now_ms.saturating_add(CLOCKS_APART_MS_MAX)).contains(&cut_ms)
 }
 
-/// The zone with that name, if this machine's time zone database has it.
+/// The zone with exactly that name, if this machine's time zone database has it. UTC needs none.
 pub fn time_zone(name: &str) -> Option<TimeZone> {
-    tz::db().get(name).ok().filter(|zone| !zone.is_unknown())
+    let zone = if name == "UTC" { TimeZone::UTC } else { tz::db().get(name).ok()? };
+    (zone.iana_name() == Some(name)).then_some(zone)
 }
 
 /// To the second, as cron counts.

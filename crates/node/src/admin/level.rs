@@ -29,7 +29,7 @@ use crate::shards::SharedLevels;
 /// How many times per `level_after` the leader checks whether the level can rise.
 const POLLS: u32 = 24;
 /// How often a cluster below [`Level::OLDEST`] is checked while its state does not change.
-const CLOSED_POLL: Duration = Duration::from_millis(250);
+const FIRST_RISE_POLL: Duration = Duration::from_millis(250);
 /// Longest wait for a process to raise its pools. A hung disk is then reported as blocking the
 /// rise.
 const POOLS_MAX: Duration = Duration::from_secs(2);
@@ -141,12 +141,12 @@ impl Admin {
     /// What the cluster waits for, if it has volumes of an old release and is not migrated yet.
     pub fn migration(&self) -> Option<String> {
         let level = self.cluster_state().level();
-        self.cluster_state().volumes().next().filter(|_| self.cluster.is_closed())?;
+        self.cluster_state().volumes().next().filter(|_| self.cluster.awaits_first_rise())?;
         let waits_for = match self.migration_blockers.borrow().as_slice() {
             [] => "It waits for a majority of its nodes to answer".to_owned(),
             blockers => format!(
-                "{}. All nodes must run this release. To go on without a node that is gone for \
-                 good, run `ballastctl cluster level --raise --without NODE`",
+                "{}. All nodes must run this release. To go on without a node or a pool that is \
+                 gone for good, run `ballastctl cluster level --raise --without NODE`",
                 list(blockers)
             ),
         };
@@ -231,7 +231,7 @@ impl Admin {
             }
         };
         let mut changes = self.cluster.changes();
-        while self.cluster.is_closed() {
+        while self.cluster.awaits_first_rise() {
             changes.seen();
             raise_after(Duration::ZERO).await;
             if self.migration().is_some() {
@@ -240,7 +240,7 @@ impl Admin {
                     self.migration().inspect(|why| tracing::warn!("{why}"));
                 }
             }
-            if timeout(env, CLOSED_POLL, changes.next()).await == Some(false) {
+            if timeout(env, FIRST_RISE_POLL, changes.next()).await == Some(false) {
                 return;
             }
         }

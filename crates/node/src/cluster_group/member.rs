@@ -144,12 +144,12 @@ impl ClusterMember {
     /// # Errors
     /// [`ProposeClusterError`].
     pub async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
-        let opens_cluster = matches!(
+        let precedes_first_rise = matches!(
             command,
             Command::RegisterNode(_) | Command::NodeBooted(_) | Command::RaiseLevel { .. }
         );
-        if !opens_cluster && !matches!(command, Command::ReportPool { .. }) {
-            self.until_open().await?;
+        if !precedes_first_rise && !matches!(command, Command::ReportPool { .. }) {
+            self.until_first_rise().await?;
         }
         if let Err(refusal) = self.state().check_level(command) {
             return Ok(Reply::Refused(refusal));
@@ -179,7 +179,7 @@ impl ClusterMember {
             () = self.env.sleep(PROPOSE_MAX) => return Err(ProposeClusterError::NoQuorum),
         };
         // A new member gets the log only after it has introduced itself.
-        if !opens_cluster || self.group.replica().last().is_some() {
+        if !precedes_first_rise || self.group.replica().last().is_some() {
             self.wait_applied(reply.index).await;
         }
         Reply::decode(&reply.bytes).map_err(|error| {
@@ -190,7 +190,7 @@ impl ClusterMember {
 
     /// Waits until this node's copy of the state has a level at which volumes are served. A node
     /// that is new, or of a new cluster, gets there within moments.
-    async fn until_open(&self) -> Result<(), ProposeClusterError> {
+    async fn until_first_rise(&self) -> Result<(), ProposeClusterError> {
         let mut applied = self.group.applied();
         let opened = applied.wait_for(|_| self.config.serves_at(self.state().level()));
         timeout(&self.env, PROPOSE_MAX, opened).await.map(drop).ok_or(ProposeClusterError::NoQuorum)

@@ -88,7 +88,7 @@ impl ClusterGroup {
 
     /// Whether no volume may be served yet, as far as known here: the cluster is being founded, or
     /// waits for its migration from an old release.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub(crate) fn awaits_first_rise(&self) -> bool {
         !self.config().serves_at(self.state().level())
     }
 

@@ -77,7 +77,7 @@ impl Groups {
             Tag::Vote | Tag::PreVote => {
                 let (mut request, is_transfer) = codec::decode_vote(body).map_err(refused)?;
                 if is_transfer {
-                    request.leadership_transfer_from = group.leader_before(&request.vote);
+                    request.leadership_transfer_from = group.handover_vote(&request.vote);
                 }
                 if !group.may_vote(&request, is_transfer) {
                     return Err(refused("this replica does not vote for that now"));

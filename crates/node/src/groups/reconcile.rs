@@ -73,9 +73,9 @@ impl Groups {
 /// would detect a rolled-back pool.
 async fn start_existing(groups: &Rc<Groups>) {
     let known = groups.cluster.state().pool(groups.pool.id()).map(|pool| pool.shard);
-    let is_closed =
-        groups.cluster.is_closed() && !groups.env.is_planted(PlantedBug::ServedBeforeMigration);
-    if known != Some(groups.shard) || is_closed {
+    let awaits_first_rise = groups.cluster.awaits_first_rise()
+        && !groups.env.is_planted(PlantedBug::ServedBeforeMigration);
+    if known != Some(groups.shard) || awaits_first_rise {
         // The pool is new, or is now configured for a different shard, or the cluster is not
         // migrated yet. The cluster will decide.
         return;

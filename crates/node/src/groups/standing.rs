@@ -42,8 +42,8 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         return;
     }
     // While the cluster waits for its migration, the start is announced and not yet accepted.
-    let is_closed = groups.cluster.is_closed();
-    if !may_announce(groups) || is_closed && knows_this_start(groups) {
+    let awaits_first_rise = groups.cluster.awaits_first_rise();
+    if !may_announce(groups) || awaits_first_rise && knows_this_start(groups) {
         return;
     }
     if groups.pool.level() < groups.cluster.state().level() {
@@ -76,7 +76,7 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         tracing::debug!("accepted, but not known here yet");
         return groups.env.sleep(RETRY_PAUSE).await;
     }
-    if is_closed {
+    if awaits_first_rise {
         groups.not_accepted.take();
         return;
     }

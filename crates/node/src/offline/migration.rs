@@ -11,7 +11,8 @@ use crate::config::NodeConfig;
 use crate::error::StartNodeError;
 use crate::peers::inquiry::InquiryV1;
 
-/// Fails if the pool is below [`Level::OLDEST`], and another node serves the cluster below it.
+/// Fails if the pool is below [`Level::OLDEST`], another node serves the cluster below that level,
+/// and no node knows of a migration.
 pub(super) async fn check_no_old_peer(
     env: &Env,
     config: &NodeConfig,
@@ -25,15 +26,16 @@ pub(super) async fn check_no_old_peer(
         return Ok(());
     }
     let inquiry = InquiryV1::about(config.cluster);
-    for (address, answered) in inquiry.ask_all(env, &config.security, &config.others()).await {
-        if let Ok((peer, _)) = answered
-            && peer.cluster == config.cluster
-            && (peer.oldest..Level::OLDEST).contains(&peer.level)
-        {
+    let answers = inquiry.ask_all(env, &config.security, &config.others()).await.into_iter();
+    let peers = answers.filter_map(|(address, answer)| Some((address, answer.ok()?.0)));
+    let peers = peers.filter(|(_, peer)| peer.cluster == config.cluster);
+    let (migrated, others): (Vec<_>, Vec<_>) = peers.partition(|(_, it)| it.level >= Level::OLDEST);
+    match others.into_iter().find(|(_, peer)| peer.level >= peer.oldest) {
+        Some((address, peer)) if migrated.is_empty() => {
             let listed = config.listed.iter().find(|it| it.node == peer.node);
             let name = listed.map_or_else(|| peer.node.to_string(), |it| it.name.clone());
-            return Err(StartNodeError::ReleaseSkipped { name, address, level: peer.level });
+            Err(StartNodeError::ReleaseSkipped { name, address, level: peer.level })
         }
+        _ => Ok(()),
     }
-    Ok(())
 }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::checksum::crc32;
-use ballast_block::{Feature, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
+use ballast_block::{Feature, GroupId, Level, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 use ballast_cluster::security::revoked_nodes;
 use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
@@ -80,6 +80,8 @@ pub struct Plan {
     pub replacements: Vec<(String, ReplicaId)>,
     /// The nodes whose certificates are revoked.
     pub revoked: BTreeSet<NodeId>,
+    /// The cluster's feature level.
+    pub level: Level,
     /// The pools that the recovery declares lost.
     lost: BTreeSet<PoolId>,
     /// Checksum of the nodes and pools that the administrator named as lost.
@@ -272,6 +274,7 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
         generation,
         members,
         has_roster,
+        level: facts.state.level(),
     })
 }
 

@@ -224,7 +224,7 @@ pub fn encode_vote(request: &VoteRequest<TypeConfig>) -> Vec<u8> {
 }
 
 /// Decodes a vote request, and whether a leader has handed over to the candidate. That leader's
-/// vote is not on the wire: see `Group::leader_before`.
+/// vote is not on the wire: see `Group::handover_vote`.
 ///
 /// # Errors
 /// [`DecodeMessageError`].

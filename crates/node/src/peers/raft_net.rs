@@ -40,9 +40,9 @@ use super::{forgotten, raft_codec as codec, state_parts};
 /// Longest wait for the answer to a vote: a campaign is over by then.
 const VOTE_MAX: Duration = Duration::from_secs(1);
 
-/// Longest wait for the answer to a heartbeat. openraft sends no other meanwhile, so this is less
-/// than the time after which a follower campaigns.
-const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
+/// Longest wait for the answer to a heartbeat, in intervals between heartbeats. openraft sends no
+/// other meanwhile, and an election timeout and a leader lease together last longer.
+const HEARTBEAT_INTERVALS_MAX: u32 = 4;
 
 /// Longest that a receiver may take to pull and install a state.
 const RESYNC_MAX: Duration = Duration::from_hours(6);
@@ -158,6 +158,7 @@ impl RaftClient {
     async fn heartbeat(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
+        interval: Duration,
     ) -> Rpc<AppendResult<TypeConfig>> {
         assert!(request.entries.is_empty(), "only heartbeats use the control lane");
         if waits_for(request, self.acks.unsendable()) {
@@ -165,7 +166,10 @@ impl RaftClient {
         }
         let asked = self.asked_by(request);
         let body = Tag::Append.body(&codec::encode_append(request).0);
-        self.note_answer(asked, &self.call(Lane::Control, body, HEARTBEAT_MAX).await?)
+        self.note_answer(
+            asked,
+            &self.call(Lane::Control, body, interval * HEARTBEAT_INTERVALS_MAX).await?,
+        )
     }
 
     /// Decodes and records the member's reply. If the member has lost an entry that it acknowledged
@@ -253,7 +257,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> LocalBoxFuture<'s, Rpc<LocalBoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
@@ -265,7 +269,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                 return Ok(futures_util::stream::empty().boxed_local());
             };
             if self.lane == Lane::Control {
-                let answer = self.heartbeat(&first).await?;
+                let answer = self.heartbeat(&first, option.hard_ttl()).await?;
                 return Ok(futures_util::stream::iter([Ok(answer)]).boxed_local());
             }
             let input = futures_util::stream::iter([first]).chain(input.fuse());

@@ -34,7 +34,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         for it in state.backups().schedules().values().filter(|it| missing.contains(&it.zone)) {
             let message = format!(
                 "schedule {} does not run while node {} leads the cluster, because that node lacks \
-                 the time zone {}: install or update its package tzdata",
+                 the time zone {}: install or update its package tzdata, and restart it",
                 it.name, node.name, it.zone
             );
             reasons.push(degraded("schedule-failing", &it.name, message));

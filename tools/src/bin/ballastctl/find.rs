@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use ballast_env::network::Address;
 use serde::Deserialize;
 
-/// Tried in order if there is no configuration: the documented port, then an older one.
-const DEFAULTS: [&str; 2] = ["http://127.0.0.1:7431", "http://127.0.0.1:7400"];
+/// Asked if there is no configuration.
+const DEFAULT: &str = "http://127.0.0.1:7431";
 
 const FOLDER: &str = "/etc/ballast";
 
@@ -40,8 +40,7 @@ pub fn endpoints(may_be_local: bool) -> Vec<String> {
         let text = read_start(&path).ok()?;
         may_be_local.then(|| local(&path, &text)).flatten().or_else(|| of_config(&text))
     });
-    let defaults = DEFAULTS.map(str::to_owned).to_vec();
-    found.map_or(defaults, |endpoint| vec![endpoint])
+    vec![found.unwrap_or_else(|| DEFAULT.to_owned())]
 }
 
 /// The node's socket, if this user can connect to it.

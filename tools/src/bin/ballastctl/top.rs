@@ -173,8 +173,8 @@ impl Answer for Rows {
         if !self.silent_nodes.is_empty() {
             let names = Vec::from_iter(self.silent_nodes.iter().copied().map(node_name));
             text += &format!(
-                "Figures are missing from {}: down, stalled, just restarted, or of an older \
-                release. See `ballastctl node list`.\n",
+                "Figures are missing from {}: down, stalled or just restarted. See \
+                `ballastctl node list`.\n",
                 some_names(&names)
             );
         }
