@@ -144,7 +144,8 @@ fn a_host_that_connects_without_a_majority_waits_and_learns_each_size() {
         for node in scene.nodes() {
             scene.ask(node, async |it| it.admin().hear_all().await).await.unwrap();
         }
-        scene.level().await;
+        // A new association would not repeat the announcements of the one that was lost.
+        device.paths.behave();
         let size = 2 * device.paths.size();
         let grow = move |node: ballast_node::node::Node| async move {
             node.admin().resize_volume(&volume_name(0), size).await.is_ok()
