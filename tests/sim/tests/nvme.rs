@@ -144,8 +144,9 @@ fn a_host_that_connects_without_a_majority_waits_and_learns_each_size() {
         for node in scene.nodes() {
             scene.ask(node, async |it| it.admin().hear_all().await).await.unwrap();
         }
-        // A new association would not repeat the announcements of the one that was lost.
-        device.paths.behave();
+        // The leader and the open path go back to a node that has returned. The association that
+        // this ends would not make its later announcements.
+        scene.world.sleep_ms(30_000).await;
         let size = 2 * device.paths.size();
         let grow = move |node: ballast_node::node::Node| async move {
             node.admin().resize_volume(&volume_name(0), size).await.is_ok()
