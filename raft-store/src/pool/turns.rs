@@ -7,7 +7,7 @@
 //! the reasons.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -238,8 +238,10 @@ impl Flow {
         self.in_flight == 0 && self.waiting.is_empty() && self.stalls == 0
     }
 
-    fn wants_turn(&self) -> bool {
-        !self.waiting.is_empty() && self.stalls == 0
+    /// Its place in the backlog, if it wants a turn. Equal times are common, and the older request
+    /// wins: a fixed order would put the same volume last on every pool, where it misses rounds.
+    fn place(&self) -> Option<(u64, u64)> {
+        self.waiting.front().filter(|_| self.stalls == 0).map(|first| (self.time, first.number))
     }
 
     /// What it takes of the depth: nothing while it is light or stalled.
@@ -295,8 +297,8 @@ impl Flow {
 pub(crate) struct Queue {
     env: Env,
     flows: BTreeMap<ReplicaId, Flow>,
-    /// The replicas that want a turn, by their virtual time.
-    backlog: BTreeSet<(u64, ReplicaId)>,
+    /// The replicas that want a turn, by [`Flow::place`].
+    backlog: BTreeMap<(u64, u64), ReplicaId>,
     /// The virtual time of the last replica that was served after a wait.
     time: u64,
     numbered: u64,
@@ -316,7 +318,7 @@ impl Queue {
     pub fn new(env: Env) -> Self {
         Self {
             flows: BTreeMap::new(),
-            backlog: BTreeSet::new(),
+            backlog: BTreeMap::new(),
             time: 0,
             numbered: 0,
             depth: env.knob(Knob::TurnsDepthBytes, TURNS_DEPTH_BYTES_MIN),
@@ -339,12 +341,12 @@ impl Queue {
     fn change<T>(&mut self, replica: ReplicaId, change: impl FnOnce(&mut Flow) -> T) -> T {
         let flow = self.flows.entry(replica).or_default();
         let (share, unappended) = (flow.share(), flow.unappended);
-        if flow.wants_turn() {
-            self.backlog.remove(&(flow.time, replica));
+        if let Some(place) = flow.place() {
+            self.backlog.remove(&place);
         }
         let result = change(flow);
-        if flow.wants_turn() {
-            self.backlog.insert((flow.time, replica));
+        if let Some(place) = flow.place() {
+            self.backlog.insert(place, replica);
         }
         self.taken = self.taken + flow.share() - share;
         self.unappended = self.unappended + flow.unappended - unappended;
@@ -437,7 +439,7 @@ impl Queue {
     /// Gives turns to the replicas with the lowest virtual time, while there is room.
     fn serve(&mut self, now: Instant) {
         while self.has_room(now)
-            && let Some(&(time, replica)) = self.backlog.first()
+            && let Some((&(time, _), &replica)) = self.backlog.first_key_value()
         {
             self.time = self.time.max(time);
             self.change(replica, |flow| {
