@@ -6,6 +6,7 @@
 //! - a leader lease that it granted before a restart may still run (hazard **stale-lease-read**);
 //! - its map has lost blocks or its base is missing, and the others have not yet had time to elect
 //!   one of them;
+//! - it has just voted, on a disk so slow that the candidate cannot have taken the lead yet;
 //! - an [`ElectionHold`] exists for it.
 
 use std::rc::Rc;
@@ -62,6 +63,16 @@ impl Inner {
             env.sleep(duration).await;
             drop(hold);
         });
+    }
+
+    /// Leaves time to a candidate for whom this member took `saving` to store its vote. The winner
+    /// stores its own vote once more before its first heartbeat. If all disks are that slow, voters
+    /// would otherwise time out first, and depose every winner.
+    pub(crate) fn wait_for_candidate(self: &Rc<Self>, saving: Duration) {
+        if saving * 3 >= self.settings.election_min {
+            self.hold_elections_for(saving * 2);
+            self.backs_candidate_until.set(self.env.now().after(saving * 2));
+        }
     }
 
     /// How long the others may take to elect one of them.

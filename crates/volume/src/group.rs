@@ -25,7 +25,7 @@ use ballast_raft_store::types::{ApplyReply, LogId, Member, TypeConfig, Vote, log
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::network::NetSnapshot;
-use openraft::raft::VoteRequest;
+use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{Config, Raft, RaftNetworkFactory, SnapshotPolicy};
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
@@ -162,6 +162,8 @@ pub(crate) struct Inner {
     pub(crate) quiet_until: Instant,
     /// How many [`ElectionHold`]s exist for this member.
     pub(crate) election_holds: Cell<u32>,
+    /// See [`Group::backs_candidate`].
+    pub(crate) backs_candidate_until: Cell<Instant>,
     /// The last contact from a leader. Updated only while this replica's map has lost blocks.
     pub(crate) heard: Cell<Instant>,
     /// When the group last received a request.
@@ -221,6 +223,7 @@ impl Group {
             started: start,
             quiet_until,
             election_holds: Cell::new(0),
+            backs_candidate_until: Cell::new(start),
             heard: Cell::new(start),
             used: Cell::new(start),
             sleep: Cell::new(Sleep::Awake),
@@ -281,6 +284,30 @@ impl Group {
             return false;
         }
         !quiet && replica.may_vote_for(request.last_log_id)
+    }
+
+    /// Answers a candidate that [`Self::may_vote`] has admitted.
+    ///
+    /// # Errors
+    /// The group has stopped.
+    pub async fn vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+        let asked = self.inner.env.now();
+        self.inner.backs_candidate_until.set(asked.after(self.inner.settings.election_max));
+        let reply = self.inner.raft.vote(request).await?;
+        self.inner.backs_candidate_until.set(asked);
+        if reply.vote_granted {
+            self.inner.wait_for_candidate(self.inner.env.now().since(asked));
+        }
+        Ok(reply)
+    }
+
+    /// Whether this replica is storing a vote, or leaves its candidate time to take the lead. It
+    /// then refuses pre-votes, with which a candidate that times out would start over.
+    pub fn backs_candidate(&self) -> bool {
+        self.inner.env.now() < self.inner.backs_candidate_until.get()
     }
 
     /// The vote of the leader that handed over to `candidate`, if this replica follows that leader.

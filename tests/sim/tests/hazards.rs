@@ -260,6 +260,26 @@ fn a_new_leader_reads_only_after_its_first_entry() {
     holds(a_leader_dies_with_its_answer);
 }
 
+/// The disks are so slow that an election, with its three writes, outlasts the election timeout.
+#[test]
+fn a_leader_is_elected_on_slow_disks() {
+    for ms in [200, 300, 400, 450] {
+        holds(async |scene: Scene| {
+            writer_at_2(&scene).await;
+            scene.machine(N2).crash(Crash::Kill);
+            let slow = DiskFaults { latency_min_ms: ms, latency_max_ms: ms, ..Default::default() };
+            [N1, N3].into_iter().for_each(|id| scene.world.disk(id).set_faults(slow.clone()));
+            let began = scene.world.now_ms();
+            scene.until("a new leader", || scene.leader().is_some_and(|id| id != N2)).await;
+            let (leader, took) = (scene.leader(), scene.world.now_ms() - began);
+            assert!(took < 15_000, "an election on disks of {ms} ms takes {took} ms");
+            scene.world.sleep_ms(5_000).await;
+            assert_eq!(scene.leader(), leader, "on disks of {ms} ms");
+            scene.end().await;
+        });
+    }
+}
+
 /// A stopped leader resumes and first handles a read waiting in its socket
 /// (hazard **stale-lease-read**).
 async fn a_leader_is_stopped(scene: Scene) {

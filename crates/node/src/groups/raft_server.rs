@@ -79,11 +79,12 @@ impl Groups {
                 if is_transfer {
                     request.leadership_transfer_from = group.handover_vote(&request.vote);
                 }
-                if !group.may_vote(&request, is_transfer) {
+                let disturbs = tag == Tag::PreVote && group.backs_candidate();
+                if disturbs || !group.may_vote(&request, is_transfer) {
                     return Err(refused("this replica does not vote for that now"));
                 }
                 let reply = match tag {
-                    Tag::Vote => group.raft().vote(request).await,
+                    Tag::Vote => group.vote(request).await,
                     _ => group.raft().pre_vote(request).await,
                 };
                 group.wake();
