@@ -20,6 +20,8 @@ use crate::peers::admission::{OUTLIVED, is_outlived, superseded};
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a start that the cluster group refused is announced again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// Longest wait of an accepted start for [`is_vote_recorded`].
+const VOTE_RECORD_MAX: Duration = Duration::from_secs(2);
 
 /// The cluster's verdict on this start of the pool. It only ever advances to a later variant.
 #[derive(PartialEq, Eq)]
@@ -80,6 +82,7 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         groups.not_accepted.take();
         return;
     }
+    groups.cluster.until(&groups.env, VOTE_RECORD_MAX, |it| is_vote_recorded(groups, it)).await;
     if let Err(error) = groups.pool.settle_lineage().await {
         tracing::error!(%error, "can't record that the cluster accepted this start");
         return;
@@ -91,6 +94,16 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
     groups.standing.replace(Standing::Accepted);
     groups.not_accepted.take();
     tracing::info!(node = %identity.node, "node is part of the cluster");
+}
+
+/// A founder votes from its first start, and the leader records that just after the founder has
+/// registered. Until then, the checks that count the voters in `state` would leave the founder out.
+fn is_vote_recorded(groups: &Groups, state: &ClusterState) -> bool {
+    let Some((group, node)) = groups.cluster.group().zip(state.node(groups.config.node)) else {
+        return true;
+    };
+    let members = group.replica().last_membership();
+    node.votes || !members.voter_ids().any(|id| id == node.cluster_member().0)
 }
 
 /// Whether this is a further pool that holds replicas, and that the cluster does not know.
