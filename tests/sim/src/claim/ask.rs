@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ballast_block::{Epoch, ShardId, VolumeId};
-use ballast_cluster::{LeaseMode, Volume};
+use ballast_cluster::{LeaseMode, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::Clock;
 use ballast_node::admin::AdminError;
 use ballast_node::admin::LeaseAsk;
@@ -60,7 +60,8 @@ impl Claim {
     }
 
     /// Creates the claim's volume unless it exists. A volume of the wrong size comes from a delayed
-    /// request sent before the last deletion; it is unused, so this deletes it.
+    /// request sent before the last deletion; it is unused, so this deletes it. So is one that has
+    /// lost its majority before it became ready.
     pub(super) async fn create(&self, env: &SimEnv, bytes: u64) -> Option<VolumeId> {
         let asking = Asking { env, rng: &self.rng, patience_ms: PATIENCE_MS };
         let (name, replicas) = (self.name(), self.ballast.volumes()[0].replicas);
@@ -70,11 +71,16 @@ impl Claim {
                 Ok(volume) => return Some(volume.id),
                 Err(error) => error,
             };
-            let other =
-                node.admin().find_volume(&name).ok().filter(|other| other.size_bytes != bytes);
-            if matches!(error, AdminError::Refused(_))
-                && let Some(other) = other
-            {
+            let other = node.admin().find_volume(&name).ok()?;
+            let differs = matches!(error, AdminError::Refused(_)) && other.size_bytes != bytes;
+            // The note `creation-waits` tells an administrator to start over.
+            let is_stranded = {
+                let state = node.admin().cluster_state();
+                let lost =
+                    state.replicas_of(other.group_id).filter(|it| it.state == ReplicaState::Lost);
+                other.phase == VolumePhase::Creating && lost.count() * 2 >= other.replicas.len()
+            };
+            if differs || is_stranded {
                 // If this fails, the next attempt to create retries it.
                 let _ = node.admin().delete_volume(&other.id.to_string()).await;
             }
