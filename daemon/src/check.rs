@@ -140,8 +140,12 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
         )),
         Holds::Pool { cluster, node, .. } if (cluster, node) == (config.cluster, config.node) => {
             match LinuxShard::run(async |env| try_start(&env, config, shard).await) {
-                Ok(Ok(Trial::Opens { gains: 0 })) => Found::Good(what),
-                Ok(Ok(Trial::Opens { gains })) => Found::Note(format!(
+                Ok(Ok(Trial::Opens { migrates: true, .. })) => Found::Note(format!(
+                    "{what}; its next start migrates the pool, and the release that wrote it can't \
+                     open it afterwards (docs/guide/install.md)"
+                )),
+                Ok(Ok(Trial::Opens { gains: 0, .. })) => Found::Good(what),
+                Ok(Ok(Trial::Opens { gains, .. })) => Found::Note(format!(
                     "{what}; its disk has grown by {}, which the pool takes at its next start",
                     show_size(gains)
                 )),

@@ -54,6 +54,9 @@ pub enum InTheWay {
     /// The node's process has not opened the pool, or another process has.
     #[error("pool {1} of {0} does not serve: check its disk")]
     PoolAway(NodeId, PoolId),
+    /// The node has opened the pool, and the cluster has not recorded that start.
+    #[error("the start of pool {1} of {0} is not confirmed yet: most nodes must run for that")]
+    StartUnconfirmed(NodeId, PoolId),
 }
 
 impl ClusterState {
@@ -94,7 +97,10 @@ impl ClusterState {
                     if it.level_max < to {
                         in_the_way.push(InTheWay::Configured(node, it.level_max));
                     }
-                    in_the_way.extend(away.map(|pool| InTheWay::PoolAway(node, pool.id)));
+                    in_the_way.extend(away.map(|pool| match it.starts.contains_key(&pool.id) {
+                        true => InTheWay::StartUnconfirmed(node, pool.id),
+                        false => InTheWay::PoolAway(node, pool.id),
+                    }));
                 }
             }
         }

@@ -89,6 +89,10 @@ fn nodes_in_the_way_are_named() {
     let no_pool = |it: &mut Option<NodeLevel>| it.as_mut().unwrap().starts.clear();
     assert_eq!(in_the_way(&state, &[], no_pool), [InTheWay::PoolAway(node, pool_id(2))]);
     assert_eq!(in_the_way(&state, &[2], no_pool), []);
+    let restarted = |it: &mut Option<NodeLevel>| {
+        it.as_mut().unwrap().starts.values_mut().for_each(|start| start.boot_counter += 1);
+    };
+    assert_eq!(in_the_way(&state, &[], restarted), [InTheWay::StartUnconfirmed(node, pool_id(2))]);
     assert_eq!(in_the_way(&state, &[1], |it| *it = None), [InTheWay::Silent(node)]);
     assert_eq!(in_the_way(&state, &[2], |it| *it = None), []);
     let mut unlisted = well(&state);

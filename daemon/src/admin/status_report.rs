@@ -44,6 +44,8 @@ pub struct StatusReport {
     pub overcommit_percent: Option<u64>,
     /// Why the cluster refuses pools of this node, by shard. Shard 0's only if that is for good.
     pub refused: BTreeMap<ShardId, String>,
+    /// What the cluster waits for, if it serves nothing until it is migrated from an old release.
+    pub migration: Option<String>,
 }
 
 impl Deref for StatusReport {
@@ -69,7 +71,13 @@ impl StatusReport {
         let (first, further) = access.shards.split_first().expect("a node has a shard");
         let of_first = first.ask(async move |node: node::Node| {
             let (admin, patience) = (node.admin(), node.upkeep().patience());
-            (admin.observe(cover).await, admin.members(), patience, admin.refused())
+            (
+                admin.observe(cover).await,
+                admin.members(),
+                patience,
+                admin.refused(),
+                admin.migration(),
+            )
         });
         // Shard 0's report says why it is not accepted, so other nodes show that too.
         let why = async |node: node::Node| node.admin().refused().or(node.admin().not_accepted());
@@ -79,7 +87,7 @@ impl StatusReport {
         });
         let others = futures_util::future::join_all(others);
         let (of_first, others) = futures_util::future::join(of_first, others).await;
-        let (seen, members, patience, refused) = of_first?;
+        let (seen, members, patience, refused, migration) = of_first?;
         let refused = refused.map(|reason| (first.id(), reason));
         let mut status_report = Self {
             seen,
@@ -87,6 +95,7 @@ impl StatusReport {
             patience,
             overcommit_percent: access.overcommit_percent,
             refused: others.into_iter().flatten().chain(refused).collect(),
+            migration,
         };
         for shard in further {
             if let Condition::Ended(error) = shard.condition() {

@@ -429,6 +429,7 @@ pub(super) mod tests {
             patience: Default::default(),
             overcommit_percent: None,
             refused: BTreeMap::new(),
+            migration: None,
         }
     }
 

@@ -165,10 +165,16 @@ fn skipping_a_release(commit: &str) {
         assert!(said.contains("node-3") && said.contains("--without NODE"), "{said}");
     }
     assert!(refusal(&cluster, 1, "cluster level --raise").contains("node-3 does not answer"));
-    assert!(refusal(&cluster, 1, "cluster level --raise --without n9").contains("n9"));
+    let unknown = refusal(&cluster, 1, "cluster level --raise --without n9");
+    assert!(unknown.contains("n9") && unknown.contains("node-1, node-2, node-3"), "{unknown}");
     wait::until_true("a leader has both nodes", 60, || {
-        !ctl(&cluster, "cluster level").contains("does not serve")
+        !ctl(&cluster, "cluster level").contains("pool")
     });
+    let status = ctl(&cluster, "status");
+    assert!(
+        status.contains("until it is migrated") && !status.contains("node-refused"),
+        "{status}"
+    );
     assert_eq!(ctl(&cluster, "cluster level --raise --without node-3"), "level 6, the newest\n");
     [1, 2].into_iter().for_each(|node| cluster.wait_node(node));
     is_whole(&cluster.uri(2));

@@ -119,7 +119,8 @@ pub enum BackupRefusal {
     )]
     CronInvalid { cron: String, problem: String },
     #[error(
-        "{0:?} is not in the node's time zone database (tzdata): write such as Europe/Rome or UTC"
+        "{0:?} is not in the node's time zone database (tzdata): write such as Europe/Rome or UTC, \
+         with these capitals, or install tzdata on the node"
     )]
     ZoneUnknown(String),
     #[error(

@@ -286,9 +286,6 @@ impl Admin {
         if let Some(error) = &self.stands_in {
             report.pool_failure = error.to_string();
         }
-        if report.not_accepted.is_empty() {
-            report.not_accepted = self.migration().unwrap_or_default();
-        }
         report.watch = self.watch.borrow().clone();
         let disk = self.disk.get();
         report.pool_in_memory = disk.is_in_memory;

@@ -12,18 +12,18 @@ use crate::error::StartNodeError;
 use crate::peers::inquiry::InquiryV1;
 
 /// Fails if the pool is below [`Level::OLDEST`], another node serves the cluster below that level,
-/// and no node knows of a migration.
+/// and no node knows of a migration. Returns the pool's level.
 pub(super) async fn check_no_old_peer(
     env: &Env,
     config: &NodeConfig,
-) -> Result<(), StartNodeError> {
+) -> Result<Level, StartNodeError> {
     let level =
         stored_level(env, &config.pool).await.map_err(|problem| StartNodeError::OpenPool {
             path: config.pool.display().to_string(),
             problem: problem.into(),
         })?;
     if level >= Level::OLDEST {
-        return Ok(());
+        return Ok(level);
     }
     let inquiry = InquiryV1::about(config.cluster);
     let answers = inquiry.ask_all(env, &config.security, &config.others()).await.into_iter();
@@ -36,6 +36,6 @@ pub(super) async fn check_no_old_peer(
             let name = listed.map_or_else(|| peer.node.to_string(), |it| it.name.clone());
             Err(StartNodeError::ReleaseSkipped { name, address, level: peer.level })
         }
-        _ => Ok(()),
+        _ => Ok(level),
     }
 }

@@ -1,6 +1,6 @@
 //! Opens a pool as a starting node does, and writes nothing to it.
 
-use ballast_block::ShardId;
+use ballast_block::{Level, ShardId};
 use ballast_env::Env;
 use ballast_env::disk::OpenMode;
 use ballast_env::overlay::Overlay;
@@ -19,6 +19,8 @@ pub enum Trial {
     Opens {
         /// Bytes that it gains, because its disk has grown.
         gains: u64,
+        /// Whether the start migrates the pool, after which its old release can't open it.
+        migrates: bool,
     },
     /// Another process has it open, so it was not tried.
     InUse,
@@ -46,8 +48,8 @@ pub async fn try_start(
             });
         }
     }
-    check_no_old_peer(env, config).await?;
+    let migrates = check_no_old_peer(env, config).await? < Level::OLDEST;
     let (pool, recovery) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;
     member_on(config, &pool, shard)?;
-    Ok(Trial::Opens { gains: recovery.grown_bytes })
+    Ok(Trial::Opens { gains: recovery.grown_bytes, migrates })
 }

@@ -60,9 +60,13 @@ pub(super) async fn level(
     let change = raise.then(|| service.event(&request, "raise feature level", &of));
     let asked = async move |node: Node| {
         if raise {
+            // The error lists the nodes, because `node list` is refused during a migration.
             let find = |name: &String| {
-                let found = node.admin().cluster_state().find_node(name).map(|it| it.id);
-                found.ok_or_else(|| errors::node_unknown(name))
+                let state = node.admin().cluster_state();
+                state.find_node(name).map(|it| it.id).ok_or_else(|| {
+                    let known = Vec::from_iter(state.nodes().map(|it| it.name.as_str())).join(", ");
+                    Status::not_found(format!("there is no node {name:?}: the nodes are {known}"))
+                })
             };
             let without = without.iter().map(find).collect::<Result<_, _>>()?;
             node.admin().raise_level(&without).await.map_err(errors::status)?;

@@ -56,8 +56,11 @@ impl Watcher {
 pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
     let (mut reasons, (failing, of_disks)) = (Vec::new(), disks::all(status_report));
     nodes::own_shards(status_report, &mut reasons);
-    // A refused node gets no reports, so it can't judge the other nodes.
-    if !status_report.refused.contains_key(&ShardId(0)) {
+    if let Some(waiting) = &status_report.migration {
+        // No volume runs yet, so every other reason would be an effect of this one.
+        reasons.push(reason(api::ClusterHealth::Unavailable, "level-behind", "", waiting.clone()));
+    } else if !status_report.refused.contains_key(&ShardId(0)) {
+        // A refused node gets no reports, so it can't judge the other nodes.
         // List causes before their effects.
         quorum(status_report, &mut reasons);
         nodes::other_cluster(status_report, &mut reasons);

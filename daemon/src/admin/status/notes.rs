@@ -117,7 +117,11 @@ fn changing(status_report: &StatusReport, volume: &Volume) -> Option<api::Health
 /// Notes that the cluster does not use all that this program can do.
 fn level(status_report: &StatusReport) -> Option<api::HealthReason> {
     let (level, newest) = (status_report.state.level(), Level::NEWEST);
-    status_report.state.nodes().next().filter(|_| level < newest)?;
+    status_report
+        .state
+        .nodes()
+        .next()
+        .filter(|_| level < newest && status_report.migration.is_none())?;
     let message = format!(
         "the cluster is at feature {level}, and this program knows {newest}: `ballastctl cluster \
          level` says what the rise waits for"

@@ -240,7 +240,9 @@ impl Answer for Level {
         let Level { level, next, in_the_way } = self;
         let Some(next) = next else { return format!("level {level}, the newest\n") };
         if in_the_way.is_empty() && *level < ballast_block::Level::OLDEST.0 {
-            return format!("level {level}; {next} comes as soon as the cluster has a leader\n");
+            return format!(
+                "level {level}; {next} comes with --raise, or by itself if the nodes run this release\n"
+            );
         }
         if in_the_way.is_empty() {
             return format!(
