@@ -141,7 +141,7 @@ fn leaders_spread_again_after_restarts_that_follow_each_other_at_once() {
 #[test]
 fn neither_a_first_start_nor_a_new_mark_is_a_return_that_moves_a_path() {
     let could_move = Cell::new(false);
-    holds(sizes(1), async |scene| {
+    let script = async |scene: Scene| {
         let device = Device::connected(&scene, LeaseMode::SingleNodeWriter).await;
         device.must_write(1, 300, "at first").await;
         let (open, state) = (device.open(), seen(&scene).state);
@@ -151,7 +151,12 @@ fn neither_a_first_start_nor_a_new_mark_is_a_return_that_moves_a_path() {
         let later = seen(&scene).state;
         assert!(state.pools().all(|it| later.pool(it.id).unwrap().boot_counter > it.boot_counter));
         assert_eq!(device.open(), open, "the path has moved");
-    });
+    };
+    holds(sizes(1), &script);
+    // Where the path opens depends on the seed.
+    for seed in (100..120).take_while(|_| !could_move.get()) {
+        play(seed, sizes(1), None, |it| watched(it, &script));
+    }
     assert!(could_move.get(), "in every seed the path opened on the preferred node");
 }
 
