@@ -152,7 +152,7 @@ fn neither_a_first_start_nor_a_new_mark_is_a_return_that_moves_a_path() {
         assert!(state.pools().all(|it| later.pool(it.id).unwrap().boot_counter > it.boot_counter));
         assert_eq!(device.open(), open, "the path has moved");
     };
-    holds(sizes(1), &script);
+    holds(sizes(1), script);
     // Where the path opens depends on the seed.
     for seed in (100..120).take_while(|_| !could_move.get()) {
         play(seed, sizes(1), None, |it| watched(it, &script));
