@@ -50,7 +50,12 @@ download_kernel() {
 }
 
 # copy_libraries_of PROGRAM ROOT
-copy_libraries_of() { ldd "$1" | grep -oE '/[^ ]+' | xargs cp -uL --parents -t "$2"; }
+copy_libraries_of() {
+    # The guest's loader looks in /lib, and not where a compiler of its own may keep libgcc.
+    mkdir -p "$2/lib"
+    ldd "$1" | awk '$2 == "=>" { print $3 }' | xargs cp -uL -t "$2/lib"
+    ldd "$1" | awk '$1 ~ /^\// { print $1 }' | xargs cp -uL --parents -t "$2"
+}
 
 # copy_programs ROOT
 copy_programs() {
