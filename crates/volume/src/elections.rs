@@ -1,4 +1,4 @@
-//! When a member may campaign. Only [`Inner::update_elections`] switches openraft's elections.
+//! When a member may campaign. Only `Inner::update_elections` switches openraft's elections.
 //!
 //! A member campaigns unless one of these holds:
 //! - it sleeps;
