@@ -11,7 +11,7 @@ folder=$(realpath "$1")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 module=helm.sh/helm/v4
-version=$(awk -v module="$module" '$1 == module { print substr($2, 2) }' deploy/check/chart/go.mod)
+version=$(sed -n "s,.*$module v\([0-9.]*\).*,\1,p" deploy/check/chart/go.mod)
 major=${version%%.*}
 
 [[ $("$folder/bin/helm" version --template '{{.Version}}' 2>/dev/null) != "v$major."* ]] || exit 0
