@@ -144,6 +144,11 @@ pub enum DaemonError {
 impl DaemonError {
     /// 2 for usage and configuration, 1 for everything that happened later.
     pub fn exit_code(&self) -> u8 {
+        if self.is_of_usage() { 2 } else { 1 }
+    }
+
+    /// Whether the command line, the configuration or the order of an update is wrong.
+    pub fn is_of_usage(&self) -> bool {
         match self {
             DaemonError::Usage(_)
             | DaemonError::Config(_)
@@ -152,9 +157,9 @@ impl DaemonError {
                 StartNodeError::NodeNotListed(_)
                 | StartNodeError::ListInvalid(_)
                 | StartNodeError::ReleaseSkipped { .. },
-            ) => 2,
-            DaemonError::ShardEnded(error) => error.exit_code(),
-            _ => 1,
+            ) => true,
+            DaemonError::ShardEnded(error) => error.is_of_usage(),
+            _ => false,
         }
     }
 

@@ -214,9 +214,15 @@ async fn tell(shard: Shard, access: Access) {
     if let Some(reason) = shard.end().await
         && !is_first
     {
-        tracing::error!(%node, shard = %id, %reason, "a shard has ended, and the node's other shards continue: fix what the reason says and restart the node; if its disk is gone for \
-            good, abandon its pool with `ballastctl pool replace`; if it is new, run \
-            `ballastd format --shard`");
+        if reason.is_of_usage() {
+            // The disk is not at fault, and shard 0 usually ends the node for the same reason.
+            tracing::error!(%node, shard = %id, %reason, "a shard has not started");
+        } else {
+            tracing::error!(%node, shard = %id, %reason, "a shard has ended, and the node's other \
+                shards continue: fix what the reason says and restart the node; if its disk is gone \
+                for good, abandon its pool with `ballastctl pool replace`; if it is new, run \
+                `ballastd format --shard`");
+        }
         report_ended(access.first(), id).await;
     }
 }
