@@ -23,6 +23,8 @@ const PREVIOUS: &str = "d09d2a7b";
 const LOAD: [&str; 3] = ["--expect-zeroes", "--span-mib", "64"];
 /// Writes between two steps.
 const BETWEEN: u64 = 100;
+/// The note of `ballastd check` on a pool below the oldest level that this release serves.
+const MIGRATES: &str = "its next start migrates the pool";
 
 /// `ballastd` of the release with that commit.
 fn old_program(scratch: &Scratch, commit: &str) -> PathBuf {
@@ -109,18 +111,29 @@ fn refusal(cluster: &Cluster, node: u32, line: &str) -> String {
     String::from_utf8_lossy_owned(asked.stderr)
 }
 
+/// What this release's `ballastd check` says about a stopped node.
+fn check(cluster: &Cluster, node: u32) -> String {
+    let program = scratch::program("ballastd").display().to_string();
+    let checked = output(&program, &["check", "--config", &cluster.config(node)]);
+    let said = String::from_utf8_lossy_owned(checked.stdout);
+    assert!(said.contains(&format!("node-{node}/pool: ")), "{said}");
+    said
+}
+
 /// Starts this release on node 3 while the others run `old`, and then `old` again.
 fn assert_is_refused_unchanged(cluster: &mut Cluster, old: &Path) {
-    let pool = cluster.scratch.file("data/node-3/pool");
+    let folder = cluster.scratch.file("data/node-3");
+    let sums = || run("bash", &["-c", "cksum \"$0\"/pool*", &folder]);
     cluster.kill(3);
-    let before = run("cksum", &[&pool]);
+    let before = sums();
     cluster.set_program(3, &scratch::program("ballastd"));
     cluster.start_node(3);
     let log = cluster.wait_end(3);
     for words in ["runs an earlier release", "update all nodes to 0.2.0", "on all nodes"] {
         assert!(log.contains(words), "{log}");
     }
-    assert_eq!(run("cksum", &[&pool]), before);
+    assert!(!log.contains("pool replace"), "{log}");
+    assert_eq!(sums(), before);
     cluster.set_program(3, old);
     cluster.restart(3);
     cluster.wait_in_sync("demo");
@@ -152,13 +165,16 @@ fn skipping_a_release(commit: &str) {
         |uri: &str| run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &written, uri]);
 
     cluster.kill_all();
+    assert!(check(&cluster, 1).contains(MIGRATES));
     for node in [1, 2] {
         cluster.set_program(node, &new);
         cluster.start_node(node);
     }
     // A kill in the middle: the pools are migrated, and the cluster is not.
     wait_unready(&cluster, 1, "node-3 does not answer");
-    cluster.replace_program(1, &new);
+    cluster.kill(1);
+    assert!(!check(&cluster, 1).contains(MIGRATES));
+    cluster.start_node(1);
     for node in [1, 2] {
         wait_unready(&cluster, node, "node-3 does not answer");
         let said = refusal(&cluster, node, "volume create early --size 4MiB");
@@ -204,6 +220,51 @@ mod long {
     #[test]
     fn release_0_0_1_is_migrated_by_a_stop_and_not_node_by_node() {
         skipping_a_release(FIRST);
+    }
+
+    #[test]
+    fn a_refused_node_keeps_all_its_pools_and_advises_to_abandon_none() {
+        let scratch = Scratch::new("upgrade-pools");
+        let old = old_program(&scratch, SECOND);
+        let more = ["--pools", "2", "--pool-size", "256MiB"].map(str::to_owned).into();
+        let mut cluster =
+            Cluster::of_program(scratch, &Options { more, ..Options::volume(8) }, &old);
+        // The second shard logs its refusal only if it gets there before the first ends the node.
+        for _ in 0..5 {
+            assert_is_refused_unchanged(&mut cluster, &old);
+        }
+    }
+
+    #[test]
+    fn a_node_follows_a_migration_although_one_peer_still_runs_the_old_release() {
+        let scratch = Scratch::new("upgrade-late");
+        let (old, new) = (old_program(&scratch, SECOND), scratch::program("ballastd"));
+        let options = Options { nodes: 5, ..Options::volume(8) };
+        let mut cluster = Cluster::of_program(scratch, &options, &old);
+        ctl(&cluster, "volume create wide --size 8MiB --replicas 5 --wait");
+        run("qemu-io", &["-f", "raw", "-c", "write -P 7 0 4M", &cluster.uri_of(1, "wide")]);
+        cluster.kill_all();
+        for node in 1..=3 {
+            cluster.set_program(node, &new);
+            cluster.start_node(node);
+        }
+        wait_unready(&cluster, 1, "node-4 does not answer");
+        wait::until_true("a leader has the three nodes", 60, || {
+            !ctl(&cluster, "cluster level").contains("pool")
+        });
+        ctl(&cluster, "cluster level --raise --without node-4 --without node-5");
+
+        cluster.set_program(4, &old);
+        cluster.start_node(4);
+        wait::until_true("the old program is refused", 60, || {
+            ctl(&cluster, "status").contains("install the program that the other nodes run")
+        });
+        cluster.set_program(5, &new);
+        cluster.restart(5);
+        cluster.replace_program(4, &new);
+        cluster.wait_node(4);
+        cluster.wait_in_sync("wide");
+        run("qemu-io", &["-f", "raw", "-c", "read -P 7 0 4M", &cluster.uri_of(5, "wide")]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use ballast_e2e::guide::Shell;
 use ballast_e2e::scratch::{Scratch, lock, program};
 use ballast_e2e::wait::until_true;
 
-use super::ends;
+use super::{define, ends};
 use crate::snapshots::image::Image;
 use crate::snapshots::{assert_refused, await_repository, ctl, json};
 
@@ -92,4 +92,40 @@ fn a_signal_during_the_first_start_leaves_no_key_without_its_repository() {
     shell.run("setsid --wait ./ballastd dev --data data --nodes 1 --pool-size 256MiB || true");
     drop(starting);
     assert!(shell.run("ballast-backup key list --config data/backup.toml").contains("in use"));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_worker_or_node_that_lacks_the_time_zone_of_a_schedule_names_the_remedy() {
+        let mut cluster = Cluster::with("backup-zone", &Options { nodes: 1, ..Options::volume(4) });
+        let shell = &mut Shell::beside(&cluster);
+        define(shell, &cluster.scratch, None);
+        shell.run("ballast-backup init && mkdir zones && cp /usr/share/zoneinfo/UTC zones");
+        let only_utc = format!("env TZDIR='{}'", cluster.scratch.file("zones"));
+        let run_worker = "ballast-backup run --cluster $BALLAST_ENDPOINT --name worker";
+        let worker = shell.start(&format!("{only_utc} {run_worker}"), "only-utc.log");
+        until_true("the worker", 60, || ctl(&cluster, "backup repositories").contains("offsite"));
+        let when = "--cron @daily --zone Europe/Rome --keep daily=1";
+        ctl(&cluster, &format!("schedule create nightly {when} --to offsite --volume demo"));
+        ctl(&cluster, "schedule run nightly");
+        let remedy = "lacks the time zone Europe/Rome: install or update";
+        until_true("the job's problem", 60, || ctl(&cluster, "job show 1").contains(remedy));
+
+        drop(worker);
+        let _worker = shell.start(run_worker, "all-zones.log");
+        until_true("the backup", 120, || shell.run("ballast-backup list").contains("demo"));
+        until_true("a status without the job's problem", 60, || {
+            cluster.has_reason("schedule-failing", "nightly") == Some(false)
+        });
+
+        let daemon = program("ballastd");
+        shell.write("node", &format!("#!/bin/sh\nexec {only_utc} '{}' \"$@\"\n", daemon.display()));
+        shell.run("chmod +x node");
+        cluster.replace_program(1, &cluster.scratch.path().join("node"));
+        cluster.wait_node(1);
+        cluster.wait_for_reason("schedule-failing", "nightly");
+        assert!(ctl(&cluster, "status").contains(remedy));
+    }
 }
