@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 
-use crate::csi_driver::{Csi, Driver, Used, block, code, is_mounted, mounted};
+use crate::csi_driver::{Csi, Driver, Used, block, code, mounted};
 use ballast_csi_shim::v1::volume_capability::AccessType;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_e2e::process::{self, run};
@@ -171,11 +171,8 @@ fn a_raw_device_is_written_by_several_hosts_and_read_by_readers() {
 }
 
 mod long {
-    use ballast_e2e::cluster::{Cluster, Options};
-
     use super::*;
-    use crate::csi_driver::{HOST, MIB, bytes_of};
-    use crate::stored::unpack;
+    use crate::csi_driver::{MIB, bytes_of};
 
     /// A volume without a lease, whose host has died with a synced file still in the journal.
     fn abandoned(driver: &Driver, fs_type: &str, mib: i64) -> Used {
@@ -205,26 +202,6 @@ mod long {
             csi.delete(&writer).expect("it is deleted");
         }
         csi.assert_nothing_left();
-    }
-
-    #[test]
-    fn below_level_6_readers_are_refused_while_the_journal_needs_replay() {
-        let cluster = Cluster::on(unpack("level5-killed", "csi-journal-old"), &Options::volume(4));
-        let mut driver = Driver::new(&cluster.scratch, "csi", "all", HOST);
-        driver.start(&cluster.nodes(), None);
-        let writer = abandoned(&driver, "ext4", 16);
-        let reader = used_by(&driver, &writer, Mode::MultiNodeReaderOnly);
-        let refused = driver.stage(&reader).expect_err("it would lack the file");
-        assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
-        assert!(refused.message().contains("feature level 6"), "{refused:?}");
-        assert!(!is_mounted(&reader.staging));
-        driver.assert_nothing_left();
-
-        cluster.ballastctl(1, &["cluster", "level", "--raise"]);
-        driver.stage(&reader).expect("it is staged");
-        assert_reads(&reader.staging, "confirmed");
-        driver.finish(&reader);
-        driver.assert_nothing_left();
     }
 
     #[test]

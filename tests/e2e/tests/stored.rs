@@ -50,7 +50,7 @@ pub fn sum_of_snapshot(cluster: &Cluster, node: u32, name: &str) -> String {
 }
 
 /// Unpacks a stored cluster into a folder for `test`.
-pub fn unpack(name: &str, test: &str) -> Scratch {
+fn unpack(name: &str, test: &str) -> Scratch {
     let scratch = Scratch::new(test);
     let archive = format!("{}/tests/stored/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     run("tar", &["-C", &scratch.file(""), "-xJf", &archive]);

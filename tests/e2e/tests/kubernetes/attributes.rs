@@ -12,7 +12,6 @@ const CLAIM: &str = "data-postgresql-0";
 
 /// The example's StatefulSet takes a claim that is there already.
 fn database_with<'a>(space: &'a Space<'a>, parameter: &str, value: &str) -> Database<'a> {
-    space.cluster.ballast(&["cluster", "level", "--raise"]);
     let data = of_class(&space.name, claim(CLAIM, "1Gi", "ReadWriteOncePod"));
     space.apply(&[class(&space.name, parameter, value), data]);
     Database::start(space)
