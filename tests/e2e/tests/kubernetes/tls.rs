@@ -37,7 +37,11 @@ fn is_on_the_wire(space: &Space) -> [bool; 2] {
         "writer",
         &format!("echo w >>/data/log; (while {write}; do sleep 0.2; done) >/dev/null 2>&1 &"),
     );
-    let found = [WORKER, "node-a"].map(|node| {
+    // An earlier test may have replaced the first storage nodes.
+    let (pods, first) =
+        ("-l=app.kubernetes.io/name=ballastd", "-o=jsonpath={.items[0].spec.nodeName}");
+    let storage_node = space.cluster.kubectl(&["-n", SYSTEM, "get", "pods", pods, first]);
+    let found = [WORKER, &storage_node].map(|node| {
         let said = space.cluster.node(node).output(&["python3", "-c", CAPTURE]);
         assert!(said.status.success(), "{said:?}");
         said.stdout != b"0\n"
