@@ -115,6 +115,11 @@ fn tell(plan: &Plan) -> String {
              with `ballast-inspect export`."
         );
     }
+    for (name, hosts) in &plan.leased {
+        let hosts = hosts.join(", ");
+        let _ =
+            writeln!(text, "\nThe leases of {name} end: {hosts} must attach and mount it again.");
+    }
     if !plan.elsewhere.is_empty() {
         text += "\nA volume for which each node that is left says \"run this there\" was made while they were away. \
                  It has no data: delete it once the cluster runs.\n";
@@ -122,8 +127,8 @@ fn tell(plan: &Plan) -> String {
     if plan.does_something() {
         text += "\nWhat is recovered goes back to its last entry here, or on another node that is left. What was \
                  written after that, and was answered by lost nodes alone, is missing: check file systems and \
-                 databases as after a power loss.\nLeases go back, too: a host that was fenced since then may hold one again. \
-                 Keep such hosts off until `ballastctl lease list` is right.\nThe lost disks must never be started again: they would \
+                 databases as after a power loss.\nEvery lease of a recovered volume ends, because its host may have the \
+                 missing writes in its cache.\nThe lost disks must never be started again: they would \
                  form the old cluster beside this one.\n";
     }
     if plan.does_something() && plan.level < ballast_block::Level::OLDEST {

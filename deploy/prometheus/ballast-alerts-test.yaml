@@ -233,6 +233,22 @@ tests:
               description: "That node or shard is down, or the network between the two has failed. Volumes on both have one replica less."
               runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
               runbook_url: "https://git.example/ballast/docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
+  - name: a damaged last write waits for a node
+    interval: 1m
+    input_series:
+      - {series: 'ballast_write_in_doubt{job="a", instance="n1", shard="0", volume="db", name="n1", peer="n2"}', values: '1x5 stale'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: BallastWriteInDoubt}
+      - {eval_time: 7m, alertname: BallastWriteInDoubt}
+      - eval_time: 2m
+        alertname: BallastWriteInDoubt
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, instance: n1, shard: "0", volume: db, name: n1, peer: n2}
+            exp_annotations:
+              summary: "db waits for n2: its last write is damaged on n1"
+              description: "Start n2. If that is impossible, `ballastctl pool accept-loss --node n1 --reason TEXT` goes on without the write, which may have been acknowledged."
+              runbook: "docs/guide/trouble.md#write-in-doubt-ballastwriteindoubt"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#write-in-doubt-ballastwriteindoubt"
   - name: a replica stays suspect
     interval: 1m
     input_series:

@@ -288,8 +288,8 @@ const _: () = assert!(ENTRY_BLOCKS_MAX * BLOCK_SIZE <= APPEND_BYTES_MAX);
 /// Payloads that a cache remembers having turned away: a megabyte of memory.
 pub const CACHE_REFUSALS_MAX: usize = 1 << 16;
 
-/// Changes of term that a replica remembers, in 1 KiB: more than a node misses in an outage.
-pub const TERM_EDGES_MAX: usize = 32;
+/// Terms that a replica remembers, in under 2 KiB: more than a node misses in an outage.
+pub const TERMS_KEPT_MAX: usize = 32;
 
 /// How long the times of writes are kept, in seconds: long enough that one stall does not show.
 pub const WRITE_TIMES_KEPT_SECONDS: u64 = 60;

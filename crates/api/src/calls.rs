@@ -112,6 +112,9 @@ calls! {
     drain_node(DrainNodeRequest) -> DrainNodeResponse;
     /// Has the planner move all replicas off a pool, or ends that.
     retire_pool(RetirePoolRequest) -> RetirePoolResponse;
+    /// Drops a node's damaged last writes. After a retry, the lists may be empty although the first
+    /// try did it.
+    accept_loss(AcceptLossRequest) -> AcceptLossResponse;
     /// The moves of replicas that are under way or planned.
     get_plan(GetPlanRequest) -> GetPlanResponse;
     /// Keeps the planner from beginning moves, or lets it again.

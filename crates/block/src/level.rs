@@ -55,6 +55,20 @@ pub enum Feature {
     Backups,
     /// Groups of snapshots, and holds of writes.
     SnapshotGroups,
+    /// Replicas whose log may go on beyond a damaged last header.
+    TailDoubt,
+    /// The random id of a leader's term, and histories of terms in votes and append streams.
+    TermIds,
+    /// The id of the request that made a snapshot, a group, a clone or a restore.
+    RequestIds,
+    /// The identity of the administrator who took a lease for a device of their own.
+    LeaseOwners,
+    /// A pool's shard number in its superblock.
+    StoredShard,
+    /// Snapshots that a pool keeps for its clones after their deletion.
+    BaseHolds,
+    /// The sequence that replaced each version in a map's history.
+    ReplacedAt,
 }
 
 impl Feature {
@@ -80,6 +94,13 @@ impl Feature {
             | Feature::ManyReaders
             | Feature::Backups
             | Feature::SnapshotGroups => Level(6),
+            Feature::TailDoubt
+            | Feature::TermIds
+            | Feature::RequestIds
+            | Feature::LeaseOwners
+            | Feature::StoredShard
+            | Feature::BaseHolds
+            | Feature::ReplacedAt => Level(7),
         }
     }
 }
@@ -91,7 +112,7 @@ impl Level {
     /// below it is migrated when it starts.
     pub const OLDEST: Level = Level(6);
     /// The highest level that this version knows.
-    pub const NEWEST: Level = Level(6);
+    pub const NEWEST: Level = Level(7);
 
     /// Decodes a stored or received level. Versions that predate levels leave the number at 0.
     pub fn from_number(number: u32) -> Self {

@@ -226,6 +226,11 @@ impl Volume {
         }
     }
 
+    /// Whether only a job may hold its lease: it is being restored, or is a standby.
+    pub fn is_filled_by_job(&self) -> bool {
+        self.is_restoring() || self.standby().is_some()
+    }
+
     /// Whether hosts have it, and none of them may write.
     pub fn has_only_readers(&self) -> bool {
         !self.leases.is_empty() && self.leases.iter().all(|lease| lease.read_only)

@@ -47,6 +47,10 @@ pub enum PlantedBug {
     StaleCut,
     /// A clone's replica is made before a checkpoint has its base (hazard **missing-base**).
     CloneBeforeCheckpoint,
+    /// A pool frees a deleted snapshot although a clone on it has yet to learn of its flatten.
+    BaseNotHeld,
+    /// A read that the disk never answers goes unnoticed.
+    HungReadUnnoticed,
     /// A snapshot that its user deletes is dropped although clones rest on it.
     BaseDeleted,
     /// A clone's trim leaves no tombstone where the clone has written nothing.
@@ -100,6 +104,12 @@ pub enum PlantedBug {
     ForkUnnoticed,
     /// An offer of a resync does not say where the terms began.
     OfferWithoutTerms,
+    /// Replicas do not compare the ids of their terms.
+    TermIdsIgnored,
+    /// A replica drops its damaged last write once a majority lacks it.
+    MajorityEndsDoubt,
+    /// A volume keeps its leases after it may have lost acknowledged writes.
+    LeasesOutliveRewind,
     /// A leaving node is removed while it still votes in the cluster group.
     VoterRemoved,
     /// A learner of the cluster group gets a vote although it has not caught up.

@@ -58,10 +58,9 @@ pub const PEER_ORDERED_BYTES: usize = 128 << 10;
 /// A peer frame, in bytes: one largest entry, or one AppendEntries message, with headers.
 pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// How long a replica whose last write is damaged waits for all members to answer before it settles
-/// for a majority, in seconds. After a power cut, machines start some tens of seconds apart. One
-/// that stays down must not keep the others from serving for longer.
-pub const DOUBT_SECONDS_MAX: u64 = 45;
+/// Replicas of a shard that ask their peers about a damaged last write at one time. Each may hold
+/// the payload of one entry.
+pub const DOUBTS_ASKED_MAX: usize = 32;
 
 /// How long a write that fits queues behind larger ones that don't before it overtakes them, in
 /// milliseconds. Counts only while no write gets space in that pool. Several passes of the keeper.

@@ -146,7 +146,9 @@ impl Node {
     fn run_background(&self) {
         let Modules { upkeep, admin, hosts, repair, groups, space, cluster, context, .. } =
             &*self.modules;
+        crate::groups::record_crash(groups, &context.recovery);
         self.spawn(groups.clone().run_reconcile());
+        self.spawn(crate::groups::doubt::run_doubts(groups.clone()));
         self.spawn(groups.clone().run_snapshots());
         self.spawn(crate::groups::run_flattening(groups.clone()));
         let known = groups.clone();

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 
 use crate::admin::load::{self, LoadAskV1};
 use crate::cluster_group::inquiries;
+use crate::groups::doubt::answer_log_report;
 use crate::groups::holds::{self, EndHoldV1, HoldV1, PrepareHoldV1};
 use crate::groups::{
     AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SnapshotBytesAskV1,
@@ -227,6 +228,7 @@ async fn answer_sibling(modules: &Modules, id: GroupId, body: &Bytes) -> CallRep
         Tag::AttachmentAlive => call.answer(async |it| groups.attachment_alive_here(it)).await,
         Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
         Tag::Load => call.answer(async |LoadAskV1 {}| load::of_shard(admin)).await,
+        Tag::AcceptLoss => call.try_answer(|it| admin.answer_accept_loss(it)).await,
         _ => Err(refused("this shard takes no part")),
     }
 }
@@ -264,6 +266,8 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         }
         Tag::HasLost => call.try_answer(|it| lost_everywhere::answer(groups, &frame, it)).await,
         Tag::Entry => call.with_payload(|it| groups.answer_entry(&frame, it)).await,
+        Tag::LogReport => call.try_answer(|it| answer_log_report(groups, &frame, it)).await,
+        Tag::AcceptLoss => call.try_answer(|it| admin.answer_accept_loss(it)).await,
         Tag::Attach => {
             call.answer(|it| groups.attach_here(id, it).map(AttachReplyV1::of_attach)).await
         }

@@ -153,6 +153,9 @@ pub struct SetLeasesV1 {
     /// The lease under which a job writes a backup over a standby; 0 = none. Since feature level 6.
     #[prost(uint64, tag = "3")]
     pub fills: u64,
+    /// If not 0, all leases from before the volume's rewind with this number have ended.
+    #[prost(uint64, tag = "4")]
+    pub rewinds: u64,
 }
 
 /// What one lease allows.

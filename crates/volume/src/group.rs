@@ -32,6 +32,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::acks::{Acks, NotesAcks};
 use crate::elections::{ElectionHold, guard_elections};
+use crate::forks::TermId;
 use crate::machine::{DecodeStateError, Machine, StateMachine};
 use crate::proposal::Proposal;
 use crate::quiesce::Sleep;
@@ -169,6 +170,7 @@ pub(crate) struct Inner {
     /// When the group last received a request.
     pub(crate) used: Cell<Instant>,
     pub(crate) sleep: Cell<Sleep>,
+    pub(crate) term_id: Cell<TermId>,
     pub(crate) when_woken: OnceCell<Box<dyn Fn()>>,
     _tasks: RefCell<Vec<OwnedTask>>,
 }
@@ -227,6 +229,7 @@ impl Group {
             heard: Cell::new(start),
             used: Cell::new(start),
             sleep: Cell::new(Sleep::Awake),
+            term_id: Cell::default(),
             when_woken: OnceCell::new(),
             _tasks: RefCell::default(),
         };
@@ -327,18 +330,6 @@ impl Group {
             Health::Good => true,
             Health::Suspect { vote_lost, term: known, .. } => !vote_lost && term > known,
         }
-    }
-
-    /// Whether the replica must refuse the leader of `term`, whose log has these entries, because
-    /// it has committed others (hazard **forked-log**).
-    pub fn diverges_from(&self, term: u64, entries: impl Iterator<Item = LogId>) -> bool {
-        if self.inner.replica.diverges_from(term, entries) {
-            self.inner.update_elections();
-            let replica = self.inner.replica.clone();
-            // A pool that fails reports that itself.
-            self.inner.env.spawn(async move { drop(replica.keep_divergence().await) });
-        }
-        self.inner.replica.has_diverged()
     }
 
     /// Notes how far a leader of `term` has committed: a suspect that has caught up is cleared.

@@ -5,6 +5,7 @@
 //! (hazard **late-write**).
 
 use ballast_block::Epoch;
+use ballast_raft_store::replica::rewinds;
 use prost::Message;
 
 use crate::command::{GrantV1, SetLeasesV1};
@@ -15,6 +16,8 @@ pub struct LeaseTable {
     revision: u64,
     /// Sorted by ascending epoch.
     grants: Vec<Grant>,
+    /// See [`SetLeasesV1::rewinds`].
+    rewinds: u64,
 }
 
 /// What a lease allows.
@@ -35,12 +38,20 @@ pub(crate) struct LeaseTableV1 {
     revision: u64,
     #[prost(message, repeated, tag = "2")]
     grants: Vec<GrantV1>,
+    #[prost(uint64, tag = "3")]
+    rewinds: u64,
 }
 
 impl LeaseTable {
     /// The cluster group's lease revision that this table reflects; 0 = there never was a lease.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Whether the volume may have lost acknowledged writes before `term`, and the leases of that
+    /// time have yet to be ended. Their hosts may have those writes in their caches.
+    pub fn predates_rewind(&self, term: u64) -> bool {
+        rewinds(term) > self.rewinds
     }
 
     /// Whether somebody holds a lease.
@@ -71,10 +82,11 @@ impl LeaseTable {
     /// Adopts `new` if its revision is newer, and returns whether it was. An older revision has
     /// arrived late and is ignored.
     pub(crate) fn set(&mut self, new: &SetLeasesV1) -> bool {
+        self.rewinds = self.rewinds.max(new.rewinds);
         if new.revision <= self.revision {
             return false;
         }
-        *self = Self::from_wire(new.revision, &new.grants);
+        *self = Self::from_wire(new.revision, &new.grants, self.rewinds);
         true
     }
 
@@ -92,19 +104,20 @@ impl LeaseTable {
             writes: grant.writes,
             shared: grant.shared,
         };
-        LeaseTableV1 { revision: self.revision, grants: self.grants.iter().map(wire).collect() }
+        let grants = self.grants.iter().map(wire).collect();
+        LeaseTableV1 { revision: self.revision, grants, rewinds: self.rewinds }
     }
 
     pub(crate) fn from_state(state: &LeaseTableV1) -> Self {
-        Self::from_wire(state.revision, &state.grants)
+        Self::from_wire(state.revision, &state.grants, state.rewinds)
     }
 
-    fn from_wire(revision: u64, grants: &[GrantV1]) -> Self {
+    fn from_wire(revision: u64, grants: &[GrantV1], rewinds: u64) -> Self {
         let grant = |wire: &GrantV1| {
             Some(Grant { epoch: Epoch::new(wire.epoch)?, writes: wire.writes, shared: wire.shared })
         };
         let mut grants: Vec<Grant> = grants.iter().filter_map(grant).collect();
         grants.sort_unstable_by_key(|grant| grant.epoch);
-        Self { revision, grants }
+        Self { revision, grants, rewinds }
     }
 }

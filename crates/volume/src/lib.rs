@@ -14,6 +14,7 @@ pub mod command;
 pub mod content;
 pub mod elections;
 mod encryption;
+mod forks;
 pub mod group;
 pub mod hold;
 pub mod in_sync;

@@ -13,9 +13,9 @@ use std::rc::Rc;
 
 use ballast_block::Sequence;
 use ballast_raft_store::entry::{Body, Command};
-use ballast_raft_store::replica::{InstallState, Replica, SnapshotChange};
+use ballast_raft_store::replica::{InstallState, Replica, SnapshotChange, rewinds};
 use ballast_raft_store::types::{
-    ApplyReply, Entry, EntryPayload, LogId, Rejection, StoredMembership, TypeConfig,
+    ApplyReply, Entry, EntryPayload, LogId, Rejection, StoredMembership, TypeConfig, term_of,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -81,6 +81,10 @@ pub trait Machine: 'static {
     fn flattened(&self) -> Option<Sequence> {
         None
     }
+
+    /// Called at the first entry of a leader that was elected after an administrator accepted the
+    /// loss of a last write.
+    fn after_accepted_loss(&mut self) {}
 }
 
 /// openraft's state machine of one replica.
@@ -117,6 +121,11 @@ impl StateMachine {
         let id = entry.log_id;
         match &entry.payload {
             EntryPayload::Blank => {
+                // A recovery rewinds the term with a membership instead.
+                let before = self.replica.applied().map_or(0, |it| term_of(&it));
+                if rewinds(term_of(&id)) > rewinds(before) {
+                    self.machine.borrow_mut().after_accepted_loss();
+                }
                 self.replica.apply_other(id, None, None);
                 Ok(ApplyReply::Applied(self.machine.borrow().sequence()))
             }
@@ -124,7 +133,13 @@ impl StateMachine {
                 self.replica.apply_other(id, Some(membership.clone()), None);
                 Ok(ApplyReply::Applied(self.machine.borrow().sequence()))
             }
-            EntryPayload::Normal(command) => self.apply_command(id, command),
+            EntryPayload::Normal(command) => match command.term_id() {
+                Some(term_id) => {
+                    self.replica.apply_term_id(id, term_id);
+                    Ok(ApplyReply::Applied(self.machine.borrow().sequence()))
+                }
+                None => self.apply_command(id, command),
+            },
         }
     }
 

@@ -125,6 +125,7 @@ pub async fn unapplied_commands(replica: &Replica) -> Option<Vec<Bytes>> {
         && replica.health() == Health::Good
         && replica.is_voter();
     let commands = entries.into_iter().filter_map(|entry| match entry.payload {
+        EntryPayload::Normal(command) if command.term_id().is_some() => None,
         EntryPayload::Normal(Command { body: Body::Control(bytes), .. }) => Some(bytes),
         _ => None,
     });

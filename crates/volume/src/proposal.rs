@@ -38,6 +38,11 @@ impl Proposal {
 
     /// Submits it to Raft. The result arrives through its `Answer`.
     pub(crate) async fn send(self, group: &Group) {
+        group.identify_term().await;
+        self.submit(group).await;
+    }
+
+    pub(crate) async fn submit(self, group: &Group) {
         let mut request = group.raft().write(self.command).responder(self.responder);
         if let Some(term) = self.term {
             request = request.with_leader(log_id(term, 0).leader_id);

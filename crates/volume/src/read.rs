@@ -183,6 +183,9 @@ impl VolumeGroup {
         if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {
             Box::pin(group.gate().confirm(term)).await?;
         }
+        if self.awaits_end_of_leases(term) {
+            return Err(ExecuteError::NotLeader { hint: None });
+        }
         self.check_lease(origin).map(|()| term)
     }
 

@@ -17,6 +17,7 @@ use ballast_block::{
     AttachmentId, ByteRange, GroupId, IoError, KeyId, NodeId, NodeShard, Payload, ReplicaId,
 };
 use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
@@ -317,6 +318,13 @@ impl VolumeGroup {
             }
             (id, reply) => unreachable!("control entry {id} was answered {reply}"),
         }
+    }
+
+    /// Whether the leader of `term` serves no host yet, because the volume may have lost
+    /// acknowledged writes and still has the leases of that time.
+    pub fn awaits_end_of_leases(&self, term: u64) -> bool {
+        self.state().leases().predates_rewind(term)
+            && !self.inner.group.env().is_planted(PlantedBug::LeasesOutliveRewind)
     }
 
     /// Stops the member on this node.

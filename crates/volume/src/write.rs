@@ -195,12 +195,15 @@ impl VolumeGroup {
         let group = &self.inner.group;
         // Only the leader may report a duplicate as done. A follower may have applied a write that
         // the leader, which serves the next read, has not applied yet.
-        if group.leading_term().is_none() {
+        let Some(term) = group.leading_term() else {
             // Otherwise the host would wait for this group's turn to elect a leader.
             if group.is_dormant() {
                 group.wake();
             }
             return Some(Err(ExecuteError::NotLeader { hint: group.leader() }));
+        };
+        if self.awaits_end_of_leases(term) {
+            return Some(Err(ExecuteError::NotLeader { hint: None }));
         }
         let rejection = self.state().certain_rejection(origin)?;
         Some(outcome(ApplyReply::Rejected(rejection)))

@@ -60,6 +60,7 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::PoolKept(Objection::PoolUnknown(_)) => Code::NotFound,
         AdminError::StateFull { .. } | AdminError::TooManyDataKeys(_) => Code::ResourceExhausted,
         AdminError::NoQuorum(_)
+        | AdminError::LossNotAccepted { .. }
         | AdminError::NotReady(_)
         | AdminError::SnapshotNotReady(_)
         | AdminError::CloneNotCut(_)

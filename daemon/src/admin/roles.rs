@@ -86,6 +86,7 @@ const TABLE: [(&[Role], &[&str]); 7] = [
     (
         &[Admin],
         &[
+            "AcceptLoss",
             "CancelJob",
             "ConfirmKey",
             "CordonNode",

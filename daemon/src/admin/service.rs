@@ -6,6 +6,7 @@ mod hosts;
 mod keys;
 mod lasting;
 mod leasing;
+mod loss;
 mod moves;
 mod named_backups;
 mod notices;
@@ -421,6 +422,13 @@ impl Admin for Service {
         request: Request<api::DrainNodeRequest>,
     ) -> Result<Response<api::DrainNodeResponse>, Status> {
         moves::drain(self, request).await.map(Response::new)
+    }
+
+    async fn accept_loss(
+        &self,
+        request: Request<api::AcceptLossRequest>,
+    ) -> Result<Response<api::AcceptLossResponse>, Status> {
+        loss::accept(self, request).await.map(Response::new)
     }
 
     async fn retire_pool(

@@ -199,6 +199,18 @@ impl Command {
         Self { origin: Origin::default(), body: Body::Control(bytes) }
     }
 
+    /// The command with which a leader gives its term a random `id`, which is not 0. It is a
+    /// control command without bytes, and changes no state.
+    pub fn identify_term(id: u64) -> Self {
+        Self { origin: Origin { request: id, ..Origin::default() }, ..Self::control(Bytes::new()) }
+    }
+
+    /// The id in a command from [`Self::identify_term`].
+    pub fn term_id(&self) -> Option<u64> {
+        let is_empty = matches!(&self.body, Body::Control(bytes) if bytes.is_empty());
+        Some(self.origin.request).filter(|&id| is_empty && id != 0)
+    }
+
     /// Whether the extent map may change when it is applied.
     pub fn changes_map(&self) -> bool {
         !matches!(self.body, Body::Control(_))

@@ -16,6 +16,12 @@ use crate::format::record::{RecordHead, RecordKind, StreamId};
 use crate::limits::{BATCH_REPLICAS_MAX, RECORD_BODY_BYTES_MAX};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BBAT");
+const TAG_AT: usize = 8;
+const SEGMENT_AT: usize = 16;
+const GENERATION_AT: usize = 24;
+const SEQUENCE_AT: usize = 40;
+const BLOCK_AT: usize = 56;
+const USED_AT: usize = 72;
 const CRC_AT: usize = 92;
 const LIST_AT: usize = 96;
 const LISTED_BYTES: usize = 16;
@@ -203,12 +209,31 @@ impl BatchWriter {
 /// Whether a block, possibly of a newer version, claims to be a header of this pool at this place.
 /// These fields keep their offsets in every version, because user data may look like a header too.
 pub fn claims(block: &[u8], tag: u64, segment: SegmentNumber, at: u32) -> bool {
-    const TAG_AT: usize = 8;
-    const SEGMENT_AT: usize = 16;
-    const BLOCK_AT: usize = 56;
     block[TAG_AT..].starts_with(&tag.to_le_bytes())
         && block[SEGMENT_AT..].starts_with(&segment.0.to_le_bytes())
         && block[BLOCK_AT..].starts_with(&at.to_le_bytes())
+}
+
+/// Whether a block is what is left of the header of batch `sequence`, in that use of the segment.
+/// A header from an earlier use has the same magic number, pool tag and segment, and nothing else.
+pub fn resembles(
+    block: &[u8],
+    (tag, segment, generation): (u64, SegmentNumber, u64),
+    sequence: u64,
+) -> bool {
+    let has = |at: usize, bytes: &[u8]| usize::from(block[at..].starts_with(bytes));
+    let of_this_use =
+        has(GENERATION_AT, &generation.to_le_bytes()) + has(SEQUENCE_AT, &sequence.to_le_bytes());
+    let of_any_use = has(0, &MAGIC.to_le_bytes())
+        + has(TAG_AT, &tag.to_le_bytes())
+        + has(SEGMENT_AT, &segment.0.to_le_bytes());
+    of_this_use > 0 && of_this_use + of_any_use >= 3
+}
+
+/// Zeroes what follows the last record of a header, as it was when the checksum was computed.
+pub fn zero_padding(block: &mut [u8]) {
+    let used = u16::from_le_bytes([block[USED_AT], block[USED_AT + 1]]);
+    block[usize::from(used).clamp(LIST_AT, BLOCK_SIZE)..].fill(0);
 }
 
 impl Batch {
@@ -373,6 +398,19 @@ mod tests {
         assert!(claims(&block, 7, segment, 100));
         assert!(!claims(&block, 8, segment, 100) && !claims(&block, 7, segment, 101));
         assert!(!claims(&block, 7, SegmentNumber(4), 100));
+    }
+
+    #[test]
+    fn a_header_with_a_flipped_bit_is_recognised_and_one_of_an_earlier_use_is_not() {
+        let (block, _) = sample();
+        let own = (7, SegmentNumber(3), 1 << 32);
+        for byte in 0..BLOCK_SIZE {
+            let mut damaged = block.clone();
+            damaged[byte] ^= 1;
+            assert!(resembles(&damaged, own, 10), "{byte}");
+        }
+        assert!(!resembles(&block, (7, SegmentNumber(3), 2 << 32), 99));
+        assert!(!resembles(&[0; BLOCK_SIZE], (7, SegmentNumber(0), 1 << 32), 10));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::ReplicaId;
+use ballast_block::{Feature, ReplicaId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::FrozenMap;
 use bytes::Bytes;
@@ -119,7 +119,8 @@ impl ReplicaInner {
         let state = self.applied.state();
         let mut entries = Vec::new();
         log.slots().for_each(|slot| pack(slot, &mut entries));
-        let suspect = SuspectV1::of(&self.health.get());
+        let suspect = SuspectV1::of(&self.health.loss());
+        let has_term_ids = self.shared.streams.level().has(Feature::TermIds);
         let resync = self.resync.current();
         let snapshots = self.snapshots.all();
         let mut saved = ReplicaV1 {
@@ -148,6 +149,8 @@ impl ReplicaInner {
             flattened: self.inherited.flattened().map(|from| from.0),
             map_is_stale: self.map().is_stale(),
             hidden: self.inherited.hidden().encode(),
+            tail_doubt: SuspectV1::of(&self.health.tail_doubt()),
+            terms: has_term_ids.then(|| self.applied.terms().clone()),
             ..ReplicaV1::default()
         };
         saved.set_lost(&self.losses.all());

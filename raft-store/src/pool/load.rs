@@ -62,7 +62,8 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
 
     replica.records.note_op(saved.op);
     replica.resync.recall(saved.resyncs, Some(Sequence(saved.resynced_upto)).filter(|it| it.0 > 0));
-    one.recorded_suspicion = saved.suspect;
+    (one.recorded_suspicion, one.recorded_tail_doubt) = (saved.suspect, saved.tail_doubt);
+    *replica.applied.terms() = saved.terms.unwrap_or_default();
     replica.damage.set_doubtful_since(saved.doubtful.map(Into::into));
     let membership = saved.membership.unwrap_or_default().decode_membership();
     let membership = membership.map_err(|error| error.to_string())?;

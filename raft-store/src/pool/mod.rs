@@ -184,6 +184,11 @@ impl Pool {
         self.shared().streams.raise_level(to).await
     }
 
+    /// Notes the cluster's level, up to which the pool has been raised. Not stored.
+    pub fn note_cluster_level(&self, level: Level) {
+        self.shared().cluster_level.set(level);
+    }
+
     /// Every replica, by id.
     pub fn replicas(&self) -> Vec<Replica> {
         self.shared().all().into_iter().map(|inner| Replica { inner }).collect()

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 
-use ballast_block::ReplicaId;
+use ballast_block::{Feature, ReplicaId};
 use ballast_env::Env;
 use bytes::Bytes;
 use prost::Message;
@@ -21,9 +21,9 @@ use crate::pool::replay::replay_one;
 use crate::pool::requests::Reason;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
-use crate::replica::ResyncError;
 use crate::replica::record::{VoteV1, later_vote};
-use crate::stream::{Finding, Opened, Replayed, Suspicion, suspects};
+use crate::replica::{Health, ResyncError};
+use crate::stream::{DroppedRecords, Finding, Opened, Replayed, Suspicion, suspects};
 use crate::types::Vote;
 
 /// Opens a pool and recovers each replica up to the end of its log.
@@ -33,7 +33,7 @@ pub(super) async fn open(
     expect: PoolExpectation,
 ) -> Result<(Rc<Shared>, RecoveryReport), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
-    let grown_bytes = opened.grown_bytes;
+    let (grown_bytes, last_batch) = (opened.grown_bytes, opened.last_batch);
     let (shared, Recovered { replicas, replay, findings, bytes_read }) =
         load_and_replay(opened, false).await?;
     let suspects = || replicas.values().filter(|one| one.is_suspect());
@@ -51,7 +51,16 @@ pub(super) async fn open(
     }
     let damaged_entries = replicas.values().map(|one| one.replica.damaged_for_certain()).sum();
     count(&shared.counters.damaged_blocks, damaged_entries);
+    let is_in_doubt = |one: &&Recovering| {
+        one.replica.doubtful().is_some() || one.replica.health.tail_doubt() != Health::Good
+    };
     let report = RecoveryReport {
+        last_batch,
+        dropped_at: findings.iter().find_map(|finding| match finding {
+            Finding::TornTail { place, .. } => Some(place.offset()),
+            _ => None,
+        }),
+        in_doubt: replicas.values().filter(is_in_doubt).count(),
         replicas: replicas.len(),
         replayed_records: replay.len() as u64,
         replayed_bytes: bytes_read,
@@ -115,20 +124,23 @@ async fn load_and_replay(
     opened: Opened,
     salvages: bool,
 ) -> Result<(Rc<Shared>, Recovered), OpenPoolError> {
-    let Opened { streams, checkpoint_body, replay, findings, bytes_read, .. } = opened;
+    let Opened { streams, checkpoint_body, replay, findings, dropped, bytes_read, .. } = opened;
+    let doubts_tails = !salvages && streams.level().has(Feature::TailDoubt);
+    let dropped = if doubts_tails { dropped } else { DroppedRecords::default() };
     let shared = Rc::new(Shared::new(streams, salvages));
-    let outcome = recover(&shared, checkpoint_body, &replay, &findings).await;
+    let outcome = recover(&shared, checkpoint_body, &replay, &findings, &dropped).await;
     let replicas = outcome.inspect_err(|_| shared.stop())?;
     Ok((shared, Recovered { replicas, replay, findings, bytes_read }))
 }
 
 /// Rebuilds all replicas from the checkpoint `body` and the records after it. `findings` is the
-/// damage that the scan of the hot stream met.
+/// damage that the scan of the hot stream met, and `dropped` what it has left out at the end.
 async fn recover(
     shared: &Rc<Shared>,
     body: Option<Bytes>,
     replay: &[Replayed],
     findings: &[Finding],
+    dropped: &DroppedRecords,
 ) -> Result<Recoveries, OpenPoolError> {
     let mut all = match body {
         Some(body) => load(shared, body).await?,
@@ -147,11 +159,12 @@ async fn recover(
     read_votes(shared, &suspects(findings, replay, &known)).await;
     finish_resyncs(shared).await?;
     // No await in this loop: the first disk write must record the doubts of all replicas.
-    for one in all.values() {
+    for (id, one) in &all {
         one.derive_acknowledged_end(findings);
         one.set_log_positions();
         one.replica.check();
         one.record_log_end()?;
+        one.doubt_tail(dropped.may_be_of(*id))?;
         one.replica.record_doubt().map_err(|error| refused(&one.replica, &error.to_string()))?;
     }
     count_pages(shared);

@@ -11,6 +11,7 @@ use ballast_block::ReplicaId;
 use prost::Message;
 
 use crate::pool::OpenPoolError;
+use crate::replica::Health;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::LogPointV1;
 use crate::replica::saved::SuspectV1;
@@ -28,6 +29,8 @@ pub(super) struct Recovering {
     pub log_gap: bool,
     /// A suspicion that an earlier process recorded and never cleared.
     pub recorded_suspicion: Option<SuspectV1>,
+    /// The same for a doubt about the log's tail.
+    pub recorded_tail_doubt: Option<SuspectV1>,
     /// The last entry read and its batch, unless a record was lost since.
     pub reached: Option<(StreamPosition, LogId)>,
     /// The highest entry read, whether it was kept or not.
@@ -42,14 +45,16 @@ impl Recovering {
             replica,
             log_gap: false,
             recorded_suspicion: None,
+            recorded_tail_doubt: None,
             reached: None,
             highest: None,
             has_others: false,
         }
     }
 
+    /// Whether the replica has lost records that were durable.
     pub fn is_suspect(&self) -> bool {
-        self.replica.health.is_suspect()
+        self.replica.health.loss() != Health::Good
     }
 
     /// Marks the replica as suspect: it may have lost something that it acknowledged.
@@ -92,6 +97,9 @@ impl Recovering {
         if point.cleared {
             self.recorded_suspicion = None;
         }
+        let is_over = point.cleared || point.tail_is_certain;
+        self.recorded_tail_doubt =
+            point.tail_doubt.or(self.recorded_tail_doubt).filter(|_| !is_over);
     }
 
     /// Merges an earlier, never cleared suspicion with the findings of this recovery.
@@ -136,7 +144,7 @@ impl Recovering {
     /// If only the last records were lost, new ones reuse their numbers, so nothing else would
     /// reveal the loss. An unchanged suspicion is not recorded again.
     pub fn record_log_end(&self) -> Result<(), OpenPoolError> {
-        let suspect = SuspectV1::of(&self.replica.health.get()).filter(|_| !self.is_alone());
+        let suspect = SuspectV1::of(&self.replica.health.loss()).filter(|_| !self.is_alone());
         if !self.log_gap && (suspect.is_none() || suspect == self.recorded_suspicion) {
             return Ok(());
         }
@@ -147,6 +155,21 @@ impl Recovering {
         appended
             .map(|_| ())
             .map_err(|error| refused(&self.replica, &format!("end of the log: {error}")))
+    }
+
+    /// Puts the log's tail in doubt if this recovery has `dropped` records that may be the
+    /// replica's, or an earlier doubt has not ended. A replica without a vote has acknowledged
+    /// nothing, and an only voter has nobody to ask.
+    pub fn doubt_tail(&self, dropped: bool) -> Result<(), OpenPoolError> {
+        let replica = &self.replica;
+        let vote = replica.log().vote();
+        let Some(vote) = vote.filter(|_| dropped && !self.is_alone()) else {
+            let recorded = self.recorded_tail_doubt.map_or(Health::Good, SuspectV1::health);
+            replica.health.set_tail_doubt(recorded);
+            return Ok(());
+        };
+        let doubt = Health::Suspect { vote_lost: false, term: vote.leader_id.term, end: None };
+        replica.record_tail_doubt(doubt).map_err(|error| refused(replica, &error.to_string()))
     }
 
     /// Finishes recovery: marks the log as durable and notes where apply resumes.

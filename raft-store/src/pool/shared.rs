@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{GroupId, Payload, ReplicaId};
+use ballast_block::{GroupId, Level, Payload, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use ballast_extent_map::{PageCache, Place};
@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     /// What salvage has skipped, and of which replica.
     pub tolerated: RefCell<Vec<(ReplicaId, String)>>,
     pub streams: StreamSet,
+    /// As the layer above has noted it. The pool's own level may be higher.
+    pub cluster_level: Cell<Level>,
     pub replicas: RefCell<BTreeMap<ReplicaId, Rc<ReplicaInner>>>,
     pub dropped: DroppedIds,
     /// Recent payload.
@@ -148,6 +150,7 @@ impl Shared {
         Self {
             salvages,
             tolerated: RefCell::default(),
+            cluster_level: Cell::new(Level::OLDEST),
             replicas: RefCell::default(),
             dropped: DroppedIds::default(),
             cache: RefCell::new(PayloadCache::new(

@@ -17,9 +17,15 @@ pub struct RecoveryReport {
     pub replayed_records: u64,
     /// Bytes of log read to replay them.
     pub replayed_bytes: u64,
-    /// The last write was torn. Its unreadable records, never acknowledged, were dropped. Entries
-    /// that lack only their payload are in doubt: see `Replica::doubtful_entry`.
+    /// The number of the last batch of the log.
+    pub last_batch: u64,
+    /// The last write is torn or damaged.
     pub torn_tail: bool,
+    /// The byte of the pool from which the records of that write were dropped, if some were.
+    pub dropped_at: Option<u64>,
+    /// Replicas that must ask their peers whether that write was acknowledged: see
+    /// `Replica::doubtful_entry` and `Replica::tail_doubt`.
+    pub in_doubt: usize,
     /// Replicas that may have lost something that they acknowledged (hazard **lost-log-tail**): see
     /// `Replica::health`.
     pub suspects: Vec<ReplicaId>,

@@ -1,12 +1,12 @@
 //! How far a replica has applied its log, and the state of the layer above at that point. No I/O.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 
 use ballast_block::{ReplicaId, Sequence};
 use bytes::Bytes;
 
-use crate::limits::TERM_EDGES_MAX;
+use super::TermHistory;
 use crate::types::{LogId, StoredMembership};
 
 /// Returns the state of the layer above.
@@ -19,8 +19,7 @@ pub(crate) struct Applied {
     /// The blocks of all writes since the pool was opened.
     written: Cell<u64>,
     membership: RefCell<StoredMembership>,
-    /// The last entry of a term and the first of the next, oldest first. Only in memory.
-    term_edges: RefCell<Vec<[LogId; 2]>>,
+    terms: RefCell<TermHistory>,
     source: RefCell<Option<StateSource>>,
     /// The state from the checkpoint or the last install; empty if the layer above gave none.
     restored: RefCell<Bytes>,
@@ -36,7 +35,7 @@ impl Applied {
             sequence: Cell::new(sequence),
             written: Cell::new(0),
             membership: RefCell::default(),
-            term_edges: RefCell::default(),
+            terms: RefCell::default(),
             source: RefCell::new(None),
             restored: RefCell::default(),
             is_restored: Cell::new(true),
@@ -75,9 +74,9 @@ impl Applied {
         voters.next().filter(|_| voters.next().is_none()).map(ReplicaId)
     }
 
-    /// The entries on both sides of the latest changes of term, oldest first.
-    pub fn term_edges(&self) -> Vec<LogId> {
-        self.term_edges.borrow().iter().flatten().copied().collect()
+    /// The recent terms of the committed log.
+    pub fn terms(&self) -> RefMut<'_, TermHistory> {
+        self.terms.borrow_mut()
     }
 
     /// The state of the layer above as of [`Self::id`].
@@ -125,12 +124,8 @@ impl Applied {
             "{replica}: apply before set_state_source: a checkpoint could not say what state \
              belongs to it"
         );
-        if let Some(last) = before.filter(|last| last.leader_id != id.leader_id) {
-            let mut edges = self.term_edges.borrow_mut();
-            if edges.len() == TERM_EDGES_MAX {
-                edges.remove(0);
-            }
-            edges.push([last, id]);
+        if let Some(before) = before {
+            self.terms().note_step(before, id);
         }
         self.is_restored.set(false);
         if let Some(sequence) = sequence {
@@ -160,16 +155,5 @@ mod tests {
         assert_eq!(applied.state(), "installed");
         applied.advance(ReplicaId(1), log_id(2, 10), None);
         assert_eq!((applied.state(), applied.sequence()), (Bytes::from("live"), Sequence(7)));
-    }
-
-    #[test]
-    fn only_the_latest_changes_of_term_are_kept() {
-        let (applied, terms) = (with_source(), TERM_EDGES_MAX as u64 + 2);
-        for index in 0..2 * terms {
-            applied.advance(ReplicaId(1), log_id(index / 2, index), None);
-        }
-        let edges = applied.term_edges();
-        assert_eq!(edges.len(), 2 * TERM_EDGES_MAX);
-        assert_eq!(edges[..2], [log_id(1, 3), log_id(2, 4)]);
     }
 }

@@ -4,6 +4,10 @@
 //! rotted since. The layer above asks the peers which is the case. The entries stay in the log, so
 //! that elections count them. A record marks them as doubtful, because the next recovery would
 //! otherwise take later appends as proof that they were durable.
+//!
+//! If the header of the last write is damaged, the entries themselves are unknown, and the *tail*
+//! of the log is in doubt. The replica is then suspect until its peers have shown that it lacks
+//! nothing which one of them has.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +15,12 @@ use ballast_block::ReplicaId;
 use prost::Message;
 
 use crate::pool::PoolFailure;
-use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::LogPointV1;
+use crate::replica::saved::SuspectV1;
+use crate::replica::{Health, Replica};
 use crate::stream::{AppendError, RecordKind, SpaceClass};
-use crate::types::{EntryPayload, LogId, Member, Membership};
+use crate::types::{EntryPayload, LogId, Member, Membership, Vote};
 
 impl ReplicaInner {
     /// Notes during recovery that damaged payload from entry `id` on is in doubt.
@@ -53,6 +58,16 @@ impl ReplicaInner {
         let body = LogPointV1 { doubtful: Some(id.into()), ..point }.encode_to_vec();
         self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]).map(|_| ())
     }
+
+    /// Changes the doubt about the log's tail, and records it for the next recovery.
+    pub fn record_tail_doubt(&self, doubt: Health) -> Result<(), AppendError> {
+        let tail_doubt = SuspectV1::of(&doubt);
+        let (point, tail_is_certain) =
+            (LogPointV1::of(self.log().committed()), tail_doubt.is_none());
+        let body = LogPointV1 { tail_doubt, tail_is_certain, ..point }.encode_to_vec();
+        self.health.set_tail_doubt(doubt);
+        self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]).map(|_| ())
+    }
 }
 
 impl Replica {
@@ -69,18 +84,76 @@ impl Replica {
         self.inner.damage.confirm(id);
     }
 
+    /// The end of the log, without the entries in doubt.
+    pub fn certain_end(&self) -> Option<LogId> {
+        match self.doubtful_entry() {
+            Some(id) => self.entry_before(id),
+            None => self.last().max(self.applied()),
+        }
+    }
+
+    fn entry_before(&self, id: LogId) -> Option<LogId> {
+        let log = self.inner.log();
+        let before = id.index.checked_sub(1).and_then(|index| log.get(index));
+        before.map(|slot| slot.entry.log_id).or(log.purged())
+    }
+
+    /// The part of [`Replica::health`] that is due to a damaged last header.
+    pub fn tail_doubt(&self) -> Health {
+        self.inner.health.tail_doubt()
+    }
+
+    /// Whether the replica is suspect for another reason than [`Replica::tail_doubt`].
+    pub fn has_lost_records(&self) -> bool {
+        self.inner.health.loss() != Health::Good
+    }
+
+    /// Notes that whatever the damaged header hides matters only up to `end`. If the log reaches
+    /// that far, the doubt ends. Otherwise the replica votes for logs that do.
+    pub fn bound_tail(&self, end: Option<LogId>) {
+        let Health::Suspect { term, end: known, .. } = self.tail_doubt() else { return };
+        let end = known.map_or(end, |known| end.min(Some(known)));
+        let doubt = match self.durable().max(self.applied()) >= end {
+            true => Health::Good,
+            false if end == known => return,
+            false => Health::Suspect { vote_lost: false, term, end },
+        };
+        // If the record is lost, the next start asks the peers again.
+        let _ = self.inner.record_tail_doubt(doubt);
+    }
+
+    /// Ends every suspicion, because all members have answered and none has a longer log.
+    pub fn clear_as_longest(&self) {
+        self.inner.health.clear();
+        self.inner.append_cleared();
+    }
+
+    /// The replica's last vote.
+    pub fn vote(&self) -> Option<Vote> {
+        self.inner.log().vote()
+    }
+
+    /// The term of that vote; 0 without one.
+    pub fn voted_term(&self) -> u64 {
+        self.inner.log().term()
+    }
+
+    /// Durably votes for `candidate` in `term`. Call it only while the replica takes no part in
+    /// its group.
+    ///
+    /// # Errors
+    /// [`PoolFailure`].
+    pub async fn vote_for(&self, term: u64, candidate: ReplicaId) -> Result<(), PoolFailure> {
+        self.inner.save_vote(&Vote::new(term, candidate.0)).await
+    }
+
     /// Truncates the log before entry `id`: no replica has its payload, so it was never
     /// acknowledged. Call it only while the replica takes no part in its group.
     ///
     /// # Errors
     /// [`PoolFailure`].
     pub async fn void_from(&self, id: LogId) -> Result<(), PoolFailure> {
-        let before = {
-            let log = self.inner.log();
-            let before = id.index.checked_sub(1).and_then(|index| log.get(index));
-            before.map(|slot| slot.entry.log_id).or(log.purged())
-        };
-        self.inner.truncate_after(before).await
+        self.inner.truncate_after(self.entry_before(id)).await
     }
 
     /// The group's latest membership, committed or not. Elections use this one.

@@ -18,9 +18,23 @@ const ENTRY_BITS: u32 = 31;
 const STEP_BITS: u32 = ENTRY_BITS + 1;
 const ENTRIES_MAX: usize = 1 << (STEP_BITS - ENTRY_BITS);
 
-/// Bits of the decision's checksum that select the number of steps. Few enough to leave terms for
-/// half a million recoveries.
+/// Bits of the decision's checksum that select the number of steps.
 const DIGEST_BITS: u32 = 12;
+
+/// Log2 of the term step that marks a possible loss of committed entries. It leaves terms for
+/// 60,000 such steps. Recoveries by release 0.2.0 took none, and only more than 16 of them add up
+/// to one.
+const REWIND_BITS: u32 = STEP_BITS + DIGEST_BITS + 4;
+
+/// A term that tells the leaders from `term` on that committed entries may have been lost.
+pub fn rewound(term: u64) -> u64 {
+    term + (1 << REWIND_BITS)
+}
+
+/// How often the terms up to this one were [`rewound`].
+pub fn rewinds(term: u64) -> u64 {
+    term >> REWIND_BITS
+}
 
 /// The term of the `nth` forced entry, for a log whose last entry has term `last`.
 ///
@@ -29,7 +43,7 @@ const DIGEST_BITS: u32 = 12;
 /// nodes are given different decisions, the log with the higher terms wins.
 fn forced_term(last: u64, decision: u32, nth: usize) -> u64 {
     let steps = 1 + u64::from(decision >> (u32::BITS - DIGEST_BITS));
-    last + (steps << STEP_BITS) + ((nth as u64) << ENTRY_BITS)
+    rewound(last) + (steps << STEP_BITS) + ((nth as u64) << ENTRY_BITS)
 }
 
 /// A number that grows with each recovery of a group, which may lose committed entries. It is 0
@@ -102,5 +116,6 @@ mod tests {
         let (first, last) = (forced(u32::MAX, (7, 100))[1], (u64::MAX >> 1, 0));
         assert!(forced(0, (term_of(&first), first.index))[0] > first);
         assert!(forced_term(last.0, u32::MAX, 1) > last.0, "no overflow");
+        assert_eq!([7, term_of(&first), rewound(term_of(&first))].map(rewinds), [0, 1, 2]);
     }
 }

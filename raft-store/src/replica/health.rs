@@ -10,39 +10,66 @@ use crate::types::{LogId, log_id};
 const DIVERGED_TERM: u64 = u64::MAX;
 
 /// Whether a replica is suspect, and what is known of the log that it had.
+///
+/// A replica is suspect for two reasons, which end in different ways: it has lost records that were
+/// durable, or its last write has a damaged header and may only have been torn ([`super::doubt`]).
 pub(crate) struct HealthState {
     now: RefCell<Health>,
+    tail_doubt: RefCell<Health>,
 }
 
 impl Default for HealthState {
     fn default() -> Self {
-        Self { now: RefCell::new(Health::Good) }
+        Self { now: RefCell::new(Health::Good), tail_doubt: RefCell::new(Health::Good) }
+    }
+}
+
+/// Of two suspicions, the log's end is known only if both know it.
+fn worse(one: &Health, other: &Health) -> Health {
+    match (one, other) {
+        (Health::Good, only) | (only, Health::Good) => only.clone(),
+        (
+            &Health::Suspect { vote_lost, term, end },
+            &Health::Suspect { vote_lost: lost, term: known, end: known_end },
+        ) => Health::Suspect {
+            vote_lost: lost || vote_lost,
+            term: known.max(term),
+            end: end.zip(known_end).map(|(one, other)| one.max(other)),
+        },
     }
 }
 
 impl HealthState {
+    /// Both reasons together.
     pub fn get(&self) -> Health {
+        worse(&self.now.borrow(), &self.tail_doubt.borrow())
+    }
+
+    /// Only the loss of durable records.
+    pub fn loss(&self) -> Health {
         self.now.borrow().clone()
     }
 
+    /// Only the doubt about the last write.
+    pub fn tail_doubt(&self) -> Health {
+        self.tail_doubt.borrow().clone()
+    }
+
+    pub fn set_tail_doubt(&self, doubt: Health) {
+        self.tail_doubt.replace(doubt);
+    }
+
     pub fn is_suspect(&self) -> bool {
-        *self.now.borrow() != Health::Good
+        self.get() != Health::Good
     }
 
     pub fn has_diverged(&self) -> bool {
         matches!(*self.now.borrow(), Health::Suspect { term: DIVERGED_TERM, .. })
     }
 
-    /// Adds a suspicion. Of two, the log's end is known only if both know it.
+    /// Adds a suspicion.
     pub fn add(&self, vote_lost: bool, term: u64, end: Option<LogId>) {
-        self.now.replace_with(|health| match *health {
-            Health::Good => Health::Suspect { vote_lost, term, end },
-            Health::Suspect { vote_lost: lost, term: known, end: known_end } => Health::Suspect {
-                vote_lost: lost || vote_lost,
-                term: known.max(term),
-                end: end.zip(known_end).map(|(one, other)| one.max(other)),
-            },
-        });
+        self.now.replace_with(|health| worse(health, &Health::Suspect { vote_lost, term, end }));
     }
 
     /// Adds a suspicion that an earlier process recorded. The log's end is derived separately.
@@ -72,6 +99,7 @@ impl HealthState {
 
     pub fn clear(&self) {
         self.now.replace(Health::Good);
+        self.tail_doubt.replace(Health::Good);
     }
 
     /// Notes that a suspect knew of `term`.
@@ -99,7 +127,7 @@ impl HealthState {
     /// Refuses if the vote is lost, or if the replica knows of a later term; `voted` is that of its
     /// vote. Returns whether the end was adopted.
     pub fn adopt_end(&self, voted: u64, term: u64, last: LogId) -> bool {
-        match &mut *self.now.borrow_mut() {
+        let adopt = |health: &RefCell<Health>| match &mut *health.borrow_mut() {
             Health::Suspect { vote_lost: false, term: known, end: end @ None }
                 if term >= voted.max(*known) =>
             {
@@ -107,7 +135,8 @@ impl HealthState {
                 true
             }
             _ => false,
-        }
+        };
+        adopt(&self.now) | adopt(&self.tail_doubt)
     }
 }
 
@@ -116,7 +145,8 @@ mod tests {
     use super::*;
 
     fn suspect(vote_lost: bool, term: u64, end: Option<LogId>) -> HealthState {
-        HealthState { now: RefCell::new(Health::Suspect { vote_lost, term, end }) }
+        let now = RefCell::new(Health::Suspect { vote_lost, term, end });
+        HealthState { now, ..HealthState::default() }
     }
 
     #[test]

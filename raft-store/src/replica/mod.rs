@@ -36,6 +36,7 @@ mod scrub;
 mod snapshots;
 pub(crate) mod staged;
 mod suspicion;
+mod term_history;
 mod torn;
 mod transfer;
 mod trims;
@@ -44,7 +45,7 @@ mod types;
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{BlockRange, GroupId, Payload, ReplicaId, Sequence};
+use ballast_block::{BlockRange, GroupId, Level, Payload, ReplicaId, Sequence};
 use ballast_extent_map::RunContent;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -52,7 +53,7 @@ use openraft::storage::IOFlushed;
 pub use changed::Changed;
 pub use condition::Condition;
 pub use find_lost::LostBlock;
-pub use forced::recoveries;
+pub use forced::{recoveries, rewinds, rewound};
 pub use hidden::{Hidden, HiddenV1};
 pub use record::SnapshotV1;
 pub use remains::Remains;
@@ -61,6 +62,7 @@ pub use rewrite::{Goal, Piece, Work};
 pub use salvage::Salvaged;
 pub use scrub::{Scrubbed, ScrubbedLog, Stretch, Written};
 pub use snapshots::{SnapshotChange, Snapshots};
+pub use term_history::TermHistory;
 pub use transfer::Pin;
 pub use types::{
     ClearSuspectError, DamagedBlock, DiffChange, DiffPage, DiffRecord, Health, InstallState,
@@ -101,6 +103,11 @@ impl Replica {
     /// The descriptor that the replica was created with.
     pub fn descriptor(&self) -> ReplicaDescriptor {
         self.inner.descriptor.clone()
+    }
+
+    /// The cluster's feature level: the highest that all peers are known to understand.
+    pub fn cluster_level(&self) -> Level {
+        self.inner.shared.cluster_level.get()
     }
 
     /// The replica's most serious problem.

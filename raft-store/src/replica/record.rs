@@ -51,6 +51,12 @@ pub(crate) struct LogPointV1 {
     /// In a commit hint written by recovery: damaged payload from this entry on is in doubt.
     #[prost(message, optional, tag = "4")]
     pub doubtful: Option<LogIdV1>,
+    /// In a commit hint: the log may have had more entries, beyond a damaged last header.
+    #[prost(message, optional, tag = "5")]
+    pub tail_doubt: Option<SuspectV1>,
+    /// In a commit hint: that doubt has ended.
+    #[prost(bool, tag = "6")]
+    pub tail_is_certain: bool,
 }
 
 impl LogPointV1 {

@@ -12,8 +12,8 @@ use thiserror::Error;
 
 use crate::entry::{self, DecodeEntryError, WriteData};
 use crate::log::index::Slot;
-use crate::replica::HiddenV1;
 use crate::replica::record::{DescriptorV1, LogIdV1, MembershipV1, SnapshotV1, VoteV1};
+use crate::replica::{HiddenV1, TermHistory};
 use crate::types::{Entry, EntryPayload, LogId};
 
 /// All replicas of a pool.
@@ -100,6 +100,11 @@ pub(crate) struct ReplicaV1 {
     /// A clone reads no base from this sequence on.
     #[prost(uint64, optional, tag = "24")]
     pub flattened: Option<u64>,
+    /// The log may have had more entries, beyond a damaged last header.
+    #[prost(message, optional, tag = "25")]
+    pub tail_doubt: Option<SuspectV1>,
+    #[prost(message, optional, tag = "26")]
+    pub terms: Option<TermHistory>,
     /// The lost blocks exactly. If empty, the fields above tell.
     #[prost(message, repeated, tag = "60")]
     pub lost_runs: Vec<LostV1>,

@@ -14,16 +14,11 @@ use prost::Message;
 use super::core::ReplicaInner;
 use super::record::LogPointV1;
 use super::saved::SuspectV1;
-use super::{ClearSuspectError, Health, Replica};
+use super::term_history::fit_one_log;
+use super::{ClearSuspectError, Health, Replica, TermHistory};
 use crate::pool::PoolFailure;
 use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, log_id, term_of};
-
-/// Whether one log can have both entries. Its terms never fall.
-fn fit_one_log(one: LogId, other: LogId) -> bool {
-    let by_term = term_of(&one).cmp(&term_of(&other));
-    by_term.is_eq() || by_term == one.index.cmp(&other.index)
-}
 
 impl Health {
     /// Whether a replica with this health may vote for a candidate whose log ends at `last`.
@@ -50,6 +45,15 @@ impl SuspectV1 {
             Health::Suspect { vote_lost, term, end } => {
                 Some(Self { vote_lost, term, end: end.map(Into::into) })
             }
+        }
+    }
+
+    /// The reverse of [`Self::of`].
+    pub fn health(self) -> Health {
+        Health::Suspect {
+            vote_lost: self.vote_lost,
+            term: self.term,
+            end: self.end.map(Into::into),
         }
     }
 }
@@ -109,20 +113,59 @@ impl Replica {
         self.inner.health.has_diverged()
     }
 
-    /// The entries on both sides of the latest changes of term that this process has applied. They
-    /// show a fork to a follower when the log is purged.
-    pub fn term_edges(&self) -> Vec<LogId> {
-        if self.inner.shared.streams.env().is_planted(PlantedBug::OfferWithoutTerms) {
-            return Vec::new();
+    /// The recent terms of the log, including those that are not applied yet.
+    pub fn term_history(&self) -> TermHistory {
+        let inner = &self.inner;
+        if inner.shared.streams.env().is_planted(PlantedBug::OfferWithoutTerms) {
+            return TermHistory::default();
         }
-        self.inner.applied.term_edges()
+        let (mut history, mut before) = (inner.applied.terms().clone(), self.applied());
+        for entry in inner.log().range(inner.progress(), u64::MAX).map(|slot| &slot.entry) {
+            if let Some(before) = before.replace(entry.log_id) {
+                history.note_step(before, entry.log_id);
+            }
+            history.note_id_in(entry);
+        }
+        history
     }
 
-    /// Compares entries in the log of the leader of `term` with what is committed here. If that log
-    /// can't have it, marks the replica as diverged, in memory, and returns true.
-    pub fn diverges_from(&self, term: u64, mut entries: impl Iterator<Item = LogId>) -> bool {
+    /// Applies the entry `id`, which gives its term `term_id`.
+    pub fn apply_term_id(&self, id: LogId, term_id: u64) {
+        self.inner.applied.terms().note_id(term_of(&id), term_id);
+        self.apply_other(id, None, None);
+    }
+
+    /// Takes the history of a leader that offers its state at the entry `upto`. The replica will
+    /// never see the entries that the state replaces.
+    pub fn adopt_terms(&self, offered: &TermHistory, upto: LogId) {
+        self.inner.applied.terms().add(offered, upto);
+    }
+
+    /// Whether a log with that history and these entries lacks what is committed here, or has a
+    /// term with another leader than this log.
+    pub fn conflicts_with(
+        &self,
+        history: &TermHistory,
+        entries: impl Iterator<Item = LogId>,
+    ) -> bool {
+        let committed = self.inner.log().committed().max(self.applied());
+        let mut entries = history.entries().chain(entries);
+        let compares_ids = !history.ids.is_empty()
+            && !self.inner.shared.streams.env().is_planted(PlantedBug::TermIdsIgnored);
+        committed.is_some_and(|committed| entries.any(|it| !fit_one_log(it, committed)))
+            || compares_ids && self.term_history().contradicts(history)
+    }
+
+    /// Compares the log of the leader of `term` with this one. If they
+    /// [conflict](Self::conflicts_with), marks the replica as diverged, in memory, and returns
+    /// true.
+    pub fn diverges_from(
+        &self,
+        term: u64,
+        history: &TermHistory,
+        entries: impl Iterator<Item = LogId>,
+    ) -> bool {
         let log = self.inner.log();
-        let Some(committed) = log.committed().max(self.applied()) else { return false };
         // A deposed leader need not have what was committed since. Only the vote tells one.
         if log.vote().is_none_or(|vote| term < vote.leader_id.term)
             || matches!(self.health(), Health::Suspect { vote_lost: true, .. })
@@ -130,8 +173,10 @@ impl Replica {
         {
             return false;
         }
-        let Some(entry) = entries.find(|it| !fit_one_log(*it, committed)) else { return false };
-        tracing::error!(replica = %self.id(), %committed, %entry,
+        if !self.conflicts_with(history, entries) {
+            return false;
+        }
+        tracing::error!(replica = %self.id(), applied = ?self.applied(), term,
             "this replica has committed entries that its leader lacks, so another disk has lost \
             them: it takes no part any more; see \"A replica has diverged\" in docs/guide/trouble.md");
         self.inner.health.diverge();
@@ -218,21 +263,10 @@ impl ReplicaInner {
     fn append_suspicion(&self) -> Result<Appended, AppendError> {
         let log = self.log();
         self.health.raise_end(log.last().max(self.applied.id()));
-        let suspect = SuspectV1::of(&self.health.get());
-        let body = LogPointV1 { suspect, ..LogPointV1::of(log.committed()) }.encode_to_vec();
+        let suspect = SuspectV1::of(&self.health.loss());
+        let tail_doubt = SuspectV1::of(&self.health.tail_doubt());
+        let point = LogPointV1::of(log.committed());
+        let body = LogPointV1 { suspect, tail_doubt, ..point }.encode_to_vec();
         self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_later_term_fits_only_at_a_later_index() {
-        let fitting = |term| [39, 40, 41].map(|at| fit_one_log(log_id(term, at), log_id(5, 40)));
-        assert_eq!(fitting(4), [true, false, false]);
-        assert_eq!(fitting(5), [true, true, true]);
-        assert_eq!(fitting(6), [false, false, true]);
     }
 }

@@ -28,7 +28,7 @@ pub use record::{
 pub use scan::ScanError;
 pub use set::{ReadError, StreamSet};
 pub use symptoms::Symptoms;
-pub use verdict::{Finding, Suspicion, suspects};
+pub use verdict::{DroppedRecords, Finding, Suspicion, suspects};
 
 pub use crate::format::record::{RecordHead, RecordKind, StreamId};
 pub use crate::segment::SpaceClass;

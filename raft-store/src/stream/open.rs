@@ -20,7 +20,8 @@ use super::set::StreamSet;
 use super::superblocks::{
     PoolExpectation, check_expected, check_usable, newest, raise_boot_counter, read_superblocks,
 };
-use super::verdict::Finding;
+use super::verdict::{DroppedRecords, Finding};
+use crate::format::batch::zero_padding;
 use crate::format::record::StreamId;
 use crate::format::superblock::{DecodeSuperblockError, Features, Superblock};
 use crate::format::{PoolGeometry, SegmentNumber};
@@ -55,6 +56,10 @@ pub struct Opened {
     pub replay: Vec<Replayed>,
     /// The damage found.
     pub findings: Vec<Finding>,
+    /// What was dropped at the end, and may have been acknowledged.
+    pub dropped: DroppedRecords,
+    /// The number of the last batch of the hot stream.
+    pub last_batch: u64,
     /// Bytes of the hot stream that were read.
     pub bytes_read: u64,
     /// Bytes by which it has just grown, because its disk had.
@@ -179,7 +184,16 @@ pub async fn open(
     let starts = queue_starts(&superblock, &scan);
     let bytes_read = scan.blocks_read * BLOCK_SIZE_U64;
     let streams = StreamSet::start(env, file, info, table, superblock, starts);
-    Ok(Opened { streams, checkpoint_body: body, replay, findings, bytes_read, grown_bytes })
+    Ok(Opened {
+        streams,
+        checkpoint_body: body,
+        replay,
+        findings,
+        dropped: scan.dropped,
+        last_batch: scan.sequence - 1,
+        bytes_read,
+        grown_bytes,
+    })
 }
 
 /// Reads a pool's identity, so that the caller can open it without knowing that beforehand.
@@ -347,8 +361,8 @@ fn load_body(
     Ok(Some(above))
 }
 
-/// Rewrites, unchanged, the batches not proven durable. They count from now on, but may have been
-/// read from a volatile disk cache. Unreadable payload is left as it is.
+/// Rewrites the batches not proven durable. They count from now on, but may have been read from a
+/// volatile disk cache. Only the padding of headers changes. Unreadable payload is left as it is.
 async fn make_tail_durable<F: File>(
     file: &F,
     scan: &Scan,
@@ -371,9 +385,16 @@ async fn make_tail_durable<F: File>(
         let blocks = (end - block).min(most);
         let offset = geometry.place(first.segment, block).offset();
         let buffer = AlignedBuf::zeroed(blocks as usize * BLOCK_SIZE);
-        let (result, buffer) = file.read_at(offset, buffer).await;
+        let (result, mut buffer) = file.read_at(offset, buffer).await;
         match result {
-            Ok(()) => file.write_at(offset, vec![buffer.freeze()]).await?,
+            Ok(()) => {
+                let headers =
+                    scan.batches.iter().filter(is_unproven).map(|it| it.batch.fields.block);
+                for at in headers.filter(|at| (block..block + blocks).contains(at)) {
+                    zero_padding(&mut buffer[(at - block) as usize * BLOCK_SIZE..][..BLOCK_SIZE]);
+                }
+                file.write_at(offset, vec![buffer.freeze()]).await?;
+            }
             Err(_) if blocks > 1 => {
                 most = 1;
                 continue;

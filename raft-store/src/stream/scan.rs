@@ -9,8 +9,9 @@
 //! | R1 | whole | - | replayed |
 //! | R2 | header whole, payload damaged | proof that *n* was durable | replayed; the payload is damaged and must come from a peer |
 //! | R3 | no whole header | proof that *n* was durable | lost: the replicas that the next header lists, or all that can't be shown to be whole, are suspect |
-//! | R4 | header damaged, or payload that a record needs for decoding | no such proof | torn, never acknowledged: it and all after it are dropped, the stream continues in a fresh segment |
+//! | R4 | no trace of its header | no such proof | never written, so never acknowledged: it and all after it are dropped, the stream continues in a fresh segment |
 //! | R5 | header whole, payload of writes damaged | no such proof | replayed; torn, or acknowledged and rotten since: the peers know |
+//! | R6 | header damaged or unreadable, or payload that a record needs for decoding | no such proof | dropped as in R4; torn, or acknowledged and rotten since: the peers know |
 
 use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
 use ballast_env::disk::File;
@@ -19,9 +20,11 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use super::block_reader::BlockReader;
-use super::verdict::Finding;
+use super::verdict::{DroppedRecords, Finding};
 use crate::entry::is_write;
-use crate::format::batch::{Batch, BatchRecord, DecodeBatchError, claims, may_be_header};
+use crate::format::batch::{
+    Batch, BatchRecord, DecodeBatchError, claims, may_be_header, resembles, zero_padding,
+};
 use crate::format::fields::{crc_of_block, digest_of};
 use crate::format::record::{RecordKind, StreamId};
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
@@ -109,6 +112,7 @@ pub(crate) struct Scan {
     pub(crate) batches: Vec<ScannedBatch>,
     pub(crate) segments: Vec<WalkedSegment>,
     pub(crate) findings: Vec<Finding>,
+    pub(crate) dropped: DroppedRecords,
     /// Number of the next batch.
     pub(crate) sequence: u64,
     /// The segment in which the stream continues, and its number in the stream.
@@ -120,10 +124,11 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Whether the last write has damaged payload that may never have been fully written (row R5).
+    /// Whether the last write is damaged, and may never have been fully written (rows R5 and R6).
     pub(crate) fn is_in_doubt(&self) -> bool {
         let mut last = self.batches.iter().filter(|it| it.batch.fields.sequence >= self.proven);
         last.any(|scanned| scanned.payload_good.contains(&false))
+            || self.dropped != DroppedRecords::default()
     }
 }
 
@@ -247,7 +252,7 @@ impl<'a, F: File> Scanner<'a, F> {
         self.previous_crc = None;
     }
 
-    /// Row R4.
+    /// Rows R4 and R6.
     fn torn(&mut self, place: Place) {
         self.scan.findings.push(Finding::TornTail { place, sequence: self.expected });
     }
@@ -271,10 +276,8 @@ impl<'a, F: File> Scanner<'a, F> {
             }
             self.reader.insist(walked.segment, block).await;
             if let Some(batch) = self.batch_at(walked, block, limit).await?
-                && batch.fields.sequence == self.expected
-                && self.previous_crc.is_none_or(|crc| crc == batch.fields.previous_crc)
+                && self.is_expected(&batch)
             {
-                walked.next = walked.next.or(batch.fields.next);
                 block = self.accept(walked, block, batch).await;
                 continue;
             }
@@ -282,9 +285,15 @@ impl<'a, F: File> Scanner<'a, F> {
             let proven = behind.iter().map(|batch| batch.fields.write_first).max().unwrap_or(0);
             let proven_by_next = next.as_ref().map_or(0, |next| next.proven);
             if proven.max(proven_by_next) <= self.expected {
+                if let Some(batch) = self.without_padding(walked, block, limit).await {
+                    block = self.accept(walked, block, batch).await;
+                    continue;
+                }
                 let place = self.geometry.place(walked.segment, 0).plus(u64::from(block));
                 self.check_readable(walked, block, place).await?;
-                if !behind.is_empty() || self.holds_something(walked, block).await {
+                let is_damaged = self.has_damaged_header(walked, block).await;
+                self.scan.dropped.are_unknown = is_damaged;
+                if is_damaged || !behind.is_empty() || self.holds_something(walked, block).await {
                     self.torn(place);
                 }
                 return Ok((SegmentEnd::Tail, None));
@@ -295,6 +304,41 @@ impl<'a, F: File> Scanner<'a, F> {
             let (sequence, previous) = (resume.fields.sequence, resume.previous.clone());
             self.lost(sequence, &previous);
         }
+    }
+
+    fn is_expected(&self, batch: &Batch) -> bool {
+        batch.fields.sequence == self.expected
+            && self.previous_crc.is_none_or(|crc| crc == batch.fields.previous_crc)
+    }
+
+    /// The expected batch, if only the padding of its header is wrong. A torn write often leaves
+    /// such a header, because most records fit in its first sectors.
+    async fn without_padding(
+        &mut self,
+        walked: &WalkedSegment,
+        block: u32,
+        limit: u64,
+    ) -> Option<Batch> {
+        (block < self.geometry.segment_blocks).then_some(())?;
+        let mut bytes = self.reader.block(walked.segment, block).await?.to_vec();
+        zero_padding(&mut bytes);
+        let batch = Batch::decode(&bytes.into()).ok();
+        batch.filter(|batch| self.belongs(batch, walked, block, limit) && self.is_expected(batch))
+    }
+
+    /// Whether the expected header may have been written at `block`, or at the beginning of the
+    /// next segment (row R6).
+    async fn has_damaged_header(&mut self, walked: &WalkedSegment, block: u32) -> bool {
+        let own = (pool_tag(self.pool), walked.segment, walked.generation);
+        if block < self.geometry.segment_blocks {
+            let bytes = self.reader.block(walked.segment, block).await;
+            if bytes.is_none_or(|bytes| resembles(bytes, own, self.expected)) {
+                return true;
+            }
+        }
+        let next = walked.next.filter(|next| next.0 < self.geometry.segments);
+        let Some(next) = next else { return false };
+        self.reader.block(next, 0).await.is_none() && self.reader.block(next, 1).await.is_none()
     }
 
     /// Fails if more blocks are unreadable than a torn write can explain. Mistaking a failing disk
@@ -319,7 +363,8 @@ impl<'a, F: File> Scanner<'a, F> {
     }
 
     /// Accepts a batch and verifies its payload (row R1 or R2). Returns the block after it.
-    async fn accept(&mut self, walked: &WalkedSegment, block: u32, batch: Batch) -> u32 {
+    async fn accept(&mut self, walked: &mut WalkedSegment, block: u32, batch: Batch) -> u32 {
+        walked.next = walked.next.or(batch.fields.next);
         let mut payload_good = Vec::with_capacity(batch.records.len());
         for record in &batch.records {
             let first = block + 1 + record.payload_first;
@@ -356,9 +401,13 @@ impl<'a, F: File> Scanner<'a, F> {
         let Some(bytes) = self.reader.block(walked.segment, block).await else { return Ok(None) };
         let place = self.geometry.place(walked.segment, block);
         let own = (pool_tag(self.pool), walked.segment, block);
-        let Some(batch) = decode_batch(bytes, place, own)? else { return Ok(None) };
+        let batch = decode_batch(bytes, place, own)?;
+        Ok(batch.filter(|batch| self.belongs(batch, walked, block, limit)))
+    }
+
+    fn belongs(&self, batch: &Batch, walked: &WalkedSegment, block: u32, limit: u64) -> bool {
         let fields = &batch.fields;
-        let belongs = fields.stream == StreamId::Hot
+        fields.stream == StreamId::Hot
             && fields.pool_tag == pool_tag(self.pool)
             && fields.segment == walked.segment
             && fields.generation == walked.generation
@@ -366,8 +415,7 @@ impl<'a, F: File> Scanner<'a, F> {
             && fields.block == block
             && fields.write_first <= fields.sequence
             && fields.sequence < limit
-            && block + 1 + fields.payload_blocks <= self.geometry.segment_blocks;
-        Ok(belongs.then_some(batch))
+            && block + 1 + fields.payload_blocks <= self.geometry.segment_blocks
     }
 
     /// Searches the rest of the segment for later batches, when `block` is not the expected one.
@@ -492,7 +540,7 @@ impl<'a, F: File> Scanner<'a, F> {
         belongs.then_some(header)
     }
 
-    /// Sorts damaged payload into rows R2, R4 and R5, now that it is known what is proven.
+    /// Sorts damaged payload into rows R2, R5 and R6, now that it is known what is proven.
     fn judge_payload(&mut self) {
         let scan = &mut self.scan;
         let proven = scan.proven;
@@ -505,7 +553,8 @@ impl<'a, F: File> Scanner<'a, F> {
             let place = self.geometry.place(fields.segment, fields.block);
             scan.findings.retain(|finding| !matches!(finding, Finding::TornTail { .. }));
             scan.findings.push(Finding::TornTail { place, sequence: fields.sequence });
-            scan.batches.truncate(torn);
+            let records = scan.batches.drain(torn..).flat_map(|scanned| scanned.batch.records);
+            scan.dropped.replicas.extend(records.map(|record| record.replica));
             self.expected = fields.sequence;
         }
         for scanned in &scan.batches {

@@ -1,6 +1,6 @@
 //! What recovery found wrong, and which replicas it makes suspect (hazard **lost-log-tail**).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::ReplicaId;
 use ballast_extent_map::Place;
@@ -11,7 +11,7 @@ use crate::format::SegmentNumber;
 /// Damage found by recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// Row R4 of the decision table: a torn write, never acknowledged, was dropped.
+    /// Rows R4 and R6 of the decision table: the last write was dropped, or the end of it.
     TornTail {
         /// Where the first dropped batch should be.
         place: Place,
@@ -62,6 +62,22 @@ impl Finding {
     /// Whether a power loss during a write can explain this finding.
     pub fn is_torn(&self) -> bool {
         matches!(self, Finding::TornTail { .. } | Finding::PayloadDoubtful { .. })
+    }
+}
+
+/// Row R6: the records that were dropped from a last write which may have been complete once.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DroppedRecords {
+    /// A header is damaged, so they may be of any replica.
+    pub are_unknown: bool,
+    /// The replicas that intact headers name.
+    pub replicas: BTreeSet<ReplicaId>,
+}
+
+impl DroppedRecords {
+    /// Whether one of the records may be that replica's.
+    pub fn may_be_of(&self, replica: ReplicaId) -> bool {
+        self.are_unknown || self.replicas.contains(&replica)
     }
 }
 

@@ -85,7 +85,7 @@ fn with_pools(test: &str, counts: [usize; 3]) -> Plain {
         plain.start(node);
     }
     plain.wait_well(1, counts.iter().sum());
-    until_true("level 6", 60, || plain.json(1, "cluster level")["level"] == 6);
+    until_true("the newest level", 60, || plain.json(1, "cluster level")["level"] == 7);
     plain
 }
 

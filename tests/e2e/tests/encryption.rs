@@ -17,7 +17,7 @@ fn cluster(test: &str, nodes: usize, make_key: impl FnOnce(&Plain, &mut Shell)) 
     make_key(&plain, &mut shell);
     plain.install(nodes);
     plain.wait_well(1, nodes);
-    until_true("the newest level", 60, || plain.json(1, "cluster level")["level"] == 6);
+    until_true("the newest level", 60, || plain.json(1, "cluster level")["level"] == 7);
     (plain, shell)
 }
 

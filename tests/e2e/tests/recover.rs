@@ -47,6 +47,7 @@ fn a_cluster_is_recovered_from_its_last_disk() {
     let whole = cluster.scratch.file("whole.raw");
     clients::qemu_io_odd_patterns(&cluster.uri(1));
     run("nbdcopy", &[&cluster.uri(1), &whole]);
+    cluster.ballastctl(3, &["lease", "acquire", "demo", "--host", "web-1"]);
     cluster.wait_in_sync("demo");
     let mut shell = Shell::beside(&cluster);
     shell.replace("node-a", "node-1").replace("node-b", "node-2");
@@ -71,7 +72,7 @@ fn a_cluster_is_recovered_from_its_last_disk() {
     let before = changed();
     let plan = shell.run(&Section::of("recover", "2. Review the plan").take());
     assert!(plan.contains("demo") && plan.contains("Nothing was written"), "{plan}");
-    assert!(plan.contains("Leases go back"), "{plan}");
+    assert!(plan.contains("The leases of demo end: web-1 must attach"), "{plan}");
     assert_eq!(before, changed());
     let unnamed = recover(&cluster, 3, &["--lost", "node-9"]);
     let text = String::from_utf8_lossy(&unnamed.stderr);
@@ -83,6 +84,7 @@ fn a_cluster_is_recovered_from_its_last_disk() {
     cluster.restart(3);
     run("nbdcopy", &[&cluster.uri(3), &cluster.scratch.file("after.raw")]);
     run("cmp", &[&whole, &cluster.scratch.file("after.raw")]);
+    assert!(!cluster.ballastctl(3, &["lease", "list"]).contains("web-1"));
     wait::until_true("it is told which replicas are left", 30, || {
         cluster.ballastctl(3, &["status"]).contains("demo: it has 1 of 3 replicas")
     });

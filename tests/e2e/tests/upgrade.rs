@@ -94,8 +94,14 @@ fn the_previous_release_is_updated_node_by_node_and_put_back() {
     for program in [&new, &old, &new] {
         update(&mut cluster, &mut load, program);
     }
+    assert!(ctl(&cluster, "cluster level").starts_with("level 6"));
+    assert_eq!(ctl(&cluster, "cluster level --raise"), "level 7, the newest\n");
+    // The first leaders at the new level write its new entries.
+    cluster.move_leader("demo", 2);
+    load.progress(BETWEEN, 60);
+    cluster.move_leader("demo", 3);
+    load.progress(BETWEEN, 60);
     load.finish().assert_ok();
-    assert_eq!(ctl(&cluster, "cluster level"), "level 6, the newest\n");
     cluster.wait_in_sync("copy");
     cluster.move_leader("copy", 3);
     run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &before, &cluster.uri_of(3, "copy")]);
@@ -191,7 +197,7 @@ fn skipping_a_release(commit: &str) {
         status.contains("until it is migrated") && !status.contains("node-refused"),
         "{status}"
     );
-    assert_eq!(ctl(&cluster, "cluster level --raise --without node-3"), "level 6, the newest\n");
+    assert_eq!(ctl(&cluster, "cluster level --raise --without node-3"), "level 7, the newest\n");
     [1, 2].into_iter().for_each(|node| cluster.wait_node(node));
     is_whole(&cluster.uri(2));
     ctl(&cluster, "snapshot create migrated --volume demo");

@@ -43,10 +43,10 @@ fn next(reader: &mut FrameReader<&[u8]>) -> Option<Frame> {
 }
 
 fn decode_as_everything(frame: &Frame) {
-    if let Ok(request) = codec::decode_append(&frame.body, &frame.payload) {
-        let (body, payload) = codec::encode_append(&request);
+    if let Ok((request, history)) = codec::decode_append(&frame.body, &frame.payload) {
+        let (body, payload) = codec::encode_append(&request, &history);
         let payload = bytes::Bytes::from(payload.concat());
-        let again = codec::decode_append(&body, &[payload]).expect("we encoded it");
+        let (again, _) = codec::decode_append(&body, &[payload]).expect("we encoded it");
         assert_eq!(again.entries, request.entries);
     }
     let _ = codec::decode_append_reply(&frame.body);

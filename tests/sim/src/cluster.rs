@@ -33,7 +33,7 @@ use crate::coverage::Mark;
 use crate::history::{self, Administrator};
 use crate::host::workload::Host;
 use crate::machine::{Crash, MachineOptions};
-use crate::nemesis::{Nemesis, start_if_down};
+use crate::nemesis::{Nemesis, accept_losses, start_if_down};
 use crate::oracle::Oracle;
 use crate::panics;
 use crate::plan::{FULL_POOL_PATIENCE_MS, Plan};
@@ -168,11 +168,14 @@ impl Cluster {
         let mover = self.plan.moves.then(|| Mover::start(&self.ballast, &self.world, expects_rot));
         self.safety(&nemesis, reach).await?;
         let away = if self.claims.is_empty() { nemesis.away() } else { None };
+        nemesis.end_lateness();
         self.set_gone(away, true);
         nemesis.heal();
         self.world.net().set_flips(&self.world, &[], 0);
         let (rotten, whole) = (nemesis.rotten(), nemesis.whole());
         self.unharmed.set(rotten.is_none() && whole.is_none());
+        let accepting = accept_losses(self.ballast.clone(), self.world.clone(), rotten);
+        let accepting = tokio::task::spawn_local(accepting);
         self.until("the last change is asked for", || mover.as_ref().is_none_or(|it| it.stop()))
             .await?;
         self.liveness().await?;
@@ -202,6 +205,7 @@ impl Cluster {
         }
         self.audit(rotten).await?;
         self.check_nodes(true)?;
+        accepting.abort();
         match self.plan.ending {
             _ if !self.unharmed.get() => Ok(()),
             Some(ending) => self.end_with(ending).await,

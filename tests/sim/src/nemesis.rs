@@ -5,6 +5,7 @@
 //! of everything: it hits one node per run, or several under the rules of `atlas`.
 
 mod atlas;
+mod doubts;
 mod faults;
 mod sequences;
 
@@ -13,6 +14,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use ballast_block::NodeId;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_raft_store::format::batch::may_be_header;
 
 use crate::ballast::Ballast;
 use crate::coverage::Mark;
@@ -20,6 +23,7 @@ use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
 use crate::machine::Crash;
 use crate::nemesis::atlas::Atlas;
+pub use crate::nemesis::doubts::accept_losses;
 use crate::nemesis::faults::DOWNS;
 pub use crate::nemesis::faults::{Fault, Faults};
 use crate::nemesis::sequences::Sequences;
@@ -33,6 +37,9 @@ const SECTOR: usize = 512;
 /// Longest that a node stays down while faults happen, in milliseconds. Exceeds every restart delay
 /// that [`Nemesis`] schedules itself.
 const DOWN_MS_MAX: u64 = 31_000;
+
+/// The bytes of a batch header that hold its fixed fields and a small record.
+const HEADER_BYTES: u64 = 200;
 
 /// How long a process runs with a failed shard before it is restarted, in milliseconds: long enough
 /// for the shard's absence to matter.
@@ -55,6 +62,8 @@ pub struct Nemesis {
     rotten: NodeId,
     /// Whether that disk has been damaged.
     has_rotted: Cell<bool>,
+    /// The node that is kept down, to return late.
+    late: Rc<Cell<Option<NodeId>>>,
     /// Handles damage that is spread over several nodes.
     atlas: Rc<Atlas>,
     calm: Rc<Cell<bool>>,
@@ -96,6 +105,7 @@ impl Nemesis {
             rng,
             rotten,
             has_rotted: Cell::new(false),
+            late: Rc::default(),
             calm,
             made: Cell::new(0),
             next_ms: Cell::new(0),
@@ -150,10 +160,11 @@ impl Nemesis {
                 let crash = *self.rng.pick(&[Crash::Kill, Crash::PowerLoss]);
                 machine.crash_after_effects(self.rng.below(40), crash);
             }
-            Fault::PowerLossOfAll => {
-                for node in &self.nodes {
-                    self.world.machine(*node).expect("a node").crash(Crash::PowerLoss);
-                }
+            Fault::PowerLossOfAll => self.lose_power(|_| true),
+            Fault::ReturnLate => {
+                self.lose_power(|_| true);
+                self.keep_down(node);
+                self.restart_later();
             }
             Fault::Stop => {
                 match self.faults.clocks_stop {
@@ -183,7 +194,7 @@ impl Nemesis {
                     None => machine.disk().stall_until(until),
                 }
             }
-            Fault::Rot => self.rot(),
+            Fault::Rot | Fault::RotLastHeader => self.rot(fault, node),
             Fault::RotOnSeveral => self.begin(self.atlas.clone().rot_on_several()),
             Fault::ForgetWrites => self.begin(self.atlas.clone().forget_on_one()),
             Fault::ReplaceDisk => self.begin(self.atlas.clone().replace_disk()),
@@ -400,23 +411,59 @@ impl Nemesis {
         self.atlas.whole()
     }
 
-    fn rot(&self) {
+    fn lose_power(&self, hits: impl Fn(NodeId) -> bool) {
+        for node in self.nodes.iter().filter(|node| hits(**node)) {
+            self.world.machine(*node).expect("a node").crash(Crash::PowerLoss);
+        }
+    }
+
+    /// Keeps a node down for longer than any time-out of the others, unless one is kept already.
+    fn keep_down(&self, node: NodeId) {
+        let machine = self.world.machine(node).expect("a node");
+        if self.late.get().is_some() || machine.is_gone() {
+            return;
+        }
+        machine.set_gone(true);
+        self.late.set(Some(node));
+        let (late, ballast) = (self.late.clone(), self.ballast.clone());
+        self.world.after_ms(self.rng.between(50_000, 120_000), move |world| {
+            if late.take().is_some() {
+                machine.set_gone(false);
+                start_if_down(&ballast, world, node);
+            }
+        });
+    }
+
+    /// Lets the node that is late be started. Call it before healing.
+    pub fn end_lateness(&self) {
+        if let Some(machine) = self.late.take().and_then(|node| self.world.machine(node)) {
+            machine.set_gone(false);
+        }
+    }
+
+    /// `other` may return late.
+    fn rot(&self, fault: Fault, other: NodeId) {
         if !self.ballast.survives_rot() {
             return;
         }
         let pools = self.ballast.pools();
         let Some(pool) = self.one_pool().or_else(|| pools.first().cloned()) else { return };
         let disk = self.world.disk(self.rotten);
-        let hit = match self.rng.chance(500_000) {
+        let hit = match fault == Fault::Rot && self.rng.chance(500_000) {
             true => disk.rot_any(&pool),
             false => {
                 // A power loss, of this node or of all, damages the most recent write.
                 let alone = self.rng.chance(500_000);
-                for node in self.nodes.iter().filter(|node| !alone || **node == self.rotten) {
-                    self.world.machine(*node).expect("a node").crash(Crash::PowerLoss);
+                self.lose_power(|node| !alone || node == self.rotten);
+                if !alone && other != self.rotten && self.rng.chance(300_000) {
+                    self.keep_down(other);
                 }
                 self.restart_later();
-                disk.rot_last(&pool, |block| stamp::written_by(&block[..SECTOR]).is_some())
+                let is_payload = |block: &[u8]| stamp::written_by(&block[..SECTOR]).is_some();
+                match fault {
+                    Fault::Rot => disk.rot_last(&pool, BLOCK_SIZE_U64, is_payload),
+                    _ => disk.rot_last(&pool, HEADER_BYTES, may_be_header),
+                }
             }
         };
         self.has_rotted.set(self.has_rotted.get() || hit.is_some());

@@ -7,7 +7,6 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_env::knobs::Knob;
 use ballast_env::planted::PlantedBug;
-use ballast_node::limits::DOUBT_SECONDS_MAX;
 use clap::ValueEnum;
 
 use crate::ballast::Ballast;
@@ -149,8 +148,8 @@ impl Plan {
             // Time must not end a run whose length was asked for: a stall of a second per answer is
             // far more than any fault causes.
             safety_ms: some(20_000, 120_000).max(steps.map_or(0, |steps| steps * 1_000)),
-            // A replica in doubt waits for a node that is away.
-            liveness_ms: 60_000 + DOUBT_SECONDS_MAX * 1_000,
+            // A replica in doubt may wait for the administrator.
+            liveness_ms: 105_000,
         }
     }
 

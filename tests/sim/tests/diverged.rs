@@ -111,6 +111,76 @@ fn a_replica_with_writes_that_its_group_has_lost_takes_no_resync() {
     fails(sizes, PlantedBug::OfferWithoutTerms, "node 2 notices", script);
 }
 
+/// Node 1 elects node 2, is put back to a copy from before that vote, and votes again in the same
+/// term. The second log is the longer one, so no term and index show the fork.
+async fn two_leaders_share_a_term(scene: Scene) {
+    let term = || scene.member(scene.leader().unwrap()).group().leading_term().unwrap();
+    scene.move_leader(N1).await;
+    scene.level().await;
+    scene.world.sleep_ms(500).await;
+    scene.machine(N3).crash(Crash::Kill);
+    let (copy, replica) = (scene.world.disk(N1).image(), scene.replica(N2));
+    scene.move_leader(N2).await;
+    let first = scene.host();
+    first.attach(N2).await;
+    first.must_write(LOST).await;
+    let shared = term();
+    [N1, N2].into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+    scene.world.disk(N1).restore(Some(&copy));
+    [N1, N3].into_iter().for_each(|id| scene.start_node(id));
+    scene.until("they elect a leader", || scene.leader().is_some()).await;
+    assert_eq!(term(), shared);
+    let writer = scene.host();
+    writer.attach(scene.leader().unwrap()).await;
+    for _ in 0..5 {
+        writer.must_write(BLOCKS).await;
+    }
+    scene.start_node(N2);
+    scene.until("node 2 notices", || has_diverged(&scene, replica)).await;
+    writer.must_write(LOST).await;
+    assert!(scene.ballast.replace_disk(&scene.world, N2, 0).await);
+    scene.end().await;
+}
+
+#[test]
+fn a_replica_whose_term_had_another_leader_stays_out() {
+    holds(two_leaders_share_a_term);
+    fails(Sizes::default(), PlantedBug::TermIdsIgnored, "node 2 notices", two_leaders_share_a_term);
+}
+
+/// Node 2 has the later term, so it would win an election by its log.
+#[test]
+fn a_replica_of_a_lost_fork_is_not_elected() {
+    holds(async |scene| {
+        scene.move_leader(N1).await;
+        scene.level().await;
+        scene.world.sleep_ms(500).await;
+        scene.machine(N3).crash(Crash::Kill);
+        let (copy, replica) = (scene.world.disk(N1).image(), scene.replica(N2));
+        for leader in [N2, N1, N2, N1] {
+            scene.move_leader(leader).await;
+        }
+        let first = writer_at_2(&scene).await;
+        for _ in 0..20 {
+            first.must_write(BLOCKS).await;
+        }
+        [N1, N2].into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+        scene.world.disk(N1).restore(Some(&copy));
+        [N1, N3].into_iter().for_each(|id| scene.start_node(id));
+        let writer = scene.host();
+        writer.attach(N1).await;
+        writer.must_write(BLOCKS).await;
+        scene.world.sleep_ms(500).await;
+        let holds = [N1, N3].map(|id| scene.member(id).group().hold_elections());
+        scene.start_node(N2);
+        scene.world.sleep_ms(10_000).await;
+        assert_ne!(scene.leader(), Some(N2));
+        drop(holds);
+        scene.until("node 2 notices", || has_diverged(&scene, replica)).await;
+        writer.must_write(BLOCKS).await;
+    });
+}
+
 #[test]
 fn a_node_with_changes_that_the_cluster_has_lost_is_refused() {
     holds(async |scene| {

@@ -21,14 +21,14 @@ const N3: NodeId = NodeId(3);
 
 const SEEDS: u64 = 3;
 
-const BLOCK: usize = 4096;
+pub const BLOCK: usize = 4096;
 
 /// The range of the last write.
 pub const LAST: BlockRange = BlockRange { start: 100, count: 4 };
 const OTHER: BlockRange = BlockRange { start: 0, count: 4 };
 
 /// A writer at node 2, which leads.
-async fn writer_at_2(scene: &Scene) -> ScriptHost {
+pub async fn writer_at_2(scene: &Scene) -> ScriptHost {
     let writer = scene.host();
     writer.attach(N2).await;
     scene.until("the leader follows its writer", || scene.leader() == Some(N2)).await;
@@ -40,18 +40,18 @@ async fn writer_at_2(scene: &Scene) -> ScriptHost {
     writer
 }
 
-fn image(scene: &Scene, node: NodeId) -> DiskImage {
+pub fn image(scene: &Scene, node: NodeId) -> DiskImage {
     scene.world.disk(node).image()
 }
 
 /// Offsets of the payload blocks written to a node's pool since `before`.
-fn payload(scene: &Scene, node: NodeId, before: &DiskImage) -> Vec<u64> {
+pub fn payload(scene: &Scene, node: NodeId, before: &DiskImage) -> Vec<u64> {
     let (pool, disk) = (Path::new(POOL), scene.world.disk(node));
     let is_payload = |at: &u64| written_by(&disk.peek(pool, *at, BLOCK).expect("a pool")).is_some();
     disk.image().changed_since(before, pool).into_iter().filter(is_payload).collect()
 }
 
-fn rot(scene: &Scene, node: NodeId, before: &DiskImage) {
+pub fn rot(scene: &Scene, node: NodeId, before: &DiskImage) {
     rot_block(scene, node, before, 1);
 }
 
@@ -61,7 +61,7 @@ fn rot_block(scene: &Scene, node: NodeId, before: &DiskImage, nth: usize) {
     assert!(scene.world.disk(node).rot(Path::new(POOL), payload[nth]));
 }
 
-fn lose_power(scene: &Scene, nodes: &[NodeId]) {
+pub fn lose_power(scene: &Scene, nodes: &[NodeId]) {
     for id in nodes {
         scene.machine(*id).crash(Crash::PowerLoss);
     }
@@ -157,6 +157,16 @@ fn a_replica_in_doubt_asks_the_members_that_came_while_it_was_away() {
 /// The `nodes` lose power during a write through the leader. Each keeps the header but not the
 /// payload.
 pub async fn tear_a_write(scene: &Scene, writer: &ScriptHost, nodes: &[NodeId]) {
+    tear_with(scene, writer, nodes, |id, before| rot(scene, id, before)).await;
+}
+
+/// The same, with any damage. `tear` gets each node's disk as it was before the write.
+pub async fn tear_with(
+    scene: &Scene,
+    writer: &ScriptHost,
+    nodes: &[NodeId],
+    tear: impl Fn(NodeId, &DiskImage),
+) {
     let leader = scene.leader().expect("it serves the writer");
     let before = Vec::from_iter(nodes.iter().map(|&id| (id, image(scene, id))));
     let (host, index) = (writer.id().0, scene.last_index(leader));
@@ -174,28 +184,7 @@ pub async fn tear_a_write(scene: &Scene, writer: &ScriptHost, nodes: &[NodeId]) 
     scene.machine(writer.id()).crash(Crash::Kill);
     lose_power(scene, nodes);
     for (id, before) in &before {
-        rot(scene, *id, before);
-    }
-}
-
-async fn torn_everywhere(scene: Scene, away: Option<NodeId>) {
-    tear_a_write(&scene, &writer_at_2(&scene).await, &[N1, N2, N3]).await;
-    for id in [N1, N2, N3].into_iter().filter(|id| Some(*id) != away) {
-        scene.start_node(id);
-    }
-    let second = scene.host();
-    let through = if away == Some(N2) { N3 } else { N2 };
-    second.attach(through).await;
-    second.must_write(OTHER).await;
-    scene.end().await;
-}
-
-#[test]
-fn a_write_that_was_torn_everywhere_keeps_nobody_from_serving() {
-    for seed in seeds(SEEDS) {
-        for away in [None, Some(N2), Some(N3)] {
-            play(seed, Sizes::default(), None, |scene| torn_everywhere(scene, away));
-        }
+        tear(*id, before);
     }
 }
 

@@ -14,6 +14,7 @@ mod copies;
 mod cuts;
 mod disks;
 mod diverged;
+mod doubts;
 mod encryption;
 mod env;
 mod fairness;

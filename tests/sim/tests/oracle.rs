@@ -184,13 +184,31 @@ fn zeroes_must_have_a_source() {
     assert!(read(&oracle, 5, &[Some(first)]).is_err(), "trimmed data came back");
 }
 
+#[test]
+fn an_unanswered_trim_stays_once_it_was_read_and_happens_only_once() {
+    let trimmed = || {
+        let oracle = Oracle::default();
+        let first = write(&oracle, 5, 1);
+        let unanswered = oracle.write_begins(VOLUME, BlockRange::new(5, 1), true);
+        oracle.write_ends(unanswered, Unknown).unwrap();
+        read(&oracle, 5, &[Some(first)]).unwrap();
+        read(&oracle, 5, &[ZERO]).unwrap();
+        (oracle, first)
+    };
+    let (oracle, first) = trimmed();
+    assert_matches!(read(&oracle, 5, &[Some(first)]), Err(Violation::Stale { .. }));
+    let (oracle, _) = trimmed();
+    write(&oracle, 5, 1);
+    assert_matches!(read(&oracle, 5, &[ZERO]), Err(Violation::Stale { old: None, .. }));
+}
+
 /// Random linearizable histories of a register with overlapping operations pass.
 #[test]
 fn true_histories_pass() {
     for seed in 0..300 {
         let rng = Rng::new(seed);
         let oracle = Oracle::default();
-        let mut stored = [ZERO; 4];
+        let (mut stored, mut trims) = ([ZERO; 4], Vec::new());
         let mut writing: Vec<(WriteId, u64, u32, bool)> = Vec::new();
         let mut reading: Vec<(ReadToken, Option<Vec<Option<WriteId>>>)> = Vec::new();
         for _ in 0..200 {
@@ -198,7 +216,10 @@ fn true_histories_pass() {
                 0 | 1 => {
                     let start = rng.below(4);
                     let count = rng.between(1, 4 - start) as u32;
-                    writing.push((begin(&oracle, start, count), start, count, false));
+                    let zeroes = rng.chance(300_000);
+                    let id = oracle.write_begins(VOLUME, BlockRange::new(start, count), zeroes);
+                    trims.extend(zeroes.then_some(id));
+                    writing.push((id, start, count, false));
                 }
                 2 => {
                     let start = rng.below(4);
@@ -211,7 +232,7 @@ fn true_histories_pass() {
                     if !*happened {
                         *happened = true;
                         let blocks = *start as usize..(*start + u64::from(*count)) as usize;
-                        stored[blocks].fill(Some(*id));
+                        stored[blocks].fill(Some(*id).filter(|id| !trims.contains(id)));
                     } else {
                         let id = *id;
                         writing.swap_remove(index);

@@ -60,9 +60,8 @@ fn a_writer_does_not_read_what_other_hosts_have_seen_it_replace() {
 
 #[test]
 fn a_read_that_ignores_an_unanswered_write_is_found() {
-    // The oracle orders a trim only once it is answered, so there the script sees it.
-    for (trims, words) in [(false, "was in effect between"), (true, "a read without a majority")] {
+    for trims in [false, true] {
         let script = move |it| a_change_outlives_its_paused_leader(it, trims);
-        fails(Sizes::default(), PlantedBug::OwnWriteIgnored, words, script);
+        fails(Sizes::default(), PlantedBug::OwnWriteIgnored, "was in effect between", script);
     }
 }

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::LeaseMode;
+use ballast_env::planted::PlantedBug;
 use ballast_node::offline::recover::{Fate, RecoverError};
 use ballast_sim::ballast::{POOL, Sizes, parts_of};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
-use ballast_sim::scene::{Scene, play};
+use ballast_sim::scene::{Scene, fails, play};
 use openraft::async_runtime::WatchReceiver;
 
 use crate::tier::seeds;
@@ -334,4 +335,39 @@ async fn the_state_is_older_than_a_fence(scene: Scene) {
 #[test]
 fn a_recovery_revives_no_lease() {
     holds(Sizes { shards: 2, volumes: 2, ..Sizes::default() }, the_state_is_older_than_a_fence);
+}
+
+/// Node 3 has the host's lease and attachment, and lacks its last write.
+async fn a_host_has_written_what_is_lost(scene: Scene) {
+    let host = scene.host();
+    assert!(host.take_lease(N1, LeaseMode::SingleNodeWriter, false, 10_000).await);
+    host.attach(N1).await;
+    scene.level().await;
+    scene.world.sleep_ms(500).await;
+    scene.machine(N3).crash(Crash::Kill);
+    host.must_write(BLOCKS).await;
+    power_loss(&scene);
+    let plan = scene.recover(N3, &[N1, N2]).await.expect("it is left");
+    assert_eq!(plan.leased.iter().map(|(_, hosts)| hosts.len()).sum::<usize>(), 1, "{plan:?}");
+    scene.start_node(N3);
+    scene.until("the volume has a leader", || scene.leader().is_some()).await;
+    for _ in 0..20 {
+        assert!(!host.can_attach(N3).await, "its lease has outlived its write");
+        scene.world.sleep_ms(100).await;
+    }
+    assert!(host.take_lease(N3, LeaseMode::SingleNodeWriter, false, 10_000).await);
+    host.attach(N3).await;
+    host.must_write(BLOCKS).await;
+    // Only the first leader after the recovery ends leases.
+    scene.machine(N3).crash(Crash::Kill);
+    scene.start_node(N3);
+    host.attach(N3).await;
+    host.must_write(BLOCKS).await;
+}
+
+#[test]
+fn a_recovery_ends_the_leases_of_a_volume_that_may_have_lost_writes() {
+    holds(Sizes::default(), a_host_has_written_what_is_lost);
+    let planted = PlantedBug::LeasesOutliveRewind;
+    fails(Sizes::default(), planted, "has outlived", a_host_has_written_what_is_lost);
 }

@@ -85,6 +85,8 @@ async fn volume_on(scene: &Scene, name: &'static str, nodes: [u32; 3]) -> Volume
 
 async fn three_entries(scene: Scene) {
     let volume = volume_name(scene.volume());
+    // A leader's first proposal also gives its term an id.
+    snapshot_within(&scene, (N1, READY_MAX), &volume, "first").await.expect("it is cut");
     for id in scene.nodes() {
         let leader = scene.leader().expect("all is well");
         scene.until("the group sleeps", || scene.member(leader).group().is_asleep()).await;

@@ -3,6 +3,7 @@
 //!
 //! Never collects reports. They differ from node to node, so apply must not use anything here.
 
+mod doubts;
 mod groups;
 mod guards;
 mod index;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 
+pub use self::doubts::Doubt;
 pub use self::groups::VolumeHealth;
 pub use self::guards::{Objection, handle};
 use self::index::{Index, Position};
@@ -25,8 +27,8 @@ pub use self::provisioning::{
     Overcommitted, Provisioning, check_growth, check_new, check_replicas,
 };
 pub use self::reports::{
-    DatesV1, NodeReportV1, PlainV1, RebuildV1, ReplicaKeyV1, ReplicaReportV1, RewriteReportV1,
-    Role, SecurityV1, StallV1, WatchV1, WriterV1,
+    DatesV1, DoubtV1, NodeReportV1, PlainV1, RebuildV1, ReplicaKeyV1, ReplicaReportV1,
+    RewriteReportV1, Role, SecurityV1, StallV1, WatchV1, WriterV1,
 };
 pub use self::stops::Shortfall;
 use crate::{ClusterState, Replica};

@@ -321,6 +321,20 @@ pub struct NodeReportV1 {
     /// Of shard 0, in a report on all volumes: the time zones of schedules that its machine lacks.
     #[prost(string, repeated, tag = "60")]
     pub zones_missing: Vec<String>,
+    /// Its replicas that wait for absent nodes. They may be missing from `replicas`.
+    #[prost(message, repeated, tag = "61")]
+    pub doubts: Vec<DoubtV1>,
+}
+
+/// A replica whose last write is damaged, and may have been acknowledged.
+#[derive(Clone, PartialEq, Message)]
+pub struct DoubtV1 {
+    /// The Raft group.
+    #[prost(uint64, tag = "1")]
+    pub group_id: u64,
+    /// The nodes that could tell, and do not answer.
+    #[prost(uint32, repeated, tag = "2")]
+    pub absent: Vec<u32>,
 }
 
 /// A node's certificate, and who is connected to it.

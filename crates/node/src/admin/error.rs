@@ -27,6 +27,14 @@ pub enum AdminError {
          outage with --force"
     )]
     Needed(Shortfall),
+    /// A node has not confirmed that it goes on without its damaged last writes.
+    #[error("{node} may still wait ({why}): see `ballastctl status`, and ask again")]
+    LossNotAccepted {
+        /// The node.
+        node: NodeId,
+        /// What has happened.
+        why: String,
+    },
     /// There is no such volume.
     #[error("there is no volume {0:?}: see the list of volumes")]
     VolumeUnknown(String),

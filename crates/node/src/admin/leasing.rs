@@ -63,6 +63,21 @@ impl Admin {
         volume: VolumeId,
         ask: LeaseAsk,
     ) -> Result<(Volume, Lease), AdminError> {
+        let is_free = || self.cluster_state().volume(volume).is_some_and(|it| it.leases.is_empty());
+        match self.grant_lease(volume, ask.clone()).await {
+            // The leader of a volume that was just recovered has ended this lease with the others.
+            Err(AdminError::LeaseGone { .. }) if ask.seen_revision.is_none() && is_free() => {
+                self.grant_lease(volume, ask).await
+            }
+            granted => granted,
+        }
+    }
+
+    async fn grant_lease(
+        &self,
+        volume: VolumeId,
+        ask: LeaseAsk,
+    ) -> Result<(Volume, Lease), AdminError> {
         let LeaseAsk { host, mode, read_only, by_force, seen_revision } = ask;
         let command = Command::AcquireLease(AcquireLease {
             volume,

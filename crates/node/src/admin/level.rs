@@ -180,10 +180,12 @@ impl Admin {
         let mut changes = self.cluster.changes();
         loop {
             changes.seen();
-            let wanted = asked.borrow_and_update().wanted.max(self.cluster.state().level());
+            let level = self.cluster.state().level();
+            let wanted = asked.borrow_and_update().wanted.max(level);
             if let Err(problem) = self.raise_pool(wanted).await {
                 return tracing::error!(%wanted, problem, "can't raise the pool to the cluster's feature level");
             }
+            self.pool.note_cluster_level(level);
             tokio::select! {
                 biased;
                 changed = asked.changed() => if changed.is_err() { return },

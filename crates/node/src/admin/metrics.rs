@@ -65,7 +65,8 @@ const COUNTERS: [(&str, &str); 30] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 69] = [
+const GAUGES: [(&str, &str); 70] = [
+    ("ballast_write_in_doubt", "A replica's damaged last write waits for that absent node."),
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
     ("ballast_volume_replicas_not_in_sync", "On the leader: how many replicas the volume lacks."),
@@ -365,6 +366,18 @@ fn volumes(admin: &Admin) {
 
 fn recovery(admin: &Admin) {
     gauge!("ballast_recovery_seconds").set(admin.opened_in.as_secs_f64());
+    for doubt in crate::groups::doubt::waiting(&admin.groups, crate::groups::Cover::All) {
+        let volume = match GroupId(doubt.group_id) {
+            GroupId::CLUSTER => CLUSTER_GROUP.to_owned(),
+            group_id => volume_name(admin, group_id),
+        };
+        for absent in doubt.absent {
+            let (own, peer) =
+                (peer_name(admin, admin.config.node), peer_name(admin, NodeId(absent)));
+            let labels = [("volume", volume.clone()), ("name", own), ("peer", peer)];
+            gauge!("ballast_write_in_doubt", &labels).set(1.0);
+        }
+    }
     let found = &admin.recovery;
     for (name, value) in [
         ("ballast_recovery_replayed_records", found.replayed_records),

@@ -1,6 +1,7 @@
 //! A node's administrative operations, independent of any protocol. The daemon serves them over
 //! gRPC.
 
+mod accept_loss;
 pub mod attributes;
 pub mod backups;
 pub mod changed_blocks;

@@ -55,4 +55,10 @@ impl Machine for ClusterMachine {
     fn sequence(&self) -> Sequence {
         Sequence(0)
     }
+
+    /// The lost write may have given out ids and epochs, so the state skips some, as in a recovery.
+    fn after_accepted_loss(&mut self) {
+        let generation = self.state.generation() + 1;
+        self.state.apply(Command::Recover { generation, lost: Default::default() });
+    }
 }

@@ -108,6 +108,7 @@ async fn admit(
     let lease = Epoch::new(epoch);
     let seen_generation = member.state().generation().0;
     member.group().wake_and_pass_gate().await?;
+    leases::end_leases_after_rewind(groups, member).await?;
     if let Some(lease) = lease
         && !leases::is_in_force(groups, member, lease).await?
     {

@@ -92,7 +92,18 @@ pub(crate) enum NoCopy {
 pub(crate) enum Told {
     Payload(Bytes),
     Committed,
+    /// It has the entry, with a damaged payload.
+    Damaged,
     Nothing,
+}
+
+/// Whether the peer at `place` runs on the pool that holds `replica`, or on its replacement. Only
+/// then does a replica that is not there have no entries. A stand-in is merely without its disk.
+pub(super) fn is_own_pool_of(groups: &Groups, place: NodeShard, replica: ReplicaId) -> bool {
+    let known = groups.cluster.state().replica(replica).copied();
+    groups.links.peer(place).is_some_and(|peer| {
+        !peer.is_stand_in && known.is_none_or(|it| it.pool == peer.pool || !it.state.may_serve())
+    })
 }
 
 impl Groups {
@@ -198,8 +209,9 @@ impl Groups {
         let callee = Callee::replica(node, replica.group_id(), to).asked_by(replica.id());
         let asked = self.links.ask_with_payload(callee, &ask, Vec::new(), longest);
         let (reply, payload) = match asked.await {
-            // The peer's pool was replaced, or the peer never had the replica.
-            Err(PeerError::ReplicaNotHere) => return Ok(Told::Nothing),
+            Err(PeerError::ReplicaNotHere) if is_own_pool_of(self, node, to) => {
+                return Ok(Told::Nothing);
+            }
             reply => reply?,
         };
         if let Some(payload) = payload.into_iter().next() {
@@ -219,6 +231,7 @@ impl Groups {
         }
         match reply.committed {
             true => Ok(Told::Committed),
+            false if reply.has_damaged => Ok(Told::Damaged),
             false => Ok(Told::Nothing),
         }
     }

@@ -27,6 +27,7 @@ impl<'a> Leading<'a> {
     pub(super) async fn confirm(group: &'a Group) -> Option<Self> {
         let term = group.leading_term()?;
         group.wake_and_pass_gate().await.ok()?;
+        group.identify_term().await;
         // Unlike the metrics, this queues behind a change whose caller has stopped waiting.
         let members = group.raft().with_raft_state(|it| it.membership_state.effective().clone());
         let members = members.await.ok()?;

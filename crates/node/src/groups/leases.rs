@@ -5,13 +5,17 @@
 //! size on request, when a client attaches under a lease that the log lacks, and in each round of
 //! `reconcile`. Never decides about a lease. This happens before step 3 of a write
 //! (`crates/volume/src/write.rs`).
+//!
+//! The exception is a volume that may have lost acknowledged writes, by a recovery or an accepted
+//! loss. Its leader ends all leases before it serves a host (hazard **stale-host-cache**).
 
 use std::time::Duration;
 
 use ballast_block::{Epoch, GroupId, NodeShard, VolumeId};
-use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Volume};
+use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Reply, Volume};
+use ballast_raft_store::replica::rewinds;
 use ballast_raft_store::types::Member;
-use ballast_volume::command::{GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
+use ballast_volume::command::{DetachV1, GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
@@ -192,6 +196,7 @@ pub(crate) async fn commit_leases_and_size(
     groups: &Groups,
     member: &VolumeGroup,
 ) -> Result<(), Redirect> {
+    end_leases_after_rewind(groups, member).await?;
     let id = member.group().replica().group_id();
     let known = groups.cluster.state().volume_of_group(id).cloned();
     let Some(volume) = known else { return Ok(()) };
@@ -201,11 +206,60 @@ pub(crate) async fn commit_leases_and_size(
     }
     if member.state().leases().revision() < volume.lease_revision {
         release_revived(groups, member, &volume).await?;
-        let grants = volume.leases.iter().map(grant).collect();
-        let fills = Epoch::encode(volume.filling_lease());
-        let leases = SetLeasesV1 { revision: volume.lease_revision, grants, fills };
-        member.control(VolumeCommand::SetLeases(leases)).await?;
+        member.control(VolumeCommand::SetLeases(leases_of(&volume))).await?;
     }
+    Ok(())
+}
+
+fn leases_of(volume: &Volume) -> SetLeasesV1 {
+    let grants = volume.leases.iter().map(grant).collect();
+    let fills = Epoch::encode(volume.filling_lease());
+    SetLeasesV1 { revision: volume.lease_revision, grants, fills, rewinds: 0 }
+}
+
+/// On the leader of a volume that may have lost acknowledged writes: ends its leases, in the
+/// cluster and then in its own log. A host's cache may hold those writes, and a file system that
+/// went on with it would corrupt itself. A job that fills the volume notices the loss by itself.
+pub(super) async fn end_leases_after_rewind(
+    groups: &Groups,
+    member: &VolumeGroup,
+) -> Result<(), Redirect> {
+    let group = member.group();
+    let is_due = || group.leading_term().filter(|&term| member.awaits_end_of_leases(term));
+    let Some(term) = is_due() else { return Ok(()) };
+    let known = groups.cluster.state().volume_of_group(group.replica().group_id()).cloned();
+    let mut volume = known.ok_or(Redirect::Unavailable)?;
+    let mut is_current = volume.is_filled_by_job();
+    while !is_current {
+        // Each release names the revision from before this confirmation, so a deposed leader ends
+        // no lease that was granted under its successor.
+        group.confirm_leadership().await?;
+        if is_due() != Some(term) {
+            return Ok(());
+        }
+        // Without a lease, the release only proves that this copy of the record is current.
+        let host = volume.leases.first().map_or_default(|lease| lease.host.clone());
+        let seen_revision = Some(volume.lease_revision);
+        let release = Command::ReleaseLease { volume: volume.id, host, epoch: None, seen_revision };
+        let Ok(Reply::Volume(after)) = groups.cluster.propose(&release).await else {
+            return Err(Redirect::Unavailable);
+        };
+        is_current = after.leases.is_empty();
+        volume = after;
+    }
+    group.wake_and_pass_gate().await?;
+    // Another task may have done all this meanwhile, and admitted a new writer.
+    if is_due() != Some(term) {
+        return Ok(());
+    }
+    tracing::warn!(volume = volume.name, "ended the leases of a volume that may have lost writes");
+    let unleased = Vec::from_iter(member.state().writers().filter(|it| it.epoch.is_none()));
+    for writer in unleased {
+        let (attachment, generation) = (writer.attachment.0, writer.generation.0);
+        member.control(VolumeCommand::Detach(DetachV1 { attachment, generation })).await?;
+    }
+    let leases = SetLeasesV1 { rewinds: rewinds(term), ..leases_of(&volume) };
+    member.control(VolumeCommand::SetLeases(leases)).await?;
     Ok(())
 }
 

@@ -12,7 +12,8 @@ mod catch_up;
 pub(crate) mod changed_blocks;
 mod changes;
 mod content;
-mod doubt;
+pub(crate) mod doubt;
+mod events;
 mod fetch;
 mod flattening;
 mod forgotten;
@@ -74,6 +75,7 @@ pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, A
 pub(crate) use self::catch_up::catch_up;
 pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;
+pub(crate) use self::events::record_crash;
 pub(crate) use self::fetch::{NoCopy, Told};
 pub(crate) use self::flattening::run_flattening;
 pub(crate) use self::forgotten::{answer_forgotten, answer_log_end};
@@ -97,7 +99,6 @@ pub(crate) struct Groups {
     shard: ShardId,
     pool: Pool,
     buffers: BufferPool,
-    begun: Instant,
     stopping: watch::Sender<bool>,
     links: Rc<Links>,
     transfers: Rc<Transfers>,
@@ -121,6 +122,7 @@ pub(crate) struct Groups {
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
     held_leads: leadership::HeldLeads,
+    doubts: doubt::Doubts,
     /// Blocks that a read found damaged, and no other replica supplied.
     unserved: unserved::Unserved,
     /// Attachments that a client of this node holds now.
@@ -147,7 +149,6 @@ impl Groups {
             shard: context.shard,
             pool: context.pool.clone(),
             buffers: context.buffers.clone(),
-            begun: context.begun,
             stopping: context.stopping.clone(),
             links: links.clone(),
             transfers: transfers.clone(),
@@ -163,6 +164,7 @@ impl Groups {
             member_agenda: Agenda::new(SAFETY_PASS),
             led: Cell::new(None),
             held_leads: leadership::HeldLeads::default(),
+            doubts: doubt::Doubts::default(),
             unserved: unserved::Unserved::default(),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),

@@ -17,11 +17,12 @@ use ballast_cluster::disks::Condition;
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::pool::turns::{Turn, Work};
+use ballast_raft_store::replica::TermHistory;
 use ballast_raft_store::types::{Entry, EntryPayload, TypeConfig};
 use ballast_volume::group::Group;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::mpsc;
 
 use super::Groups;
@@ -75,7 +76,10 @@ impl Groups {
         let group = self.addressed_soon(frame).await?;
         let answer = match tag {
             Tag::Vote | Tag::PreVote => {
-                let (mut request, is_transfer) = codec::decode_vote(body).map_err(refused)?;
+                let (mut request, is_transfer, log) = codec::decode_vote(body).map_err(refused)?;
+                if group.is_of_other_fork(&request, &log) {
+                    return Err(refused("the candidate's log has forked from this replica's"));
+                }
                 if is_transfer {
                     request.leadership_transfer_from = group.handover_vote(&request.vote);
                 }
@@ -107,8 +111,12 @@ impl Groups {
                 Bytes::new()
             }
             _ => {
-                let request = codec::decode_append(body, &frame.payload).map_err(refused)?;
-                accept_from(&group, &request)?;
+                let (request, log) = codec::decode_append(body, &frame.payload).map_err(refused)?;
+                if let Some(higher) = group.vote_against_second_leader(&request.vote) {
+                    let deposed = Err(AppendError::HigherVote(higher));
+                    return Ok((codec::encode_append_reply(&deposed, Remark::Whole), Vec::new()));
+                }
+                accept_from(&group, &request, log)?;
                 let arrived = self.env.now();
                 let reply = group.raft().append_entries(request).await.map_err(refused)?;
                 group.wake_for_append(arrived);
@@ -130,8 +138,8 @@ pub(crate) async fn serve_append_stream(
     let (stop, turns) = (Rc::new(Cell::new(None)), Rc::new(RefCell::new(VecDeque::new())));
     let (member, failed, kept) = (group.clone(), stop.clone(), Rc::downgrade(&turns));
     let requests = in_turn(&group, frames).scan((), move |(), arrived| {
-        let accepted = arrived.and_then(|(request, turn)| {
-            accept_from(&member, &request)?;
+        let accepted = arrived.and_then(|((request, log), turn)| {
+            accept_from(&member, &request, log)?;
             kept.upgrade().ok_or(PeerError::ConnectionEnded)?.borrow_mut().push_back(turn);
             Ok(request)
         });
@@ -168,20 +176,21 @@ fn remark(group: &Group, is_crowded: bool) -> Remark {
 fn in_turn(
     group: &Group,
     mut frames: mpsc::Receiver<Frame>,
-) -> impl Stream<Item = Result<(AppendEntriesRequest<TypeConfig>, Turn), PeerError>> + use<> {
+) -> impl Stream<Item = Result<(codec::Append, Turn), PeerError>> + use<> {
     let turns = group.replica().turns().clone();
     let is_planted = group.env().is_planted(PlantedBug::NoTurnOnFollowers);
     let queued = futures_util::stream::poll_fn(move |context| {
         let frame = std::task::ready!(frames.poll_recv(context));
         Poll::Ready(frame.map(|frame| {
-            let request = codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
+            let (request, log) =
+                codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
             let work = match is_planted {
                 true => Work::default(),
                 false => {
                     request.entries.iter().map(Work::of_entry).fold(Work::default(), Work::and)
                 }
             };
-            Ok((request, turns.to_write(work)))
+            Ok(((request, log), turns.to_write(work)))
         }))
     });
     let wait = async |queued: Result<(_, Turn), PeerError>| {
@@ -192,7 +201,12 @@ fn in_turn(
     queued.map(wait).buffered(STREAM_UNANSWERED_FRAMES_MAX)
 }
 
-fn accept_from(group: &Group, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerError> {
+/// `log` is what the leader has sent of its history with the request.
+fn accept_from(
+    group: &Group,
+    request: &AppendEntriesRequest<TypeConfig>,
+    mut log: TermHistory,
+) -> Result<(), PeerError> {
     let term = request.vote.leader_id.term;
     if !group.may_acknowledge(term) {
         return Err(PeerError::Refused(format!(
@@ -200,8 +214,13 @@ fn accept_from(group: &Group, request: &AppendEntriesRequest<TypeConfig>) -> Res
             group.replica().id()
         )));
     }
+    if group.vote_against_second_leader(&request.vote).is_some() {
+        return Err(refused("this replica has followed another leader in that term"));
+    }
+    request.entries.iter().for_each(|entry| log.note_id_in(entry));
     let entries = request.entries.iter().map(|entry| entry.log_id);
-    if group.diverges_from(term, entries.chain(request.prev_log_id).chain(request.leader_commit)) {
+    let entries = entries.chain(request.prev_log_id).chain(request.leader_commit);
+    if group.diverges_from(term, &log, entries) {
         return Err(refused(DIVERGED));
     }
     // Leaders reserve no space for a learner, and it must not take what the voters here need.

@@ -62,6 +62,7 @@ impl Groups {
                     // Shard 0 has stopped, so this shard no longer receives the cluster state.
                     return self.refuse("shard 0 of this node takes no part any more");
                 },
+                () = self.doubts.resolved.notified() => {}
                 () = env.sleep(pause(&agenda, env.now())) => {}
             }
         }
@@ -118,10 +119,9 @@ async fn start_existing(groups: &Rc<Groups>) {
     let end = groups.env.now().after(PEERS_THERE_MAX);
     while !in_doubt.is_empty() && groups.env.now() < end {
         groups.env.sleep(RETRY_PAUSE).await;
-        for replica in &in_doubt {
-            groups.start_group(replica.clone()).await;
+        for replica in Vec::from_iter(in_doubt.extract_if(.., |it| it.doubtful_entry().is_none())) {
+            groups.start_group(replica).await;
         }
-        in_doubt.retain(|replica| replica.doubtful_entry().is_some());
     }
 }
 
@@ -250,6 +250,7 @@ fn is_in_line(groups: &Groups, replica: &Replica, volume: &Volume) -> bool {
         member.group().replica().id() == replica.id
             && state.size() >= volume.size_bytes
             && state.leases().revision() >= volume.lease_revision
+            && !member.group().leading_term().is_some_and(|it| member.awaits_end_of_leases(it))
     };
     (replica.state, volume.phase) == (ReplicaState::Ready, VolumePhase::Ready)
         && groups.volume_groups.borrow().get(&replica.group_id).is_some_and(has_all)

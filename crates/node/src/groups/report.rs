@@ -14,7 +14,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::report_messages::{Cover, rewrite_report};
-use super::{Groups, keys, linking};
+use super::{Groups, doubt, keys, linking};
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
@@ -79,6 +79,7 @@ impl Groups {
             keys: Vec::new(),
             key_problems: Vec::new(),
             zones_missing: Vec::new(),
+            doubts: doubt::waiting(self, cover),
             write_micros: None,
             pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,

@@ -13,7 +13,7 @@ use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, Volu
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 
-use super::{Groups, changes, doubt, lost_everywhere};
+use super::{Groups, changes, lost_everywhere};
 use crate::context::checkpoint_of;
 use crate::peers::raft_net::RaftNet;
 use crate::space::{Space, SpaceClaim};
@@ -109,10 +109,8 @@ impl Groups {
     /// caller must retry.
     pub(super) async fn start_group(self: &Rc<Self>, replica: Replica) {
         let group_id = replica.group_id();
-        if !doubt::is_settled(self, &replica).await {
-            return;
-        }
-        if !self.changing.borrow_mut().insert(group_id) {
+        self.doubts.watch(&replica);
+        if replica.doubtful_entry().is_some() || !self.changing.borrow_mut().insert(group_id) {
             return;
         }
         changes::limit_space(&self.cluster.state(), &replica);

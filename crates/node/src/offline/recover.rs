@@ -74,6 +74,8 @@ pub struct Plan {
     pub gone: Vec<(String, String)>,
     /// Volumes without a majority that survive only on other nodes, with the names of those nodes.
     pub elsewhere: Vec<(String, Vec<String>)>,
+    /// The volumes that are recovered here and have leases, each with the hosts that lose them.
+    pub leased: Vec<(String, Vec<String>)>,
     /// The names of all nodes.
     pub nodes: BTreeMap<NodeId, String>,
     /// For each node whose first pool is lost: the member id to format its replacement with.
@@ -261,8 +263,10 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
     let nodes = facts.state.nodes().map(|node| (node.id, node.name.clone())).collect();
     let revoked = revoked_nodes(&facts.state).map(|node| node.id).collect();
     let (members, has_roster) = (Members::of(first, &facts.state), facts.has_roster());
+    let leased = groups.iter().filter_map(|group| hosts_of(&facts.state, group)).collect();
     let (lost, decision) = (facts.named, decision_of(&facts.state, lost));
     Ok(Plan {
+        leased,
         groups,
         gone,
         elsewhere,
@@ -276,6 +280,14 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
         has_roster,
         level: facts.state.level(),
     })
+}
+
+/// The group's name and hosts, if it is a volume whose leases end with the recovery.
+fn hosts_of(state: &ClusterState, group: &Group) -> Option<(String, Vec<String>)> {
+    let volume = state.volume_of_group(group.group_id).filter(|it| !it.is_filled_by_job())?;
+    let hosts = Vec::from_iter(volume.leases.iter().map(|lease| lease.host.clone()));
+    let loses_them = matches!(group.fate, Fate::Recovered(_)) && !hosts.is_empty();
+    loses_them.then(|| (group.name.clone(), hosts))
 }
 
 async fn salvage(env: &Env, config: &NodeConfig) -> Result<SalvagedPool, RecoverError> {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use ballast_block::GroupId;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_raft_store::replica::TermHistory;
 use ballast_raft_store::types::{LogId, TypeConfig};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -128,7 +129,7 @@ impl Sender {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     {
-        let Self { client, progress, .. } = self;
+        let (Self { client, progress, .. }, mut is_first) = (self, true);
         loop {
             while !progress.may_send() {
                 progress.received.notified().await;
@@ -143,7 +144,9 @@ impl Sender {
                 return Err(PeerError::BehindRetention);
             }
             let skips_damaged = client.skip_damaged(&mut request);
-            self.send(&request, skips_damaged).await?;
+            // Later terms' ids and edges arrive as entries.
+            let history = std::mem::take(&mut is_first).then(|| client.term_history());
+            self.send(&request, &history.unwrap_or_default(), skips_damaged).await?;
             if skips_damaged {
                 // The next stream starts after the last entry that the member confirms.
                 return Ok(());
@@ -154,9 +157,10 @@ impl Sender {
     async fn send(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
+        history: &TermHistory,
         skips_damaged: bool,
     ) -> Result<(), PeerError> {
-        let (body, payload) = codec::encode_append(request);
+        let (body, payload) = codec::encode_append(request, history);
         let after = request.prev_log_id.map_or(0, |prev| prev.index);
         let bytes = match request.entries.is_empty() {
             true => 0,

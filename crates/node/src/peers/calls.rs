@@ -141,6 +141,10 @@ pub enum Tag {
     EndHold = 43,
     /// How fast a backup may read: see `crates/node/src/hosts/job_rate.rs`.
     JobRate = 44,
+    /// Where a replica's log ends: see `crates/node/src/groups/doubt/log_report.rs`.
+    LogReport = 45,
+    /// Drop the damaged last writes that wait for absent nodes.
+    AcceptLoss = 46,
 }
 
 impl Tag {
@@ -187,6 +191,8 @@ impl Tag {
             Hold,
             EndHold,
             JobRate,
+            LogReport,
+            AcceptLoss,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

@@ -8,6 +8,7 @@
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_raft_store::entry::{self, Body, DecodeEntryError, WriteData};
+use ballast_raft_store::replica::TermHistory;
 use ballast_raft_store::types::{
     Entry, EntryPayload, LogId, StoredMembership, TypeConfig, Vote, log_id, term_of,
 };
@@ -17,6 +18,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
+use prost::Message;
 use thiserror::Error;
 
 /// A body that is not the message it claims to be.
@@ -37,6 +39,9 @@ pub enum DecodeMessageError {
 }
 
 type Decoded<T> = Result<T, DecodeMessageError>;
+
+/// An AppendEntries, and the history of its leader's log. Only the first of a stream has that.
+pub type Append = (AppendEntriesRequest<TypeConfig>, TermHistory);
 
 /// Follows the matched log id in an append reply if the replica is suspect, partly resynced or
 /// without its map.
@@ -83,10 +88,18 @@ fn get_log_id(input: &mut &[u8]) -> Decoded<Option<LogId>> {
     Ok(present.then_some(id))
 }
 
+/// The rest of a body. An empty history takes no bytes.
+fn get_history(input: &[u8]) -> Decoded<TermHistory> {
+    TermHistory::decode(input).map_err(|_| DecodeMessageError::FieldOutOfRange("term history"))
+}
+
 /// AppendEntries: the body, and the payload parts in entry order.
 ///
 /// Entries must have their payload in memory.
-pub fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> (Bytes, Vec<Bytes>) {
+pub fn encode_append(
+    request: &AppendEntriesRequest<TypeConfig>,
+    history: &TermHistory,
+) -> (Bytes, Vec<Bytes>) {
     let mut out = Vec::with_capacity(128 + request.entries.len() * 128);
     put_vote(&request.vote, &mut out);
     put_log_id(request.prev_log_id.as_ref(), &mut out);
@@ -104,6 +117,7 @@ pub fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> (Bytes, Vec<
         let length = u16::try_from(out.len() - at - 2).expect("ENTRY_HEADER_BYTES_MAX");
         out[at..at + 2].copy_from_slice(&length.to_le_bytes());
     }
+    out.extend(history.encode_to_vec());
     (out.into(), payload)
 }
 
@@ -112,10 +126,7 @@ pub fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> (Bytes, Vec<
 ///
 /// # Errors
 /// [`DecodeMessageError`].
-pub fn decode_append(
-    mut body: &[u8],
-    payload: &[Bytes],
-) -> Decoded<AppendEntriesRequest<TypeConfig>> {
+pub fn decode_append(mut body: &[u8], payload: &[Bytes]) -> Decoded<Append> {
     let input = &mut body;
     let vote = get_vote(input)?;
     let prev_log_id = get_log_id(input)?;
@@ -132,10 +143,10 @@ pub fn decode_append(
         *input = rest;
         entries.push(decode_entry(header, &mut blocks)?);
     }
-    if !blocks.is_empty() || !input.is_empty() {
+    if !blocks.is_empty() {
         return Err(DecodeMessageError::FieldOutOfRange("length"));
     }
-    Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
+    Ok((AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }, get_history(input)?))
 }
 
 fn decode_entry(header: &[u8], blocks: &mut Bytes) -> Decoded<Entry> {
@@ -214,24 +225,25 @@ pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(AppendResult<TypeConfig>
     Ok((reply, remark))
 }
 
-/// A vote or pre-vote request.
-pub fn encode_vote(request: &VoteRequest<TypeConfig>) -> Vec<u8> {
+/// A vote or pre-vote request, with the history of the candidate's log.
+pub fn encode_vote(request: &VoteRequest<TypeConfig>, history: &TermHistory) -> Vec<u8> {
     let mut out = Vec::with_capacity(40);
     put_vote(&request.vote, &mut out);
     put_log_id(request.last_log_id.as_ref(), &mut out);
     out.put_u8(u8::from(request.leadership_transfer_from.is_some()));
+    out.extend(history.encode_to_vec());
     out
 }
 
-/// Decodes a vote request, and whether a leader has handed over to the candidate. That leader's
-/// vote is not on the wire: see `Group::handover_vote`.
+/// Decodes a vote request, whether a leader has handed over to the candidate, and the history. That
+/// leader's vote is not on the wire: see `Group::handover_vote`.
 ///
 /// # Errors
 /// [`DecodeMessageError`].
-pub fn decode_vote(mut body: &[u8]) -> Decoded<(VoteRequest<TypeConfig>, bool)> {
+pub fn decode_vote(mut body: &[u8]) -> Decoded<(VoteRequest<TypeConfig>, bool, TermHistory)> {
     let input = &mut body;
     let (vote, last_log_id) = (get_vote(input)?, get_log_id(input)?);
-    Ok((VoteRequest::new(vote, last_log_id), get_flag(input)?))
+    Ok((VoteRequest::new(vote, last_log_id), get_flag(input)?, get_history(input)?))
 }
 
 /// The answer to a vote request.
@@ -312,6 +324,10 @@ mod tests {
         Vote { leader_id: LeaderId { term: 3, voted_for: 1001 }, committed: true }
     }
 
+    fn history() -> TermHistory {
+        TermHistory { edges: [(9, 2), (10, 3)].into(), ids: [(3, u64::MAX)].into() }
+    }
+
     fn append() -> AppendEntriesRequest<TypeConfig> {
         let mut payload = AlignedBuf::zeroed(2 * BLOCK_SIZE);
         payload[5000] = 9;
@@ -331,9 +347,11 @@ mod tests {
     #[test]
     fn append_round_trips_and_damage_is_detected() {
         let request = append();
-        let (body, parts) = encode_append(&request);
+        let (body, parts) = encode_append(&request, &history());
         let joined = Bytes::from(parts.concat());
-        let back = decode_append(&body, std::slice::from_ref(&joined)).unwrap();
+        assert_eq!(decode_append(&body, std::slice::from_ref(&joined)).unwrap().1, history());
+        let (body, _) = encode_append(&request, &TermHistory::default());
+        let (back, _) = decode_append(&body, std::slice::from_ref(&joined)).unwrap();
         assert_eq!(back.entries, request.entries);
         assert_eq!(back.prev_log_id, request.prev_log_id);
         let mut damaged = joined.to_vec();
@@ -348,9 +366,11 @@ mod tests {
     #[test]
     fn small_messages_round_trip() {
         let request = VoteRequest::new(vote(), Some(log_id(1, 2)));
-        assert_eq!(decode_vote(&encode_vote(&request)).unwrap(), (request.clone(), false));
+        let back = |request, history| decode_vote(&encode_vote(request, &history)).unwrap();
+        assert_eq!(back(&request, history()), (request.clone(), false, history()));
         let handed_over = VoteRequest { leadership_transfer_from: Some(vote()), ..request.clone() };
-        assert_eq!(decode_vote(&encode_vote(&handed_over)).unwrap(), (request, true));
+        let none = TermHistory::default;
+        assert_eq!(back(&handed_over, none()), (request.clone(), true, none()));
         let reply = VoteResponse::new(vote(), None, true);
         assert_eq!(decode_vote_reply(&encode_vote_reply(&reply)).unwrap(), reply);
         let transfer = TransferLeaderRequest::new(vote(), 1002, Some(log_id(1, 2)));

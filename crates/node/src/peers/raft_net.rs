@@ -8,10 +8,10 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeShard, ReplicaId, ShardId};
+use ballast_block::{Feature, GroupId, NodeShard, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
-use ballast_raft_store::replica::{Replica, SnapshotV1};
+use ballast_raft_store::replica::{Replica, SnapshotV1, TermHistory};
 use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote};
 use ballast_volume::acks::{Acks, Answer, NotesAcks};
 use ballast_volume::raft_snapshot::GroupSnapshot;
@@ -140,6 +140,12 @@ impl RaftClient {
         self.group_id() != GroupId::CLUSTER && entry <= self.replica.applied()
     }
 
+    /// The history of this replica's log, once all members read it.
+    pub(super) fn term_history(&self) -> TermHistory {
+        let is_read = self.replica.cluster_level().has(Feature::TermIds);
+        if is_read { self.replica.term_history() } else { TermHistory::default() }
+    }
+
     pub(super) fn frame(&self, kind: Kind, id: u64, body: Bytes) -> Frame {
         let plain = Frame::plain(kind, id, body);
         Frame { group_id: self.replica.group_id(), from: self.replica.id(), to: self.to, ..plain }
@@ -165,7 +171,7 @@ impl RaftClient {
             return Err(unreachable(&PeerError::BehindRetention));
         }
         let asked = self.asked_by(request);
-        let body = Tag::Append.body(&codec::encode_append(request).0);
+        let body = Tag::Append.body(&codec::encode_append(request, &TermHistory::default()).0);
         self.note_answer(
             asked,
             &self.call(Lane::Control, body, interval * HEARTBEAT_INTERVALS_MAX).await?,
@@ -245,7 +251,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendResult<TypeConfig>> {
-        let (body, payload) = codec::encode_append(&request);
+        let (body, payload) = codec::encode_append(&request, &self.term_history());
         let frame = self.frame(Kind::Call, 0, Tag::Append.body(&body));
         let frame = Frame { payload, ..frame };
         let asked = self.asked_by(&request);
@@ -285,7 +291,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let body = Tag::Vote.body(&codec::encode_vote(&request));
+        let body = Tag::Vote.body(&codec::encode_vote(&request, &self.term_history()));
         let reply = self.call(Lane::Control, body, VOTE_MAX).await?;
         codec::decode_vote_reply(&reply).map_err(undecodable)
     }
@@ -295,7 +301,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let body = Tag::PreVote.body(&codec::encode_vote(&request));
+        let body = Tag::PreVote.body(&codec::encode_vote(&request, &self.term_history()));
         let reply = self.call(Lane::Control, body, VOTE_MAX).await?;
         codec::decode_vote_reply(&reply).map_err(undecodable)
     }
@@ -317,6 +323,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
         let is_large = state.len() > state_parts::part_bytes(&self.env);
         let parts = is_large.then(|| transfer.keep_state(std::mem::take(&mut state)));
+        let TermHistory { edges: terms, ids: term_ids } = self.replica.term_history();
         let offer = OfferV1 {
             parts,
             transfer: transfer.id,
@@ -326,12 +333,8 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             snapshots,
             hidden,
             held_bytes,
-            terms: self
-                .replica
-                .term_edges()
-                .iter()
-                .map(|it| (it.index, it.leader_id.term))
-                .collect(),
+            terms,
+            term_ids,
         };
         self.acks.note_offered(self.to, vote.leader_id.term, snapshot.meta.last_log_id);
         tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,

@@ -37,12 +37,15 @@ pub struct OfferV1 {
     /// About how much of a pool the volume and its snapshots take.
     #[prost(uint64, optional, tag = "7")]
     pub held_bytes: Option<u64>,
-    /// The terms of some committed entries, by index (hazard **forked-log**).
+    /// The edges of the leader's `TermHistory` (hazard **forked-log**).
     #[prost(btree_map = "uint64, uint64", tag = "8")]
     pub terms: BTreeMap<u64, u64>,
     /// Describes a state that the receiver must fetch.
     #[prost(message, optional, tag = "9")]
     pub parts: Option<PartsV1>,
+    /// The ids of that history.
+    #[prost(btree_map = "uint64, fixed64", tag = "10")]
+    pub term_ids: BTreeMap<u64, u64>,
 }
 
 /// Pins that are being pulled by peers, by transfer id.

@@ -192,7 +192,7 @@ async fn fetch(repair: &Repair, group: &Group, id: LogId) -> Result<Bytes, Unfet
         match repair.groups.fetch_entry(group.replica(), member, id, &mut remains, FETCH_MAX).await
         {
             Ok(Told::Payload(payload)) => return Ok(payload),
-            Ok(Told::Committed | Told::Nothing) => heard.push(member.1.0),
+            Ok(Told::Committed | Told::Damaged | Told::Nothing) => heard.push(member.1.0),
             Err(error) => {
                 are_all_heard = false;
                 tracing::debug!(?member, %error, "no copy of a damaged log entry");
@@ -256,6 +256,10 @@ async fn leave_lead_without_key(repair: &Repair, group: &Group) {
 async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
     let replica = group.replica();
     let Health::Suspect { term, end, .. } = replica.health() else { return };
+    if !replica.has_lost_records() && end.is_none() && group.uptime() < 2 * ROUND {
+        // Only its last header is damaged, and its peers will probably show that it lacks nothing.
+        return;
+    }
     let is_brought_up = || group.followed_term().is_some_and(|followed| followed > term);
     let others = repair.groups.other_places(group);
     if is_brought_up() {

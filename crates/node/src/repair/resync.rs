@@ -14,9 +14,9 @@ use ballast_block::{BLOCK_SIZE, NodeShard, Sequence};
 use ballast_cluster::changes::Motive;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
-    DiffCursor, DiffPage, Hidden, Replica, Resync, ResyncBase, ResyncError, Snapshots,
+    DiffCursor, DiffPage, Hidden, Replica, Resync, ResyncBase, ResyncError, Snapshots, TermHistory,
 };
-use ballast_raft_store::types::{LogId, Vote, log_id};
+use ballast_raft_store::types::{LogId, Vote};
 use ballast_volume::group::Group;
 use ballast_volume::raft_snapshot::GroupSnapshot;
 use futures_util::future::{OptionFuture, join};
@@ -56,8 +56,8 @@ impl Repair {
         offer: OfferV1,
     ) -> Result<Vote, PeerError> {
         let (vote, meta) = raft_codec::decode_offer(&offer.meta).map_err(refused)?;
-        let entries = offer.terms.iter().map(|(&index, &term)| log_id(term, index));
-        if group.diverges_from(vote.leader_id.term, entries.chain(meta.last_log_id)) {
+        let history = TermHistory { edges: offer.terms.clone(), ids: offer.term_ids.clone() };
+        if group.diverges_from(vote.leader_id.term, &history, meta.last_log_id.into_iter()) {
             return Err(refused(crate::groups::DIVERGED));
         }
         let replica = group.replica().clone();
@@ -92,6 +92,7 @@ impl Repair {
         let index = meta.last_log_id;
         let snapshot = Snapshot { meta, snapshot: state };
         commit_if_held(&group, vote, index).await?;
+        index.inspect(|&upto| replica.adopt_terms(&history, upto));
         let installed =
             group.raft().install_full_snapshot(vote, snapshot).await.map_err(refused)?;
         tracing::info!(replica = %replica.id(), ?index, bytes = bytes.get(), in_place,

@@ -28,8 +28,10 @@ fn attach_under(
 fn lease(state: &mut VolumeState, revision: u64, grants: &[(u64, bool, bool)]) {
     let grant = |&(epoch, writes, shared): &_| GrantV1 { epoch, writes, shared };
     let grants = grants.iter().map(grant).collect();
-    let reply =
-        control(state, VolumeCommand::SetLeases(SetLeasesV1 { revision, grants, fills: 0 }));
+    let reply = control(
+        state,
+        VolumeCommand::SetLeases(SetLeasesV1 { revision, grants, ..SetLeasesV1::default() }),
+    );
     assert!(reply.refusal().is_none());
 }
 

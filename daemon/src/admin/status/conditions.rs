@@ -24,7 +24,7 @@ fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
         "volume-unavailable" if kept.next().is_none() => Effect::DataLoss,
         "blocks-damaged" if kept.all(|it| seen.report(it).is_some()) => Effect::DataLoss,
         "map-damaged" if all_maps_are_damaged(seen, volume) => Effect::DataLoss,
-        "volume-unavailable" | "writes-wait" => Effect::Inaccessible,
+        "volume-unavailable" | "write-in-doubt" | "writes-wait" => Effect::Inaccessible,
         _ => Effect::Degraded,
     }
 }

@@ -3,6 +3,7 @@
 mod backups;
 mod conditions;
 mod disks;
+mod doubts;
 pub mod keys;
 mod moves;
 mod nodes;
@@ -115,6 +116,7 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
         return;
     }
+    reasons.extend(doubts::of_group(status_report, GroupId::CLUSTER, None));
     let all = status_report.voters();
     let nodes = if all < status_report.nodes { "voting nodes" } else { "nodes" };
     let message = if status_report.state.nodes().next().is_none() {

@@ -11,7 +11,7 @@ use ballast_node::cluster::{Replica, ReplicaState, Volume};
 use ballast_node::groups::ReplicaReportV1;
 
 use super::pools::too_small;
-use super::reason;
+use super::{doubts, reason};
 use crate::admin::ancestry::handle;
 use crate::admin::status_report::{StatusReport, count};
 
@@ -39,12 +39,16 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
     let (name, mut reasons) = (&handle(volume), Vec::new());
     match status_report.health(volume) {
-        VolumeHealth::Unavailable => reasons.push(reason(
-            api::ClusterHealth::Unavailable,
-            "volume-unavailable",
-            name,
-            unavailable(status_report, volume),
-        )),
+        VolumeHealth::Unavailable => {
+            reasons.extend(doubts::of_group(status_report, volume.group_id, Some(name)));
+            let message = unavailable(status_report, volume);
+            reasons.push(reason(
+                api::ClusterHealth::Unavailable,
+                "volume-unavailable",
+                name,
+                message,
+            ));
+        }
         VolumeHealth::Degraded => reasons.push(reason(
             api::ClusterHealth::Degraded,
             "volume-degraded",
@@ -109,6 +113,11 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
         return format!(
             "volume {name} is encrypted, and no replica that answers has its key or that of its \
              source: its hosts wait until one has (`ballastctl key status`)"
+        );
+    }
+    if status_report.doubt(volume.group_id).is_some() {
+        return format!(
+            "volume {name} has no leader, and hosts wait: do what `write-in-doubt` says"
         );
     }
     if volume.is_switching() {

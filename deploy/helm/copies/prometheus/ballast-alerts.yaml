@@ -19,6 +19,15 @@ groups:
           description: "The nodes are down, or Prometheus can't reach their port 7432. Start them: the cluster serves as soon as a majority runs."
           runbook: "docs/guide/trouble.md#no-answer-at-all-ballastclusterdown"
           runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#no-answer-at-all-ballastclusterdown{{ end }}'
+      - alert: BallastWriteInDoubt
+        expr: ballast_write_in_doubt == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.volume }} waits for {{ $labels.peer }}: its last write is damaged on {{ $labels.name }}"
+          description: "Start {{ $labels.peer }}. If that is impossible, `ballastctl pool accept-loss --node {{ $labels.name }} --reason TEXT` goes on without the write, which may have been acknowledged."
+          runbook: "docs/guide/trouble.md#write-in-doubt-ballastwriteindoubt"
+          runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#write-in-doubt-ballastwriteindoubt{{ end }}'
       - alert: BallastNodeDown
         # Two days, because maintenance may silence it for one.
         expr: |

@@ -17,9 +17,13 @@ const UNFLUSHED_REQUESTS_MAX: usize = 66;
 pub(super) fn damage_on(node: &Node, is_torn: bool) -> Option<String> {
     let (stats, recovery) = (node.pool().stats(), node.recovery());
     let has_payload = stats.damaged_blocks == 0 && recovery.damaged_entries == 0;
-    let whole = (has_payload || is_torn) && stats.suspects == 0;
+    // A torn header makes replicas suspect too, but only until their peers have answered.
+    let replicas = node.pool().replicas();
+    let suspects =
+        replicas.iter().filter(|it| it.has_lost_records() || it.lost().is_some()).count();
+    let whole = (has_payload || is_torn) && suspects == 0;
     let found = || {
-        let (shard, blocks, suspects) = (node.shard(), stats.damaged_blocks, stats.suspects);
+        let (shard, blocks) = (node.shard(), stats.damaged_blocks);
         format!("{shard}: {blocks} damaged blocks, {suspects} suspect replicas, {recovery:?}")
     };
     (!whole || !recovery.suspects.is_empty()).then(found)

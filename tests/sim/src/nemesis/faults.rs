@@ -74,10 +74,21 @@ pub enum Fault {
     RestartInTurn,
     /// A node is away until it needs a difference, and loses power in the midst of installing it.
     CrashInInstall,
+    /// All nodes lose power, and one returns a minute or two after the others.
+    ReturnLate,
+    /// As `Rot` after a power loss, in the last header. Often another node returns late.
+    RotLastHeader,
+}
+
+impl Fault {
+    /// Whether it damages the run's one rotten node.
+    fn is_rot(self) -> bool {
+        matches!(self, Fault::Rot | Fault::RotLastHeader | Fault::ReadErrors)
+    }
 }
 
 /// All kinds of faults except those in `SPREAD`.
-const FAULTS: [Fault; 22] = [
+const FAULTS: [Fault; 24] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::KillSoon,
@@ -100,6 +111,8 @@ const FAULTS: [Fault; 22] = [
     Fault::MoveLeaders,
     Fault::RestartInTurn,
     Fault::CrashInInstall,
+    Fault::ReturnLate,
+    Fault::RotLastHeader,
 ];
 
 /// Faults after which nodes must be restarted.
@@ -157,7 +170,9 @@ impl Faults {
     /// damage.
     pub(super) fn within_budget(&self, fault: Fault) -> Fault {
         match fault {
-            Fault::Rot | Fault::ReadErrors if self.are_spread() => Fault::RotOnSeveral,
+            fault if fault.is_rot() && self.are_spread() => Fault::RotOnSeveral,
+            // The atlas keeps nodes down itself.
+            Fault::ReturnLate if self.are_spread() => Fault::PowerLossOfAll,
             fault => fault,
         }
     }
@@ -165,13 +180,13 @@ impl Faults {
     /// Whether the disk of one node may be damaged.
     pub fn include_rot(&self) -> bool {
         let mut on = kinds().zip(&self.weights).filter(|(_, weight)| self.happen() && **weight > 0);
-        on.any(|(fault, _)| matches!(fault, Fault::Rot | Fault::ReadErrors))
+        on.any(|(fault, _)| fault.is_rot())
     }
 
     /// Damages no disk.
     pub fn leave_out_rot(&mut self) {
         let all = kinds().zip(&mut self.weights);
-        all.filter(|(it, _)| matches!(it, Fault::Rot | Fault::ReadErrors)).for_each(|it| *it.1 = 0);
+        all.filter(|(it, _)| it.is_rot()).for_each(|it| *it.1 = 0);
     }
 
     /// Whether any fault is enabled.

@@ -12,8 +12,9 @@
 //! (Gibbons and Korach, Testing shared memories, 1997.) A write without an answer that nobody saw
 //! may never have happened and is left out; one that was seen ended at the latest when it was seen.
 //!
-//! Zeroes are not unique: every completed write of zeroes counts under rule 3 as a zone of its own,
-//! and a read of zeroes needs one possible source that nothing surely overwrote in between.
+//! Zeroes are not unique: every completed write of zeroes, and every read of them, counts under
+//! rule 3 as a zone of its own. A read of zeroes needs one possible source that nothing surely
+//! overwrote in between. If it has only one, that write was in effect when the read ended.
 
 use crate::oracle::WriteId;
 
@@ -91,9 +92,17 @@ pub(crate) fn check(writes: &[BlockWrite], reads: &[BlockRead]) -> Result<(), Wr
     }
     // A write that was neither acknowledged nor read may never have happened.
     zones.retain(|zone| zone.first_end != u64::MAX);
-    let zeroes = Zeroes::of(writes, &zones);
-    for read in reads.iter().filter(|read| read.saw.is_none()) {
-        zeroes.check(read)?;
+    let of_zeroes = || reads.iter().filter(|read| read.saw.is_none());
+    let (zeroes, mut writes) = (Zeroes::of(writes, &zones), writes.to_vec());
+    for read in of_zeroes() {
+        if let Some(Source { index, is_sole: true }) = zeroes.source_of(read)? {
+            writes[index].in_effect = writes[index].in_effect.min(read.ended);
+        }
+    }
+    let zeroes = Zeroes::of(&writes, &zones);
+    for read in of_zeroes() {
+        let Some(Source { index, .. }) = zeroes.source_of(read)? else { continue };
+        zones.push(Zone { first_end: read.ended, last_start: read.began, ..zone(&writes[index]) });
     }
     check_zones(&mut zones)
 }
@@ -127,9 +136,16 @@ struct Zeroes {
     /// Data writes, sorted by when they were certainly in effect. Each element also has the start
     /// time and id of the latest-starting write so far.
     overwrites: Vec<(u64, u64, WriteId)>,
-    /// Writes of zeroes, sorted by start. Each element also has the latest time at which any of
-    /// them so far may have taken effect.
-    sources: Vec<(u64, u64)>,
+    /// Writes of zeroes, sorted by start. Each element also has the two latest times at which any
+    /// of them so far may have taken effect, with their indexes among the block's writes.
+    sources: Vec<(u64, [(u64, usize); 2])>,
+}
+
+/// A write that explains a read of zeroes.
+struct Source {
+    index: usize,
+    /// No other does.
+    is_sole: bool,
 }
 
 impl Zeroes {
@@ -142,22 +158,28 @@ impl Zeroes {
             (zone.first_end, last.0, last.1)
         });
         let overwrites = overwrites.collect();
-        let mut until = 0;
-        let sources = writes.iter().filter(|write| write.zeroes && !write.refused).map(|write| {
-            until = until.max(write.in_effect);
-            (write.began, until)
+        let mut latest = [(0, 0); 2];
+        let sources = writes.iter().enumerate().filter(|(_, write)| write.zeroes && !write.refused);
+        let sources = sources.map(|(index, write)| {
+            latest[1] = latest[1].max((write.in_effect, index));
+            latest.sort_unstable_by(|one, other| other.cmp(one));
+            (write.began, latest)
         });
         Self { overwrites, sources: sources.collect() }
     }
 
     /// Zeroes need a source that nothing surely overwrote before `read` began.
-    fn check(&self, read: &BlockRead) -> Result<(), Wrong> {
+    fn source_of(&self, read: &BlockRead) -> Result<Option<Source>, Wrong> {
         let before = self.overwrites.partition_point(|(first_end, ..)| *first_end < read.began);
         // The volume began as zeroes.
-        let Some((_, last_began, newer)) = self.overwrites[..before].last() else { return Ok(()) };
+        let Some((_, last_began, newer)) = self.overwrites[..before].last() else {
+            return Ok(None);
+        };
         let begun = self.sources.partition_point(|(began, _)| *began <= read.ended);
         match self.sources[..begun].last() {
-            Some((_, until)) if until >= last_began => Ok(()),
+            Some((_, [(until, index), (next, _)])) if until >= last_began => {
+                Ok(Some(Source { index: *index, is_sole: next < last_began }))
+            }
             _ => Err(Wrong::StaleZeroes { newer: *newer }),
         }
     }

@@ -464,6 +464,8 @@ pub enum PoolCommand {
     },
     /// Move all replicas off a pool, and keep new ones away
     Retire(crate::plan::Retire),
+    /// Go on without a damaged last write that only an absent node could vouch for
+    AcceptLoss(crate::accept_loss::AcceptLoss),
     /// Abandon a node's pool for ever, so that a new one can take its place
     #[command(after_help = "For a pool that is lost, rolled back or damaged beyond repair. Its \
         replicas come back from the other nodes, under new ids, once the new pool is there. Refused \
@@ -489,7 +491,7 @@ pub enum PoolCommand {
     },
 }
 
-fn parse_why(text: &str) -> Result<String, String> {
+pub fn parse_why(text: &str) -> Result<String, String> {
     match text.len() <= LEASE_REASON_BYTES_MAX {
         true => Ok(text.to_owned()),
         false => Err(format!("say it in {LEASE_REASON_BYTES_MAX} bytes")),

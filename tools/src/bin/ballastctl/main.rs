@@ -4,6 +4,7 @@
 //! decisions. Exit code 0 = done, 1 = refused or no response, 2 = wrong usage. The result goes to
 //! standard output, everything else to standard error.
 
+mod accept_loss;
 mod amounts;
 mod attributes;
 mod backups;

@@ -274,6 +274,9 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
             let pools = client.list_pools(v1::ListPoolsRequest { node }).await?.pools;
             Ok(show_named(cli, client, &record::Pools { pools: all(pools) }).await)
         }
+        Command::Pool(PoolCommand::AcceptLoss(it)) => {
+            crate::accept_loss::run(cli, client, it).await
+        }
         Command::Pool(PoolCommand::Retire(it)) => plan::retire(cli, client, it).await,
         Command::Pool(PoolCommand::Replace { node, pool, force, reason, .. }) => {
             let request = v1::ReplacePoolRequest {

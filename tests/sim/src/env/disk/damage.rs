@@ -12,10 +12,15 @@ impl DiskState {
     /// Flips one bit of the block that holds byte `offset` of `path`. Returns whether something
     /// was stored there (a block never written can't rot).
     pub fn rot(&self, path: &Path, offset: u64) -> bool {
+        self.rot_among(path, offset, BLOCK_SIZE_U64)
+    }
+
+    /// The same for a bit among the first `bytes` of that block.
+    pub fn rot_among(&self, path: &Path, offset: u64, bytes: u64) -> bool {
         let Some(content) = self.file(path) else { return false };
         let mut blocks = content.blocks.borrow_mut();
         let Some(block) = blocks.get_mut(&(offset / BLOCK_SIZE_U64)) else { return false };
-        let bit = self.rng.below(BLOCK_SIZE_U64 * 8);
+        let bit = self.rng.below(bytes * 8);
         block[(bit / 8) as usize] ^= 1 << (bit % 8);
         true
     }
@@ -31,9 +36,14 @@ impl DiskState {
         self.rot(path, offset).then_some(offset)
     }
 
-    /// Flips one bit of a recently written block of `path` that `is_wanted` accepts, and returns
-    /// the block's offset.
-    pub fn rot_last(&self, path: &Path, is_wanted: impl Fn(&[u8]) -> bool) -> Option<u64> {
+    /// Flips one bit among the first `bytes` of a recently written block of `path` that `is_wanted`
+    /// accepts, and returns the block's offset.
+    pub fn rot_last(
+        &self,
+        path: &Path,
+        bytes: u64,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Option<u64> {
         let content = self.file(path)?;
         let last = content.last_writes.borrow().clone();
         let wanted: Vec<u64> = {
@@ -47,7 +57,7 @@ impl DiskState {
                 .rfind(|of: &Vec<u64>| !of.is_empty())?
         };
         let offset = *self.rng.pick(&wanted) * BLOCK_SIZE_U64;
-        self.rot(path, offset).then_some(offset)
+        self.rot_among(path, offset, bytes).then_some(offset)
     }
 
     /// Makes the block that holds byte `offset` of `path` unreadable until it is written again.

@@ -1,0 +1,42 @@
+//! Which groups wait for absent nodes, because a replica's last write is damaged.
+
+use std::collections::BTreeSet;
+
+use ballast_block::{GroupId, NodeId, NodeShard};
+
+use super::{NodeReportV1, Observation};
+
+/// What the replicas of one group wait for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Doubt {
+    /// The nodes on which the last write is damaged.
+    pub damaged: BTreeSet<NodeId>,
+    /// The nodes that could tell whether it was acknowledged.
+    pub absent: BTreeSet<NodeId>,
+}
+
+impl Observation {
+    /// What a group's replicas wait for, if any does.
+    pub fn doubt(&self, group_id: GroupId) -> Option<Doubt> {
+        let mut doubt = Doubt::default();
+        for (place, report) in self.with_doubts() {
+            for found in report.doubts.iter().filter(|it| it.group_id == group_id.0) {
+                doubt.damaged.insert(place.node);
+                doubt.absent.extend(found.absent.iter().copied().map(NodeId));
+            }
+        }
+        Some(doubt).filter(|it| !it.damaged.is_empty())
+    }
+
+    /// The shards that have such a replica.
+    pub fn shards_in_doubt(&self) -> impl Iterator<Item = NodeShard> {
+        self.with_doubts().map(|(place, _)| place)
+    }
+
+    fn with_doubts(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {
+        let all = self.reports.iter().flat_map(|(&shard, reports)| {
+            reports.iter().map(move |(node, report)| (node.at(shard), report))
+        });
+        all.filter(|(_, report)| !report.doubts.is_empty())
+    }
+}

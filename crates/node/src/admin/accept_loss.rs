@@ -1,0 +1,53 @@
+//! Lets the replicas of a node go on without the absent nodes that alone could vouch for their
+//! damaged last write (`crates/node/src/groups/doubt/mod.rs`). Needs no quorum.
+
+use std::time::Duration;
+
+use ballast_block::{GroupId, NodeId, NodeShard, ShardId};
+use ballast_cluster::health::Observation;
+
+use super::{Admin, AdminError};
+use crate::groups::doubt::{AcceptLossV1, AcceptedLossV1, accept_loss};
+use crate::peers::calls::{Callee, refused};
+use crate::peers::connection::PeerError;
+
+/// Longest wait for a shard, which asks the peers of all its replicas once more.
+const SHARD_MAX: Duration = Duration::from_secs(20);
+
+impl Admin {
+    /// Drops the last writes on `node` that wait for absent nodes, and returns their groups.
+    ///
+    /// # Errors
+    /// [`AdminError::LossNotAccepted`] if a shard of the node does not confirm it.
+    pub async fn accept_loss(
+        &self,
+        seen: &Observation,
+        node: NodeId,
+        reason: &str,
+    ) -> Result<Vec<GroupId>, AdminError> {
+        let failed = |why: String| AdminError::LossNotAccepted { node, why };
+        seen.node_report(node).ok_or_else(|| failed("it does not answer".to_owned()))?;
+        let mut groups = Vec::new();
+        for NodeShard { shard, .. } in seen.shards_in_doubt().filter(|it| it.node == node) {
+            let ask = AcceptLossV1 { reason: reason.to_owned(), shard: Some(shard.0) };
+            let accepted = match node == self.config.node {
+                true => self.answer_accept_loss(ask).await,
+                false => self.links.ask(Callee::shard(node.first_shard()), &ask, SHARD_MAX).await,
+            };
+            let accepted = accepted.map_err(|error| failed(error.to_string()))?;
+            groups.extend(accepted.groups.into_iter().map(GroupId));
+        }
+        Ok(groups)
+    }
+
+    /// Accepts the loss on this shard, or passes the call on to another of this node.
+    pub(crate) async fn answer_accept_loss(
+        &self,
+        ask: AcceptLossV1,
+    ) -> Result<AcceptedLossV1, PeerError> {
+        let other = ask.shard.map(ShardId).filter(|&shard| shard != self.groups.place().shard);
+        let Some(shard) = other else { return accept_loss(&self.groups, &ask.reason).await };
+        let accepted = self.links.ask_sibling((shard, GroupId(0)), &ask, SHARD_MAX).await;
+        accepted.ok_or_else(|| refused(format!("{shard} has not confirmed it")))
+    }
+}
