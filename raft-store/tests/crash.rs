@@ -268,6 +268,13 @@ proptest! {
     }
 }
 
+/// A start drops a torn batch, and loses power when it has written only the later batches of the
+/// next segment. The start after that must not continue behind that segment.
+#[test]
+fn a_half_written_segment_after_a_dropped_batch_is_written_again() {
+    run(crash_repeatedly(1_854_814_032_114_709_740, 12));
+}
+
 #[test]
 fn every_point_of_one_run() {
     run(async {

@@ -278,7 +278,8 @@ fn a_seal_makes_the_last_batch_provable() {
         env.sleep(std::time::Duration::from_millis(200)).await;
         drop(streams);
         for (mut image, is_sealed) in [(unsealed, false), (env.image(&path()), true)] {
-            image.rot(last.header.0, 300);
+            // Within the records: a header whose padding alone is wrong counts as whole.
+            image.rot(last.header.0, 100);
             let opened = open_image(&image).await.unwrap();
             assert!(opened.replay.is_empty());
             assert_eq!(suspicious(&opened).len(), if is_sealed { 2 } else { 0 });

@@ -227,7 +227,8 @@ pub fn resembles(
     let of_any_use = has(0, &MAGIC.to_le_bytes())
         + has(TAG_AT, &tag.to_le_bytes())
         + has(SEGMENT_AT, &segment.0.to_le_bytes());
-    of_this_use > 0 && of_this_use + of_any_use >= 3
+    // A whole header is of an earlier pool or an earlier start.
+    of_this_use > 0 && of_this_use + of_any_use >= 3 && check_block(block, MAGIC, CRC_AT).is_err()
 }
 
 /// Zeroes what follows the last record of a header, as it was when the checksum was computed.
