@@ -11,6 +11,7 @@
 #   benches/run.sh --page 10000 [...]        what `ballastctl ui` costs with many volumes
 #   benches/run.sh --groups [...]            how long a group of snapshots holds hosts back
 #   benches/run.sh --drain [...]             the hosts' 99th percentile in a drain
+#   benches/run.sh --drain-many 1000 --earlier DIR   a drain of small volumes, beside other programs
 #   benches/run.sh --backup [...]            speed and memory of ballast-backup
 #   benches/run.sh --backup-jobs [...]       the same for a cluster's backups and restores
 #   benches/run.sh --standby [...]           a standby's age, promotion and way back
@@ -32,6 +33,7 @@ fi
 [[ " $* " != *" --page"* ]] || exec python3 benches/page.py "$@"
 [[ " $* " != *" --groups "* ]] || exec python3 benches/groups.py "$@"
 [[ " $* " != *" --drain "* ]] || exec python3 benches/drain.py "$@"
+[[ " $* " != *" --drain-many"* ]] || exec python3 benches/drain_many.py "$@"
 [[ " $* " != *" --backup "* ]] || exec python3 benches/backup.py "$@"
 [[ " $* " != *" --backup-jobs "* ]] || exec python3 benches/backup_jobs.py "$@"
 [[ " $* " != *" --standby "* ]] || exec python3 benches/standby.py "$@"

@@ -16,30 +16,20 @@ await_line() {
     done
 }
 
-start_cluster() {
-    ballastd dev --data "$work/data" --nodes 4 --pool-size 2GiB --volume orders=512MiB >"$work/log" 2>&1 &
-    await_line 'keeps its data' "$work/log" >/dev/null
-}
-
 # Events name the host that has asked, which is not to be in the picture.
 ctl() { USER='admin' unshare --map-root-user --uts sh -c 'hostname workstation; exec ballastctl "$@"' - "$@" >/dev/null; }
 
 # load VOLUME OPTION...
 load() { fio --name="$1" --ioengine=nbd --thread --uri="$(jq -r '.nodes[0].nbd' "$work/data/dev.json")/$1" "${@:2}" >/dev/null; }
 
-start_cluster
-kill $!
-wait
-for config in "$work"/data/node-*/config.toml; do printf '\n[moves]\nrate = "3MiB"\n' >>"$config"; done
-rm "$work/log"
-start_cluster
+ballastd dev --data "$work/data" --nodes 4 --pool-size 2GiB --volume orders=512MiB >"$work/log" 2>&1 &
+await_line 'keeps its data' "$work/log" >/dev/null
 BALLAST_ENDPOINT=$(jq -r '.nodes[0].grpc' "$work/data/dev.json")
 export BALLAST_ENDPOINT
 for volume in search logs; do ctl volume create $volume --size 512MiB --prefer 1,2,3 --wait; done
 for volume in orders search logs; do load $volume --rw=write --bs=1m --size=300m; done
 ctl volume set logs --iops 3000
 ctl snapshot create monday --volume orders
-ctl volume move search --from node-3 --to node-4
 load orders --rw=randrw --rwmixread=70 --bs=8k --size=300m --iodepth=4 --rate_iops=900,350 --rate_process=poisson \
     --time_based --runtime=90 2>/dev/null &
 
@@ -48,7 +38,11 @@ link=$(await_line token= "$work/ui" | tr -d ' ')
 # The plots grow while a page is open.
 look() { curl -fsSL --noproxy '*' -b "$work/cookies" -c "$work/cookies" "$1" >/dev/null; }
 look "$link"
-for _ in {1..56}; do sleep 1 && look "${link%\?*}overview"; done
+watch_for() { for _ in $(seq "$1"); do sleep 1 && look "${link%\?*}overview"; done; }
+watch_for 53
+# At the default rate, the move takes only some seconds.
+ctl volume move search --from node-3 --to node-4
+watch_for 3
 link=$(grep token= "$work/ui" | tail -n 1 | tr -d ' ')
 # Chromium's sandbox refuses root.
 sandbox=()

@@ -14,6 +14,7 @@ mod descriptors;
 mod dev;
 mod disk;
 mod error;
+mod exposure;
 mod format;
 mod gate;
 mod http;

@@ -95,6 +95,7 @@ impl Settings {
         let (pools, new_pools) = shared::disks(&file)?;
         let classes = shared::classes(&file, pools.len())?;
         let tls = Tls::of(&file)?;
+        let allows_plain = file.insecure || file.tls.as_ref().is_some_and(|it| !it.require);
         if file.keys.vault.as_ref().is_some_and(|vault| !vault.has_url()) {
             return setting("keys.vault.address", "is no URL: write https://HOST:8200");
         }
@@ -120,6 +121,7 @@ impl Settings {
         node.request_memory = request_memory(requests, pools.len())?;
         node.read_cache = read_cache(file.memory.read_cache)?;
         let [grpc, metrics] = [file.listen.grpc, file.listen.metrics].map(|it| Some(it?.0));
+        node.exposure = crate::exposure::of(&node, grpc.as_ref(), allows_plain);
         let shard = |pool| NodeConfig { pool, ..node.clone() };
         let shards = pools.into_iter().map(shard).collect();
         let overcommit_percent = overcommit_percent(file.volumes.overcommit_percent)?;

@@ -74,13 +74,16 @@ pub const BATCH_WRITE_PARTS_MAX: usize = 1024;
 /// the last acknowledged batch was durable, so that damage to it is not taken for a torn write.
 pub const STREAM_SEAL_IDLE_MS: u64 = 100;
 
-/// A disk write that has not returned after this many milliseconds fails the pool. Far longer than
-/// a healthy disk takes, but shorter than a host waits before it abandons the path.
-pub const DISK_WRITE_OVERDUE_MS: u64 = 20_000;
+/// A disk counts as stalled once an operation has waited for this many milliseconds.
+pub const DISK_STALLED_MS: u64 = 5_000;
 
-/// The step in which a disk write's wait is counted, in milliseconds. Each time the process is
-/// stopped, it loses at most this much of [`DISK_WRITE_OVERDUE_MS`].
-pub const DISK_WRITE_OVERDUE_STEP_MS: u64 = 1_000;
+/// The pool fails if a write has not returned after this many milliseconds, or no read has. Far
+/// longer than a healthy disk takes, but shorter than a host waits before it abandons the path.
+pub const DISK_OVERDUE_MS: u64 = 20_000;
+
+/// The step in which the wait for a disk is counted, in milliseconds. Each time the process is
+/// stopped, it loses at most this much of [`DISK_OVERDUE_MS`].
+pub const DISK_WAIT_STEP_MS: u64 = 1_000;
 
 /// Largest segment, in bytes: amortises the seek of a hard disk and keeps the table small.
 pub const SEGMENT_BYTES_MAX: u64 = 32 << 20;

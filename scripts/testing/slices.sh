@@ -46,7 +46,7 @@ slices_for() {
         tests/e2e/tests/*csi*) echo csi ;;
         tests/e2e/tests/*chart* | tests/e2e/tests/deploy.rs) echo sources ;;
         tests/e2e/tests/package.rs) echo packages ;;
-        benches/volumes.py | benches/nodes.py | benches/drain.py) echo volumes ;;
+        benches/volumes.py | benches/nodes.py | benches/drain*.py) echo volumes ;;
         tests/e2e/*) echo processes faults csi ;;
     esac
 }

@@ -59,6 +59,10 @@ pub enum Feature {
     TailDoubt,
     /// The random id of a leader's term, and histories of terms in votes and append streams.
     TermIds,
+    /// The number of replicas that a pool can hold, and changes cancelled for a failed creation.
+    ReplicaLimits,
+    /// An administrator's consent to move a replica without its unreadable blocks.
+    SkipDamaged,
     /// The id of the request that made a snapshot, a group, a clone or a restore.
     RequestIds,
     /// The identity of the administrator who took a lease for a device of their own.
@@ -96,6 +100,8 @@ impl Feature {
             | Feature::SnapshotGroups => Level(6),
             Feature::TailDoubt
             | Feature::TermIds
+            | Feature::ReplicaLimits
+            | Feature::SkipDamaged
             | Feature::RequestIds
             | Feature::LeaseOwners
             | Feature::StoredShard

@@ -422,6 +422,9 @@ impl Command {
             {
                 Feature::Attributes.since().reader_version()
             }
+            Command::Disk(_, DiskChange::ReplicasMax(_)) => {
+                Feature::ReplicaLimits.since().reader_version()
+            }
             Command::Disk(..)
             | Command::CreateVolume(CreateVolume { disks: Some(_), .. })
             | Command::CloneVolume(CloneVolume { disks: Some(_), .. }) => {
@@ -431,7 +434,7 @@ impl Command {
                 Feature::Backups.since().reader_version()
             }
             Command::SnapshotGroup(_) => Feature::SnapshotGroups.since().reader_version(),
-            Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
+            Command::ChangeReplicas(it) => it.step.feature().since().reader_version(),
             Command::Security(_) => Feature::Security.since().reader_version(),
             Command::Roster(_) => Feature::Roster.since().reader_version(),
             Command::Stop(_) | Command::Notice(_) => Feature::Upkeep.since().reader_version(),

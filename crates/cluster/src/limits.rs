@@ -90,9 +90,12 @@ pub const REVOCATIONS_MAX: usize = 1000;
 /// Names of wrapping keys. None is ever forgotten, and each change of the state compares them.
 pub const KEYS_MAX: usize = 256;
 
-/// Small moves that the planner runs into a pool, and out of it, at a time. A large one runs alone,
-/// and repairs may take twice as much.
-pub const POOL_MOVES_MAX: u32 = 4;
+/// The bytes of small moves that the planner has in flight into a pool, and out of it. A large move
+/// runs alone, and repairs may take twice as much.
+pub const POOL_MOVE_BYTES_MAX: u64 = 256 << 20;
+
+/// A move counts as at least this many bytes, which bounds the number of moves in flight.
+pub const MOVE_BYTES_MIN: u64 = 4 << 20;
 
 /// A move is small below this many bytes: its steps take longer than its copy.
 pub const SMALL_MOVE_BYTES: u64 = 64 << 20;

@@ -4,7 +4,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{Feature, NodeId, PoolId, ShardId};
 
 use crate::changes::{Obstacle, offers_base};
@@ -281,7 +280,7 @@ fn shortage(shards: &BTreeMap<ShardId, Candidates>, name: &str, wanted: u32) -> 
 
 pub fn rank(state: &ClusterState, pool: &Pool) -> Option<Rank> {
     let (free, replicas) = (pool.space.free_bytes(), state.replica_count_of(pool.id));
-    let usable = free > 0 && replicas < POOL_REPLICAS_MAX;
+    let usable = free > 0 && crate::disks::replica_room(state, pool.id) > 0;
     usable.then(|| (Reverse(free_step(free)), replicas, pool.node, pool.id))
 }
 

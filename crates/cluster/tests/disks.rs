@@ -103,6 +103,21 @@ fn a_new_volume_takes_a_slow_or_failing_disk_last_and_a_retired_one_never() {
 }
 
 #[test]
+fn a_pool_gets_no_more_replicas_than_it_has_reported_it_can_hold() {
+    let mut state = with_classes(&[Ssd; 4]);
+    rise(&mut state, Level(7));
+    change(&mut state, 1, DiskChange::ReplicasMax(1));
+    state = ClusterState::decode(&state.encode()).unwrap();
+    let on_first = (1..=8).filter(|&id| {
+        state.apply(create(&format!("v{id}"), id, 3));
+        nodes(&state, id).contains(&1)
+    });
+    assert_eq!(on_first.count(), 1);
+    change(&mut state, 2, DiskChange::ReplicasMax(1));
+    assert!(matches!(state.apply(create("refused", 9, 3)), Reply::Refused(_)));
+}
+
+#[test]
 fn slow_is_better_than_failing_and_that_than_absent() {
     let mut state = with_classes(&[Ssd; 3]);
     for (id, mark, expected) in [(1, SLOW, 3), (2, FAILING, 2)] {

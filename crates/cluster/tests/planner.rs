@@ -157,6 +157,16 @@ fn nothing_is_repaired_while_a_fifth_of_the_nodes_or_a_whole_rack_is_silent() {
 }
 
 #[test]
+fn small_moves_are_limited_by_their_bytes() {
+    for (mib, volumes, begun) in [(0, 100, 64), (16, 20, 16), (60, 6, 4)] {
+        let mut model = Model::new("a a a a", &vec![mib; volumes]);
+        model.drain(3);
+        let due = model.plan().into_iter().filter(|it| matches!(it.turn, Turn::Due(_)));
+        assert_eq!(due.count(), begun, "of {mib} MiB");
+    }
+}
+
+#[test]
 fn a_drain_moves_one_large_volume_at_a_time_and_names_what_does_not_fit() {
     let mut model = Model::new("a a a a", &[300, 300, 300]);
     model.drain(3);
@@ -252,6 +262,11 @@ fn a_retired_or_failing_pool_is_drained_until_it_is_kept() {
         change(&mut model.state, 6, DiskChange::Keep);
         open(&mut model.state, command);
         assert_eq!(model.turn(), Turn::Runs);
+        let new = volume(&model.state, 1).joining()[0];
+        assert_eq!(
+            ballast_cluster::changes::replaces_failing_disk(&model.state, new),
+            mark == FAILING
+        );
         change(&mut model.state, 3, DiskChange::Keep);
         let cancel = volume(&model.state, 1).change_command(Step::Cancel(Cause::NotNeeded));
         assert_eq!(model.turn(), Turn::Due(cancel));

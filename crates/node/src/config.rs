@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::{ClusterId, Level, NodeId};
+use ballast_cluster::health::ExposureV1;
 use ballast_cluster::planner::Patience;
 use ballast_cluster::roster::voters_among;
 use ballast_env::network::Address;
@@ -80,6 +81,8 @@ pub struct NodeConfig {
     pub nvme_listen: Option<Address>,
     /// Who may connect. All shards of a process must have the same one.
     pub security: Arc<Security>,
+    /// Which listeners other machines can reach, for the node's report.
+    pub exposure: ExposureV1,
     /// The wrapping keys, which all shards of a process share too.
     pub keys: Arc<Keyring>,
     /// Most NBD clients of this shard.
@@ -130,6 +133,7 @@ impl NodeConfig {
             move_rate: MOVE_RATE,
             move_rate_min: MOVE_RATE_MIN,
             peer_listen: None,
+            exposure: ExposureV1::default(),
             nbd_listen: Vec::new(),
             nvme_listen: None,
             security: Arc::default(),

@@ -158,6 +158,7 @@ impl Node {
         self.spawn(repair.clone().run_replica_repair());
         self.spawn(repair.clone().run_block_repair());
         self.spawn(repair.clone().run_unserved());
+        self.spawn(repair.clone().run_rechecks());
         if let Some(period) = context.config.scrub_period {
             self.spawn(repair.clone().run_scrub(period));
         }

@@ -233,9 +233,14 @@ async fn answer_sibling(modules: &Modules, id: GroupId, body: &Bytes) -> CallRep
     }
 }
 
+/// The reply to an offer that was accepted.
+fn granted(vote: ballast_raft_store::types::Vote) -> CallReply {
+    Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
+}
+
 async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallReply {
     let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*modules;
-    let (id, call) = (frame.group_id, Asked::by(&frame.body)?);
+    let (id, place, call) = (frame.group_id, peer.place(), Asked::by(&frame.body)?);
     let group = || groups.addressed_by(&frame);
     match call.tag {
         Tag::NodeReport => call.try_answer(|it| admin.answer_report(it)).await,
@@ -244,10 +249,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::Operate => call.with_payload(|it| hosts.answer_operation(&frame, it)).await,
         Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_on_node(id)).await,
         Tag::Portal => call.answer(async |PortalAskV1 {}| hosts.nvme_portal()).await,
-        Tag::Offer => {
-            let vote = repair.accept_offer(group()?, peer.place(), &frame, call.request()?).await?;
-            Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
-        }
+        Tag::Offer => granted(repair.accept_offer(group()?, place, &frame, call.request()?).await?),
         Tag::ResyncPage => {
             call.with_payload(|it| repair.answer_page(&frame, it).map_ok(encode_page)).await
         }
@@ -301,7 +303,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::Sleep => call.try_answer(async |it| Ok(answer_sleep(&group()?, it))).await,
         Tag::Propose => call.try_answer(|it| cluster.answer_proposal(it)).await,
         Tag::SpaceReport => {
-            call.answer(async |it| space.table().note(peer.place(), it, context.env.now())).await
+            call.answer(async |it| space.table().note(place, it, context.env.now())).await
         }
     }
 }

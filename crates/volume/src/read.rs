@@ -7,6 +7,8 @@
 //! Before: `crates/volume/src/volume_group.rs`. After: `crates/volume/src/read_gate.rs`, then
 //! `raft-store/src/replica/read.rs`.
 
+use std::pin::pin;
+
 use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
@@ -39,7 +41,7 @@ impl VolumeGroup {
         let group = &self.inner.group;
         let start = group.env().now();
         let term = self.read_barrier(origin).await?;
-        let turn = self.turn_to_read(blocks).await;
+        let turn = self.turn_to_read(blocks).await?;
         if turn.was_queued() {
             // A follower may have applied a write that the next leader has not, so a later read
             // would lose it.
@@ -67,7 +69,7 @@ impl VolumeGroup {
     ) -> Result<OperationReply, ExecuteError> {
         self.check_serves_reader(epoch, range)?;
         let blocks = blocks_of(range)?;
-        let turn = self.turn_to_read(blocks).await;
+        let turn = self.turn_to_read(blocks).await?;
         self.check_serves_reader(epoch, range)?;
         let parts = self.read_stored(None, blocks, Some(turn)).await?;
         self.check_serves_reader(epoch, range)?;
@@ -114,7 +116,7 @@ impl VolumeGroup {
         if range.count == 0 {
             return Ok(OperationReply::Status(Vec::new()));
         }
-        let runs = self.inner.group.replica().allocation(range).await;
+        let runs = self.unless_disk_stalls(self.inner.group.replica().allocation(range)).await?;
         self.check_same_head(before)?;
         match runs {
             Ok(runs) => Ok(OperationReply::Status(runs)),
@@ -133,7 +135,7 @@ impl VolumeGroup {
     ) -> Result<OperationReply, ExecuteError> {
         self.check_snapshot_end(id, end_block(range))?;
         let blocks = blocks_of(range)?;
-        let turn = self.turn_to_read(blocks).await;
+        let turn = self.turn_to_read(blocks).await?;
         let parts = self.read_stored(Some(id), blocks, Some(turn)).await?;
         Ok(self.answer(parts, range, blocks))
     }
@@ -148,7 +150,8 @@ impl VolumeGroup {
         range: BlockRange,
     ) -> Result<OperationReply, ExecuteError> {
         self.check_snapshot_end(id, Some(range.end()))?;
-        match self.inner.group.replica().snapshot_allocation(id, range).await {
+        let runs = self.inner.group.replica().snapshot_allocation(id, range);
+        match self.unless_disk_stalls(runs).await? {
             Ok(runs) => Ok(OperationReply::Status(runs)),
             Err(error) => Err(self.unreadable_in(Some(id), range, error).await),
         }
@@ -190,10 +193,30 @@ impl VolumeGroup {
     }
 
     /// This comes before the look-up, or the cleaner could reuse the places meanwhile.
-    async fn turn_to_read(&self, blocks: BlockRange) -> Turn {
+    async fn turn_to_read(&self, blocks: BlockRange) -> Result<Turn, ExecuteError> {
         let turn = self.inner.group.replica().turns().to_read(Work::of_blocks(blocks.count));
-        turn.wait().await;
-        turn
+        self.unless_disk_stalls(turn.wait()).await?;
+        Ok(turn)
+    }
+
+    /// Waits for the disk, but sends the caller on if the disk stalls and another replica leads. A
+    /// leader waits on, so that reads still end if all disks are that slow.
+    async fn unless_disk_stalls<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ExecuteError> {
+        let group = &self.inner.group;
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return Ok(done),
+                () = group.replica().disk_stalling() => {}
+            }
+            if group.leading_term().is_none() && group.has_other_voters() {
+                return Err(ExecuteError::NotLeader { hint: group.leader() });
+            }
+        }
     }
 
     /// Whether all writes come from this attachment, through the leader's own node.
@@ -247,12 +270,17 @@ impl VolumeGroup {
         mut turn: Option<Turn>,
     ) -> Result<Vec<StoredPart>, ExecuteError> {
         let replica = self.inner.group.replica();
+        if replica.is_outvoted_in(range) {
+            return Err(ExecuteError::NotLeader { hint: None });
+        }
         // A round repairs one replica, and a clone reads through several.
         let bases = if self.inner.is_clone { BASES_MAX } else { 0 };
         for _ in 0..REPAIR_ROUNDS_MAX + bases {
             let read = match snapshot {
-                None => replica.read(range).await,
-                Some(id) => Box::pin(replica.read_snapshot(id, range)).await,
+                None => self.unless_disk_stalls(pin!(replica.read(range))).await?,
+                Some(id) => {
+                    self.unless_disk_stalls(Box::pin(replica.read_snapshot(id, range))).await?
+                }
             };
             drop(turn.take());
             match read {

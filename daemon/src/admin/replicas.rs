@@ -23,6 +23,9 @@ pub fn in_words(request: &api::ChangeReplicasRequest) -> (&'static str, String) 
             let to = to.map_or("any node", String::as_str);
             ("move replica", format!("{volume} from {from_node} to {to}"))
         }
+        Some(Asked::SkipDamaged(_)) => {
+            ("skip damaged blocks in change of replicas", volume.clone())
+        }
         Some(Asked::Cancel(_)) | None => ("cancel change of replicas", volume.clone()),
     }
 }
@@ -65,7 +68,8 @@ pub async fn change(
             admin.change_replicas(volume.id, wish, with_source).await
         }
         Some(Asked::Cancel(true)) => admin.cancel_change(volume.id).await,
-        Some(Asked::Cancel(false)) | None => {
+        Some(Asked::SkipDamaged(true)) => admin.skip_damaged(volume.id).await,
+        Some(Asked::Cancel(false) | Asked::SkipDamaged(false)) | None => {
             let problem = "the request asks for nothing: give a count, a move, or cancel";
             return Err(Status::invalid_argument(problem));
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
-use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
+use ballast_node::cluster::health::{Observation, Role};
 use ballast_node::cluster::planner::Patience;
 use ballast_node::cluster::roster::Duty;
 use ballast_node::cluster::{
@@ -36,6 +36,8 @@ const FURTHER_MAX: Duration = Duration::from_secs(3);
 pub struct StatusReport {
     /// What health is judged by.
     pub seen: Observation,
+    /// The volumes whose creation, change or deletion makes no progress, and for how long.
+    pub stuck: Vec<(ballast_block::VolumeId, std::time::Duration)>,
     /// The cluster's nodes.
     pub members: Members,
     /// How long the planner waits.
@@ -91,6 +93,7 @@ impl StatusReport {
         let refused = refused.map(|reason| (first.id(), reason));
         let mut status_report = Self {
             seen,
+            stuck: Vec::new(),
             members,
             patience,
             overcommit_percent: access.overcommit_percent,
@@ -133,19 +136,13 @@ impl StatusReport {
         self.node_report(self.own).map_or(0, |report| report.wall_ms)
     }
 
-    /// A volume.
-    pub fn volume(&self, volume: &Volume) -> api::Volume {
+    /// A volume. `status::with_conditions` calls this, and knows the health.
+    pub fn volume(&self, volume: &Volume, health: api::VolumeHealth) -> api::Volume {
         let phase = match volume.phase_for_users() {
             VolumePhase::Creating => api::VolumePhase::Creating,
             VolumePhase::Ready if volume.is_deleted() => api::VolumePhase::Deleting,
             VolumePhase::Ready => api::VolumePhase::Ready,
             VolumePhase::Deleting => api::VolumePhase::Deleting,
-        };
-        let health = match self.health(volume) {
-            VolumeHealth::Unknown => api::VolumeHealth::Unspecified,
-            VolumeHealth::Ok => api::VolumeHealth::Ok,
-            VolumeHealth::Degraded => api::VolumeHealth::Degraded,
-            VolumeHealth::Unavailable => api::VolumeHealth::Unavailable,
         };
         let counted = self.measured_by(volume);
         let lease = |it: &Lease| {

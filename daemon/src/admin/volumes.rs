@@ -425,6 +425,7 @@ pub(super) mod tests {
     pub fn status_report(state: ClusterState) -> StatusReport {
         StatusReport {
             seen: Observation::new(NodeId(1), 0, state),
+            stuck: Vec::new(),
             members: Members::new(NodeId(1), &[]),
             patience: Default::default(),
             overcommit_percent: None,

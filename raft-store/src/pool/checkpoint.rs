@@ -90,6 +90,7 @@ impl Shared {
             dropped: self.dropped.listed().into_iter().map(|id| id.0).collect(),
             dropped_below: self.dropped.floor().0,
             leaks: may_leak.then_some(LeaksV1 {}),
+            scrub_state: self.scrub_state.borrow().clone(),
         }
     }
 

@@ -38,6 +38,8 @@ pub(super) async fn load(shared: &Rc<Shared>, body: Bytes) -> Result<Recoveries,
     let body = PoolV1::decode(body).map_err(|error| unreadable(error.to_string()))?;
     body.dropped.iter().for_each(|&id| shared.dropped.add(ReplicaId(id)));
     shared.dropped.raise_floor(ReplicaId(body.dropped_below));
+    // A slice would keep the whole body in memory.
+    shared.scrub_state.replace(Bytes::copy_from_slice(&body.scrub_state));
     if body.leaks.is_some() || body.replicas.iter().any(|saved| saved.leaked_end > 0) {
         shared.leaks.suspect();
     }

@@ -417,6 +417,21 @@ impl Pool {
         self.shared().streams.symptoms()
     }
 
+    /// Whether an operation has been waiting for the disk for several seconds.
+    pub fn is_stalled(&self) -> bool {
+        self.shared().streams.is_stalled()
+    }
+
+    /// What [`Self::set_scrub_state`] was last given; after a start, as of the last checkpoint.
+    pub fn scrub_state(&self) -> bytes::Bytes {
+        self.shared().scrub_state.borrow().clone()
+    }
+
+    /// Sets the scrubber's state, which the next checkpoint stores. The pool does not read it.
+    pub fn set_scrub_state(&self, state: bytes::Bytes) {
+        self.shared().scrub_state.replace(state);
+    }
+
     /// Forgets the failed reads among its symptoms, once they have been acted on.
     pub fn forget_read_errors(&self) {
         self.shared().streams.forget_read_errors();

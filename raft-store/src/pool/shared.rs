@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub cluster_level: Cell<Level>,
     pub replicas: RefCell<BTreeMap<ReplicaId, Rc<ReplicaInner>>>,
     pub dropped: DroppedIds,
+    /// See [`super::Pool::set_scrub_state`].
+    pub scrub_state: RefCell<bytes::Bytes>,
     /// Recent payload.
     pub cache: RefCell<PayloadCache>,
     /// Payload that hosts have read.
@@ -164,6 +166,7 @@ impl Shared {
             delta_bytes: Cell::new(0),
             unmerged_blocks: Cell::new(0),
             unpruned: Cell::new(false),
+            scrub_state: RefCell::default(),
             dense_slots: Cell::new(None),
             pruned_last: Cell::default(),
             unused_maps: UnusedMaps::default(),

@@ -22,6 +22,8 @@ pub enum Condition {
     Whole,
     /// A resync in place has made some blocks newer than what is applied.
     PartlyResynced,
+    /// A majority of the replicas agree against this one on some blocks.
+    Outvoted,
     /// The snapshot that a clone reads through to is not on this pool, or not whole.
     BaseMissing,
     /// The mapping of some blocks was lost with a damaged map page.
@@ -50,6 +52,8 @@ impl ReplicaInner {
             Condition::MapLost
         } else if !self.has_base() {
             Condition::BaseMissing
+        } else if self.health.is_outvoted_in(..) {
+            Condition::Outvoted
         } else if self.is_partly_resynced() {
             Condition::PartlyResynced
         } else {

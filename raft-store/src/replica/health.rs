@@ -16,11 +16,14 @@ const DIVERGED_TERM: u64 = u64::MAX;
 pub(crate) struct HealthState {
     now: RefCell<Health>,
     tail_doubt: RefCell<Health>,
+    /// The blocks on which a majority of the replicas agree against this one.
+    outvoted: RefCell<Vec<u64>>,
 }
 
 impl Default for HealthState {
     fn default() -> Self {
-        Self { now: RefCell::new(Health::Good), tail_doubt: RefCell::new(Health::Good) }
+        let good = || RefCell::new(Health::Good);
+        Self { now: good(), tail_doubt: good(), outvoted: RefCell::default() }
     }
 }
 
@@ -57,6 +60,14 @@ impl HealthState {
 
     pub fn set_tail_doubt(&self, doubt: Health) {
         self.tail_doubt.replace(doubt);
+    }
+
+    pub fn set_outvoted(&self, blocks: Vec<u64>) {
+        self.outvoted.replace(blocks);
+    }
+
+    pub fn is_outvoted_in(&self, blocks: impl std::ops::RangeBounds<u64>) -> bool {
+        self.outvoted.borrow().iter().any(|it| blocks.contains(it))
     }
 
     pub fn is_suspect(&self) -> bool {

@@ -126,10 +126,30 @@ impl Replica {
         self.inner.resync.is_draining()
     }
 
-    /// Whether no block of the head is out of reach: the map has lost none, and a clone has its
-    /// base.
+    /// Whether no block of the head is out of reach: the map has lost none, none is outvoted, and a
+    /// clone has its base.
     pub fn can_read_all(&self) -> bool {
-        !self.inner.losses.concern(None) && self.inner.has_base_at(None)
+        !self.inner.losses.concern(None) && self.inner.has_base_at(None) && !self.is_outvoted()
+    }
+
+    /// Sets the blocks on which a majority of the replicas agree against this one. Memory only.
+    pub fn set_outvoted(&self, blocks: Vec<u64>) {
+        self.inner.health.set_outvoted(blocks);
+    }
+
+    /// Whether a majority of the replicas agree against this one on some block.
+    pub fn is_outvoted(&self) -> bool {
+        self.inner.health.is_outvoted_in(..)
+    }
+
+    /// The same for the blocks of a range.
+    pub fn is_outvoted_in(&self, range: ballast_block::BlockRange) -> bool {
+        self.inner.health.is_outvoted_in(range.start..range.end())
+    }
+
+    /// Returns within a second while the pool's disk is stalled, and otherwise waits until it is.
+    pub async fn disk_stalling(&self) {
+        self.inner.shared.streams.stalling().await;
     }
 
     /// Whether a resync in place has begun overwriting blocks, and neither its install nor the log

@@ -30,6 +30,9 @@ pub(crate) struct PoolV1 {
     /// All ids below this one count as dropped, too.
     #[prost(uint64, tag = "4")]
     pub dropped_below: u64,
+    /// The scrubber's progress and findings (`crates/node/src/repair/scrub_state.rs`).
+    #[prost(bytes = "bytes", tag = "5")]
+    pub scrub_state: Bytes,
 }
 
 /// Asks for a pass of the collector. Release 0.1.0 lists segments in field 1.

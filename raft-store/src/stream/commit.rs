@@ -5,7 +5,6 @@
 //! superblocks, and only then are segments freed.
 
 use ballast_block::{AlignedBuf, BLOCK_SIZE, Level};
-use ballast_env::disk::File;
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::Place;
 use bytes::Bytes;
@@ -204,7 +203,7 @@ impl StreamSet {
     async fn check_own(&self) -> Result<(), PoolFailed> {
         let shared = self.shared();
         for offset in SUPERBLOCK_OFFSETS {
-            let (result, block) = shared.file.read_at(offset, AlignedBuf::zeroed(BLOCK_SIZE)).await;
+            let (result, block) = shared.read(offset, AlignedBuf::zeroed(BLOCK_SIZE)).await;
             let Some(found) = result.ok().and_then(|()| Superblock::decode(&block).ok()) else {
                 continue;
             };

@@ -16,6 +16,7 @@ mod superblocks;
 mod symptoms;
 mod verdict;
 mod votes;
+mod watchdog;
 
 pub use commit::{CommitCheckpointError, Committed, FrozenSegments};
 pub use open::{

@@ -29,10 +29,11 @@ use super::queue::{DiskWrite, DurableCallback, Queue, QueueStart, StreamStats};
 use super::record::{AppendError, Appended, PoolFailed, StreamPosition};
 use super::symptoms::{SymptomLog, Symptoms};
 use super::votes::VoteWriter;
+use super::watchdog::{self, Operation, Watchdog};
 use crate::format::SegmentNumber;
 use crate::format::record::{RecordHead, StreamId};
 use crate::format::superblock::Superblock;
-use crate::limits::{DISK_WRITE_OVERDUE_MS, DISK_WRITE_OVERDUE_STEP_MS, STREAM_SEAL_IDLE_MS};
+use crate::limits::{DISK_OVERDUE_MS, STREAM_SEAL_IDLE_MS};
 use crate::segment::{SegmentPin, SegmentTable, SpaceClass};
 
 /// A block could not be read.
@@ -57,12 +58,12 @@ pub enum ReadError {
 /// last handle is dropped.
 pub struct StreamSet {
     shared: Rc<Shared>,
-    _writers: Rc<Vec<OwnedTask>>,
+    _tasks: Rc<Vec<OwnedTask>>,
 }
 
 impl Clone for StreamSet {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), _writers: self._writers.clone() }
+        Self { shared: self.shared.clone(), _tasks: self._tasks.clone() }
     }
 }
 
@@ -83,6 +84,7 @@ pub(super) struct Shared {
     pub(super) committing: Cell<bool>,
     pub(super) votes: VoteWriter,
     symptoms: RefCell<SymptomLog>,
+    pub(super) watchdog: Watchdog,
 }
 
 struct Stream {
@@ -120,9 +122,11 @@ impl StreamSet {
             committing: Cell::new(false),
             votes: VoteWriter::default(),
             symptoms: RefCell::default(),
+            watchdog: Watchdog::default(),
         });
         let writers = StreamId::ALL.map(|id| OwnedTask(env.spawn(write_all(shared.clone(), id))));
-        Self { shared, _writers: Rc::new(writers.into()) }
+        let watchdog = OwnedTask(env.spawn(watchdog::run(shared.clone())));
+        Self { shared, _tasks: Rc::new(writers.into_iter().chain([watchdog]).collect()) }
     }
 
     pub(super) fn shared(&self) -> &Rc<Shared> {
@@ -256,7 +260,7 @@ impl StreamSet {
         let on_disk = pending.iter().map(|(offset, _)| *offset).min().unwrap_or(count);
         if on_disk > 0 {
             buffer.set_len(on_disk as usize * BLOCK_SIZE);
-            let (result, read) = self.shared.file.read_at(place.offset(), buffer).await;
+            let (result, read) = self.shared.read(place.offset(), buffer).await;
             buffer = read;
             buffer.set_len(length);
             let problem = |error: std::io::Error| ReadError::Disk {
@@ -301,7 +305,8 @@ impl StreamSet {
     pub(crate) async fn discard_segment(&self, segment: SegmentNumber) -> std::io::Result<()> {
         let geometry = self.shared.table.geometry();
         let start = geometry.place(segment, 0).offset();
-        self.shared.file.discard(start, geometry.segment_bytes()).await
+        let discard = self.shared.file.discard(start, geometry.segment_bytes());
+        self.shared.watchdog.watch(Operation::Write, discard).await
     }
 
     /// Turns `Some` when the pool fails.
@@ -312,6 +317,16 @@ impl StreamSet {
     /// What recent reads and writes say about the disk.
     pub fn symptoms(&self) -> Symptoms {
         self.shared.symptoms.borrow_mut().at(self.shared.env.now())
+    }
+
+    /// Whether an operation has been waiting for the disk for several seconds.
+    pub fn is_stalled(&self) -> bool {
+        self.shared.watchdog.is_stalled()
+    }
+
+    /// Returns within a second while the disk is stalled, and otherwise waits until it is.
+    pub async fn stalling(&self) {
+        self.shared.watchdog.stalling().await;
     }
 
     /// Forgets the failed reads, once they have been acted on.
@@ -393,6 +408,15 @@ impl Shared {
         }
     }
 
+    /// One read. It waits as long as the disk takes, even after the pool has failed.
+    pub(super) async fn read(
+        &self,
+        offset: u64,
+        buffer: AlignedBuf,
+    ) -> (std::io::Result<()>, AlignedBuf) {
+        self.watchdog.watch(Operation::Read, self.file.read_at(offset, buffer)).await
+    }
+
     /// One durable write. An error, or no answer in time, fails the pool. The future must not be
     /// dropped while the pool runs: the write would still land, perhaps over a later one.
     pub(super) async fn write(
@@ -402,12 +426,12 @@ impl Shared {
         parts: Vec<Bytes>,
     ) -> Result<(), PoolFailed> {
         self.check_failed()?;
+        let write =
+            self.watchdog.watch(Operation::Write, self.file.write_at(place.offset(), parts));
         let result = tokio::select! {
             biased;
-            result = self.file.write_at(place.offset(), parts) => {
-                result.map_err(|error| error.to_string())
-            }
-            () = self.overdue() => Err(format!("no answer in {DISK_WRITE_OVERDUE_MS} ms")),
+            result = write => result.map_err(|error| error.to_string()),
+            () = watchdog::overdue(self) => Err(format!("no answer in {DISK_OVERDUE_MS} ms")),
         };
         if let Err(problem) = result {
             let operation = format!("write of the {what} at {place}");
@@ -434,17 +458,6 @@ impl Shared {
         }
         self.write(what, place.plus(1), first).await?;
         self.write(what, place, parts).await
-    }
-}
-
-impl Shared {
-    /// Returns when a write begun now is overdue. Counts only time in which this process ran: it
-    /// may have been stopped (SIGSTOP, a paused machine) while the disk completed the write. Each
-    /// stop costs at most one step.
-    async fn overdue(&self) {
-        for _ in 0..DISK_WRITE_OVERDUE_MS / DISK_WRITE_OVERDUE_STEP_MS {
-            self.env.sleep(Duration::from_millis(DISK_WRITE_OVERDUE_STEP_MS)).await;
-        }
     }
 }
 

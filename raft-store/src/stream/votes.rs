@@ -9,7 +9,6 @@ use std::rc::Rc;
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
-use ballast_env::disk::File;
 use ballast_extent_map::Place;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -79,7 +78,7 @@ impl StreamSet {
             let blocks = (count - states.len()).min(RECOVERY_READ_BYTES / BLOCK_SIZE);
             let first = SlotNumber(states.len() as u16);
             let buffer = AlignedBuf::zeroed(blocks * BLOCK_SIZE);
-            let (result, buffer) = shared.file.read_at(first.offset(), buffer).await;
+            let (result, buffer) = shared.read(first.offset(), buffer).await;
             for block in 0..blocks {
                 let slot = SlotNumber(first.0 + block as u16);
                 let bytes = &buffer[block * BLOCK_SIZE..(block + 1) * BLOCK_SIZE];
@@ -94,7 +93,7 @@ impl StreamSet {
 }
 
 async fn read_alone(shared: &Shared, slot: SlotNumber) -> SlotState {
-    let (result, buffer) = shared.file.read_at(slot.offset(), AlignedBuf::zeroed(BLOCK_SIZE)).await;
+    let (result, buffer) = shared.read(slot.offset(), AlignedBuf::zeroed(BLOCK_SIZE)).await;
     match result {
         Ok(()) => state_of(&buffer, shared.info.pool, slot),
         Err(_) => SlotState::Damaged,

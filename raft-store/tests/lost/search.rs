@@ -60,7 +60,7 @@ fn the_rest_after_a_long_search_ends_when_the_pool_is_crowded() {
     run(async {
         let (node, peer) = damaged_and_peer().await;
         refill(&node, &peer, 1).await;
-        node.env.disk.borrow_mut().read_stall = Some(Duration::from_secs(20));
+        node.env.disk.borrow_mut().read_stall = Some(Duration::from_secs(15));
         assert_eq!(lost_pages_after(&node, 400).await, [2, 4, 5]);
         node.env.disk.borrow_mut().read_stall = None;
         assert!(node.pool.may_have_leaks());

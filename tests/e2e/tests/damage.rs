@@ -301,6 +301,61 @@ fn repaired(test: &str, leads: bool) {
     assert_eq!(code, 0, "right on disk afterwards: {damaged:#}");
 }
 
+/// Nodes 1 and 2 have a write that node 3 lacks. All are killed, and node 1's last header rots.
+/// Returns with nodes 1 and 3 running, once they say that they wait for node 2.
+fn waiting_for_node_2(test: &str) -> Cluster {
+    let mut cluster = Cluster::with(test, &Options::volume(16));
+    cluster.wait_in_sync("demo");
+    cluster.move_leader("demo", 1);
+    cluster.kill(3);
+    run("qemu-io", &["-f", "raw", "-c", "write -P 0x5a 0 4k", &cluster.uri(1)]);
+    [2, 1].into_iter().for_each(|node| cluster.kill(node));
+    let (_, inspected) = inspect(&cluster, 1, &["--places"]);
+    let file = std::fs::File::open(pool_file(&cluster, 1)).expect("the pool file is there");
+    let batch_number = |place: &Value| {
+        let mut number = [0; 8];
+        file.read_exact_at(&mut number, place["offset"].as_u64().unwrap() + 40).unwrap();
+        u64::from_le_bytes(number)
+    };
+    let batches = places(&inspected)
+        .into_iter()
+        .filter(|it| ["batch-header", "vote-batch"].map(Value::from).contains(&it["kind"]));
+    damage(&cluster, 1, &batches.max_by_key(batch_number).expect("the log has batches"));
+    [1, 3].into_iter().for_each(|node| cluster.start_node(node));
+    let (program, grpc) = (scratch::program("ballastctl"), cluster.node(3).grpc);
+    wait::until_true("the status says what waits", 60, || {
+        let status = output(&program.display().to_string(), &["--endpoint", &grpc, "status"]);
+        let text = String::from_utf8_lossy_owned(status.stdout);
+        text.contains("waits for node-2") && text.contains("pool accept-loss --node node-1")
+    });
+    cluster
+}
+
+#[test]
+fn a_damaged_last_header_waits_for_the_node_that_may_have_more() {
+    let mut cluster = waiting_for_node_2("doubt-returns");
+    cluster.restart(2);
+    cluster.wait_in_sync("demo");
+    run("qemu-io", &["-f", "raw", "-c", "read -P 0x5a 0 4k", &cluster.uri(3)]);
+    cluster.assert_replicas_are_equal();
+}
+
+#[test]
+fn an_accepted_loss_lets_the_volume_go_on_without_that_node() {
+    let mut cluster = waiting_for_node_2("doubt-accepted");
+    let accept = ["pool", "accept-loss", "--node", "node-1", "--reason", "node-2 has burnt"];
+    let told = cluster.ballastctl(3, &accept);
+    assert!(told.contains("goes on without its last write on node-1"), "{told}");
+    [1, 3].into_iter().for_each(|node| cluster.wait_node(node));
+    run(
+        "qemu-io",
+        &["-f", "raw", "-c", "write -P 7 4k 4k", "-c", "read -P 7 4k 4k", &cluster.uri(3)],
+    );
+    wait::until_true("the event is stored", 60, || {
+        cluster.ballastctl(3, &["events"]).contains("node-2 has burnt")
+    });
+}
+
 /// Damage on a node that only follows, in a volume that nobody reads or writes any more.
 #[test]
 fn scrubbing_repairs_damage_in_unread_data() {
@@ -310,6 +365,11 @@ fn scrubbing_repairs_damage_in_unread_data() {
     let still = cluster.uri(1).replace("/demo", "/still");
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x5a 0 4M", &still]);
     cluster.wait_in_sync("still");
+    // A pass that is under way would continue behind the damage.
+    wait::until_true("the first pass ends", 120, || {
+        gauge(&cluster, 2, "ballast_scrub_last_timestamp_seconds") > Some(0.0)
+    });
+    let first = gauge(&cluster, 2, "ballast_scrub_last_timestamp_seconds");
     stop(&mut cluster, 2);
     let (_, inspected) = inspect(&cluster, 2, &["--places", "--payload"]);
     let places = places(&inspected);
@@ -325,7 +385,7 @@ fn scrubbing_repairs_damage_in_unread_data() {
         wait_counted(&cluster, name, "payload that nobody reads");
     }
     wait::until_true("the pool was read whole", 120, || {
-        gauge(&cluster, 2, "ballast_scrub_last_timestamp_seconds") > Some(0.0)
+        gauge(&cluster, 2, "ballast_scrub_last_timestamp_seconds") > first
     });
     wait_repaired(&cluster, "payload that nobody reads");
     assert_eq!(gauge(&cluster, 2, "ballast_scrub_unmended_blocks"), Some(0.0));

@@ -206,6 +206,11 @@ impl Cluster {
         self.audit(rotten).await?;
         self.check_nodes(true)?;
         accepting.abort();
+        self.finish().await
+    }
+
+    /// The last phase, which needs undamaged disks.
+    async fn finish(&self) -> Result<(), Failure> {
         match self.plan.ending {
             _ if !self.unharmed.get() => Ok(()),
             Some(ending) => self.end_with(ending).await,

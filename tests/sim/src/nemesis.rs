@@ -161,11 +161,7 @@ impl Nemesis {
                 machine.crash_after_effects(self.rng.below(40), crash);
             }
             Fault::PowerLossOfAll => self.lose_power(|_| true),
-            Fault::ReturnLate => {
-                self.lose_power(|_| true);
-                self.keep_down(node);
-                self.restart_later();
-            }
+            Fault::ReturnLate => self.return_late(node),
             Fault::Stop => {
                 match self.faults.clocks_stop {
                     true => {
@@ -205,15 +201,22 @@ impl Nemesis {
             Fault::CrashInInstall => self.begin(self.sequences().crash_in_install(node)),
             Fault::Checkpoint => self.ballast.checkpoint(&self.world, node, || {}),
             Fault::CheckpointAndCrash => self.crash_after_checkpoint(node),
-            Fault::SlowDisk | Fault::SlowWrites | Fault::FailWrites | Fault::ReadErrors => {
-                self.harm_disk(fault, node, duration);
+            Fault::SlowDisk | Fault::SlowWrites | Fault::HangReads => {
+                self.harm_disk(fault, node, duration)
             }
+            Fault::FailWrites | Fault::ReadErrors => self.harm_disk(fault, node, duration),
             Fault::IsolateFromNodes => self.cut_from_nodes(node, duration),
             Fault::PowerLossAfterAnswer => self.lose_power_after_answer(),
         }
         if DOWNS.contains(&fault) {
             self.restart_later();
         }
+    }
+
+    fn return_late(&self, node: NodeId) {
+        self.lose_power(|_| true);
+        self.keep_down(node);
+        self.restart_later();
     }
 
     /// Spawns a long-running fault.
@@ -256,6 +259,10 @@ impl Nemesis {
             Fault::SlowWrites => {
                 faults.tail_rate = self.rng.between(10_000, 300_000);
                 faults.tail_ms = *self.rng.pick(&[30, 300, 3_000]);
+            }
+            Fault::HangReads => {
+                faults.read_delay_ms = *self.rng.pick(&[8_000, 25_000]);
+                duration = faults.read_delay_ms;
             }
             Fault::FailWrites => {
                 faults.write_error_rate = *self.rng.pick(&[100_000, 1_000_000]);

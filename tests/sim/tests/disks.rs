@@ -152,8 +152,17 @@ fn a_failing_disk_loses_its_leaders_and_then_its_replicas() {
 }
 
 #[test]
-fn an_only_replica_stays_on_a_failing_disk_until_that_is_retired() {
+fn an_only_replica_leaves_a_failing_disk_if_all_of_it_can_be_read() {
     holds(small_segments(1), async |scene, host| {
+        fail_reads(scene, host).await;
+        scene.until_within(60_000, "it is empty", || is_empty(scene)).await;
+    });
+}
+
+#[test]
+fn at_level_6_it_stays_until_the_disk_is_retired() {
+    let level_max = ballast_block::Level(6);
+    holds(Sizes { level_max, ..small_segments(1) }, async |scene, host| {
         fail_reads(scene, host).await;
         keep_writing(scene, host, 30).await;
         assert_eq!(state(scene).volume_by_name(&volume_name(0)).unwrap().changes.revision, 0);

@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use ballast_block::{BlockRange, NodeId};
-use ballast_cluster::health::{Objection, Observation, VolumeHealth};
+use ballast_cluster::health::{Objection, Observation, Redundancy};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::AdminError;
 use ballast_sim::ballast::Sizes;
@@ -21,9 +21,9 @@ fn seen(scene: &Scene) -> Observation {
     scene.ballast.observation(&scene.world, LEADER).expect("it runs")
 }
 
-fn health(scene: &Scene) -> VolumeHealth {
+fn health(scene: &Scene) -> Redundancy {
     let seen = seen(scene);
-    seen.health(seen.state.volumes().next().expect("there is one"))
+    seen.redundancy(seen.state.volumes().next().expect("there is one"))
 }
 
 /// The other two commit writes while the disk of `id` hangs.
@@ -32,7 +32,11 @@ async fn hang(scene: &Scene, id: NodeId) {
     host.attach(LEADER).await;
     scene.until("the leader follows its writer", || scene.leader() == Some(LEADER)).await;
     host.must_write(BlockRange::new(0, 1)).await;
-    scene.until("all are in sync", || health(scene) == VolumeHealth::Ok).await;
+    scene.until("all are in sync", || health(scene) == Redundancy::Ok).await;
+    // The pools' first reports would leave the hung node behind in the cluster group too.
+    scene.world.sleep_ms(3_000).await;
+    host.must_write(BlockRange::new(0, 1)).await;
+    scene.level().await;
     scene.hang_disk(id);
     for block in 1..4 {
         host.must_write(BlockRange::new(block, 1)).await;
@@ -42,7 +46,7 @@ async fn hang(scene: &Scene, id: NodeId) {
         broken = scene.ballast.watch(&scene.world) => panic!("{broken}"),
         () = scene.world.sleep_ms(HANGS_MS) => {}
     }
-    assert_eq!(health(scene), VolumeHealth::Degraded);
+    assert_eq!(health(scene), Redundancy::Degraded);
 }
 
 /// Without the third node's pool, one disk would be left that has the writes.

@@ -7,7 +7,7 @@ use ballast_cluster::{LeaseMode, ReplicaState, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::AdminError;
 use ballast_node::node::Node;
-use ballast_sim::ballast::{Sizes, volume_name};
+use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
 
@@ -217,6 +217,35 @@ fn a_move_waits_for_its_new_replica_and_can_be_cancelled() {
 #[test]
 fn a_switch_to_an_empty_replica_is_found() {
     finds(PlantedBug::SwitchBeforeFilled, "an empty replica votes", a_move_is_cancelled);
+}
+
+#[test]
+fn a_move_keeps_the_original_of_an_unreadable_block_until_it_is_told_to_skip_it() {
+    let script = async |scene: Scene| {
+        let (host, old) = (scene.host(), NodeId(nodes(&scene)[0]));
+        let new = if old == N5 { N4 } else { N5 };
+        host.attach(old).await;
+        host.must_write(BlockRange::new(0, 1)).await;
+        let payload = crate::scrub::payload_on(&scene, old);
+        scene.ask(old, async |it| it.pool().checkpoint().await.unwrap()).await;
+        purge_logs(&scene).await;
+        scene.machine(old).crash(Crash::Kill);
+        payload.into_iter().for_each(|at| _ = scene.world.disk(old).rot(POOL.as_ref(), at));
+        scene.start_node(old);
+        scene.until("it leads", || scene.leader() == Some(old) && scene.is_ready(old)).await;
+        let id = volume(&scene).id;
+        let begun = scene
+            .ask(old, async move |it| it.admin().change_replicas(id, to(old, new), false).await);
+        begun.await.unwrap();
+        scene.world.sleep_ms(120_000).await;
+        assert_eq!((nodes(&scene), stage(&scene)), (vec![old.0], Some(Stage::Filling)));
+        let reports = scene.reports(old).await;
+        let said = format!("{:?}", reports[&old].replicas);
+        assert!(said.contains("can read block 0") && said.contains("--skip-damaged"), "{said}");
+        scene.ask(old, async move |it| it.admin().skip_damaged(id).await).await.unwrap();
+        scene.until("it has moved", || nodes(&scene) == [new.0]).await;
+    };
+    seeds(3).for_each(|seed| play(seed, sizes(1), None, script));
 }
 
 #[test]

@@ -49,11 +49,11 @@ async fn until(scene: &Scene, what: &str, mut done: impl FnMut() -> bool) {
 /// Whether these nodes have completed a scrub since they started.
 fn have_read(scene: &Scene, nodes: &[NodeId]) -> bool {
     let now = |id: &NodeId| scene.ballast.running(*id).map(|node| node.admin().scrubbed());
-    nodes.iter().all(|id| now(id).is_some_and(|now| now.whole_ago.is_some()))
+    nodes.iter().all(|id| now(id).is_some_and(|now| now.passes > 0))
 }
 
 /// Where a node's pool has payload of the script's volume.
-fn payload_on(scene: &Scene, node: NodeId) -> Vec<u64> {
+pub fn payload_on(scene: &Scene, node: NodeId) -> Vec<u64> {
     let (pool, disk) = (Path::new(POOL), scene.world.disk(node));
     let is_payload = |at: &u64| {
         let bytes = disk.peek(pool, *at, BLOCK).expect("the pool is there");
@@ -221,6 +221,121 @@ async fn replicas_differ(scene: Scene) {
 fn differing_replicas_are_reported_and_left_unchanged() {
     for seed in seeds(SEEDS) {
         play(seed, scrubbed(), None, replicas_differ);
+    }
+}
+
+/// The leader has a block with a valid checksum that the two others contradict. No scrub runs.
+async fn the_leader_is_outvoted(scene: Scene) {
+    let writer = scene.host();
+    writer.attach(N3).await;
+    scene.until("the leader follows its writer", || scene.leader() == Some(N3)).await;
+    writer.must_write(BLOCKS).await;
+    writer.must_write(BEHIND).await;
+    scene.level().await;
+    plant_at_3(&scene, BLOCKS.start).await;
+    assert_eq!(sides(&scene, N2).await.len(), 1);
+    scene.until("another leads", || scene.leader().is_some_and(|it| it != N3)).await;
+    for _ in 0..2 {
+        for _ in 0..20 {
+            writer.must_write(BEHIND).await;
+            // The oracle checks the values.
+            assert!(writer.read(BLOCKS).within(10_000).await.flatten().is_some());
+            scene.world.sleep_ms(1_000).await;
+            assert_ne!(scene.leader(), Some(N3), "the lead does not return to the writer");
+        }
+        scene.machine(N3).crash(Crash::PowerLoss);
+        scene.start_node(N3);
+        scene.until("it is there", || scene.ballast.member(N3, 0).is_some()).await;
+        assert!(scene.member(N3).group().replica().is_outvoted(), "also after a restart");
+        writer.attach(N3).await;
+    }
+    assert_eq!(sides(&scene, N1).await.len(), 1, "its block stays as evidence");
+    writer.must_write(BLOCKS).await;
+    until(&scene, "it is whole again", || scene.member(N3).group().is_whole()).await;
+    scene.end().await;
+}
+
+#[test]
+fn an_outvoted_leader_hands_over_and_hosts_get_the_block_of_the_majority() {
+    for seed in seeds(SEEDS) {
+        play(seed, Sizes::default(), None, the_leader_is_outvoted);
+    }
+}
+
+/// All copies of a block rot, and a check finds that. Then all nodes lose power. No scrub runs.
+async fn damage_is_remembered(scene: Scene) {
+    let writer = scene.host();
+    writer.attach(N1).await;
+    writer.must_write(BlockRange::new(BLOCKS.start, 1)).await;
+    scene.level().await;
+    for node in scene.nodes() {
+        scene.ask(node, |node| async move { node.pool().checkpoint().await.unwrap() }).await;
+        for at in payload_on(&scene, node) {
+            assert!(scene.world.disk(node).rot(Path::new(POOL), at));
+        }
+    }
+    let restart = async || {
+        scene.nodes().into_iter().for_each(|node| scene.machine(node).crash(Crash::PowerLoss));
+        scene.heal();
+        scene.until("all serve", || scene.nodes().iter().all(|it| scene.is_ready(*it))).await;
+        scene.until("one leads", || scene.leader().is_some()).await;
+    };
+    let unrepaired = || [N1, N2, N3].map(|it| scene.node(it).admin().scrubbed().unrepaired);
+    restart().await;
+    let name = volume_name(0);
+    let told = scene.ask(N1, |node| async move { node.admin().verify_volume(&name, 0).await });
+    assert!(!told.await.unwrap().unrepaired.is_empty());
+    assert_eq!(unrepaired(), [1, 1, 1]);
+    restart().await;
+    assert_eq!(unrepaired(), [1, 1, 1]);
+    writer.attach(N1).await;
+    writer.must_write(BlockRange::new(BLOCKS.start, 1)).await;
+    until(&scene, "the overwrite ends the finding", || unrepaired() == [0, 0, 0]).await;
+    scene.end().await;
+}
+
+#[test]
+fn a_block_that_no_replica_has_is_still_reported_after_a_restart() {
+    for seed in seeds(SEEDS) {
+        play(seed, Sizes::default(), None, damage_is_remembered);
+    }
+}
+
+/// A node restarts before it has read half its pool, again and again.
+async fn restarts_interrupt_the_pass(scene: Scene) {
+    const WRITTEN: u64 = 768;
+    let writer = scene.host();
+    writer.attach(N1).await;
+    for start in (0..WRITTEN).step_by(16) {
+        writer.must_write(BlockRange::new(start, 16)).await;
+    }
+    scene.level().await;
+    // A pass reads a replica's log in one go.
+    crate::away::purge_logs(&scene).await;
+    let (begun_ms, now) = (scene.world.now_ms(), || scene.node(N3).admin().scrubbed());
+    let restart = async || {
+        scene.ask(N3, |node| async move { node.pool().checkpoint().await.unwrap() }).await;
+        scene.machine(N3).crash(Crash::Kill);
+        scene.start_node(N3);
+        scene.until("it serves", || scene.is_ready(N3)).await;
+    };
+    restart().await;
+    let (before, mut restarts) = (now().whole_ms, 0);
+    while now().whole_ms == before {
+        assert!(scene.world.now_ms() < begun_ms + LONG_MS, "no pass ends");
+        until(&scene, "it reads", || now().passes > 0 || now().bytes >= 1 << 20).await;
+        scene.world.sleep_ms(200).await;
+        restart().await;
+        restarts += 1;
+    }
+    assert!(restarts > 1, "the pass was interrupted");
+    scene.end().await;
+}
+
+#[test]
+fn a_pass_continues_after_a_restart_and_its_end_is_remembered() {
+    for seed in seeds(SEEDS) {
+        play(seed, scrubbed(), None, restarts_interrupt_the_pass);
     }
 }
 

@@ -42,6 +42,11 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
             }
             cancel(volume_mut(state, id), cause);
         }
+        Step::SkipDamaged => {
+            if let Some(change) = &mut volume_mut(state, id).changes.open {
+                change.skips_damaged = true;
+            }
+        }
         Step::Approve { term, voters } => approve(state, &before, term, &voters)?,
         Step::Report { term, index, voters, learners } => {
             report(state, &before, (term, index), &voters, &learners)?;
@@ -86,8 +91,9 @@ fn begin(
         // It lacks replicas, and those that it has are declared enough.
         (volume.replica_count, volume.changes.widening) = (replica_count, false);
     } else {
+        let (stage, skips_damaged) = (Stage::Filling, false);
         let change =
-            Change { add, drop, replica_count, bytes, stage: Stage::Filling, term: 0, motive };
+            Change { add, drop, replica_count, bytes, stage, term: 0, motive, skips_damaged };
         volume.changes.open = Some(Box::new(change));
     }
     Ok(())

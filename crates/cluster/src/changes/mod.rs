@@ -13,7 +13,7 @@ pub(crate) mod wire;
 
 use std::collections::BTreeSet;
 
-use ballast_block::{PoolId, ReplicaId, VolumeId};
+use ballast_block::{Feature, PoolId, ReplicaId, VolumeId};
 
 pub use self::apply::check_cancel;
 pub use self::clones::{clones_in_the_way, has_majority, moving_with, source_of};
@@ -22,7 +22,9 @@ pub use self::plan::{Observed, Wish, plan, plan_for_clone};
 pub(crate) use self::plan::{check_count, check_places};
 pub use self::refusal::{ChangeRefusal, Obstacle};
 use crate::command::Command;
-use crate::records::Volume;
+use crate::disks::Condition;
+use crate::records::{ReplicaState, Volume};
+use crate::state::ClusterState;
 
 /// What a volume keeps about changes of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,6 +62,8 @@ pub struct Change {
     pub term: u64,
     /// Why it is made.
     pub motive: Motive,
+    /// An administrator lets it delete a replica with blocks that no replica can read.
+    pub skips_damaged: bool,
 }
 
 /// Why replicas change.
@@ -122,6 +126,8 @@ pub enum Cause {
     Silent,
     /// It would have dropped replicas, and the cluster was recovered.
     Recovered,
+    /// The pool of a new replica could not create it.
+    NotCreated,
 }
 
 impl std::fmt::Display for Cause {
@@ -133,6 +139,7 @@ impl std::fmt::Display for Cause {
             Cause::NotNeeded => "it was not needed any more",
             Cause::Silent => "the new replica's node did not answer",
             Cause::Recovered => "the cluster was recovered",
+            Cause::NotCreated => "the new replica's pool could not create it: see that node's log",
         })
     }
 }
@@ -164,6 +171,8 @@ pub enum Step {
     },
     /// Keep the replicas as they are.
     Cancel(Cause),
+    /// Set [`Change::skips_damaged`].
+    SkipDamaged,
     /// The volume's leader asks whether it may switch. It may if the reply is
     /// [`Stage::Switching`], once, and in that term.
     Approve {
@@ -184,6 +193,39 @@ pub enum Step {
         /// The other members.
         learners: BTreeSet<ReplicaId>,
     },
+}
+
+impl Step {
+    /// The feature that the step belongs to.
+    pub fn feature(&self) -> Feature {
+        match self {
+            Self::SkipDamaged => Feature::SkipDamaged,
+            Self::Cancel(Cause::NotCreated) => Feature::ReplicaLimits,
+            _ => Feature::ReplicaChanges,
+        }
+    }
+}
+
+/// Whether the copy to a joining replica must wait for a block that no replica can read. The
+/// change would delete an original, from which a later read or a rescue tool might get it.
+pub fn waits_for_damaged(state: &ClusterState, new: ReplicaId) -> bool {
+    let deletes_original = |change: &Change| {
+        change.drop.iter().any(|id| state.replicas[id].state != ReplicaState::Lost)
+    };
+    change_that_adds(state, new).is_some_and(|it| !it.skips_damaged && deletes_original(it))
+}
+
+/// Whether a replica joins its volume in place of one on a failing disk. Its copy is then as
+/// urgent as a repair.
+pub fn replaces_failing_disk(state: &ClusterState, new: ReplicaId) -> bool {
+    let mut dropped = change_that_adds(state, new).into_iter().flat_map(|it| &it.drop);
+    dropped.any(|id| state.pools[&state.replicas[id].pool].disk.condition == Condition::Failing)
+}
+
+/// The open change by which a replica joins its volume.
+pub fn change_that_adds(state: &ClusterState, new: ReplicaId) -> Option<&Change> {
+    let change = state.volume_of_group(state.replica(new)?.group_id)?.change()?;
+    change.add.contains(&new).then_some(change)
 }
 
 impl Volume {

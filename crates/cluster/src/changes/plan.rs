@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 
 use super::clones::{
@@ -384,7 +383,7 @@ fn check_pool(
     if in_maintenance(state, pool.node) {
         return Err(Obstacle::InMaintenance);
     }
-    if state.replica_count_of(pool.id) >= POOL_REPLICAS_MAX {
+    if crate::disks::replica_room(state, pool.id) == 0 {
         return Err(Obstacle::Crowded);
     }
     match source_of(state, volume).filter(|_| !offers_base(state, volume, pool.id)) {

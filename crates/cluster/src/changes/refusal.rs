@@ -1,6 +1,5 @@
 //! Why a change of a volume's replicas was refused.
 
-use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::show::show_size;
 use ballast_block::{DiskClass, PoolId};
 use thiserror::Error;
@@ -95,7 +94,7 @@ pub enum Obstacle {
     StillRemoving,
     #[error("has no working pool for it (`ballastctl pool list`)")]
     NoPool,
-    #[error("has {POOL_REPLICAS_MAX} replicas in that pool, which is the limit")]
+    #[error("has as many replicas in that pool as the pool can hold")]
     Crowded,
     #[error("is cordoned, draining or leaving (`ballastctl node list`)")]
     Cordoned,

@@ -13,7 +13,7 @@ pub struct ChangeCommand {
     volume: Vec<u8>,
     #[prost(uint64, tag = "2")]
     seen_revision: u64,
-    #[prost(oneof = "StepKind", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "StepKind", tags = "3, 4, 5, 6, 7")]
     step: Option<StepKind>,
 }
 
@@ -27,6 +27,8 @@ enum StepKind {
     Approve(Members),
     #[prost(message, tag = "6")]
     Report(Members),
+    #[prost(bool, tag = "7")]
+    SkipDamaged(bool),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -87,6 +89,8 @@ struct ChangeRecord {
     term: u64,
     #[prost(enumeration = "MotiveNumber", optional, tag = "7")]
     motive: Option<i32>,
+    #[prost(bool, tag = "8")]
+    skips_damaged: bool,
 }
 
 fn numbers<'a>(ids: impl IntoIterator<Item = &'a ReplicaId>) -> Vec<u64> {
@@ -124,6 +128,7 @@ impl From<ChangeReplicas> for ChangeCommand {
                 })
             }
             Step::Cancel(cause) => StepKind::Cancel(CauseNumber::from(cause).into()),
+            Step::SkipDamaged => StepKind::SkipDamaged(true),
             Step::Approve { term, voters } => {
                 StepKind::Approve(Members { term, voters: numbers(&voters), ..Members::default() })
             }
@@ -152,6 +157,7 @@ impl TryFrom<ChangeCommand> for ChangeReplicas {
                 }
             }
             StepKind::Cancel(number) => Step::Cancel(cause(number)?),
+            StepKind::SkipDamaged(_) => Step::SkipDamaged,
             StepKind::Approve(it) => Step::Approve { term: it.term, voters: ids(&it.voters) },
             StepKind::Report(Members { term, index, voters, learners }) => {
                 Step::Report { term, index, voters: ids(&voters), learners: ids(&learners) }
@@ -173,6 +179,7 @@ impl ChangesRecord {
             stage: StageNumber::from(it.stage).into(),
             term: it.term,
             motive: number_of(it.motive),
+            skips_damaged: it.skips_damaged,
         });
         let record = Self {
             revision: changes.revision,
@@ -192,10 +199,19 @@ impl TryFrom<ChangesRecord> for Changes {
 
     fn try_from(record: ChangesRecord) -> Result<Self, StateProblem> {
         let open = |it: ChangeRecord| -> Result<_, StateProblem> {
-            let ChangeRecord { replica_count, bytes, term, .. } = it;
+            let ChangeRecord { replica_count, bytes, term, skips_damaged, .. } = it;
             let (add, drop, stage) = (ids(&it.add), ids(&it.drop), it.stage().try_into()?);
             let motive = motive_of(it.motive)?;
-            Ok(Box::new(Change { add, drop, replica_count, bytes, stage, term, motive }))
+            Ok(Box::new(Change {
+                add,
+                drop,
+                replica_count,
+                bytes,
+                stage,
+                term,
+                motive,
+                skips_damaged,
+            }))
         };
         Ok(Self {
             revision: record.revision,

@@ -6,6 +6,7 @@
 mod refusal;
 pub(crate) mod wire;
 
+use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{DiskClass, NodeShard, PoolId};
 
 pub use self::refusal::DiskRefusal;
@@ -22,9 +23,16 @@ pub struct Disk {
     pub condition: Condition,
     /// An administrator wants the pool emptied.
     pub is_retired: bool,
+    /// The most replicas that its pool holds, if its node has reported a lower limit than usual.
+    pub replica_limit: Option<u32>,
 }
 
 impl Disk {
+    /// The most replicas that its pool holds.
+    pub fn replicas_max(&self) -> usize {
+        self.replica_limit.map_or(POOL_REPLICAS_MAX, |it| it as usize)
+    }
+
     /// Whether the planner moves its replicas away.
     pub fn is_leaving(&self) -> bool {
         self.is_retired || self.condition == Condition::Failing
@@ -60,6 +68,8 @@ pub enum DiskChange {
     Class(DiskClass),
     /// From its node: its condition.
     Condition(Condition),
+    /// From its node: the most replicas that its pool holds, which depends on the pool's size.
+    ReplicasMax(u32),
     /// Has the pool emptied.
     Retire,
     /// Ends that, and forgets the disk's condition.
@@ -86,8 +96,14 @@ pub(crate) fn apply(
         DiskChange::Class(class) => disk.class = Some(class),
         DiskChange::Condition(_) if disk.condition == Condition::Failing => {}
         DiskChange::Condition(condition) => disk.condition = condition,
+        DiskChange::ReplicasMax(most) => disk.replica_limit = Some(most),
         DiskChange::Retire => disk.is_retired = true,
         DiskChange::Keep => (disk.is_retired, disk.condition) = (false, Condition::Sound),
     }
     Ok(Outcome::done(*disk != before))
+}
+
+/// How many more replicas a pool can take.
+pub fn replica_room(state: &ClusterState, pool: PoolId) -> usize {
+    state.pools[&pool].disk.replicas_max().saturating_sub(state.replica_count_of(pool))
 }

@@ -11,7 +11,7 @@ use crate::wire::{ClassNumber, ConditionNumber};
 pub struct DiskCommand {
     #[prost(bytes = "vec", tag = "1")]
     pool: Vec<u8>,
-    #[prost(oneof = "Kind", tags = "2, 3, 4")]
+    #[prost(oneof = "Kind", tags = "2, 3, 4, 5")]
     kind: Option<Kind>,
 }
 
@@ -23,6 +23,8 @@ enum Kind {
     Condition(i32),
     #[prost(bool, tag = "4")]
     Retired(bool),
+    #[prost(uint32, tag = "5")]
+    ReplicasMax(u32),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -33,6 +35,8 @@ pub struct DiskRecord {
     condition: i32,
     #[prost(bool, tag = "3")]
     is_retired: bool,
+    #[prost(uint32, optional, tag = "4")]
+    replica_limit: Option<u32>,
 }
 
 pub fn class_number(class: DiskClass) -> i32 {
@@ -48,6 +52,7 @@ impl DiskCommand {
         let kind = match change {
             DiskChange::Class(class) => Kind::Class(class_number(class)),
             DiskChange::Condition(it) => Kind::Condition(ConditionNumber::from(it).into()),
+            DiskChange::ReplicasMax(most) => Kind::ReplicasMax(most),
             DiskChange::Retire => Kind::Retired(true),
             DiskChange::Keep => Kind::Retired(false),
         };
@@ -61,6 +66,7 @@ impl DiskCommand {
                 let number = ConditionNumber::try_from(number).unwrap_or_default();
                 DiskChange::Condition(number.try_into()?)
             }
+            Kind::ReplicasMax(most) => DiskChange::ReplicasMax(most),
             Kind::Retired(true) => DiskChange::Retire,
             Kind::Retired(false) => DiskChange::Keep,
         };
@@ -75,6 +81,7 @@ impl DiskRecord {
             class: disk.class.map(class_number),
             condition: ConditionNumber::from(disk.condition).into(),
             is_retired: disk.is_retired,
+            replica_limit: disk.replica_limit,
         })
     }
 }
@@ -84,6 +91,7 @@ impl TryFrom<DiskRecord> for Disk {
 
     fn try_from(record: DiskRecord) -> Result<Self, StateProblem> {
         let (condition, is_retired) = (record.condition().try_into()?, record.is_retired);
-        Ok(Self { class: record.class.map(class).transpose()?, condition, is_retired })
+        let (class, replica_limit) = (record.class.map(class).transpose()?, record.replica_limit);
+        Ok(Self { class, condition, is_retired, replica_limit })
     }
 }

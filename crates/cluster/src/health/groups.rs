@@ -7,9 +7,10 @@ use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use super::{Observation, ReplicaReportV1, Role, StallV1, of_group};
 use crate::{Node, Replica, ReplicaState, Volume, VolumePhase};
 
-/// How a volume is.
+/// A volume's state by its replicas alone, for guards and the planner. The health that users see
+/// has further causes, such as a full pool, which must not block a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VolumeHealth {
+pub enum Redundancy {
     /// It is being created or deleted, or the observing node does not see its shards.
     Unknown,
     /// As many replicas as it is to have are in sync.
@@ -132,22 +133,22 @@ impl Observation {
         reports.peek().is_some() && reports.all(|it| it.key.as_ref().is_some_and(|it| it.is_locked))
     }
 
-    /// A volume's health.
-    pub fn health(&self, volume: &Volume) -> VolumeHealth {
+    /// Whether a volume has a leader, and enough replicas in sync.
+    pub fn redundancy(&self, volume: &Volume) -> Redundancy {
         if volume.phase_for_users() != VolumePhase::Ready {
-            return VolumeHealth::Unknown;
+            return Redundancy::Unknown;
         }
         if self.leader(volume.group_id).is_none()
             || self.needs_stalled_voter(volume)
             || self.is_locked(volume)
         {
-            return VolumeHealth::Unavailable;
+            return Redundancy::Unavailable;
         }
         let replicas = self.counted(volume);
         let good = BTreeSet::from_iter(replicas.filter(|it| self.is_good(it)).map(|it| it.node));
         match good.len() >= volume.replica_count as usize {
-            true => VolumeHealth::Ok,
-            false => VolumeHealth::Degraded,
+            true => Redundancy::Ok,
+            false => Redundancy::Degraded,
         }
     }
 

@@ -20,14 +20,14 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, ShardId};
 
 pub use self::doubts::Doubt;
-pub use self::groups::VolumeHealth;
+pub use self::groups::Redundancy;
 pub use self::guards::{Objection, handle};
 use self::index::{Index, Position};
 pub use self::provisioning::{
     Overcommitted, Provisioning, check_growth, check_new, check_replicas,
 };
 pub use self::reports::{
-    DatesV1, DoubtV1, NodeReportV1, PlainV1, RebuildV1, ReplicaKeyV1, ReplicaReportV1,
+    DatesV1, DoubtV1, ExposureV1, NodeReportV1, PlainV1, RebuildV1, ReplicaKeyV1, ReplicaReportV1,
     RewriteReportV1, Role, SecurityV1, StallV1, WatchV1, WriterV1,
 };
 pub use self::stops::Shortfall;

@@ -134,6 +134,9 @@ pub struct ReplicaReportV1 {
     /// Present if it has data keys.
     #[prost(message, optional, tag = "44")]
     pub key: Option<ReplicaKeyV1>,
+    /// A majority of the replicas agree against it on some blocks. `suspect` is set as well.
+    #[prost(bool, tag = "45")]
+    pub outvoted: bool,
 }
 
 /// What a replica knows of its volume's keys.
@@ -324,6 +327,12 @@ pub struct NodeReportV1 {
     /// Its replicas that wait for absent nodes. They may be missing from `replicas`.
     #[prost(message, repeated, tag = "61")]
     pub doubts: Vec<DoubtV1>,
+    /// An operation has been waiting for the pool's disk for several seconds.
+    #[prost(bool, tag = "62")]
+    pub disk_stalls: bool,
+    /// Why the pool fails to create replicas, by their ids.
+    #[prost(btree_map = "uint64, string", tag = "63")]
+    pub not_created: std::collections::BTreeMap<u64, String>,
 }
 
 /// A replica whose last write is damaged, and may have been acknowledged.
@@ -362,6 +371,20 @@ pub struct SecurityV1 {
     /// Its file lets NVMe hosts in by their secrets, without TLS.
     #[prost(bool, tag = "7")]
     pub takes_secrets: bool,
+    /// Absent in release 0.2.0.
+    #[prost(message, optional, tag = "8")]
+    pub exposure: Option<ExposureV1>,
+}
+
+/// What a node's configuration leaves within the reach of other machines.
+#[derive(Clone, PartialEq, Message)]
+pub struct ExposureV1 {
+    /// The names of the traffic for which it listens on an address other than loopback.
+    #[prost(string, repeated, tag = "1")]
+    pub reachable: Vec<String>,
+    /// Its file has `insecure = true` or `require = false`.
+    #[prost(bool, tag = "2")]
+    pub allows_plain: bool,
 }
 
 /// A certificate's dates, in seconds since 1970.

@@ -15,7 +15,7 @@ use super::board::{Board, FULL, Tree};
 use crate::Pool;
 use crate::changes::Motive;
 use crate::domains::{self, crowding};
-use crate::health::{VolumeHealth, WatchV1};
+use crate::health::{Redundancy, WatchV1};
 
 /// Balancing begins when two pools differ by this much, and goes on until they differ by half.
 const GAP_MAX: u128 = FULL / 10;
@@ -96,7 +96,7 @@ fn free_trees<'a>(
             && !it.has_last_copy
             && board.fill(it.place, 0).is_some()
             && may_gain(it)
-            && board.seen.health(it.volume) == VolumeHealth::Ok
+            && board.seen.redundancy(it.volume) == Redundancy::Ok
     });
     trees.sort_by_cached_key(|it| Reverse((board.fill(it.place, 0), it.bytes)));
     trees

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{GroupId, NodeId, NodeShard};
 
 use super::{Hold, Move, Patience, Turn};
 use crate::changes::{self, ChangeReplicas, Motive, Observed, Step, Wish, offers_base, source_of};
 use crate::health::Observation;
-use crate::limits::{MOVE_POOL_PERCENT_MAX, POOL_MOVES_MAX, SMALL_MOVE_BYTES};
+use crate::limits::{MOVE_BYTES_MIN, MOVE_POOL_PERCENT_MAX, POOL_MOVE_BYTES_MAX, SMALL_MOVE_BYTES};
 use crate::roster::Duty;
 use crate::{Command, Pool, PoolState, Replica, Volume, VolumePhase, domains, placement, stops};
 
@@ -46,16 +45,16 @@ struct Load {
 /// The copies that run in one direction, each by its [`weight`].
 #[derive(Clone, Copy, Default)]
 struct Copies {
-    all: u32,
-    repairs: u32,
+    all: u64,
+    repairs: u64,
 }
 
 impl Copies {
     /// A repair waits only for repairs.
     fn allows(self, motive: Motive, bytes: u64) -> bool {
         match motive {
-            Motive::Repair => self.repairs + weight(bytes) <= 2 * POOL_MOVES_MAX,
-            _ => self.all + weight(bytes) <= POOL_MOVES_MAX,
+            Motive::Repair => self.repairs + weight(bytes) <= 2 * POOL_MOVE_BYTES_MAX,
+            _ => self.all + weight(bytes) <= POOL_MOVE_BYTES_MAX,
         }
     }
 
@@ -200,7 +199,7 @@ impl<'a> Board<'a> {
             !nodes.contains(&pool.node)
                 && !places.contains(&pool.place())
                 && used + tree.bytes <= pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX
-                && load.replicas + tree.replicas <= POOL_REPLICAS_MAX
+                && load.replicas + tree.replicas <= pool.disk.replicas_max()
                 && offers_base(state, tree.volume, pool.id)
                 && pool.disk.is_of(tree.volume.disks)
                 && (motive <= Motive::Goal || is_as_good(pool))
@@ -357,6 +356,7 @@ impl<'a> Board<'a> {
     }
 }
 
-fn weight(bytes: u64) -> u32 {
-    if bytes < SMALL_MOVE_BYTES { 1 } else { POOL_MOVES_MAX }
+/// The part of a pool's bytes in flight that a move takes.
+fn weight(bytes: u64) -> u64 {
+    if bytes < SMALL_MOVE_BYTES { bytes.max(MOVE_BYTES_MIN) } else { POOL_MOVE_BYTES_MAX }
 }

@@ -83,11 +83,12 @@ fn silence(board: &Board<'_>, volume: &Volume, replica: &Replica) -> Option<Dura
     (!board.answers(place)).then(|| Duration::from_secs(*seconds))
 }
 
-/// A block that a failing disk can't read travels as damaged, and is then gone for good.
+/// Release 0.2.0 copies a block that a failing disk can't read as damaged, without waiting.
 fn last_copy(board: &Board<'_>, tree: &Tree<'_>) -> Option<Hold> {
     let disk = board.seen.state.pools[&tree.replica.pool].disk;
     let may_lose = tree.has_last_copy && disk.condition == Condition::Failing && !disk.is_retired;
-    may_lose.then_some(Hold::LastCopy)
+    (may_lose && !board.seen.state.level().has(ballast_block::Feature::SkipDamaged))
+        .then_some(Hold::LastCopy)
 }
 
 pub(super) fn repairs(board: &mut Board<'_>) {

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use ballast_block::limits::{CLONE_DEPTH_MAX, POOL_REPLICAS_MAX};
+use ballast_block::limits::CLONE_DEPTH_MAX;
 use ballast_block::{Feature, NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
 
 use super::{
@@ -126,7 +126,9 @@ impl ClusterState {
             if !self.level.has(Feature::OwnWrites) {
                 fill(replica)?;
             }
-            if replica.state != ReplicaState::Lost && count(replica) >= POOL_REPLICAS_MAX {
+            if replica.state != ReplicaState::Lost
+                && crate::disks::replica_room(self, replica.pool) == 0
+            {
                 return Err(SnapshotRefusal::PoolCrowded { name: name(), pool: replica.pool });
             }
             Ok(())

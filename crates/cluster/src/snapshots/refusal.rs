@@ -1,6 +1,6 @@
 //! Why a command about a snapshot or a clone was refused.
 
-use ballast_block::limits::{NAME_BYTES_MAX, POOL_REPLICAS_MAX};
+use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::show::show_size;
 use ballast_block::{Feature, NodeId, PoolId, SnapshotId};
 use thiserror::Error;
@@ -160,7 +160,7 @@ pub enum SnapshotRefusal {
     TooFewBases { name: String, volume: String, wanted: u32, left: usize },
     /// See the message.
     #[error(
-        "clone {name:?} needs a replica on pool {pool}, which has {POOL_REPLICAS_MAX}, its limit: \
+        "clone {name:?} needs a replica on pool {pool}, which has reached its limit of replicas: \
          delete volumes there"
     )]
     PoolCrowded { name: String, pool: PoolId },

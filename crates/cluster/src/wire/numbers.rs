@@ -66,6 +66,7 @@ numbers!(StageNumber for crate::changes::Stage {
 });
 numbers!(CauseNumber for crate::changes::Cause {
     Asked = 1, PoolLost = 2, NoSpace = 3, NotNeeded = 4, Silent = 5, Recovered = 6,
+    NotCreated = 7,
 });
 numbers!(MotiveNumber for crate::changes::Motive {
     Asked = 1, Repair = 2, Drain = 3, Spread = 4, Balance = 5, Goal = 6,

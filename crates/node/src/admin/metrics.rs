@@ -17,6 +17,7 @@ use openraft::async_runtime::WatchReceiver;
 use super::Admin;
 use crate::hosts::KINDS;
 use crate::peers::links::Lane;
+use crate::repair::Finding;
 
 /// The label of the cluster group, which replicates no volume.
 const CLUSTER_GROUP: &str = "(cluster group)";
@@ -123,7 +124,7 @@ const GAUGES: [(&str, &str); 70] = [
     ("ballast_damaged_entries", "Log entries known to be damaged here and not repaired yet."),
     ("ballast_recovery_torn_tail", "Whether the last write was not whole at the last start."),
     ("ballast_scrub_period_seconds", "In which time everything on the pool is read; 0 = never."),
-    ("ballast_scrub_unread_seconds", "Since the pool was read whole, or since the start."),
+    ("ballast_scrub_unread_seconds", "Since the pool was read whole, or first scrubbed."),
     ("ballast_scrub_last_timestamp_seconds", "When the pool was last read whole, since 1970."),
     ("ballast_scrub_last_damaged", "What was damaged then."),
     ("ballast_scrub_unmended_blocks", "Damaged blocks that no peer could give."),
@@ -391,16 +392,15 @@ fn recovery(admin: &Admin) {
 
 fn scrubs(admin: &Admin) {
     let scrubs = admin.repair.scrubs();
-    let last = scrubs.last.get();
-    let since = last.map_or(admin.begun, |(at, ..)| at);
-    let unread = admin.env.now().since(since).as_secs_f64();
+    let progress = scrubs.progress();
+    let seconds = |ms: Option<u64>| ms.unwrap_or_default() as f64 / 1e3;
     let period = admin.config.scrub_period.map_or(0.0, |period| period.as_secs_f64());
     for (name, value) in [
         ("ballast_scrub_period_seconds", period),
-        ("ballast_scrub_unread_seconds", unread),
-        ("ballast_scrub_last_timestamp_seconds", last.map_or(0.0, |(_, ms, _)| ms as f64 / 1e3)),
-        ("ballast_scrub_last_damaged", last.map_or(0.0, |(.., damaged)| damaged as f64)),
-        ("ballast_scrub_unmended_blocks", scrubs.unrepaired.borrow().len() as f64),
+        ("ballast_scrub_unread_seconds", seconds(progress.unread_ms(admin.env.wall_ms()))),
+        ("ballast_scrub_last_timestamp_seconds", seconds(progress.whole_ms)),
+        ("ballast_scrub_last_damaged", progress.whole_damaged as f64),
+        ("ballast_scrub_unmended_blocks", scrubs.count(Finding::Unrepaired) as f64),
     ] {
         gauge!(name).set(value);
     }
@@ -454,7 +454,10 @@ fn group(admin: &Admin, volume: &str, group: &Group) {
         ("ballast_raft_suspect", flag(store.health() != Health::Good)),
         ("ballast_raft_cramped", flag(store.lacks_space_for_resync())),
         ("ballast_raft_mixed", flag(store.is_partly_resynced())),
-        ("ballast_raft_differing_blocks", admin.repair.scrubs().found(store.id()).0 as f64),
+        (
+            "ballast_raft_differing_blocks",
+            admin.repair.scrubs().of(Finding::Differing, store.id()).len() as f64,
+        ),
     ] {
         gauge!(name, "volume" => volume.to_owned()).set(value);
     }

@@ -46,7 +46,7 @@ use crate::hosts::Hosts;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
 use crate::peers::links::Links;
-use crate::repair::{Repair, Resyncs, ScrubNow};
+use crate::repair::{Finding, Repair, Resyncs, ScrubNow};
 use crate::shards::PoolLevels;
 use crate::space::Space;
 
@@ -280,7 +280,8 @@ impl Admin {
         for replica in report.replicas.iter_mut().filter(|it| it.group_id != GroupId::CLUSTER.0) {
             replica.rebuilds = self.repair.rebuilds_of(GroupId(replica.group_id));
             replica.stalls = self.repair.stalls_of(GroupId(replica.group_id));
-            let (differing, unrepaired) = self.repair.scrubs().found(ReplicaId(replica.replica));
+            let found = |it| self.repair.scrubs().of(it, ReplicaId(replica.replica)).len() as u64;
+            let (differing, unrepaired) = (found(Finding::Differing), found(Finding::Unrepaired));
             let unserved = self.groups.unserved().count(GroupId(replica.group_id));
             (replica.differing, replica.unrepaired) = (differing, unrepaired.max(unserved));
         }
@@ -297,7 +298,8 @@ impl Admin {
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal().address;
         if cover == Cover::All && self.cluster.member().is_some() {
-            report.security = Some(self.config.security.report(report.wall_ms));
+            let security = report.security.insert(self.config.security.report(report.wall_ms));
+            security.exposure = Some(self.config.exposure.clone());
             let state = self.cluster_state();
             let zones = state.backups().schedules().values().map(|it| it.zone.clone());
             report.zones_missing = zones.filter(|zone| time_zone(zone).is_none()).collect();

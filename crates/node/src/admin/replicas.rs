@@ -64,6 +64,20 @@ impl Admin {
         self.take_step(volume, plan).await
     }
 
+    /// Lets the volume's open change, if it has one, go on without the blocks that no replica can
+    /// read. Returns the volume.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn skip_damaged(&self, volume: VolumeId) -> Result<Volume, AdminError> {
+        self.need(Step::SkipDamaged.feature(), "--skip-damaged").await?;
+        let plan = async |volume: Volume| {
+            let skip = volume.change().map(|_| volume.change_command(Step::SkipDamaged));
+            Ok((volume, skip))
+        };
+        self.take_step(volume, plan).await
+    }
+
     /// Proposes the command that `plan` makes from the latest state, if it makes one.
     async fn take_step(
         &self,

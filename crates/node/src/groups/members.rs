@@ -18,6 +18,7 @@ use ballast_env::planted::PlantedBug;
 use ballast_raft_store::types::{Member, Membership};
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
+use futures_util::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 
 use super::changes::{Changer, cancel_if_full, limit_space};
@@ -35,6 +36,9 @@ const CHANGE_ROUND: Duration = Duration::from_millis(100);
 /// How long a round waits for one step. An entry that takes longer stays in the log, and a later
 /// round goes on from it: a group without a majority must not stop the repairs of the others.
 const STEP_MAX: Duration = Duration::from_secs(3);
+
+/// The volumes that take a step at the same time. A step mostly waits for heartbeats and commits.
+const STEPS_MAX: usize = 64;
 
 /// Time between a follower's probes of its leader, while their group has the wrong members.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
@@ -71,6 +75,7 @@ async fn round(
     {
         is_changing = timeout(env, STEP_MAX, voters.step(groups, group)).await == Some(true);
     }
+    let mut led = Vec::new();
     for member in groups.take_due(&groups.member_agenda) {
         let (group, id) = (member.group(), member.group().replica().group_id());
         let Some(work) = Work::of(&groups.cluster.state(), group) else { continue };
@@ -80,9 +85,7 @@ async fn round(
             groups.member_agenda.keep(id);
         }
         if group.leading_term().is_some() {
-            if !tell_who_is_left(groups, group).await && work.is_unsettled {
-                timeout(env, STEP_MAX, lead_volume(groups, &member)).await;
-            }
+            led.push((member, work));
         } else if work.is_unsettled {
             timeout(env, STEP_MAX, cancel_if_full(groups, &member)).await;
             let due = before.remove(&id).unwrap_or(env.now().after(PROBE_INTERVAL));
@@ -93,6 +96,13 @@ async fn round(
             }
         }
     }
+    let steps =
+        futures_util::stream::iter(led).for_each_concurrent(STEPS_MAX, async |(member, work)| {
+            if !tell_who_is_left(groups, member.group()).await && work.is_unsettled {
+                timeout(env, STEP_MAX, lead_volume(groups, &member)).await;
+            }
+        });
+    steps.await;
     is_changing
 }
 

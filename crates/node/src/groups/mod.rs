@@ -123,6 +123,8 @@ pub(crate) struct Groups {
     led: Cell<Option<(Instant, u64)>>,
     held_leads: leadership::HeldLeads,
     doubts: doubt::Doubts,
+    /// The replicas that the pool fails to create: since when, and why.
+    not_created: RefCell<BTreeMap<ReplicaId, (Instant, String)>>,
     /// Blocks that a read found damaged, and no other replica supplied.
     unserved: unserved::Unserved,
     /// Attachments that a client of this node holds now.
@@ -166,6 +168,7 @@ impl Groups {
             held_leads: leadership::HeldLeads::default(),
             doubts: doubt::Doubts::default(),
             unserved: unserved::Unserved::default(),
+            not_created: RefCell::default(),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),
             told: Cell::new(None),

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, PoolId, SnapshotId};
-use ballast_cluster::changes::has_majority;
+use ballast_cluster::changes::{Cause, Step, has_majority};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
@@ -30,6 +30,9 @@ const FULL_PASS_GROUPS_PER_ROUND: usize = 128;
 
 /// The same for the replicas of the whole cluster, among which it finds those of this pool.
 const FULL_PASS_RECORDS_PER_ROUND: usize = 2048;
+
+/// How long a change of replicas waits for a pool that fails to create the new one.
+const CREATION_PATIENCE: Duration = Duration::from_mins(1);
 
 /// How long start-up waits for peers to resolve entries in doubt. Later rounds keep trying.
 const PEERS_THERE_MAX: Duration = Duration::from_secs(1);
@@ -198,6 +201,9 @@ async fn round(groups: &Rc<Groups>, agenda: &Agenda) {
             _ => {}
         }
     }
+    groups.not_created.borrow_mut().retain(|&id, _| {
+        groups.cluster.state().replica(id).is_some_and(|it| it.state == ReplicaState::Creating)
+    });
     report_pool(groups).await;
     standing::keep_registered(groups).await;
 }
@@ -307,7 +313,23 @@ async fn create(
                 groups.start_group(stored).await;
             }
         }
-        Err(reason) => tracing::error!(replica = %replica.id, reason, "can't create the replica"),
+        Err(reason) => note_not_created(groups, replica, volume, reason).await,
+    }
+}
+
+/// Keeps the reason for the node's report, and cancels a change that has waited long enough.
+async fn note_not_created(groups: &Groups, replica: &Replica, volume: &Volume, reason: String) {
+    tracing::error!(replica = %replica.id, reason, "can't create the replica");
+    let now = groups.env.now();
+    let since = groups.not_created.borrow().get(&replica.id).map_or(now, |it| it.0);
+    groups.not_created.borrow_mut().insert(replica.id, (since, reason));
+    let cancel = Step::Cancel(Cause::NotCreated);
+    if now.since(since) >= CREATION_PATIENCE
+        && volume.joining().contains(&replica.id)
+        && volume.changes.cancelled.is_none()
+        && groups.cluster.state().level().has(cancel.feature())
+    {
+        let _ = groups.cluster.propose(&volume.change_command(cancel)).await;
     }
 }
 

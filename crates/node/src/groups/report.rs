@@ -80,6 +80,13 @@ impl Groups {
             key_problems: Vec::new(),
             zones_missing: Vec::new(),
             doubts: doubt::waiting(self, cover),
+            disk_stalls: self.pool.is_stalled(),
+            not_created: self
+                .not_created
+                .borrow()
+                .iter()
+                .map(|(id, it)| (id.0, it.1.clone()))
+                .collect(),
             write_micros: None,
             pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,
@@ -145,6 +152,7 @@ fn replica(group: &Group) -> ReplicaReportV1 {
         applied_index,
         retained_bytes: store.retained_bytes(),
         suspect: !group.is_whole(),
+        outvoted: store.is_outvoted(),
         matched,
         writer_node: 0,
         size: 0,

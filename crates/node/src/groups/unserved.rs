@@ -16,7 +16,7 @@ pub(crate) struct Unserved {
 }
 
 impl Unserved {
-    pub(super) fn add(&self, group_id: GroupId, block: u64) {
+    pub(crate) fn add(&self, group_id: GroupId, block: u64) {
         let mut blocks = self.blocks.borrow_mut();
         if blocks.len() < SCRUB_FINDINGS_MAX {
             blocks.insert((group_id, block));

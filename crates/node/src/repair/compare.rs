@@ -3,8 +3,8 @@
 //! The map has each block's checksum and the sequence of the write that made it. The comparison
 //! samples replica A, then B once it has applied as much as A, then A again once it has applied as
 //! much as B. A block that did not change on A must be equal on both. This metadata is a fraction
-//! of a percent of the payload, so no digests are exchanged first. Never picks a side: it can't
-//! know which replica is right.
+//! of a percent of the payload, so no digests are exchanged first. Never changes a block: a
+//! replica that a majority contradicts only stops serving it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +21,7 @@ use prost::Message;
 use thiserror::Error;
 
 use super::messages::ChangeV1;
-use super::{Repair, scrub};
+use super::{Finding, Repair, scrub};
 use crate::groups::catch_up;
 use crate::limits::SCRUB_FINDINGS_MAX;
 use crate::peers::calls::{Call, Callee, Tag, refused};
@@ -56,6 +56,9 @@ pub(crate) struct StretchAskV1 {
     /// The sequence of a snapshot whose map of the range must be whole.
     #[prost(uint64, optional, tag = "40")]
     pub(crate) snapshot: Option<u64>,
+    /// The caller takes the first block for outvoted, so the replica is to compare it now.
+    #[prost(bool, tag = "41")]
+    pub(crate) is_outvoted: bool,
 }
 
 impl StretchAskV1 {
@@ -130,6 +133,10 @@ impl Repair {
             return Err(refused("has not applied as much as the asker"));
         }
         let replica = group.replica();
+        if ask.is_outvoted {
+            self.scrubs.renew(Finding::Differing, replica.id(), (ask.from, ask.end), &[ask.from]);
+            self.scrubs.recheck_now.notify_one();
+        }
         let (stretch, read) = match ask.reads {
             true => {
                 let read = scrub::read(self, replica, (ask.from, ask.end), PATIENCE).await;
@@ -314,8 +321,20 @@ pub struct Difference {
     pub sides: Vec<Side>,
 }
 
-/// Collects every replica's version of a block, and logs them as an error.
-pub(crate) async fn evidence(repair: &Repair, group_id: GroupId, block: u64) -> Difference {
+impl Difference {
+    /// The replicas whose version is not the one that a majority of all replicas hold.
+    pub(super) fn outvoted(&self) -> impl Iterator<Item = ReplicaId> {
+        let known = || self.sides.iter().filter(|it| it.holds.is_ok());
+        let votes = |side: &Side| known().filter(|it| it.holds == side.holds).count();
+        let majority = known().find(|it| votes(it) * 2 > self.sides.len());
+        known()
+            .filter(move |it| majority.is_some_and(|most| most.holds != it.holds))
+            .map(|it| it.replica)
+    }
+}
+
+/// Collects every replica's version of a block.
+pub(crate) async fn sides(repair: &Repair, group_id: GroupId, block: u64) -> Difference {
     let wanted = StretchAskV1::of(block..block + 1);
     let mut sides = Vec::new();
     for (place, replica) in members(repair, group_id) {
@@ -325,10 +344,22 @@ pub(crate) async fn evidence(repair: &Repair, group_id: GroupId, block: u64) -> 
             .map(|said| versions(&said.stretch(), &(block..block + 1)).remove(&block));
         sides.push(Side { node: place.node, replica, holds });
     }
-    let said: Vec<String> = sides.iter().map(ToString::to_string).collect();
+    Difference { block, sides }
+}
+
+/// Logs a difference as an error, and tells the replicas that are outvoted.
+pub(crate) async fn report(repair: &Repair, group_id: GroupId, difference: &Difference) {
+    let block = difference.block;
+    let said: Vec<String> = difference.sides.iter().map(ToString::to_string).collect();
     tracing::error!(family = %group_id, block, sides = said.join("; "), "replicas differ: nothing is changed. Keep \
         their pools; docs/guide/scrub.md says what to do");
-    Difference { block, sides }
+    let told = StretchAskV1 { is_outvoted: true, ..StretchAskV1::of(block..block + 1) };
+    for member in members(repair, group_id) {
+        if difference.outvoted().any(|replica| replica == member.1) {
+            // A replica that does not hear of it finds the block with its own scrub.
+            let _best_effort = ask(repair, group_id, member, told).await;
+        }
+    }
 }
 
 #[cfg(test)]

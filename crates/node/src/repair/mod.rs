@@ -15,6 +15,7 @@ mod resync;
 mod retention;
 mod rounds;
 mod scrub;
+mod scrub_state;
 mod verify;
 
 use std::cell::{Cell, RefCell};
@@ -42,7 +43,8 @@ use self::refill::LentPins;
 use self::resync::Incoming;
 use self::rounds::Rounds;
 pub use self::scrub::ScrubNow;
-use self::scrub::Scrubs;
+pub(crate) use self::scrub_state::Finding;
+use self::scrub_state::Scrubs;
 pub(crate) use self::verify::Layer;
 pub use self::verify::Verified;
 
@@ -105,7 +107,7 @@ impl Repair {
             lent_pins: LentPins::default(),
             broken: RefCell::default(),
             awaited: Awaited::default(),
-            scrubs: Scrubs::default(),
+            scrubs: Scrubs::load(&context.pool),
             rebuilds: Rebuilds::default(),
             rounds: RefCell::default(),
             resync_received: Cell::new(0),

@@ -4,7 +4,7 @@
 //! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
 
 use ballast_block::{ReplicaId, Sequence};
-use ballast_cluster::changes::Motive;
+use ballast_cluster::changes::{self, Motive};
 use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
@@ -52,8 +52,7 @@ impl Repair {
             return Err(refused("the volume has snapshots: upgrade the node that asks"));
         }
         let copying = self.copying(&pin, call.from, ask);
-        let page = self.read_page(&pin, call.from, ask, copying).await;
-        let page = page.map_err(|error| refused(ResyncError::Read(error)))?;
+        let page = self.read_page(&pin, call.from, ask, copying).await?;
         if page.next.is_none() && copying.is_some() && self.ends_round(&pin, call.from, ask.room) {
             return Err(refused(ROUND_OVER));
         }
@@ -72,15 +71,15 @@ impl Repair {
 
     /// Why a replica joins its volume, if it does.
     pub(super) fn motive_of(&self, to: ReplicaId) -> Option<Motive> {
-        let state = self.cluster.state();
-        let change = state.volume_of_group(state.replica(to)?.group_id)?.change()?;
-        change.add.contains(&to).then_some(change.motive)
+        changes::change_that_adds(&self.cluster.state(), to).map(|change| change.motive)
     }
 
     /// `None` unless a page is of the first copy for a replica that joins.
     pub(super) fn first_copy(&self, to: ReplicaId, since: Sequence) -> Option<Copying> {
         let motive = self.motive_of(to).filter(|_| since == Sequence(0))?;
-        Some(if motive == Motive::Repair { Copying::Repair } else { Copying::Move })
+        let is_urgent =
+            motive == Motive::Repair || changes::replaces_failing_disk(&self.cluster.state(), to);
+        Some(if is_urgent { Copying::Repair } else { Copying::Move })
     }
 
     /// How the sender paces a page, if at all. Only it knows how fast hosts write.
@@ -94,7 +93,11 @@ impl Repair {
         if first.is_some() && ask.from_block == 0 {
             rounds.note_start(to, now);
         }
-        rounds.enter(to, ask.transfer, now).copying(first.is_some(), pin.bytes_written_since(), now)
+        let round = rounds.enter(to, ask.transfer, now);
+        match round.copying(first.is_some(), pin.bytes_written_since(), now) {
+            Some(Copying::Move) if first.is_some() => first,
+            copying => copying,
+        }
     }
 
     /// At the last page of a pin: whether a newer one is to be offered before the install.
@@ -125,11 +128,12 @@ impl Repair {
         to: ReplicaId,
         ask: ResyncPageAskV1,
         copying: Option<Copying>,
-    ) -> Result<DiffPage, ReadError> {
+    ) -> Result<DiffPage, PeerError> {
+        let unreadable = |error| refused(ResyncError::Read(error));
         let (replica, since, from) = (pin.replica(), Sequence(ask.since), ask.from());
         let page_max = self.page_max();
         if ask.holes {
-            return replica.diff_holes(pin, since, from, page_max).await;
+            return replica.diff_holes(pin, since, from, page_max).await.map_err(unreadable);
         }
         let page_max =
             copying.map_or(page_max, |it| self.pace.page_bytes(self.env.now(), it).min(page_max));
@@ -137,17 +141,28 @@ impl Repair {
         for _ in 0..REPAIR_ROUNDS_MAX {
             let blocks = match replica.diff_despite(pin, since, from, page_max, &hopeless).await {
                 Err(ReadError::Damaged { blocks, .. }) => blocks,
-                page => return page,
+                page => return page.map_err(unreadable),
             };
             for &block in &blocks {
                 match self.repair_block(replica, block, Some(to)).await {
                     Ok(()) => {}
+                    Err(NoCopy::Anywhere)
+                        if changes::waits_for_damaged(&self.cluster.state(), to) =>
+                    {
+                        self.groups.unserved().add(replica.group_id(), block.block);
+                        return Err(refused(waits_for_consent(block)));
+                    }
                     Err(NoCopy::Anywhere) if ask.history => hopeless.push(block),
-                    Err(_) => return Err(ReadError::Damaged { replica: replica.id(), blocks }),
+                    Err(_) => {
+                        return Err(unreadable(ReadError::Damaged {
+                            replica: replica.id(),
+                            blocks,
+                        }));
+                    }
                 }
             }
         }
-        replica.diff_despite(pin, since, from, page_max, &hopeless).await
+        replica.diff_despite(pin, since, from, page_max, &hopeless).await.map_err(unreadable)
     }
 
     /// Replaces a damaged block with a peer's copy.
@@ -166,6 +181,16 @@ impl Repair {
             NoCopy::InReach
         })
     }
+}
+
+/// The refusal of a page, which `ballastctl` shows as the reason why a change is blocked.
+fn waits_for_consent(damaged: DamagedBlock) -> String {
+    format!(
+        "no replica can read block {}, and the change would delete an original of it: save a copy \
+         (docs/guide/last-copy.md), then overwrite the block or run `ballastctl volume move \
+         --skip-damaged`",
+        damaged.block
+    )
 }
 
 /// About how many bytes a round after this pin's would copy. A block may be written many times.

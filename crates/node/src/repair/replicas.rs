@@ -58,6 +58,7 @@ impl Repair {
                 refill(&self, &group, &mut refills).await;
                 leave_lead_without_base(&self, &group).await;
                 leave_lead_without_key(&self, &group).await;
+                leave_lead_if_outvoted(&self, &group).await;
                 match vote_lost(&group) {
                     true => self.groups.replace_voteless(&group).await,
                     false => ask_for_newer_term(&self, &group).await,
@@ -240,6 +241,15 @@ async fn leave_lead_without_base(repair: &Repair, group: &Group) {
     if group.leading_term().is_some() && !group.replica().has_base() {
         let heir = repair.groups.pass_lead_on(group).await;
         tracing::warn!(replica = %group.replica().id(), ?heir, "the leader of a clone lacks its base: transferring the leadership");
+    }
+}
+
+/// Hands over if the other replicas agree against this one on some blocks.
+async fn leave_lead_if_outvoted(repair: &Repair, group: &Group) {
+    if group.replica().is_outvoted()
+        && let Some(heir) = repair.groups.pass_lead_on(group).await
+    {
+        tracing::warn!(replica = %group.replica().id(), ?heir, "the other replicas agree against the leader: transferring the leadership");
     }
 }
 

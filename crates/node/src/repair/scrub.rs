@@ -3,25 +3,23 @@
 //!
 //! Damage is repaired from peers, at once or by `crates/node/src/repair/replicas.rs` and
 //! `crates/node/src/repair/refill.rs`. Each stretch read is compared with another replica. Owns
-//! order and pace. The position is not persisted: a pass starts at a random replica and block, so
-//! that a node that restarts often skips nothing for ever.
+//! order and pace: a pass goes through the replicas by id, and continues after a restart.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::ReplicaId;
 use ballast_env::Env;
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::limits::SCRUB_READ_BYTES;
 use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{ReadError, Replica, Stretch};
 
 use super::Repair;
 use super::compare::{self, CompareError, StretchAskV1};
+use super::scrub_state::{BlockV1, Finding};
 use crate::counter::add;
-use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN, SCRUB_FINDINGS_MAX};
+use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN};
 
 /// Delay before the first pass, as a starting node has more urgent work.
 const BEGIN_AFTER: Duration = Duration::from_secs(10);
@@ -29,33 +27,22 @@ const BEGIN_AFTER: Duration = Duration::from_secs(10);
 /// How often unrepaired and differing blocks are rechecked.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(5);
 
+/// How often a pass stores its position, if hosts cause no checkpoints.
+const SAVE_INTERVAL: Duration = Duration::from_mins(30);
+
 /// Pause before retrying a replica that has lost part of its map and is being refilled.
 const TRY_AGAIN: Duration = Duration::from_secs(30);
 const TRIES_MAX: u32 = 20;
 
-/// A set of blocks, as (replica, block).
-type Places = RefCell<BTreeSet<(ReplicaId, u64)>>;
-
-/// What scrubbing has found so far.
-#[derive(Default)]
-pub(crate) struct Scrubs {
-    pub(crate) bytes: Cell<u64>,
-    pub(crate) damaged: Cell<u64>,
-    /// Blocks that were compared with those of another replica.
-    pub(crate) compared: Cell<u64>,
-    /// The last complete pass: its end by the monotonic and the wall clock, and its damage count.
-    pub(crate) last: Cell<Option<(Instant, u64, u64)>>,
-    /// Damaged blocks that no peer could supply.
-    pub(crate) unrepaired: Places,
-    /// Blocks that differ on another replica.
-    differing: Places,
-}
-
 /// A pool's scrub status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubNow {
-    /// Time since the last complete pass; `None` if there was none since the start.
-    pub whole_ago: Option<Duration>,
+    /// Complete passes that ended since the start.
+    pub passes: u64,
+    /// When the last complete pass ended, in milliseconds since 1970.
+    pub whole_ms: Option<u64>,
+    /// Bytes read since the start.
+    pub bytes: u64,
     /// Blocks that were compared with those of another replica since the start.
     pub compared: u64,
     /// Damaged blocks that no peer could supply.
@@ -68,31 +55,15 @@ impl Repair {
     /// The scrub status of this shard's pool.
     pub fn scrubbed(&self) -> ScrubNow {
         let scrubs = &self.scrubs;
-        let whole_ago = scrubs.last.get().map(|(at, ..)| self.env.now().since(at));
-        let (unrepaired, differing) = (scrubs.unrepaired.borrow(), scrubs.differing.borrow());
-        let (compared, unrepaired) = (scrubs.compared.get(), unrepaired.len());
-        ScrubNow { whole_ago, compared, unrepaired, differing: differing.len() }
+        ScrubNow {
+            passes: scrubs.passes.get(),
+            whole_ms: scrubs.progress().whole_ms,
+            bytes: scrubs.bytes.get(),
+            compared: scrubs.compared.get(),
+            unrepaired: scrubs.count(Finding::Unrepaired),
+            differing: scrubs.count(Finding::Differing),
+        }
     }
-}
-
-impl Scrubs {
-    /// A replica's counts of differing blocks and of unrepaired blocks.
-    pub(crate) fn found(&self, replica: ReplicaId) -> (u64, u64) {
-        let of = |places: &Places| {
-            places.borrow().range((replica, 0)..=(replica, u64::MAX)).count() as u64
-        };
-        (of(&self.differing), of(&self.unrepaired))
-    }
-}
-
-/// Replaces a replica's findings in `from..end` with `blocks`, and returns the new ones.
-fn renew(places: &Places, id: ReplicaId, (from, end): (u64, u64), blocks: &[u64]) -> Vec<u64> {
-    let mut places = places.borrow_mut();
-    let before: Vec<_> = places.range((id, from)..(id, end)).copied().collect();
-    before.iter().for_each(|place| _ = places.remove(place));
-    let available = SCRUB_FINDINGS_MAX.saturating_sub(places.len());
-    places.extend(blocks.iter().take(available).map(|&block| (id, block)));
-    blocks.iter().copied().filter(|&block| !before.contains(&(id, block))).collect()
 }
 
 /// The result of reading a stretch.
@@ -124,18 +95,17 @@ pub(crate) async fn read(
             unrepaired_writes.push(damaged.sequence.0);
         }
     }
-    // Checkpoint, so that a reported repair survives a crash.
-    if unrepaired.len() < seen.damaged.len() {
+    let damaged = seen.damaged.len() as u64 + seen.renewed_pages;
+    repair.scrubs.renew(Finding::Unrepaired, replica.id(), (from, seen.stretch.next), &unrepaired);
+    // Checkpoint, so that a reported repair or finding survives a crash.
+    if repair.scrubs.take_unsaved() || unrepaired.len() < seen.damaged.len() {
         let problem = |error: CheckpointError| ReadError::Disk {
             replica: replica.id(),
             problem: error.to_string(),
         };
         repair.pool.checkpoint().await.map_err(problem)?;
     }
-    let damaged = seen.damaged.len() as u64 + seen.renewed_pages;
-    add(&repair.scrubs.bytes, seen.bytes);
-    add(&repair.scrubs.damaged, damaged);
-    renew(&repair.scrubs.unrepaired, replica.id(), (from, seen.stretch.next), &unrepaired);
+    repair.scrubs.note_read(seen.bytes, damaged);
     Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unrepaired, unrepaired_writes }))
 }
 
@@ -153,16 +123,41 @@ async fn examine(
         Ok(Some(blocks)) => {
             let written = stretch.written.iter().map(|it| it.crcs.len() as u64);
             add(&repair.scrubs.compared, written.sum());
-            let stretch = (range.0, stretch.next);
-            for block in renew(&repair.scrubs.differing, replica.id(), stretch, &blocks) {
-                compare::evidence(repair, replica.group_id(), block).await;
-            }
+            note_differing(repair, replica, (range.0, stretch.next), &blocks).await;
         }
         Err(error) => {
             tracing::debug!(replica = %replica.id(), from = range.0, %error, "not compared");
         }
     }
     Ok((stretch.next, read.bytes))
+}
+
+/// Records the blocks of a stretch that differ on a peer, and those of them on which this replica
+/// is outvoted. A block stays outvoted until it no longer differs.
+async fn note_differing(repair: &Repair, replica: &Replica, stretch: (u64, u64), blocks: &[u64]) {
+    let (scrubs, id) = (&repair.scrubs, replica.id());
+    let new = scrubs.renew(Finding::Differing, id, stretch, blocks);
+    let (known, mut outvoted) = (scrubs.of(Finding::Outvoted, id), Vec::new());
+    for block in scrubs.of(Finding::Differing, id).into_iter().filter(|it| blocks.contains(it)) {
+        let difference = compare::sides(repair, replica.group_id(), block).await;
+        if known.contains(&block) || difference.outvoted().any(|it| it == id) {
+            outvoted.push(block);
+        }
+        if new.contains(&block) {
+            compare::report(repair, replica.group_id(), &difference).await;
+        }
+    }
+    scrubs.renew(Finding::Outvoted, id, stretch, &outvoted);
+    if scrubs.take_unsaved() {
+        save(repair).await;
+    }
+}
+
+/// Stores the findings and the progress with a checkpoint.
+async fn save(repair: &Repair) {
+    if let Err(error) = repair.pool.checkpoint().await {
+        tracing::warn!(%error, "can't write a checkpoint for the scrub");
+    }
 }
 
 /// Returns the blocks that differ on the next replica by id, if there is one. This covers every
@@ -194,8 +189,8 @@ async fn compare_with_next(
 /// The rate limit of a pass.
 struct Pace {
     bytes_per_second: u64,
-    /// When the findings were last rechecked.
-    rechecked: Instant,
+    /// When the position was last stored.
+    saved: Instant,
 }
 
 impl Pace {
@@ -203,7 +198,7 @@ impl Pace {
     fn new(bytes: u64, period: Duration, now: Instant) -> Self {
         let wanted = bytes / (period / 2).as_secs().max(1);
         let range = SCRUB_BYTES_PER_SECOND_MIN..=SCRUB_BYTES_PER_SECOND_MAX;
-        Self { bytes_per_second: wanted.clamp(*range.start(), *range.end()), rechecked: now }
+        Self { bytes_per_second: wanted.clamp(*range.start(), *range.end()), saved: now }
     }
 
     fn time_of(&self, bytes: u64) -> Duration {
@@ -225,41 +220,59 @@ impl Pace {
 }
 
 impl Repair {
-    /// Scrubs the pool once per `period`, and rechecks the findings in between.
+    /// Scrubs the pool once per `period`. A start continues the pass under way, or begins one.
     pub(crate) async fn run_scrub(self: Rc<Self>, period: Duration) {
         let env = &self.env;
         env.sleep(BEGIN_AFTER.min(period)).await;
         loop {
             let begun = env.now();
             pass(&self, period).await;
-            while env.now().since(begun) < period {
-                env.sleep(RECHECK_INTERVAL.min(period)).await;
-                recheck(&self).await;
-            }
+            env.sleep(period.saturating_sub(env.now().since(begun))).await;
+        }
+    }
+
+    /// Rechecks the findings, whoever made them, and also if no scrub is configured.
+    pub(crate) async fn run_rechecks(self: Rc<Self>) {
+        let period = self.config.scrub_period.unwrap_or(RECHECK_INTERVAL);
+        loop {
+            let told = self.scrubs.recheck_now.notified();
+            timeout(&self.env, RECHECK_INTERVAL.min(period), told).await;
+            recheck(&self).await;
         }
     }
 }
 
-/// Reads everything that is on the pool now.
+/// Reads everything that is on the pool now, from where the pass under way has stopped.
 async fn pass(repair: &Repair, period: Duration) {
-    let env = &repair.env;
-    let damaged = repair.scrubs.damaged.get();
+    let (env, scrubs) = (&repair.env, &repair.scrubs);
+    scrubs.advance(|it| {
+        it.first_ms.get_or_insert(env.wall_ms());
+        if it.next.is_none() {
+            (it.next, it.has_gaps, it.damaged) = (Some(BlockV1::default()), false, 0);
+        }
+    });
     // Data that only start-up reads is rewritten instead of scrubbed.
-    if let Err(error) = repair.pool.checkpoint().await {
-        tracing::warn!(%error, "can't write a checkpoint before the scrub");
-    }
+    save(repair).await;
     let mut pace = Pace::new(repair.pool.space().live, period, env.now());
+    let start = scrubs.progress().next.unwrap_or_default();
     let mut replicas: Vec<ReplicaId> = repair.pool.replicas().iter().map(Replica::id).collect();
-    replicas.sort_by_cached_key(|_| env.random_u64());
-    let mut is_whole = true;
-    for id in replicas {
-        is_whole &= read_log(repair, id, &pace).await;
-        is_whole &= read_blocks(repair, id, &mut pace).await;
+    replicas.sort_unstable();
+    for id in replicas.into_iter().filter(|id| id.0 >= start.replica) {
+        let from = if id.0 == start.replica { start.block } else { 0 };
+        let has_log = from > 0 || read_log(repair, id, &pace).await;
+        scrubs.advance(|it| it.has_gaps |= !has_log);
+        let has_blocks = read_blocks(repair, id, from, &mut pace).await;
+        scrubs.advance(|it| it.has_gaps |= !has_blocks);
     }
-    let damaged = repair.scrubs.damaged.get() - damaged;
-    if is_whole {
-        repair.scrubs.last.set(Some((env.now(), env.wall_ms(), damaged)));
-    }
+    scrubs.advance(|it| {
+        it.next = None;
+        if !it.has_gaps {
+            (it.whole_ms, it.whole_damaged) = (Some(env.wall_ms()), it.damaged);
+        }
+    });
+    save(repair).await;
+    let (is_whole, damaged) = (!scrubs.progress().has_gaps, scrubs.progress().damaged);
+    add(&scrubs.passes, is_whole.into());
     tracing::info!(pool = %repair.pool.id(), is_whole, damaged, "pool was scrubbed");
 }
 
@@ -277,8 +290,7 @@ async fn read_log(repair: &Repair, id: ReplicaId, pace: &Pace) -> bool {
                 return false;
             }
         };
-        add(&repair.scrubs.bytes, seen.bytes);
-        add(&repair.scrubs.damaged, seen.damaged);
+        repair.scrubs.note_read(seen.bytes, seen.damaged);
         at = seen.next;
         drop(replica);
         pace.rest(env, begun, seen.bytes).await;
@@ -286,35 +298,31 @@ async fn read_log(repair: &Repair, id: ReplicaId, pace: &Pace) -> bool {
     true
 }
 
-/// Scrubs a replica's blocks from a random start, wrapping around. Returns whether all were read.
-async fn read_blocks(repair: &Repair, id: ReplicaId, pace: &mut Pace) -> bool {
-    let env = &repair.env;
-    let end = repair.pool.replica(id).map_or(0, |replica| replica.mapped_end());
-    let start = env.random_u64() % end.max(1);
-    for (mut at, end) in [(start, u64::MAX), (0, start)] {
-        let mut tries = 0;
-        while at < end {
-            let Some(replica) = repair.pool.replica(id) else { return true };
-            let begun = env.now();
-            let seen = examine(repair, &replica, (at, end), pace.patience()).await;
-            if env.now().since(pace.rechecked) >= RECHECK_INTERVAL {
-                pace.rechecked = env.now();
-                recheck(repair).await;
+/// Scrubs a replica's blocks from `at` on. Returns whether all were read.
+async fn read_blocks(repair: &Repair, id: ReplicaId, mut at: u64, pace: &mut Pace) -> bool {
+    let (env, mut tries) = (&repair.env, 0);
+    while at < u64::MAX {
+        let Some(replica) = repair.pool.replica(id) else { return true };
+        let begun = env.now();
+        let seen = examine(repair, &replica, (at, u64::MAX), pace.patience()).await;
+        drop(replica);
+        match seen {
+            Ok((next, bytes)) => {
+                (at, tries) = (next, 0);
+                repair.scrubs.advance(|it| it.next = Some(BlockV1::new(id, at)));
+                if env.now().since(pace.saved) >= SAVE_INTERVAL {
+                    pace.saved = env.now();
+                    save(repair).await;
+                }
+                pace.rest(env, begun, bytes).await;
             }
-            drop(replica);
-            match seen {
-                Ok((next, bytes)) => {
-                    (at, tries) = (next, 0);
-                    pace.rest(env, begun, bytes).await;
-                }
-                Err(_) if tries < TRIES_MAX => {
-                    tries += 1;
-                    env.sleep(TRY_AGAIN).await;
-                }
-                Err(error) => {
-                    tracing::warn!(replica = %id, %error, "the scrub can't read all of a replica's data");
-                    return false;
-                }
+            Err(_) if tries < TRIES_MAX => {
+                tries += 1;
+                env.sleep(TRY_AGAIN).await;
+            }
+            Err(error) => {
+                tracing::warn!(replica = %id, %error, "the scrub can't read all of a replica's data");
+                return false;
             }
         }
     }
@@ -324,15 +332,11 @@ async fn read_blocks(repair: &Repair, id: ReplicaId, pace: &mut Pace) -> bool {
 /// Rechecks unrepaired and differing blocks: a host may have overwritten them, or a peer may be
 /// back.
 async fn recheck(repair: &Repair) {
-    let scrubs = &repair.scrubs;
-    let places: BTreeSet<_> = {
-        let (unrepaired, differing) = (scrubs.unrepaired.borrow(), scrubs.differing.borrow());
-        unrepaired.union(&differing).copied().collect()
-    };
-    for (id, block) in places {
+    for (id, block) in repair.scrubs.places() {
         let Some(replica) = repair.pool.replica(id) else {
-            renew(&scrubs.unrepaired, id, (0, u64::MAX), &[]);
-            renew(&scrubs.differing, id, (0, u64::MAX), &[]);
+            for finding in [Finding::Unrepaired, Finding::Differing, Finding::Outvoted] {
+                repair.scrubs.renew(finding, id, (0, u64::MAX), &[]);
+            }
             continue;
         };
         if let Err(error) = examine(repair, &replica, (block, block + 1), Duration::ZERO).await {

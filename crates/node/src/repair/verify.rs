@@ -278,7 +278,8 @@ async fn stretch(
         }
     }
     for block in differing.into_iter().take(DIFFERENCES_MAX) {
-        let difference = compare::evidence(repair, group_id, block).await;
+        let difference = compare::sides(repair, group_id, block).await;
+        compare::report(repair, group_id, &difference).await;
         let is_later =
             |it: &Side| matches!(it.holds, Ok(Some((write, _))) if !layer.may_show(write));
         if !difference.sides.iter().all(is_later) {

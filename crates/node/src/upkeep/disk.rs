@@ -1,8 +1,10 @@
-//! Tells the cluster the class of this shard's disk, and when it is slow or failing.
+//! Tells the cluster the class of this shard's disk, its limit of replicas, and when it is slow or
+//! failing.
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::Feature;
 use ballast_cluster::disks::{Condition, DiskChange};
 use ballast_cluster::limits::SLOW_WRITE_MICROS;
 use ballast_cluster::{Command, Pool};
@@ -23,7 +25,8 @@ impl Upkeep {
         for round in 0..u64::MAX {
             self.env.sleep(ROUND).await;
             let Some(pool) = self.own_pool() else { continue };
-            let is_slow = round.is_multiple_of(COMPARISON_ROUNDS) && self.is_slow(&pool).await;
+            let is_slow = self.pool.is_stalled()
+                || round.is_multiple_of(COMPARISON_ROUNDS) && self.is_slow(&pool).await;
             if is_slow {
                 slow_at = self.env.now();
             }
@@ -40,12 +43,20 @@ impl Upkeep {
                 Condition::Slow => has_recovered.then_some(Condition::Sound),
             };
             let class = self.admin.disk().class.filter(|&it| pool.disk.class != Some(it));
-            if let Some(change) = class.map(DiskChange::Class).or(found.map(DiskChange::Condition))
-            {
+            let change = class.map(DiskChange::Class).or(found.map(DiskChange::Condition));
+            if let Some(change) = change.or(self.new_replica_limit(&pool)) {
                 // A later round tries again.
                 let _ = self.cluster.propose(&Command::Disk(pool.id, change)).await;
             }
         }
+    }
+
+    /// A pool's limit rises when the pool grows.
+    fn new_replica_limit(&self, pool: &Pool) -> Option<DiskChange> {
+        let most = self.pool.budget().replicas;
+        (self.cluster.state().level().has(Feature::ReplicaLimits)
+            && most != pool.disk.replicas_max())
+        .then_some(DiskChange::ReplicasMax(most as u32))
     }
 
     /// The cluster's record of this shard's pool, once the cluster has accepted it.

@@ -84,7 +84,8 @@ impl Upkeep {
                 let theirs = all.filter(|member| self.owes(member, place));
                 owed.extend(theirs.map(|it| (it.group().replica().group_id(), place)));
             }
-            if self.should_lead(self.groups.place()) {
+            // A stall counts at once, because the cluster may be unable to record it.
+            if self.should_lead(self.groups.place()) && !self.pool.is_stalled() {
                 self.give_back_some(&mut owed).await;
                 continue;
             }

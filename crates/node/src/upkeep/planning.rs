@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeShard, PoolId, ShardId};
+use ballast_block::{NodeShard, PoolId, ShardId, VolumeId};
 use ballast_cluster::attributes::Goal;
 use ballast_cluster::changes::Motive;
 use ballast_cluster::health::{WatchV1, handle};
@@ -31,8 +31,9 @@ impl Upkeep {
     pub(crate) async fn run_planner(self: Rc<Self>) {
         let (mut watch, mut recorder) = (Watch::default(), Recorder::default());
         let (mut requests, mut rounds_left) = (self.requests(), 0_usize);
+        let mut awaited = Vec::new();
         loop {
-            self.env.sleep(ROUND).await;
+            self.refill_for_a_round(&mut awaited, &mut recorder).await;
             if !self.admin.is_ready() {
                 continue;
             }
@@ -52,6 +53,7 @@ impl Upkeep {
                 true => self.plan_and_propose(&mut recorder).await,
                 false => Vec::new(),
             };
+            awaited = self.ahead_of_queue(&moves);
             let to_reduce = moves.iter().filter(|it| rank == 0 && it.turn == Turn::AfterVerifying);
             self.to_reduce.set(to_reduce.map(|it| it.volume).collect());
             moves.retain(|it| it.motive != Motive::Asked && it.turn.is_near());
@@ -59,6 +61,33 @@ impl Upkeep {
             let rounds = if rank == 0 && !moves.is_empty() { 1 } else { QUIET_ROUNDS };
             rounds_left = rounds * (1 + self.cluster.state().volumes().count() / VOLUMES_PER_ROUND);
         }
+    }
+
+    /// Waits for a round. Whenever half of the `awaited` moves have ended meanwhile, begins the
+    /// next ones at once.
+    async fn refill_for_a_round(&self, awaited: &mut Vec<VolumeId>, recorder: &mut Recorder) {
+        let end = self.env.now().after(ROUND);
+        while self.env.now() < end {
+            let left = end.since(self.env.now());
+            if awaited.is_empty() {
+                return self.env.sleep(left).await;
+            }
+            let is_half_done = |state: &ClusterState| {
+                awaited.iter().filter(|&&it| is_changing(state, it)).count() * 2 <= awaited.len()
+            };
+            if self.cluster.until(&self.env, left, is_half_done).await {
+                *awaited = self.ahead_of_queue(&self.plan_and_propose(recorder).await);
+            }
+        }
+    }
+
+    /// The volumes whose moves keep others in the queue, if this node is the first to plan.
+    fn ahead_of_queue(&self, moves: &[Move]) -> Vec<VolumeId> {
+        if moves.iter().all(|it| it.turn != Turn::Queued) || self.rank() > 0 {
+            return Vec::new();
+        }
+        let state = self.cluster.state();
+        moves.iter().map(|it| it.volume).filter(|&it| is_changing(&state, it)).collect()
     }
 
     /// The partners that this shard does not hear, and on shard 0 also the nodes.
@@ -128,6 +157,10 @@ impl Upkeep {
         }
         moves
     }
+}
+
+fn is_changing(state: &ClusterState, volume: VolumeId) -> bool {
+    state.volume(volume).is_some_and(|it| it.change().is_some())
 }
 
 fn in_words(state: &ClusterState, one: &Move) -> String {

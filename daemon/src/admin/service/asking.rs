@@ -14,7 +14,7 @@ use crate::admin::access::Access;
 use crate::admin::change::Change;
 use crate::admin::diagnostics::Diagnostics;
 use crate::admin::errors::{self, volume_unknown};
-use crate::admin::status::Watcher;
+use crate::admin::status::{Watcher, with_conditions};
 use crate::admin::status_report::StatusReport;
 use crate::admin::verify;
 use crate::shard::{Shard, ShardEnded};
@@ -135,7 +135,7 @@ impl Service {
 
     /// A volume with its health, without a report on all the others.
     pub(super) async fn shown(&self, volume: &Volume) -> Result<api::Volume, Status> {
-        Ok(self.status_report_of(Cover::Group(volume.group_id)).await?.volume(volume))
+        Ok(with_conditions(&self.status_report_of(Cover::Group(volume.group_id)).await?, volume))
     }
 
     /// Replaces "unavailable" by the cause, if no node could verify that piece either.

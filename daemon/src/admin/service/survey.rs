@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
 use ballast_api::v1::surveys_server::Surveys;
+use ballast_node::cluster::health::Redundancy;
 use ballast_node::cluster::health::handle;
 use tonic::{Request, Response, Status};
 
 use super::{Service, moves};
-use crate::admin::status::{Watcher, with_conditions};
+use crate::admin::status::{Watcher, with_conditions, without_conditions};
 use crate::admin::status_report::{StatusReport, count};
 use crate::admin::visitor::Visitor;
 use crate::admin::{pools, roles};
@@ -35,8 +36,8 @@ fn survey(mut seen: StatusReport, watcher: &Watcher) -> Result<api::GetSurveyRes
     let troubled = BTreeSet::from_iter(status.reasons.iter().map(|it| it.object.clone()));
     let brief = |volume| {
         // Conditions are reasons, and finding none again would take as long as all the rest.
-        if !troubled.contains(&handle(volume)) {
-            return seen.volume(volume);
+        if !troubled.contains(&handle(volume)) && seen.redundancy(volume) == Redundancy::Ok {
+            return without_conditions(&seen, volume);
         }
         let mut shown = with_conditions(&seen, volume);
         shown.conditions.iter_mut().for_each(|it| it.message = String::new());

@@ -1,30 +1,62 @@
-//! What each status reason of a volume means for its users. CSI's volume health is made of these.
+//! What each status reason of a volume means for its users, and the health that follows from that.
 
 use ballast_api::v1::{self as api, Effect};
-use ballast_node::cluster::{ReplicaState, Volume};
+use ballast_node::cluster::{ReplicaState, Volume, VolumePhase};
 
-use super::volumes::{all_maps_are_damaged, of_one};
+use super::volumes::{UNAVAILABLE, all_maps_are_damaged, of_one};
 use crate::admin::status_report::StatusReport;
 
 /// A volume, and what is wrong with it.
 pub fn with_conditions(seen: &StatusReport, volume: &Volume) -> api::Volume {
+    let conditions = conditions(seen, volume);
+    let shown = seen.volume(volume, health(volume, &conditions));
+    api::Volume { conditions, ..shown }
+}
+
+/// A volume that the caller knows to have no condition.
+pub fn without_conditions(seen: &StatusReport, volume: &Volume) -> api::Volume {
+    seen.volume(volume, health(volume, &[]))
+}
+
+/// The health that users see.
+pub fn health_of(seen: &StatusReport, volume: &Volume) -> api::VolumeHealth {
+    health(volume, &conditions(seen, volume))
+}
+
+/// The worst effect among a volume's conditions. A volume that serves nothing is unavailable, also
+/// if its data is lost.
+fn health(volume: &Volume, conditions: &[api::VolumeCondition]) -> api::VolumeHealth {
+    let has = |effect| conditions.iter().any(|it| it.effect() == effect);
+    if volume.phase_for_users() != VolumePhase::Ready {
+        api::VolumeHealth::Unspecified
+    } else if has(Effect::Inaccessible) || conditions.iter().any(|it| it.code == UNAVAILABLE) {
+        api::VolumeHealth::Unavailable
+    } else if has(Effect::DataLoss) {
+        api::VolumeHealth::DataLoss
+    } else if has(Effect::Degraded) {
+        api::VolumeHealth::Degraded
+    } else {
+        api::VolumeHealth::Ok
+    }
+}
+
+fn conditions(seen: &StatusReport, volume: &Volume) -> Vec<api::VolumeCondition> {
     let condition = |api::HealthReason { code, message, .. }| api::VolumeCondition {
         effect: effect(seen, volume, &code).into(),
         code,
         message,
     };
-    let conditions = of_one(seen, volume).into_iter().map(condition).collect();
-    api::Volume { conditions, ..seen.volume(volume) }
+    of_one(seen, volume).into_iter().map(condition).collect()
 }
 
 /// Data counts as lost only if no replica that is away could have it.
 fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
     let mut kept = seen.counted(volume).filter(|it| it.state != ReplicaState::Lost);
     match code {
-        "volume-unavailable" if kept.next().is_none() => Effect::DataLoss,
+        UNAVAILABLE if kept.next().is_none() => Effect::DataLoss,
         "blocks-damaged" if kept.all(|it| seen.report(it).is_some()) => Effect::DataLoss,
         "map-damaged" if all_maps_are_damaged(seen, volume) => Effect::DataLoss,
-        "volume-unavailable" | "write-in-doubt" | "writes-wait" => Effect::Inaccessible,
+        UNAVAILABLE | "write-in-doubt" | "writes-wait" => Effect::Inaccessible,
         _ => Effect::Degraded,
     }
 }

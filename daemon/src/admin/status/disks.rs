@@ -24,6 +24,13 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
             ..reason(severity, code, &pool.id.to_string(), message)
         };
         let (id, on) = (pool.id, seen.name_of(pool.node));
+        if seen.live_pool(pool).is_some_and(|it| it.disk_stalls) {
+            let message = format!(
+                "the disk of pool {id} of {on} has not answered an operation for several seconds, \
+                 so others lead: check the disk and its cable (docs/guide/pools.md)"
+            );
+            reasons.push(about(api::ClusterHealth::Degraded, "disk-stalled", message));
+        }
         if pool.disk.condition == Condition::Failing {
             let left = progress(seen, pool, &moves);
             let message = format!(
@@ -65,8 +72,9 @@ fn slow(seen: &StatusReport, pool: &Pool) -> Option<String> {
         let micros = seen.live_pool(pool).and_then(|it| it.write_micros);
         let now = micros.map_or_default(|it| format!(" ({} ms now)", it / 1000));
         format!(
-            "writes to pool {id} of {on} took much longer than its partners' within the last \
-             hour{now}, so others lead: check its disk, or retire it (docs/guide/pools.md)"
+            "within the last hour the disk of pool {id} of {on} stalled, or its writes took much \
+             longer than its partners'{now}, so others lead: check the disk, or retire it \
+             (docs/guide/pools.md)"
         )
     })
 }

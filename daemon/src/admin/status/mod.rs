@@ -10,6 +10,7 @@ mod nodes;
 mod notes;
 mod onsets;
 mod pools;
+mod progress;
 pub mod security;
 mod snapshots;
 mod standstills;
@@ -19,13 +20,13 @@ use std::time::Instant;
 
 use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
-use ballast_node::cluster::health::{Provisioning, VolumeHealth};
+use ballast_node::cluster::health::Provisioning;
 use ballast_node::cluster::{PoolState, ReplicaState};
 use ballast_node::config::Contact;
 
 use super::ancestry::listed;
 use super::status_report::{StatusReport, count};
-pub use conditions::with_conditions;
+pub use conditions::{with_conditions, without_conditions};
 pub use nodes::removal_waits_for;
 use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
@@ -37,12 +38,14 @@ pub use volumes::all_maps_are_damaged;
 pub struct Watcher {
     onsets: Onsets,
     standstills: Standstills,
+    progress: progress::Progress,
 }
 
 impl Watcher {
     /// The answer to `GetStatus`, with the time at which each reason first appeared.
     pub fn status(&self, status_report: &mut StatusReport) -> api::GetStatusResponse {
         status_report.standing_still = self.standstills.watch(status_report, Instant::now());
+        status_report.stuck = self.progress.watch(status_report, Instant::now());
         let mut status = status(status_report);
         let now_ms = status_report.wall_ms();
         self.onsets.date(&mut status, now_ms);
@@ -76,14 +79,19 @@ pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
         keys::all(status_report, &mut reasons);
         snapshots::all(status_report, &mut reasons);
         volumes::all(status_report, &mut reasons);
+        progress::all(status_report, &mut reasons);
         backups::all(status_report, &mut reasons);
     }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
+    // An open node is less urgent than any other reason.
+    let (open, open_on_purpose) = security::open(status_report).unzip();
+    reasons.extend(open);
     let worst = reasons.first().map(|reason| reason.severity);
     let leader = status_report.leader(GroupId::CLUSTER).map_or(0, |(node, _)| node.0);
     api::GetStatusResponse {
         health: worst.unwrap_or(api::ClusterHealth::Ok.into()),
         reasons,
+        open_on_purpose: open_on_purpose.unwrap_or_default(),
         cluster_id: status_report.state.cluster().to_string(),
         generation: status_report.state.generation(),
         leader_node: leader,
@@ -155,8 +163,10 @@ fn counts(status_report: &StatusReport) -> api::Counts {
     let state = &status_report.state;
     let shown = state.volumes().filter(|volume| !volume.is_deleted()).count();
     let living = || state.volumes().filter(|volume| volume.is_live());
-    let healths = Vec::from_iter(living().map(|volume| status_report.health(volume)));
-    let health = |wanted: VolumeHealth| count(healths.iter().filter(|it| **it == wanted).count());
+    let healths =
+        Vec::from_iter(living().map(|volume| conditions::health_of(status_report, volume)));
+    let health =
+        |wanted: api::VolumeHealth| count(healths.iter().filter(|it| **it == wanted).count());
     let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
     let missing = status_report.members.all().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
@@ -172,9 +182,9 @@ fn counts(status_report: &StatusReport) -> api::Counts {
             working().filter(|it| status_report.node_report(it.node).is_some()).count(),
         ),
         volumes: count(shown),
-        volumes_ok: health(VolumeHealth::Ok),
-        volumes_degraded: health(VolumeHealth::Degraded),
-        volumes_unavailable: health(VolumeHealth::Unavailable),
+        volumes_ok: health(api::VolumeHealth::Ok),
+        volumes_degraded: health(api::VolumeHealth::Degraded) + health(api::VolumeHealth::DataLoss),
+        volumes_unavailable: health(api::VolumeHealth::Unavailable),
         volumes_deleting: count(shown - living().count()),
         replicas: count(kept.count()),
         capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),

@@ -71,6 +71,43 @@ pub fn nvme_key_missing(node: &str) -> String {
     )
 }
 
+/// The nodes that admit other machines without a certificate, each with whether its configuration
+/// says so. Release 0.2.0 does not report its listeners or its keys, and counts as having both.
+fn open_nodes(seen: &StatusReport) -> Vec<(&str, bool)> {
+    let nodes = seen.state.nodes().filter_map(|node| {
+        let report = seen.node_report(node.id)?.security.as_ref()?;
+        let is_required = |traffic: &Traffic| {
+            // A node without a certificate lets its peers in whatever the cluster requires.
+            let follows_rule = report.certificate.is_some() || *traffic != Traffic::Peers;
+            report.requires || follows_rule && seen.state.security().required.contains(traffic)
+        };
+        let exposure = report.exposure.as_ref();
+        let is_reachable = |it: &Traffic| {
+            exposure.is_none_or(|all| all.reachable.iter().any(|of| of == it.name()))
+        };
+        let is_open = Traffic::ALL.iter().any(|it| is_reachable(it) && !is_required(it));
+        is_open.then(|| (&*node.name, exposure.is_none_or(|it| it.allows_plain)))
+    });
+    nodes.collect()
+}
+
+/// The reason for the health `open`, if any node is open, and whether all are open on purpose.
+pub fn open(seen: &StatusReport) -> Option<(api::HealthReason, bool)> {
+    let open = open_nodes(seen);
+    let is_on_purpose = open.iter().all(|(_, says_so)| *says_so);
+    let names = Vec::from_iter(open.iter().map(|(name, _)| *name)).join(", ");
+    let accept = match is_on_purpose {
+        true => "",
+        false => ", or accept that with `insecure = true` in each node's configuration",
+    };
+    let message = format!(
+        "other machines get into {names} without a certificate: require TLS \
+         (docs/guide/security.md){accept}"
+    );
+    let reason = reason(api::ClusterHealth::Open, "nodes-open", "", message);
+    (!open.is_empty()).then_some((reason, is_on_purpose))
+}
+
 /// The notes of a status.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     if seen.node_report(seen.own).is_none_or(|own| own.security.is_none()) {

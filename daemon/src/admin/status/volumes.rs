@@ -6,7 +6,7 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::NodeId;
 use ballast_block::show::show_seconds;
-use ballast_node::cluster::health::{Role, VolumeHealth};
+use ballast_node::cluster::health::{Redundancy, Role};
 use ballast_node::cluster::{Replica, ReplicaState, Volume};
 use ballast_node::groups::ReplicaReportV1;
 
@@ -17,6 +17,9 @@ use crate::admin::status_report::{StatusReport, count};
 
 /// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
 const WAITS_MIN: Duration = Duration::from_secs(5);
+
+/// The code of the reason for a volume without a leader.
+pub const UNAVAILABLE: &str = "volume-unavailable";
 
 const DIVERGED: &str = "it has diverged, with acknowledged writes that the volume has lost: export it \
     if you need them, then move it or replace its pool (docs/guide/trouble.md)";
@@ -38,24 +41,19 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 /// The status reasons for one volume.
 pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthReason> {
     let (name, mut reasons) = (&handle(volume), Vec::new());
-    match status_report.health(volume) {
-        VolumeHealth::Unavailable => {
+    match status_report.redundancy(volume) {
+        Redundancy::Unavailable => {
             reasons.extend(doubts::of_group(status_report, volume.group_id, Some(name)));
             let message = unavailable(status_report, volume);
-            reasons.push(reason(
-                api::ClusterHealth::Unavailable,
-                "volume-unavailable",
-                name,
-                message,
-            ));
+            reasons.push(reason(api::ClusterHealth::Unavailable, UNAVAILABLE, name, message));
         }
-        VolumeHealth::Degraded => reasons.push(reason(
+        Redundancy::Degraded => reasons.push(reason(
             api::ClusterHealth::Degraded,
             "volume-degraded",
             name,
             degraded(status_report, volume),
         )),
-        VolumeHealth::Ok | VolumeHealth::Unknown => {}
+        Redundancy::Ok | Redundancy::Unknown => {}
     }
     for add in [stalled, map_damaged, waiting, scrubbed] {
         add(status_report, volume, &mut reasons);
@@ -73,6 +71,9 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
     let describe = |replica: &Replica| {
         let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
             _ if status_report.report(replica).is_some_and(|it| it.diverged) => "has diverged".to_owned(),
+            _ if status_report.report(replica).is_some_and(|it| it.outvoted) => {
+                "has blocks that the others contradict, and does not lead".to_owned()
+            }
             _ if stall(status_report, replica).is_some() => "is behind, and gets no further".to_owned(),
             (Some(rebuild), _) => format!("is being rebuilt: {rebuild}"),
             _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
@@ -327,7 +328,7 @@ fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
         "writes of volume {name} have been waiting for space in a pool for {waits} s (pods wait on, other \
          clients may be refused in the end): {remedy}"
     );
-    reasons.push(reason(api::ClusterHealth::Degraded, "writes-wait", name, message));
+    reasons.push(reason(api::ClusterHealth::Unavailable, "writes-wait", name, message));
 }
 
 /// Reports differing or unrepaired blocks found by scrubbing or reading a volume.

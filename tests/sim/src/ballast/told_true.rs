@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::VolumePhase;
-use ballast_cluster::health::{Observation, VolumeHealth};
+use ballast_cluster::health::{Observation, Redundancy};
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::LogId;
 
@@ -135,7 +135,7 @@ fn statements(seen: &Observation) -> Vec<(GroupId, Statement, usize)> {
     let in_sync = seen.state.replicas().filter(|it| seen.in_sync(it));
     let mut all: Vec<_> = in_sync.map(|it| (it.group_id, Statement::InSync(it.id), 1)).collect();
     let ready = || seen.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
-    let ok = ready().filter(|it| seen.health(it) == VolumeHealth::Ok);
+    let ok = ready().filter(|it| seen.redundancy(it) == Redundancy::Ok);
     all.extend(ok.map(|it| (it.group_id, Statement::Ok, it.replica_count as usize)));
     for pool in seen.state.pools().filter(|it| seen.check_can_be_missed(it).is_ok()) {
         let statement = Statement::CanMiss(pool.id);

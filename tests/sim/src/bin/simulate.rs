@@ -154,6 +154,7 @@ const PLANTS: &[(&str, Plant)] = &[
     ("offer-without-terms", Plant::Bug(PlantedBug::OfferWithoutTerms)),
     ("term-ids-ignored", Plant::Bug(PlantedBug::TermIdsIgnored)),
     ("majority-ends-doubt", Plant::Bug(PlantedBug::MajorityEndsDoubt)),
+    ("hung-read-unnoticed", Plant::Bug(PlantedBug::HungReadUnnoticed)),
     ("leases-outlive-rewind", Plant::Bug(PlantedBug::LeasesOutliveRewind)),
     ("voter-removed", Plant::Bug(PlantedBug::VoterRemoved)),
     ("promoted-behind", Plant::Bug(PlantedBug::PromotedBehind)),

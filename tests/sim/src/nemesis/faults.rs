@@ -78,6 +78,8 @@ pub enum Fault {
     ReturnLate,
     /// As `Rot` after a power loss, in the last header. Often another node returns late.
     RotLastHeader,
+    /// A disk takes writes, and answers reads only after its node has noticed, or has stopped it.
+    HangReads,
 }
 
 impl Fault {
@@ -88,7 +90,7 @@ impl Fault {
 }
 
 /// All kinds of faults except those in `SPREAD`.
-const FAULTS: [Fault; 24] = [
+const FAULTS: [Fault; 25] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::KillSoon,
@@ -113,6 +115,7 @@ const FAULTS: [Fault; 24] = [
     Fault::CrashInInstall,
     Fault::ReturnLate,
     Fault::RotLastHeader,
+    Fault::HangReads,
 ];
 
 /// Faults after which nodes must be restarted.

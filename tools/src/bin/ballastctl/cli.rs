@@ -123,7 +123,7 @@ pub enum Command {
     /// Whether the cluster is well, and if not, why
     #[command(after_help = STATUS_HELP)]
     Status {
-        /// Tell by the exit code, too: 0 ok, 3 degraded, 4 unavailable
+        /// Tell by the exit code, too: 0 ok, 3 degraded or open by accident, 4 unavailable
         #[arg(long)]
         exit_code: bool,
         /// A line for each volume, also where many have the same trouble, and muted lines

@@ -313,6 +313,7 @@ impl From<v1::Volume> for Volume {
             v1::VolumeHealth::Ok => "ok",
             v1::VolumeHealth::Degraded => "degraded",
             v1::VolumeHealth::Unavailable => "unavailable",
+            v1::VolumeHealth::DataLoss => "data-loss",
         };
         Self {
             phase,
@@ -534,6 +535,7 @@ fn health_name(health: v1::ClusterHealth) -> &'static str {
     match health {
         v1::ClusterHealth::Unspecified => "unknown",
         v1::ClusterHealth::Ok => "ok",
+        v1::ClusterHealth::Open => "open",
         v1::ClusterHealth::Degraded => "degraded",
         v1::ClusterHealth::Unavailable => "unavailable",
     }

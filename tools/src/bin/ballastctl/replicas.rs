@@ -80,7 +80,7 @@ pub struct Move {
     /// Name or id
     pub volume: String,
     /// The node that has the replica, by name or number; it need not run
-    #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
+    #[arg(long, value_name = "NODE", required_unless_present_any = ["cancel", "skip_damaged"])]
     from: Option<String>,
     /// The node that gets it; without this, the best by zones, racks and free space
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -94,6 +94,9 @@ pub struct Move {
     /// End the move or the change of count that is under way, and keep the replicas
     #[arg(long, conflicts_with_all = ["from", "to", "to_pool", "with_source"])]
     cancel: bool,
+    /// Let the move that is under way go on without the blocks that no replica can read
+    #[arg(long, conflicts_with_all = ["from", "to", "to_pool", "with_source", "cancel"])]
+    skip_damaged: bool,
     /// Wait until it is done, or has been blocked for --timeout
     #[arg(long)]
     wait: bool,
@@ -119,6 +122,8 @@ pub enum ChangeFailure {
         "volume {volume:?} is changed, but its replicas are not yet: {why}. That goes on by itself"
     )]
     GoalWaits { volume: String, why: String },
+    #[error("no replica of volume {volume:?} is moving: begin the move first, with --from")]
+    NoMove { volume: String },
 }
 
 /// A change of a volume's replicas that is under way.
@@ -224,6 +229,13 @@ pub async fn relocate(cli: &Cli, client: &Client, it: &Move) -> Result<String, F
             }
             let after = follow(cli, client, &begun, it.wait).await?;
             if it.with_source && it.wait { get(cli, client, &it.volume).await? } else { after }
+        }
+        None if it.skip_damaged => {
+            let begun = ask(cli, client, &it.volume, Wish::SkipDamaged(true), false).await?;
+            if !begun.changing {
+                return Err(ChangeFailure::NoMove { volume: it.volume.clone() }.into());
+            }
+            follow(cli, client, &begun, it.wait).await?
         }
         None => cancel(cli, client, it).await?,
     };

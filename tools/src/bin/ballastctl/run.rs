@@ -312,7 +312,10 @@ pub async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String
         Command::Status { command: Some(command), .. } => notices::mute(cli, client, command).await,
         Command::Status { exit_code, detail, command: None } => {
             let status = client.get_status(v1::GetStatusRequest {}).await?;
-            let health = status.health();
+            let health = match (status.health(), status.open_on_purpose) {
+                (v1::ClusterHealth::Open, false) => v1::ClusterHealth::Degraded,
+                (health, _) => health,
+            };
             let answer =
                 show_named(cli, client, &record::Status { detail: *detail, ..status.into() }).await;
             match health {

@@ -6,7 +6,7 @@ use ballast_api::v1 as api;
 use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId, VolumeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::changes::Step;
-use ballast_node::cluster::health::ReplicaKeyV1;
+use ballast_node::cluster::health::{ExposureV1, ReplicaKeyV1, SecurityV1};
 use ballast_node::cluster::{
     ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply,
     Volume,
@@ -16,7 +16,8 @@ use ballast_node::config::Contact;
 use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1, StallV1};
 
 use crate::admin::pools::{to_replace, waits_for_election};
-use crate::admin::status::{Standstills, keys, status};
+use crate::admin::status::progress::Progress;
+use crate::admin::status::{Standstills, keys, status, with_conditions};
 use crate::admin::status_report::StatusReport;
 use crate::admin::volumes::tests::{status_report, with_snapshots};
 
@@ -178,6 +179,24 @@ fn a_replica_whose_log_stands_still_is_not_said_to_catch_up() {
 }
 
 #[test]
+fn a_creation_without_progress_for_a_minute_is_reported_with_its_cause() {
+    let (mut report, progress, begun) = (well(3), Progress::default(), Instant::now());
+    report.state = three_nodes();
+    let volume = create_db(&mut report.state, 3);
+    let after = |report: &mut StatusReport, seconds| {
+        report.stuck = progress.watch(report, begun + Duration::from_secs(seconds));
+        status(report).reasons.into_iter().find(|it| it.code == "no-progress").map(|it| it.message)
+    };
+    assert_eq!([after(&mut report, 0), after(&mut report, 59)], [None, None]);
+    report.state.apply(Command::ReplicaReady { replica: volume.replicas[0] });
+    assert_eq!(after(&mut report, 70), None, "that was progress");
+    let last = *report.state.replica(volume.replicas[2]).unwrap();
+    node(&mut report, last.node.0).not_created.insert(last.id.0, "the pool is full".to_owned());
+    let said = after(&mut report, 130).unwrap();
+    assert!(said.contains("creation of volume db") && said.contains("the pool is full"), "{said}");
+}
+
+#[test]
 fn a_pool_that_is_too_small_says_what_it_holds_and_needs() {
     let mut report = well(3);
     fall_behind(&mut report);
@@ -219,11 +238,53 @@ fn a_move_to_a_full_pool_is_blocked_and_nobody_is_told_to_replace_that() {
 }
 
 #[test]
+fn a_volume_with_all_its_replicas_has_the_health_of_its_worst_condition() {
+    use api::{ClusterHealth as Cluster, VolumeHealth as Health};
+    let shown = |change: fn(&mut ReplicaReportV1)| {
+        let mut report = well(3);
+        change(&mut node(&mut report, 1).replicas[1]);
+        let (volume, status) = (report.state.find_volume("db").unwrap(), status(&report));
+        (
+            with_conditions(&report, volume).health(),
+            status.health(),
+            status.counts.unwrap().volumes_ok,
+        )
+    };
+    assert_eq!(shown(|_| {}), (Health::Ok, Cluster::Ok, 1));
+    assert_eq!(shown(|it| it.differing = 1), (Health::Degraded, Cluster::Degraded, 0));
+    assert_eq!(shown(|it| it.unrepaired = 1), (Health::DataLoss, Cluster::Degraded, 0));
+    assert_eq!(shown(|it| it.waits_ms = 60_000), (Health::Unavailable, Cluster::Unavailable, 0));
+}
+
+#[test]
+fn an_open_node_takes_the_place_of_ok_and_of_nothing_worse() {
+    use api::ClusterHealth as Health;
+    let mut report = well(3);
+    let mut shown = |requires, exposure: Option<(&[&str], bool)>, disk_stalls| {
+        let exposure = exposure.map(|(reachable, allows_plain)| ExposureV1 {
+            reachable: reachable.iter().map(|it| it.to_string()).collect(),
+            allows_plain,
+        });
+        let second = node(&mut report, 2);
+        second.security = Some(SecurityV1 { requires, exposure, ..Default::default() });
+        second.disk_stalls = disk_stalls;
+        let status = status(&report);
+        (status.health(), status.open_on_purpose)
+    };
+    assert_eq!(shown(false, Some((&["hosts"], false)), false), (Health::Open, false));
+    assert_eq!(shown(false, Some((&["peers"], true)), false), (Health::Open, true));
+    assert_eq!(shown(false, None, false), (Health::Open, true), "release 0.2.0");
+    assert_eq!(shown(false, Some((&[], false)), false).0, Health::Ok, "loopback");
+    assert_eq!(shown(true, Some((&["hosts"], false)), false).0, Health::Ok);
+    assert_eq!(shown(false, Some((&["hosts"], false)), true).0, Health::Degraded);
+}
+
+#[test]
 fn a_record_from_before_a_move_is_shown_with_the_health_of_the_present_replicas() {
     let report = well(3);
     let mut older = report.state.find_volume("db").unwrap().clone();
     older.replicas[0].0 += 100;
-    assert_eq!(report.volume(&older).health(), api::VolumeHealth::Ok);
+    assert_eq!(with_conditions(&report, &older).health(), api::VolumeHealth::Ok);
     assert_eq!(report.replicas_of(&older).iter().filter(|it| it.in_sync).count(), 3);
 }
 

@@ -1,0 +1,93 @@
+//! Notices volumes whose creation, change of replicas or deletion gets no further, whatever the
+//! cause, by comparing one status with the last.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use ballast_api::v1 as api;
+use ballast_block::VolumeId;
+use ballast_block::show::show_seconds;
+use ballast_node::cluster::changes::Stage;
+use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
+
+use super::reason;
+use crate::admin::ancestry::handle;
+use crate::admin::status_report::StatusReport;
+
+const STUCK_AFTER: Duration = Duration::from_mins(1);
+
+/// What changes while work on a volume goes on: the revision of its changes, and each replica's
+/// state and copied bytes. The log's end counts only for a replica that joins.
+type Mark = (u64, Vec<(ReplicaState, Option<u64>, Option<u64>)>);
+
+/// The mark of each volume with work under way, and since when it has been that one.
+#[derive(Default)]
+pub struct Progress(Mutex<BTreeMap<VolumeId, (Mark, Instant)>>);
+
+impl Progress {
+    /// The volumes that have made no progress for long, and for how long.
+    pub fn watch(&self, seen: &StatusReport, now: Instant) -> Vec<(VolumeId, Duration)> {
+        let mut known = self.0.lock().expect("a panic ends the process");
+        let busy = seen.state.volumes().filter(|it| work(it).is_some()).map(|volume| {
+            let mark = mark(seen, volume);
+            let same = known.get(&volume.id).filter(|(last, _)| *last == mark);
+            (volume.id, (mark, same.map_or(now, |it| it.1)))
+        });
+        *known = busy.collect();
+        let lasts = known.iter().map(|(&id, (_, since))| (id, now.duration_since(*since)));
+        lasts.filter(|(_, lasts)| *lasts >= STUCK_AFTER).collect()
+    }
+}
+
+/// The work under way. A change that waits for its clones leaves the progress to theirs.
+fn work(volume: &Volume) -> Option<&'static str> {
+    match volume.phase {
+        VolumePhase::Creating => Some("creation"),
+        VolumePhase::Deleting => Some("deletion"),
+        VolumePhase::Ready => volume
+            .change()
+            .filter(|it| it.stage != Stage::MovingClones)
+            .map(|_| "change of replicas"),
+    }
+}
+
+fn mark(seen: &StatusReport, volume: &Volume) -> Mark {
+    let leader = seen.leader(volume.group_id).map(|(_, it)| it);
+    let of = |replica: &Replica| {
+        let mut rebuilds = leader.into_iter().flat_map(|it| &it.rebuilds);
+        let copied = rebuilds.find(|it| it.replica == replica.id.0).map(|it| it.done_bytes);
+        let joins = seen.report(replica).filter(|_| volume.joining().contains(&replica.id));
+        (replica.state, copied, joins.map(|it| it.last_index))
+    };
+    (volume.changes.revision, seen.state.all_replicas_of(volume.group_id).map(of).collect())
+}
+
+/// Adds a reason for each volume that is stuck.
+pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    for &(id, lasts) in &seen.stuck {
+        let volume = seen.state.volume(id).expect("it was found in this state");
+        let (name, lasts) = (handle(volume), show_seconds(lasts.as_secs()));
+        let replicas = seen.state.all_replicas_of(volume.group_id);
+        let mut causes = Vec::from_iter(replicas.filter_map(|it| cause(seen, it)));
+        causes.extend(seen.change(volume).map(|it| it.progress));
+        if causes.is_empty() {
+            causes.push("see the logs of its nodes".to_owned());
+        }
+        let (work, causes) = (work(volume).unwrap_or_default(), causes.join("; "));
+        let message =
+            format!("the {work} of volume {name} has made no progress for {lasts}: {causes}");
+        reasons.push(reason(api::ClusterHealth::Degraded, "no-progress", &name, message));
+    }
+}
+
+fn cause(seen: &StatusReport, replica: &Replica) -> Option<String> {
+    let on = seen.name_of(replica.node);
+    match seen.shard_report(seen.state.place_of(replica)) {
+        None => Some(format!("{on} does not answer")),
+        Some(report) => {
+            let why = report.not_created.get(&replica.id.0)?;
+            Some(format!("{on} can't create its replica: {why}"))
+        }
+    }
+}
