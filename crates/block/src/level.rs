@@ -63,6 +63,8 @@ pub enum Feature {
     ReplicaLimits,
     /// An administrator's consent to move a replica without its unreadable blocks.
     SkipDamaged,
+    /// Groups of snapshots whose leaders hold writes only until their cuts are queued.
+    QueuedCuts,
     /// The id of the request that made a snapshot, a group, a clone or a restore.
     RequestIds,
     /// The identity of the administrator who took a lease for a device of their own.
@@ -102,6 +104,7 @@ impl Feature {
             | Feature::TermIds
             | Feature::ReplicaLimits
             | Feature::SkipDamaged
+            | Feature::QueuedCuts
             | Feature::RequestIds
             | Feature::LeaseOwners
             | Feature::StoredShard

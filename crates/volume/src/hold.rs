@@ -13,9 +13,12 @@ use std::time::Duration;
 use ballast_block::SnapshotId;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
+use ballast_raft_store::entry::Command;
 use tokio::sync::watch;
 
+use crate::command::{SetSnapshotsV1, VolumeCommand};
 use crate::limits::{HOLD_MS_MAX, HOLDS_MAX};
+use crate::proposal::Proposal;
 use crate::snapshots::Cut;
 use crate::split::Operation;
 use crate::volume_group::{ExecuteError, VolumeGroup};
@@ -92,12 +95,39 @@ pub fn begin(member: &VolumeGroup) -> Result<u64, ExecuteError> {
     Ok(ticket)
 }
 
+/// Whether the member holds writes now.
+pub fn is_open(member: &VolumeGroup) -> bool {
+    !member.inner.holds.is_empty()
+}
+
 /// Ends a hold at once.
 pub fn end(member: &VolumeGroup, ticket: u64) {
     member.inner.holds.0.borrow_mut().remove(&ticket);
 }
 
-/// Ends a hold as soon as `snapshot` is cut. `None` if a write may have got past it before.
+/// Proposes `command`, which cuts `snapshot`, and ends the hold as soon as the entry is queued.
+/// Later writes follow it in the log, so hosts wait for no disk. The caller must know that no entry
+/// of `term` has asked for that cut. `None` if the hold has ended before, or is of another term.
+pub async fn cut(
+    member: &VolumeGroup,
+    (ticket, term): (u64, u64),
+    snapshot: SnapshotId,
+    command: SetSnapshotsV1,
+) -> Option<HeldCut> {
+    let (group, open) = (member.group(), &member.inner.holds.0);
+    let command = Command::control(VolumeCommand::SetSnapshots(command).to_log());
+    let (proposal, answer) = Proposal::new(command, Some(term));
+    proposal.send(group).await;
+    // A hold that is still open has let no write get ahead of the entry.
+    let hold = open.borrow_mut().remove(&ticket).filter(|it| it.term == term)?;
+    let held = group.env().now().since(hold.began);
+    drop(hold);
+    answer.wait().await.ok()?;
+    Some(HeldCut { cut: member.state().snapshots().get(snapshot)?.clone(), held })
+}
+
+/// Below feature level 7: ends a hold as soon as `snapshot` is cut. `None` if a write may have got
+/// past it before.
 pub async fn end_at_cut(
     member: &VolumeGroup,
     ticket: u64,

@@ -17,7 +17,7 @@ use crate::peers::redirect::Redirect;
 const SEARCH_MAX: Duration = Duration::from_secs(10);
 
 /// Longest wait for one answer of one node.
-const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
 /// Why a volume's group did not commit a change of leases, size or content.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

@@ -14,10 +14,11 @@ use ballast_env::clock::timeout;
 use ballast_volume::hold::{self, HOLD_MAX, HeldCut};
 use prost::Message;
 
-use super::Groups;
-use super::ask_leader::{LeaseError, at_leader, call};
+use super::ask_leader::{ATTEMPT_MAX, LeaseError, at_leader};
 use super::leases::CommitLeasesV1;
-use crate::peers::calls::{Call, Tag};
+use super::reservations::RESERVATION_MAX;
+use super::{Groups, snapshots};
+use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
 
@@ -27,6 +28,9 @@ pub(crate) struct PrepareHoldV1 {
     /// The revision of the cluster's state that it must have reached.
     #[prost(uint64, tag = "1")]
     cluster_revision: u64,
+    /// Since level 7: reserve the volume's next cut for the attempt with this id.
+    #[prost(message, optional, tag = "2")]
+    reserve_for: Option<Id>,
 }
 
 /// Asks a leader to hold.
@@ -41,6 +45,9 @@ pub(crate) struct EndHoldV1 {
     /// Not before this snapshot is cut.
     #[prost(message, optional, tag = "2")]
     snapshot: Option<Id>,
+    /// Since level 7: the reservation under which the leader is to cut now. It ends too.
+    #[prost(fixed64, optional, tag = "3")]
+    reservation: Option<u64>,
 }
 
 /// The answer to each of the three.
@@ -51,7 +58,7 @@ pub(crate) struct HoldReplyV1 {
     code: u32,
     #[prost(uint64, tag = "2")]
     node: u64,
-    /// Of the hold that has begun.
+    /// Of the hold or the reservation that has begun.
     #[prost(fixed64, tag = "3")]
     ticket: u64,
     /// Present if the hold has lasted until its own leader's cut.
@@ -88,10 +95,12 @@ pub(crate) trait Step: Call<Reply = HoldReplyV1> + Copy {
 impl Step for PrepareHoldV1 {
     async fn take(self, groups: &Groups, group_id: GroupId) -> Result<HoldReplyV1, Redirect> {
         let member = groups.volume_group(group_id).ok_or(Redirect::Unavailable)?;
-        member.group().wake_and_pass_gate().await?;
+        let term = member.group().wake_and_pass_gate().await?;
         // A leader that is cut off from the cluster group would never hear of its cut.
         groups.commit_leases_here(group_id, CommitLeasesV1::knowing(self.cluster_revision)).await?;
-        Ok(HoldReplyV1::default())
+        let reserve = |id| groups.reservations.begin(&groups.env, group_id, id, term);
+        let ticket = self.reserve_for.map_or(Some(0), reserve).ok_or(Redirect::Unavailable)?;
+        Ok(HoldReplyV1 { ticket, ..HoldReplyV1::default() })
     }
 }
 
@@ -105,12 +114,24 @@ impl Step for HoldV1 {
 impl Step for EndHoldV1 {
     async fn take(self, groups: &Groups, group_id: GroupId) -> Result<HoldReplyV1, Redirect> {
         let member = groups.volume_group(group_id).ok_or(Redirect::Unavailable)?;
-        let Some(snapshot) = self.snapshot else {
-            hold::end(&member, self.ticket);
+        let held = match (self.snapshot.map(Id::snapshot), self.reservation) {
+            (None, _) => None,
+            (Some(snapshot), None) => hold::end_at_cut(&member, self.ticket, snapshot).await,
+            (Some(snapshot), Some(reservation)) => {
+                let term = groups.reservations.term_of(group_id, reservation);
+                match term.zip(snapshots::cut_at_once(groups, &member, snapshot)) {
+                    Some((term, cut)) => {
+                        hold::cut(&member, (self.ticket, term), snapshot, cut).await
+                    }
+                    None => None,
+                }
+            }
+        };
+        hold::end(&member, self.ticket);
+        self.reservation.inspect(|&ticket| groups.reservations.end(group_id, ticket));
+        let Some((HeldCut { cut, held }, snapshot)) = held.zip(self.snapshot) else {
             return Ok(HoldReplyV1::default());
         };
-        let held = hold::end_at_cut(&member, self.ticket, snapshot.snapshot()).await;
-        let Some(HeldCut { cut, held }) = held else { return Ok(HoldReplyV1::default()) };
         let confirmed = |at_ms| ConfirmedCut { snapshot, sequence: cut.sequence.0, at_ms };
         let (cut, held_micros) = (cut.at_ms.map(confirmed), held.as_micros() as u64);
         Ok(HoldReplyV1 { cut, held_micros, ..HoldReplyV1::default() })
@@ -129,6 +150,7 @@ pub(crate) async fn answer(groups: &Groups, group_id: GroupId, step: impl Step) 
 pub(crate) struct Leader {
     place: NodeShard,
     group_id: GroupId,
+    reservation: Option<u64>,
 }
 
 /// A hold that has begun.
@@ -140,27 +162,54 @@ pub(crate) struct Held {
 
 impl Leader {
     /// Finds the leader, wakes it, and has it catch up with this node's copy of the cluster's
-    /// state.
-    pub(crate) async fn prepare(groups: &Groups, volume: &Volume) -> Result<Self, LeaseError> {
-        let step = PrepareHoldV1 { cluster_revision: groups.cluster.state().revision() };
+    /// state. With `reserve_for`, the leader then cuts nothing until that attempt tells it to.
+    pub(crate) async fn prepare(
+        groups: &Groups,
+        volume: &Volume,
+        reserve_for: Option<Id>,
+    ) -> Result<Self, LeaseError> {
+        let step =
+            PrepareHoldV1 { cluster_revision: groups.cluster.state().revision(), reserve_for };
         let attempt = async |place| {
-            let leader = Self { place, group_id: volume.group_id };
-            leader.ask(groups, step).await.map(|_| leader)
+            let leader = Self { place, group_id: volume.group_id, reservation: None };
+            let reply = leader.ask(groups, step, ATTEMPT_MAX).await?;
+            Ok(Self { reservation: reserve_for.map(|_| reply.ticket), ..leader })
         };
         at_leader(groups, volume, attempt).await
     }
 
+    /// Has the same leader catch up with this node's copy of the cluster's state again.
+    pub(crate) async fn catch_up(self, groups: &Groups) -> bool {
+        let cluster_revision = groups.cluster.state().revision();
+        let step = PrepareHoldV1 { cluster_revision, reserve_for: None };
+        self.ask(groups, step, RESERVATION_MAX).await.is_ok()
+    }
+
+    /// Ends its reservation, if it has one. If the call is lost, the reservation ends by itself.
+    pub(crate) async fn release(self, groups: &Groups) {
+        if self.reservation.is_some() {
+            Held { leader: self, ticket: 0 }.end(groups).await;
+        }
+    }
+
     /// `None` if it does not say so before the other volumes' holds are over.
     pub(crate) async fn hold(self, groups: &Groups) -> Option<Held> {
-        let reply = timeout(&groups.env, HOLD_MAX, self.ask(groups, HoldV1 {})).await?.ok()?;
+        let reply = self.ask(groups, HoldV1 {}, HOLD_MAX).await.ok()?;
         Some(Held { leader: self, ticket: reply.ticket })
     }
 
-    async fn ask(self, groups: &Groups, step: impl Step) -> Result<HoldReplyV1, Redirect> {
+    async fn ask(
+        self,
+        groups: &Groups,
+        step: impl Step,
+        limit: Duration,
+    ) -> Result<HoldReplyV1, Redirect> {
         if self.place == groups.place() {
-            return step.take(groups, self.group_id).await;
+            let taken = timeout(&groups.env, limit, step.take(groups, self.group_id)).await;
+            return taken.unwrap_or(Err(Redirect::Unavailable));
         }
-        let reply = call(groups, self.place, self.group_id, &step).await?;
+        let reply =
+            groups.links.ask(Callee::group(self.place, self.group_id), &step, limit).await?;
         Redirect::check(reply.code, reply.node).map(|()| reply)
     }
 }
@@ -168,8 +217,9 @@ impl Leader {
 impl Held {
     /// Ends it at once. If the call is lost, it ends by itself.
     pub(crate) async fn end(self, groups: &Groups) {
-        let step = EndHoldV1 { ticket: self.ticket, snapshot: None };
-        timeout(&groups.env, HOLD_MAX, self.leader.ask(groups, step)).await;
+        let reservation = self.leader.reservation;
+        let step = EndHoldV1 { ticket: self.ticket, snapshot: None, reservation };
+        let _ = self.leader.ask(groups, step, HOLD_MAX).await;
     }
 
     /// Ends it once `snapshot` is cut. Returns the cut and how long hosts have waited, if the
@@ -179,8 +229,11 @@ impl Held {
         groups: &Groups,
         snapshot: SnapshotId,
     ) -> Option<(ConfirmedCut, Duration)> {
-        let step = EndHoldV1 { ticket: self.ticket, snapshot: Some(snapshot.0.into()) };
-        let reply = self.leader.ask(groups, step).await.ok()?;
+        let reservation = self.leader.reservation;
+        let step =
+            EndHoldV1 { ticket: self.ticket, snapshot: Some(snapshot.0.into()), reservation };
+        let limit = reservation.map_or(ATTEMPT_MAX, |_| RESERVATION_MAX);
+        let reply = self.leader.ask(groups, step, limit).await.ok()?;
         Some((reply.cut?, Duration::from_micros(reply.held_micros)))
     }
 }

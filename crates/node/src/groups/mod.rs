@@ -32,6 +32,7 @@ mod reconcile;
 mod renewal;
 mod report;
 mod report_messages;
+mod reservations;
 pub(crate) mod restored;
 pub(crate) mod rewrite_cost;
 mod rota;
@@ -123,6 +124,7 @@ pub(crate) struct Groups {
     led: Cell<Option<(Instant, u64)>>,
     held_leads: leadership::HeldLeads,
     doubts: doubt::Doubts,
+    reservations: reservations::Reservations,
     /// The replicas that the pool fails to create: since when, and why.
     not_created: RefCell<BTreeMap<ReplicaId, (Instant, String)>>,
     /// Blocks that a read found damaged, and no other replica supplied.
@@ -169,6 +171,7 @@ impl Groups {
             doubts: doubt::Doubts::default(),
             unserved: unserved::Unserved::default(),
             not_created: RefCell::default(),
+            reservations: reservations::Reservations::default(),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),
             told: Cell::new(None),

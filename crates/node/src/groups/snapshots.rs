@@ -126,6 +126,8 @@ async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
     let steps = async {
         let mut done = 0;
         loop {
+            // No await may come between this and the copy, which could then have a reserved cut.
+            groups.reservations.until_free(id).await;
             let known = groups.cluster.state().volume_of_group(id).cloned();
             let Some(volume) = known.filter(|it| it.snapshot_revision > done) else { return };
             match timeout(&groups.env, STEP_MAX, step(&groups, &member, &volume)).await {
@@ -173,7 +175,7 @@ async fn commit_snapshots(
     volume: &Volume,
 ) -> Result<(), Redirect> {
     let taken = member.state().snapshots().revision();
-    if taken < volume.snapshots_reported && !volume.has_snapshots_in_doubt() {
+    if is_undone(volume, taken) {
         // The next entry would hide this, so the cluster must know it first.
         tracing::warn!(volume = volume.name, taken, "a recovery has undone changes of snapshots");
         return tell(groups, &Command::DoubtSnapshots { volume: volume.id }).await;
@@ -192,6 +194,30 @@ async fn commit_snapshots(
     let report = report(volume, &member.state(), data_bytes, groups.env.wall_ms());
     // Without a report, the group is ahead of this node's copy of the cluster's state.
     tell(groups, &Command::SnapshotsApplied(report.ok_or(Redirect::Unavailable)?)).await
+}
+
+/// Whether a recovery has taken the group back to the revision `taken`, unknown to the cluster.
+fn is_undone(volume: &Volume, taken: u64) -> bool {
+    taken < volume.snapshots_reported && !volume.has_snapshots_in_doubt()
+}
+
+/// The command that cuts `snapshot`, unless [`step`] would have to commit something before it.
+pub(super) fn cut_at_once(
+    groups: &Groups,
+    member: &VolumeGroup,
+    snapshot: SnapshotId,
+) -> Option<SetSnapshotsV1> {
+    let (state, applied) = (groups.cluster.state(), member.state());
+    let (volume, record) = state.snapshot(snapshot)?;
+    let is_ready = volume.group_id == member.group().replica().group_id()
+        && record.phase == SnapshotPhase::Cutting
+        && applied.snapshots().get(snapshot).is_none()
+        && !is_undone(volume, applied.snapshots().revision())
+        && !volume.headless
+        && applied.size() >= volume.size_bytes
+        && applied.leases().revision() >= volume.lease_revision
+        && (volume.rewrites.flatten.is_none() || !awaits_key(volume, member));
+    is_ready.then(|| open_snapshots(groups, volume))
 }
 
 async fn tell(groups: &Groups, command: &Command) -> Result<(), Redirect> {

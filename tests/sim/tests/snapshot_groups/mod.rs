@@ -2,10 +2,11 @@
 //! between a hold and its end. No host waits for longer than a hold, and nothing stays behind.
 
 mod chain;
+mod queued;
 
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::{Level, NodeId};
 use ballast_cluster::RefusalCode;
 use ballast_cluster::backups::Schedule;
 use ballast_env::planted::PlantedBug;
@@ -33,6 +34,11 @@ const STEP_MS: u64 = 30;
 
 fn sizes(nodes: u32, volumes: usize) -> Sizes {
     Sizes { nodes, replicas: nodes, volumes, volume_blocks: 256, ..crate::snapshots::sizes() }
+}
+
+/// A cluster that is being updated from 0.2.0, whose leaders cut when they hear of a group.
+fn at_level_6() -> Sizes {
+    Sizes { level_max: Level(6), ..sizes(5, 2) }
 }
 
 /// Asks for a group of the first `volumes`.
@@ -174,8 +180,8 @@ fn guards<F: Future<Output = ()>>(
     bugs: &[PlantedBug],
     script: impl Fn(Scene) -> F + Copy + Send + 'static,
 ) {
-    seeds(3).for_each(|seed| play(seed, sizes(5, 2), None, script));
-    bugs.iter().for_each(|&bug| fails(sizes(5, 2), bug, "is not one cut", script));
+    seeds(3).for_each(|seed| play(seed, at_level_6(), None, script));
+    bugs.iter().for_each(|&bug| fails(at_level_6(), bug, "is not one cut", script));
 }
 
 #[test]
@@ -253,7 +259,7 @@ async fn fail_during_holds(scene: &Scene, cast: &Cast, victim: NodeId, way: u64,
 #[test]
 fn leaders_are_killed_and_paused_between_hold_and_release() {
     for seed in seeds(24) {
-        play(seed, sizes(5, 2), None, async |scene: Scene| {
+        play(seed, at_level_6(), None, async |scene: Scene| {
             let cast = Cast::of(&scene).await;
             let chain = Chain::attach(&scene, &[cast.early, cast.spare]).await;
             let mut repeated = 0;
@@ -278,7 +284,7 @@ fn leaders_are_killed_and_paused_between_hold_and_release() {
 
 #[test]
 fn the_cluster_deletes_a_group_whose_node_has_died() {
-    play(0, sizes(5, 2), None, async |scene: Scene| {
+    play(0, at_level_6(), None, async |scene: Scene| {
         let cast = Cast::of(&scene).await;
         let chain = Chain::attach(&scene, &[cast.early, cast.late]).await;
         cast.delay(&scene, cast.asked, 20);
@@ -297,7 +303,7 @@ fn the_cluster_deletes_a_group_whose_node_has_died() {
 
 #[test]
 fn a_schedule_owes_its_group_until_it_can_be_taken_and_keeps_the_last() {
-    play(0, sizes(5, 2), None, async |scene: Scene| {
+    play(0, at_level_6(), None, async |scene: Scene| {
         let cast = Cast::of(&scene).await;
         let chain = Chain::attach(&scene, &[cast.early, cast.late]).await;
         let schedule = Schedule {
@@ -339,7 +345,7 @@ fn a_schedule_owes_its_group_until_it_can_be_taken_and_keeps_the_last() {
 
 #[test]
 fn a_leader_that_is_cut_off_from_the_cluster_group_hands_over() {
-    play(0, sizes(5, 2), None, async |scene: Scene| {
+    play(0, at_level_6(), None, async |scene: Scene| {
         let cast = Cast::of(&scene).await;
         let chain = Chain::attach(&scene, &[cast.early, cast.late]).await;
         scene.world.net().set_cut(&scene.world, cast.cluster, cast.late, true);

@@ -1,10 +1,12 @@
 //! One attempt to cut several volumes at one moment: guarantee **one-cut**.
 //!
-//! The cuts are asked for only when all leaders hold, and each leader holds until its own cut. So
-//! every write in a member was sent before that moment, and every write that was acknowledged by
-//! then is in one. Never names a group, and never tries again.
+//! Leaders cut only when all of them hold, and each holds until its own cut is in its log. So every
+//! write in a member was sent before that moment, and every write that was acknowledged by then is
+//! in one. Never names a group, and never tries again.
 
 use std::time::Duration;
+
+use ballast_block::Feature;
 
 use ballast_cluster::backups::Id;
 use ballast_cluster::snapshot_groups::{self, Begin, ConfirmedCut, Member, SnapshotGroupCommand};
@@ -36,32 +38,15 @@ pub(super) async fn attempt(
     wanted: Wanted<'_>,
 ) -> Result<Attempt, AdminError> {
     let (begin, volumes) = checked(admin, id, wanted).await?;
-    let groups = &*admin.groups;
-    let leaders = try_join_all(volumes.iter().map(|it| Leader::prepare(groups, it))).await?;
-    if admin.env.is_planted(PlantedBug::CutBeforeAllHold) {
-        ask_for_cuts(admin, begin.clone()).await?;
-    }
-    let holds = join_all(leaders.iter().map(|it| it.hold(groups))).await;
-    let missed = |nth: usize| Ok(Attempt::Missed(volumes[nth].name.clone()));
-    let (first_missing, holds) = (holds.iter().position(Option::is_none), holds.iter().flatten());
-    let end_all = async || _ = join_all(holds.clone().map(|it| it.end(groups))).await;
-    if let Some(nth) = first_missing {
-        end_all().await;
-        return missed(nth);
-    }
-    let members = match ask_for_cuts(admin, Begin { at_ms: admin.env.wall_ms(), ..begin }).await {
-        Ok(members) => members,
-        Err(error) => {
-            end_all().await;
-            return Err(error);
-        }
+    let level = admin.cluster_state().level();
+    let outcome = match level.has(Feature::QueuedCuts) {
+        true => begin_then_hold(admin, begin, &volumes, wanted).await?,
+        false => hold_then_begin(admin, begin, &volumes).await?,
     };
-    let confirm = |(hold, it): (&Held, &Member)| hold.end_at_cut(groups, it.snapshot.snapshot());
-    let answers = join_all(holds.zip(&members).map(confirm)).await;
-    if let Some(nth) = (0..volumes.len()).find(|&nth| answers.get(nth).is_none_or(Option::is_none))
-    {
-        return missed(nth);
-    }
+    let (members, answers) = match outcome {
+        Ok(cut) => cut,
+        Err(nth) => return Ok(Attempt::Missed(volumes[nth].name.clone())),
+    };
     let is_cutting = |state: &ClusterState, member: &Member| {
         let known = state.snapshot(member.snapshot.snapshot());
         known.is_some_and(|(_, it)| it.phase == SnapshotPhase::Cutting)
@@ -72,8 +57,84 @@ pub(super) async fn attempt(
             return Err(AdminError::NotHeard(volume.name.clone()));
         }
     }
-    let (cuts, held): (Vec<_>, Vec<_>) = answers.into_iter().flatten().unzip();
+    let (cuts, held): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
     Ok(Attempt::Cut { cuts, held: held.into_iter().max().unwrap_or_default() })
+}
+
+/// The members, each with its cut and the length of its hold; or the number of a volume that
+/// missed.
+type Cuts = Result<(Vec<Member>, Vec<(ConfirmedCut, Duration)>), usize>;
+
+/// Commits the group while no volume holds, so that no hold waits for a disk.
+async fn begin_then_hold(
+    admin: &Admin,
+    begin: Begin,
+    volumes: &[Volume],
+    wanted: Wanted<'_>,
+) -> Result<Cuts, AdminError> {
+    let (groups, mut leaders) = (&*admin.groups, Vec::new());
+    let outcome = async {
+        // One by one in the order of their ids, so that groups which share volumes can't deadlock.
+        for volume in volumes {
+            leaders.push(Leader::prepare(groups, volume, Some(begin.id)).await?);
+        }
+        let members = ask_for_cuts(admin, begin.clone(), wanted.end.since(admin.env.now())).await?;
+        let caught_up = join_all(leaders.iter().map(|it| it.catch_up(groups))).await;
+        if let Some(nth) = caught_up.iter().position(|&it| !it) {
+            return Ok(Err(nth));
+        }
+        match hold_all(admin, &leaders).await {
+            Ok(holds) => Ok(cut_all(admin, &holds, members).await),
+            Err(nth) => Ok(Err(nth)),
+        }
+    };
+    let outcome = outcome.await;
+    if !matches!(outcome, Ok(Ok(_))) {
+        join_all(leaders.iter().map(|it| it.release(groups))).await;
+    }
+    outcome
+}
+
+/// Below feature level 7, where a leader cuts as soon as it hears of the group. The holds must then
+/// outlast two commits.
+async fn hold_then_begin(
+    admin: &Admin,
+    begin: Begin,
+    volumes: &[Volume],
+) -> Result<Cuts, AdminError> {
+    let groups = &*admin.groups;
+    let leaders = try_join_all(volumes.iter().map(|it| Leader::prepare(groups, it, None))).await?;
+    if admin.env.is_planted(PlantedBug::CutBeforeAllHold) {
+        ask_for_cuts(admin, begin.clone(), HOLD_MAX).await?;
+    }
+    let holds = match hold_all(admin, &leaders).await {
+        Ok(holds) => holds,
+        Err(nth) => return Ok(Err(nth)),
+    };
+    match ask_for_cuts(admin, begin, HOLD_MAX).await {
+        Ok(members) => Ok(cut_all(admin, &holds, members).await),
+        Err(error) => {
+            join_all(holds.iter().map(|it| it.end(groups))).await;
+            Err(error)
+        }
+    }
+}
+
+/// Has all leaders hold. If one does not, ends the holds of the others and returns its number.
+async fn hold_all(admin: &Admin, leaders: &[Leader]) -> Result<Vec<Held>, usize> {
+    let holds = join_all(leaders.iter().map(|it| it.hold(&admin.groups))).await;
+    let Some(missing) = holds.iter().position(Option::is_none) else {
+        return Ok(holds.into_iter().flatten().collect());
+    };
+    join_all(holds.iter().flatten().map(|it| it.end(&admin.groups))).await;
+    Err(missing)
+}
+
+async fn cut_all(admin: &Admin, holds: &[Held], members: Vec<Member>) -> Cuts {
+    let cut = |(hold, it): (&Held, &Member)| hold.end_at_cut(&admin.groups, it.snapshot.snapshot());
+    let answers = join_all(holds.iter().zip(&members).map(cut)).await;
+    let answer = |nth: usize| answers.get(nth).copied().flatten().ok_or(nth);
+    Ok((members, (0..holds.len()).map(answer).collect::<Result<_, _>>()?))
 }
 
 /// The command, and the volumes in the order of its members. No host waits for a request that the
@@ -101,11 +162,15 @@ async fn checked(
     Ok((begin, members.iter().filter_map(|it| state.volume(it.volume).cloned()).collect()))
 }
 
-/// Returns the members; none if this node has not heard of them while the holds lasted.
-async fn ask_for_cuts(admin: &Admin, begin: Begin) -> Result<Vec<Member>, AdminError> {
-    let id = begin.id;
-    admin.decide(SnapshotGroupCommand::Begin(begin).into()).await?;
-    admin.cluster.until(&admin.env, HOLD_MAX, |it| it.snapshot_groups().get(id).is_some()).await;
+/// Returns the members; none if this node has not heard of them within `limit`.
+async fn ask_for_cuts(
+    admin: &Admin,
+    begin: Begin,
+    limit: Duration,
+) -> Result<Vec<Member>, AdminError> {
+    let (id, at_ms) = (begin.id, admin.env.wall_ms());
+    admin.decide(SnapshotGroupCommand::Begin(Begin { at_ms, ..begin }).into()).await?;
+    admin.cluster.until(&admin.env, limit, |it| it.snapshot_groups().get(id).is_some()).await;
     let state = admin.cluster_state();
     Ok(state.snapshot_groups().get(id).map_or_default(|it| it.members.clone()))
 }
