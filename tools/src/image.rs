@@ -30,15 +30,14 @@ enum Out {
 }
 
 impl Image {
-    /// Begins an image of `size` bytes; `-` is standard output. A file gets `mode`, less the umask.
-    /// It never replaces the file in `needed`, which has a word for it.
+    /// Begins an image of `size` bytes; `-` is standard output. Like a pool, a file is for its
+    /// owner only. It never replaces the file in `needed`, which has a word for it.
     ///
     /// # Errors
     /// A message for the user, for example if the file exists and `force` is not set.
     pub fn create(
         path: &Path,
         size: u64,
-        mode: u32,
         force: bool,
         needed: (&str, &Path),
     ) -> Result<Self, String> {
@@ -76,7 +75,7 @@ impl Image {
         }
         // One that was left behind would keep its mode. If it stays, the next line says so.
         let _ = fs::remove_file(&begun);
-        let file = File::options().write(true).create_new(true).mode(mode).open(&begun);
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&begun);
         let file = file.map_err(failed)?;
         // Some file systems have no locks. There, `finish` notices another export.
         let _ = file.try_lock();
@@ -162,26 +161,27 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("ballast-image-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let (path, pool) = (folder.join("volume.raw"), ("pool", Path::new("pool")));
-        let mut image = Image::create(&path, 10_000, 0o600, false, pool).unwrap();
+        let mut image = Image::create(&path, 10_000, false, pool).unwrap();
         image.zeroes(4096).unwrap();
         image.data(&[7; 4096]).unwrap();
         assert!(!path.exists());
-        assert!(Image::create(&path, 1, 0o600, true, pool).is_err(), "it is being written");
+        assert!(Image::create(&path, 1, true, pool).is_err(), "it is being written");
         image.data(&[8; 4096]).unwrap();
         image.finish().unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         let written = fs::read(&path).unwrap();
         assert_eq!(written.len(), 10_000);
         assert!(written[..4096].iter().all(|&byte| byte == 0));
         assert!(written[8192..].iter().all(|&byte| byte == 8));
-        assert!(Image::create(&path, 1, 0o600, false, pool).is_err());
-        assert!(Image::create(&folder, 1, 0o600, true, pool).is_err());
-        Image::create(&path, 0, 0o600, true, pool).unwrap().finish().unwrap();
+        assert!(Image::create(&path, 1, false, pool).is_err());
+        assert!(Image::create(&folder, 1, true, pool).is_err());
+        Image::create(&path, 0, true, pool).unwrap().finish().unwrap();
         assert!(fs::read(&path).unwrap().is_empty());
 
-        let replaced = Image::create(&path, 0, 0o600, true, pool).unwrap();
+        let replaced = Image::create(&path, 0, true, pool).unwrap();
         fs::rename(&path, folder.join("volume.raw.partial")).unwrap();
         assert!(replaced.finish().is_err() && !path.exists());
-        let late = Image::create(&path, 0, 0o600, false, pool).unwrap();
+        let late = Image::create(&path, 0, false, pool).unwrap();
         fs::write(&path, "another's").unwrap();
         assert!(late.finish().is_err() && fs::read(&path).unwrap() == b"another's");
         fs::remove_dir_all(folder).unwrap();

@@ -119,7 +119,8 @@ fn the_last_copy_is_exported_and_imported_as_the_guide_says() {
     let listed = shell.run(&Section::of("last-copy", "2. List the volumes").take());
     assert!(listed.lines().any(|line| line.starts_with("db ")), "{listed}");
     let [export, _patch] = export_commands();
-    assert!(shell.run(&export).contains("complete"));
+    assert!(shell.run(&format!("umask 022; {export}")).contains("complete"));
+    assert_eq!(shell.run("stat -c %a db.raw").trim(), "600");
     let mut import = Section::of("last-copy", "4. Import it into a new cluster");
     assert!(shell.follow(&mut import, 5).contains("same\n"));
     run("qemu-io", &["-f", "raw", "-c", "read -P 7 1000M 4M", &new.uri_of(1, "db")]);

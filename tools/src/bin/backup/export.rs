@@ -28,7 +28,7 @@ pub async fn run(session: &Session, asked: &Export) -> Result<Outcome, Failure> 
         return Err(Failure::at(&asked.file)("that is inside the repository: give another name"));
     }
     let needed = ("key", session.key_file.as_path());
-    let mut image = Image::create(&asked.file, backup.size, 0o600, asked.force, needed)?;
+    let mut image = Image::create(&asked.file, backup.size, asked.force, needed)?;
     let lost = match copy(&mut reader, &backup, &mut image, asked).await {
         Ok(lost) => lost,
         Err(failure) => {

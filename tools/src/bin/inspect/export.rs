@@ -167,9 +167,7 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
         &OfflineVolume { size: snapshot.map_or(volume.size, |it| it.size), ..volume.clone() };
     let snapshot = snapshot.map(|kept| kept.id);
     let ciphers = ciphers_of(&copy.replica, keys::for_export(asked.keys.as_deref(), volume)?);
-    // What was encrypted must not become readable by every user.
-    let mode = if asked.keys.is_some() { 0o600 } else { 0o666 };
-    let mut image = Image::create(path, volume.size, mode, asked.force, ("pool", &asked.pool))?;
+    let mut image = Image::create(path, volume.size, asked.force, ("pool", &asked.pool))?;
     let mut report = Report::new(&pool, copy, volume, snapshot);
     let written = write(copy, &ciphers, snapshot, volume, &mut image, &mut report).await;
     written
