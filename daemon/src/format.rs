@@ -1,6 +1,8 @@
 //! `ballastd format`: creates one or all of a new node's pools, only on explicit request.
 
 use std::fs;
+use std::io::{self, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use ballast_block::show::show_size;
@@ -96,7 +98,7 @@ fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
     if let Some(left) = arguments.overwrite_foreign.then(|| wipe::foreign(&config.pool)).flatten() {
         all.push(format!(
             "still has a signature ({left}) by which other programs may take it: remove that with \
-             `wipefs --all` before the node starts"
+             `wipefs --all --types noPMBR` before the node starts"
         ));
     }
     all
@@ -164,10 +166,8 @@ fn check(
 ) -> Result<(), DaemonError> {
     let Making { create, overwrite_foreign, .. } = making;
     if create.is_some() && config.pool.exists() {
-        let exists = std::io::Error::new(
-            std::io::ErrorKind::AlreadyExists,
-            "it already exists: leave --create out",
-        );
+        let exists =
+            io::Error::new(io::ErrorKind::AlreadyExists, "it already exists: leave --create out");
         return Err(DaemonError::file("create", &config.pool)(exists));
     }
     if create.is_none() && !config.pool.exists() {
@@ -182,8 +182,12 @@ fn check(
     {
         return Err(DaemonError::Foreign { path: config.pool.clone(), holds });
     }
+    check_disk(config, making)
+}
+
+fn check_disk(config: &NodeConfig, making: Making<'_>) -> Result<(), DaemonError> {
     let checked = LinuxShard::run(async |env| {
-        format::check_format(&env, config, create, overwrite_foreign).await
+        format::check_format(&env, config, making.create, making.overwrite_foreign).await
     });
     Ok(checked.map_err(DaemonError::system("start a shard"))??)
 }
@@ -198,6 +202,11 @@ pub fn format(
     making: Making<'_>,
 ) -> Result<PoolId, DaemonError> {
     let Making { create, overwrite_foreign, replacement, grant } = making;
+    if create.is_none() {
+        check_disk(config, making)?;
+        let failed = DaemonError::file("erase the backup GPT of", &config.pool);
+        erase_backup_gpt(&config.pool).map_err(failed)?;
+    }
     let made = LinuxShard::run(async |env| match (shard, grant) {
         (ShardId(0), Some(grant)) => {
             format::format_granted(&env, config, create, overwrite_foreign, grant).await
@@ -208,6 +217,22 @@ pub fn format(
         _ => format::format_further(&env, config, create, overwrite_foreign).await,
     });
     Ok(made.map_err(DaemonError::system("start a shard"))??)
+}
+
+/// Erases the header of a GPT in the disk's last sector. Beside the pool's protective MBR, other
+/// programs would believe it, and restore its table over the first superblock.
+fn erase_backup_gpt(path: &Path) -> io::Result<()> {
+    const SIGNATURE: [u8; 8] = *b"EFI PART";
+    let mut disk = fs::File::options().read(true).write(true).open(path)?;
+    let size = disk.seek(SeekFrom::End(0))?;
+    for sector in [512, 4096] {
+        let (last, mut found) = ((size / sector).saturating_sub(1) * sector, [0; 8]);
+        disk.read_exact_at(&mut found, last)?;
+        if found == SIGNATURE {
+            disk.write_all_at(&[0; 512], last)?;
+        }
+    }
+    disk.sync_all()
 }
 
 /// Like [`format()`] for a new file. It gets its name only when it is whole, and never that of an

@@ -86,9 +86,11 @@ pub fn describe(holds: &Holds) -> String {
     }
 }
 
-/// `blkid`'s description of a disk that holds no pool; `None` if it is missing or finds nothing.
+/// What `blkid` finds on a disk, other than a pool's own protective MBR; `None` if it is missing or
+/// finds nothing.
 pub fn foreign(path: &Path) -> Option<String> {
-    probe(path).ok().flatten()
+    let is_pool = matches!(look(path), Ok(Holds::Pool { .. } | Holds::Remains));
+    probe(path).ok().flatten().filter(|found| !is_pool || found != "PTTYPE=PMBR")
 }
 
 /// What `blkid` finds on a disk.

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 
 use crate::support::{Running, Scratch, assert_refused, ballastd, until};
 use nix::sys::signal::Signal;
@@ -179,6 +180,34 @@ fn a_signature_at_the_end_of_a_disk_is_found() {
     assert_eq!(ballastd(&["check", "--config", &config]).status.code(), Some(1));
     let made = ballastd(&["format", "--config", &config, "--overwrite-foreign"]);
     assert_refused(&made, 0, "wipefs");
+}
+
+#[test]
+fn other_programs_see_that_a_pool_is_not_empty() {
+    let scratch = Scratch::new("bad-taken");
+    let (config, pool) = (scratch.config("config.toml", 1, 1), scratch.0.join("pool"));
+    let tool = |program: &str, arguments: &[&str]| {
+        let done = Command::new(format!("/sbin/{program}")).args(arguments).arg(&pool).output();
+        String::from_utf8(done.unwrap().stdout).unwrap()
+    };
+    let table = || tool("blkid", &["-p", "-s", "PTTYPE", "-o", "value"]);
+    // The disk does not end with a whole block.
+    let last_sector = 128 * MIB + 512;
+    fs::File::create(&pool).unwrap().set_len(last_sector as u64 + 512).unwrap();
+    patch(&pool, last_sector as u64, b"EFI PART");
+    patch(&pool, 0, b"data");
+    let has_gpt = || fs::read(&pool).unwrap()[last_sector..].starts_with(b"EFI PART");
+    assert_refused(&ballastd(&["format", "--config", &config]), 1, "not empty");
+    assert!(has_gpt(), "a refusal writes nothing");
+    let made = ballastd(&["format", "--config", &config, "--overwrite-foreign"]);
+    assert!(made.status.success() && made.stderr.is_empty(), "{made:?}");
+    assert_eq!((table().trim(), has_gpt()), ("PMBR", false));
+
+    tool("wipefs", &["--all", "--force"]);
+    assert_eq!(table(), "");
+    let run = ["run", "--config", &config];
+    Running::start(&scratch.0.join("log"), &run).wait_printed("node serves");
+    assert_eq!(table().trim(), "PMBR", "a start writes it again");
 }
 
 #[test]

@@ -74,39 +74,47 @@ fn superblock() -> Superblock {
     }
 }
 
-#[test]
-fn superblock_bytes() {
-    let mut block = vec![0xff; BLOCK_SIZE];
-    superblock().encode(&mut block);
-    let block = golden("superblock", include_str!("golden/superblock.hex"), &block);
-    assert_eq!(Superblock::decode(&block), Ok(superblock()));
+fn superblock_with_level() -> Superblock {
+    let mut superblock = superblock();
+    superblock.features.incompat = INCOMPAT_LINEAGE | INCOMPAT_LEVEL;
+    Superblock { level: Level(2), ..superblock }
 }
 
 #[test]
-fn superblock_with_lineage_bytes() {
-    let mut superblock = superblock();
-    superblock.features.incompat = INCOMPAT_LINEAGE;
-    superblock.lineage = Lineage {
+fn superblocks_of_earlier_releases_decode() {
+    let mut with_lineage = superblock();
+    with_lineage.features.incompat = INCOMPAT_LINEAGE;
+    with_lineage.lineage = lineage();
+    for (text, superblock) in [
+        (include_str!("golden/superblock.hex"), superblock()),
+        (include_str!("golden/superblock-lineage.hex"), with_lineage),
+        (include_str!("golden/superblock-level.hex"), superblock_with_level()),
+    ] {
+        let stored = undump(text);
+        assert_eq!(Superblock::decode(&stored).as_ref(), Ok(&superblock));
+        // Only the protective MBR is new, and with it the checksum.
+        let mut block = vec![0xff; BLOCK_SIZE];
+        superblock.encode(&mut block);
+        block[446..512].fill(0);
+        assert_eq!((&block[..4], &block[8..]), (&stored[..4], &stored[8..]));
+    }
+}
+
+fn lineage() -> Lineage {
+    Lineage {
         settled: 0x1111_2222_3333_4444,
         settled_boot: 4,
         offered: 0x5555_6666_7777_8888,
         renewed: 0,
-    };
-    let mut block = vec![0xff; BLOCK_SIZE];
-    superblock.encode(&mut block);
-    let text = include_str!("golden/superblock-lineage.hex");
-    assert_eq!(Superblock::decode(&golden("superblock-lineage", text, &block)), Ok(superblock));
+    }
 }
 
 #[test]
-fn superblock_with_level_bytes() {
-    let mut superblock = superblock();
-    superblock.features.incompat = INCOMPAT_LINEAGE | INCOMPAT_LEVEL;
-    superblock.level = Level(2);
+fn superblock_bytes() {
     let mut block = vec![0xff; BLOCK_SIZE];
-    superblock.encode(&mut block);
-    let text = include_str!("golden/superblock-level.hex");
-    assert_eq!(Superblock::decode(&golden("superblock-level", text, &block)), Ok(superblock));
+    superblock_with_level().encode(&mut block);
+    let block = golden("superblock-mbr", include_str!("golden/superblock-mbr.hex"), &block);
+    assert_eq!(Superblock::decode(&block), Ok(superblock_with_level()));
 }
 
 #[test]

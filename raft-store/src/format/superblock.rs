@@ -14,7 +14,16 @@ const CRC_AT: usize = 4;
 const LINEAGE_AT: usize = 120;
 const POSITIONS_AT: usize = 168;
 const LEVEL_AT: usize = 288;
+const PARTITIONS_AT: usize = 446;
+const MBR_SIGNATURE_AT: usize = 510;
 const SEGMENTS_AT: usize = 512;
+
+/// The one entry of a protective MBR: type 0xEE, from sector 1 to the end of any disk. With it,
+/// other programs see that the disk is taken. Any other type would make Linux show a partition,
+/// which would look empty.
+const PROTECTIVE_ENTRY: [u8; 16] =
+    [0, 0, 2, 0, 0xee, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
+const MBR_SIGNATURE: [u8; 2] = [0x55, 0xaa];
 
 /// Version of the layout. Changed only when an older version must not even look at the bits below.
 pub const SUPERBLOCK_VERSION: u32 = 1;
@@ -180,6 +189,8 @@ impl Superblock {
             out.u32(0);
         }
         Writer::new(block, LEVEL_AT).u32(self.level.number());
+        Writer::new(block, PARTITIONS_AT).bytes(&PROTECTIVE_ENTRY);
+        Writer::new(block, MBR_SIGNATURE_AT).bytes(&MBR_SIGNATURE);
         let mut out = Writer::new(block, SEGMENTS_AT);
         self.body.segments.iter().for_each(|segment| out.u32(segment.0));
         seal_block(block, CRC_AT);
