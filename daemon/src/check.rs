@@ -28,7 +28,7 @@ use crate::joining::{self, disks};
 use crate::logging::say;
 use crate::settings::Settings;
 use crate::shell::quoted;
-use crate::{process, wipe};
+use crate::{format, process, wipe};
 
 /// The result of one check.
 enum Found {
@@ -94,7 +94,10 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
             },
         };
         report.add(config.pool.display(), found);
-        if let Some(warning) = Medium::of(&config.pool).warning() {
+        let is_new = !joins && matches!(wipe::look(&config.pool), Ok(Holds::Nothing));
+        if is_new && let Err(error) = format::check_is_durable(&settings, &config.pool) {
+            report.add(config.pool.display(), Found::Bad(error.to_string()));
+        } else if let Some(warning) = Medium::of(&config.pool).warning() {
             report.add(config.pool.display(), Found::Note(warning.to_owned()));
         }
     }

@@ -52,6 +52,9 @@ pub struct ConfigFile {
     /// With `join`: the node is meant to have no certificate.
     #[serde(default)]
     pub insecure: bool,
+    /// Pools may be formatted in memory, where they do not outlast the machine's next start.
+    #[serde(default)]
+    pub volatile: bool,
     /// The keys of encrypted volumes.
     #[serde(default)]
     pub keys: KeysTable,

@@ -4,7 +4,7 @@
 const SHOWN_CHARS: usize = 300;
 
 /// The keys that belong to no table.
-const TOP_KEYS: [&str; 10] = [
+const TOP_KEYS: [&str; 11] = [
     "cluster",
     "join",
     "name",
@@ -15,6 +15,7 @@ const TOP_KEYS: [&str; 10] = [
     "level_max",
     "disk_class",
     "insecure",
+    "volatile",
 ];
 
 /// The parser's message, with the hint in the place of its own advice.
@@ -38,7 +39,7 @@ pub fn hint(text: &str, error: &toml::de::Error) -> Option<&'static str> {
         }
         _ if !is_about_value => return None,
         _ if value.contains(['“', '”', '„', '‘', '’']) => "use straight quotes: \"...\"",
-        "lock" | "require" | "insecure" | "leader_follows_writer"
+        "lock" | "require" | "insecure" | "volatile" | "leader_follows_writer"
             if switches.contains(&value.trim_matches('"')) =>
         {
             "write true or false, without quotes"

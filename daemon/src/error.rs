@@ -69,6 +69,13 @@ pub enum DaemonError {
         /// What is there.
         holds: String,
     },
+    /// The disk to format would lose its data with the machine's memory.
+    #[error(
+        "{0} lies in memory, and is not formatted: a restart of this machine would lose writes \
+         that were acknowledged as durable. Use a disk, or a file on ext4 or XFS. For a test, set \
+         `volatile = true` at the top of the configuration"
+    )]
+    Volatile(PathBuf),
     /// A node that joins may not format this disk by itself.
     #[error("{path} is no pool of this cluster, and is not formatted: {problem}")]
     NotFormatted {

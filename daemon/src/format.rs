@@ -57,6 +57,7 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         joining::disks::check_is_matched(&settings, shard as usize)?;
         check_is_no_own_pool(arguments, &settings, shard)?;
         check(arguments, &settings.shards[shard as usize], making(shard))?;
+        check_is_durable(&settings, &settings.shards[shard as usize].pool)?;
     }
     let joins = !settings.first().lists_nodes() && wanted.contains(&0);
     if joins {
@@ -82,8 +83,19 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// What to know about a pool that was just made. None of it is refused: tests and benchmarks use
-/// pools in memory, and a stopped node can't ask what its replicas need.
+/// Refuses to make a pool in memory, unless the configuration asks for that.
+///
+/// # Errors
+/// [`DaemonError::Volatile`].
+pub fn check_is_durable(settings: &Settings, pool: &Path) -> Result<(), DaemonError> {
+    match Medium::of(pool) {
+        Medium::Memory if !settings.is_volatile => Err(DaemonError::Volatile(pool.to_owned())),
+        _ => Ok(()),
+    }
+}
+
+/// What to know about a pool that was just made. A small one is not refused: a stopped node can't
+/// ask what its replicas need.
 fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
     let mut all = Vec::from_iter(Medium::of(&config.pool).warning().map(str::to_owned));
     let bytes = disk::size(&config.pool);

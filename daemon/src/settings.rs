@@ -49,6 +49,8 @@ pub struct Settings {
     pub new_pools: Vec<NewPool>,
     /// The class of each shard's disk, if the file gives one.
     pub classes: Vec<Option<DiskClass>>,
+    /// Whether pools may be formatted in memory.
+    pub is_volatile: bool,
     /// Where to listen for administration.
     pub grpc: Option<Address>,
     /// Where root administers the node, if the file says so. Empty for nowhere.
@@ -130,6 +132,7 @@ impl Settings {
             shards,
             new_pools,
             classes,
+            is_volatile: file.volatile,
             grpc,
             local,
             tls,

@@ -211,7 +211,7 @@ fn other_programs_see_that_a_pool_is_not_empty() {
 }
 
 #[test]
-fn a_pool_in_memory_is_made_and_run_with_a_warning() {
+fn a_pool_in_memory_is_made_only_on_request_and_always_opens() {
     let scratch = Scratch::new("bad-memory");
     let config = scratch.config("config.toml", 1, 1);
     let memory = Scratch(format!("/dev/shm/ballast-test-{}", std::process::id()).into());
@@ -219,7 +219,25 @@ fn a_pool_in_memory_is_made_and_run_with_a_warning() {
     let own = ["--config", &config, "--pool", &memory.file("pool")];
     let said = ballastd(&[&["check"], &own[..]].concat()).stdout;
     assert!(String::from_utf8_lossy(&said).contains("lies in memory"));
-    let made = ballastd(&[&["format", "--create", "96MiB"], &own[..]].concat());
+    let format = || ballastd(&[&["format", "--create", "96MiB"], &own[..]].concat());
+    assert_refused(&format(), 1, "`volatile = true`");
+    let joining = format!(
+        "cluster = '0f2b5c3e-7a4d-4c1b-9e56-000000000001'\nname = 'a'\ninsecure = true\n\
+         join = ['127.0.0.1:9']\n[[disks]]\ndirectory = {:?}\nsize = '96MiB'\nformat = true\n",
+        memory.0
+    );
+    fs::write(scratch.0.join("joining.toml"), joining).unwrap();
+    for command in ["run", "check"] {
+        let done = ballastd(&[command, "--config", &scratch.file("joining.toml")]);
+        let said = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+        assert!(done.status.code() == Some(1) && said.contains("`volatile = true`"), "{said}");
+    }
+    assert_eq!(fs::read_dir(&memory.0).unwrap().count(), 0, "nothing was made");
+
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, format!("volatile = true\n{text}")).unwrap();
+    let made = format();
+    fs::write(&config, text).unwrap();
     // Before Linux 6.6 tmpfs has no direct I/O.
     if !String::from_utf8_lossy(&made.stderr).contains("no direct I/O") {
         assert_refused(&made, 0, "lies in memory");

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ports;
 use crate::cli::Overrides;
+use crate::disk::Medium;
 use crate::error::DaemonError;
 use crate::format::Making;
 use crate::settings::Settings;
@@ -211,7 +212,8 @@ impl Folder {
             fs::create_dir_all(&folder).map_err(DaemonError::file("make folder", &folder))?;
             let config = self.config_path(node.id);
             if !config.exists() {
-                replace(&config, super::node::config_text(&description, node).as_bytes())?;
+                let text = super::node::config_text(&description, node, Medium::of(&folder));
+                replace(&config, text.as_bytes())?;
             }
         }
         super::keys::share(self, &description)?;

@@ -6,6 +6,7 @@ use nix::unistd::{Pid, getppid};
 
 use super::folder::{Description, Folder, NodeDescription};
 use crate::cli::DevNodeArguments;
+use crate::disk::Medium;
 use crate::error::DaemonError;
 use crate::{logging, run};
 
@@ -60,8 +61,8 @@ fn end_with(supervisor: i32) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// A node's configuration file.
-pub fn config_text(cluster: &Description, node: &NodeDescription) -> String {
+/// The configuration file of a node whose pools lie on `medium`.
+pub fn config_text(cluster: &Description, node: &NodeDescription, medium: Medium) -> String {
     let host = |url: &str| {
         let host = url.split("://").nth(1).unwrap_or(url);
         host.split('/').next().unwrap_or(host).to_owned()
@@ -72,9 +73,10 @@ pub fn config_text(cluster: &Description, node: &NodeDescription) -> String {
     }
     let nvme = node.nvme.map_or_default(|address| format!("nvme = \"{address}\"\n"));
     let tls = if cluster.tls_dir.is_some() { "local = \"\"\n\n[tls]\ndir = \"tls\"\n" } else { "" };
+    let volatile = if medium == Medium::Memory { "volatile = true\n" } else { "" };
     let mut text = format!(
         "# Written by `ballastd dev`, once. Yours to change while the node is stopped.\n\
-         cluster = \"{}\"\nnode = {}\n{}\n\n\
+         cluster = \"{}\"\nnode = {}\n{}\n{volatile}\n\
          [listen]\nnbd = [{}]\n{nvme}grpc = \"{}\"\nmetrics = \"{}\"\n{tls}\n\
          [volumes]\n# Whoever connects may use a volume that has no lease.\nleases = \"optional\"\n\n\
          [memory]\n# Developers' machines have other uses for it.\nlock = false\n",

@@ -70,6 +70,7 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
             }
         }
     }
+    format::check_is_durable(settings, path)?;
     let checked = LinuxShard::run(async |env| check_format(&env, config, create, false).await);
     Ok(checked.map_err(DaemonError::system("start a shard"))??)
 }

@@ -436,6 +436,7 @@ fn a_storage_node_is_locked_in_memory_and_an_io_flusher() {
             cluster = \"0f2b5c3e-7a4d-4c1b-9e56-000000000007\"
             node = 1
             pool = \"pool\"
+            volatile = true
             [listen]
             peer = \"127.0.0.1:0\"
             [[nodes]]
