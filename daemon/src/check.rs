@@ -78,6 +78,11 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     };
     let joins = !first.lists_nodes() && disks::owner(first).is_none();
     report.add(arguments.config.display(), Found::Good(own));
+    if settings.shards.iter().all(|it| disks::owner(it).is_none())
+        && let Err(error) = settings.check_is_secured()
+    {
+        report.add("a new node", Found::Bad(error.to_string()));
+    }
     let mut runs = false;
     for (shard, config) in (0..).map(ShardId).zip(&settings.shards) {
         let found = match joins && disks::owner(config).is_none() {

@@ -49,7 +49,7 @@ pub struct ConfigFile {
     pub disk_class: Option<String>,
     /// The node's certificate.
     pub tls: Option<TlsTable>,
-    /// With `join`: the node is meant to have no certificate.
+    /// The node is meant to have no certificate.
     #[serde(default)]
     pub insecure: bool,
     /// Pools may be formatted in memory, where they do not outlast the machine's next start.

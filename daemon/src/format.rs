@@ -59,6 +59,9 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         check(arguments, &settings.shards[shard as usize], making(shard))?;
         check_is_durable(&settings, &settings.shards[shard as usize].pool)?;
     }
+    if wanted.contains(&0) && arguments.replacement.is_none() {
+        settings.check_is_secured()?;
+    }
     let joins = !settings.first().lists_nodes() && wanted.contains(&0);
     if joins {
         settings.read_certificate()?;

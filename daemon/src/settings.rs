@@ -57,6 +57,8 @@ pub struct Settings {
     pub local: Option<PathBuf>,
     /// Its certificate's folder, and who needs one.
     pub tls: Option<Tls>,
+    /// Whether the file says that the node is meant to have no certificate.
+    pub is_insecure: bool,
     /// Where its wrapping keys come from.
     pub keys: KeysTable,
     /// Where to listen for metrics and health.
@@ -136,6 +138,7 @@ impl Settings {
             grpc,
             local,
             tls,
+            is_insecure: file.insecure,
             keys: file.keys,
             metrics,
             log,
@@ -175,6 +178,15 @@ impl Settings {
         let security = Arc::new(tls.open(self.first())?);
         self.shards.iter_mut().for_each(|shard| shard.security = security.clone());
         Ok(())
+    }
+
+    /// Refuses to set up a new node that would admit anybody, unless the file asks for that. Nodes
+    /// that exist start without this check, so that an update stops none.
+    ///
+    /// # Errors
+    /// [`ConfigError::Setting`].
+    pub fn check_is_secured(&self) -> Result<(), ConfigError> {
+        if self.tls.is_some() || self.is_insecure { Ok(()) } else { Err(crate::tls::missing()) }
     }
 
     /// Gives a node with `join` its id, which is 0 until then.

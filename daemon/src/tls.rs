@@ -25,6 +25,13 @@ fn wrong(setting: &'static str, problem: impl Into<String>) -> ConfigError {
     ConfigError::Setting { setting, problem: problem.into() }
 }
 
+/// The error for a file with neither `[tls]` nor `insecure = true`.
+pub fn missing() -> ConfigError {
+    let problem = "is missing: give the node a certificate (docs/guide/security.md), or set \
+        `insecure = true` to let in whoever reaches a port";
+    wrong("[tls]", problem)
+}
+
 impl Tls {
     /// Reads no certificate yet: a recovery needs none.
     ///
@@ -34,11 +41,7 @@ impl Tls {
         let table = match (&file.tls, file.insecure) {
             (Some(_), true) => return Err(wrong("insecure", "contradicts [tls]: take it out")),
             (Some(table), false) => table,
-            (None, false) if file.join.is_some() => {
-                let problem = "is missing: give the node a certificate (docs/guide/security.md), \
-                    or set `insecure = true` to let in whoever reaches a port";
-                return Err(wrong("[tls]", problem));
-            }
+            (None, false) if file.join.is_some() => return Err(missing()),
             (None, _) => return Ok(None),
         };
         let network = |text: &String| {

@@ -111,6 +111,31 @@ fn only_an_empty_disk_is_formatted() {
 }
 
 #[test]
+fn a_new_node_needs_tls_or_the_word_insecure_and_an_existing_one_does_not() {
+    let scratch = Scratch::new("bad-open");
+    let config = scratch.config("config.toml", 1, 1);
+    let open = fs::read_to_string(&config).unwrap().replace("insecure = true\n", "");
+    fs::write(&config, &open).unwrap();
+    let format = ["format", "--config", &config, "--create", "128MiB"];
+    let check = || ballastd(&["check", "--config", &config]);
+    for remedy in ["give the node a certificate", "`insecure = true`"] {
+        assert_refused(&ballastd(&format), 2, remedy);
+        assert!(String::from_utf8_lossy(&check().stdout).contains(remedy));
+    }
+    assert!(!scratch.0.join("pool").exists(), "nothing was written");
+    assert!(ballastd(&[&format[..], &["--replacement", "1004"]].concat()).status.success());
+
+    fs::remove_file(scratch.0.join("pool")).unwrap();
+    scratch.config("config.toml", 1, 1);
+    assert!(ballastd(&format).status.success());
+    fs::write(&config, open.replace("pool = \"pool\"", "pools = ['pool', 'more']")).unwrap();
+    assert!(ballastd(&[&format[..], &["--shard", "1"]].concat()).status.success());
+    assert!(check().status.success(), "{:?}", check());
+    let run = ["run", "--config", &config];
+    Running::start(&scratch.0.join("log"), &run).wait_printed("node serves");
+}
+
+#[test]
 fn several_pools_are_made_all_or_none() {
     let scratch = Scratch::new("bad-pools");
     let config = scratch.config("config.toml", 1, 1);

@@ -91,6 +91,7 @@ configure() {
     mkdir -p "$root/etc/ballast"
     echo '127.0.0.1 storage.test' >>"$root/etc/hosts"
     sed -e '/^peer/ { s/10.0.0.1/'"${BALLAST_PEER:-storage.test}"'/; q }' -e 's/10.0.0.1/127.0.0.1/; s/-000000000000"/-000000000001"/' \
+        -e 's/^# insecure = true/insecure = true/' \
         -e 's|/dev/disk/by-id/CHANGE-ME|/pool|; /^\[listen\]/a peer = "127.0.0.1:7430"' \
         "$root${guide[example]}" >"$root$config"
 }

@@ -25,8 +25,9 @@ cluster: ""
 nodes: []
 
 # Mutual TLS on every connection, with certificates from the operator (docs/guide/security.md). If
-# empty: required with `disks` or `directory`, and off with `nodes`. A running cluster changes one
-# step at a time: off, storage, optional, required. Give it whenever you give `cluster`.
+# empty: required with `disks` or `directory`. `nodes` have no TLS, and a new one is formatted only
+# if you write `off` here. A running cluster changes one step at a time: off, storage, optional,
+# required. Give it whenever you give `cluster`.
 tls: ""
 
 # The address for /metrics and the kubelet's probes. If empty, the node's listening address, which

@@ -3,6 +3,8 @@
 # must be the same in all of them. Changes need a restart of the pod.
 # The addresses here are the nodes' InternalIP, which the kubelet probes. If storage has a network
 # of its own, let `metrics` listen on 0.0.0.0.
+# These nodes have no TLS: whoever reaches a port can read and delete every volume. No pool is
+# formatted until you accept that, by uncommenting `insecure` in each file.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -17,6 +19,7 @@ data:
     node = 1
     # Format it once (deploy/examples/format-pool.yaml). Name it by id: /dev/sdX can change.
     pool = "/dev/disk/by-id/nvme-example_0001"
+    # insecure = true
 
     [listen]
     nbd = ["10.0.0.1:10809"]
@@ -46,6 +49,7 @@ data:
     node = 2
     # Format it once (deploy/examples/format-pool.yaml). Name it by id: /dev/sdX can change.
     pool = "/dev/disk/by-id/nvme-example_0002"
+    # insecure = true
 
     [listen]
     nbd = ["10.0.0.2:10809"]
@@ -75,6 +79,7 @@ data:
     node = 3
     # Format it once (deploy/examples/format-pool.yaml). Name it by id: /dev/sdX can change.
     pool = "/dev/disk/by-id/nvme-example_0003"
+    # insecure = true
 
     [listen]
     nbd = ["10.0.0.3:10809"]

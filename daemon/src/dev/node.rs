@@ -74,9 +74,10 @@ pub fn config_text(cluster: &Description, node: &NodeDescription, medium: Medium
     let nvme = node.nvme.map_or_default(|address| format!("nvme = \"{address}\"\n"));
     let tls = if cluster.tls_dir.is_some() { "local = \"\"\n\n[tls]\ndir = \"tls\"\n" } else { "" };
     let volatile = if medium == Medium::Memory { "volatile = true\n" } else { "" };
+    let insecure = if cluster.tls_dir.is_some() { "" } else { "insecure = true\n" };
     let mut text = format!(
         "# Written by `ballastd dev`, once. Yours to change while the node is stopped.\n\
-         cluster = \"{}\"\nnode = {}\n{}\n{volatile}\n\
+         cluster = \"{}\"\nnode = {}\n{}\n{volatile}{insecure}\n\
          [listen]\nnbd = [{}]\n{nvme}grpc = \"{}\"\nmetrics = \"{}\"\n{tls}\n\
          [volumes]\n# Whoever connects may use a volume that has no lease.\nleases = \"optional\"\n\n\
          [memory]\n# Developers' machines have other uses for it.\nlock = false\n",

@@ -37,7 +37,7 @@ impl Scratch {
     pub fn config(&self, name: &str, cluster: u32, node: u32) -> String {
         let text = format!(
             "cluster = \"0f2b5c3e-7a4d-4c1b-9e56-{cluster:012}\"\nnode = {node}\npool = \"pool\"\n\
-             [listen]\npeer = \"127.0.0.1:0\"\n\
+             insecure = true\n[listen]\npeer = \"127.0.0.1:0\"\n\
              [[nodes]]\nid = {node}\nname = \"only\"\npeer = \"127.0.0.1:9\"\n"
         );
         fs::write(self.0.join(name), text).unwrap();

@@ -14,6 +14,10 @@ pools = {{ toJson .node.pools }}
 {{- else }}
 pool = {{ toJson .node.pool }}
 {{- end }}
+{{- /* Only for a `tls: off` that the user has written, and not for the default. */}}
+{{- if and (has (toString .values.tls) (list "off" "false")) (not (regexMatch "(?m)^\\s*insecure\\s*=" .values.settings.keys)) }}
+insecure = true
+{{- end }}
 {{- with trim .values.settings.keys }}
 {{ . }}
 {{- end }}

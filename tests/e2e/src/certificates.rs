@@ -29,11 +29,9 @@ pub fn give_certificates(cluster: &mut Cluster, host: &str, settings: &str) -> S
         let path = cluster.config(id);
         let tls =
             &format!("[tls]\ndir = 'tls'\nrequire = false\n{settings}\n[listen]\nlocal = ''\n");
-        fs::write(
-            &path,
-            fs::read_to_string(&path).expect("`ballastd dev` wrote it").replace("[listen]\n", tls),
-        )
-        .expect("`ballastd dev` wrote it");
+        let text = fs::read_to_string(&path).expect("`ballastd dev` wrote it");
+        fs::write(&path, text.replace("insecure = true\n", "").replace("[listen]\n", tls))
+            .expect("`ballastd dev` wrote it");
         cluster.kill(id);
         cluster.restart(id);
         cluster.wait_in_sync("demo");

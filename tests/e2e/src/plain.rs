@@ -89,7 +89,7 @@ impl Plain {
             let Ports { nbd, grpc, metrics, .. } = self.ports(node);
             let text = format!(
                 "cluster = \"0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21\"\nnode = {node}\n\
-                 pool = \"pool-{node}\"\n[listen]\nnbd = [\"127.0.0.1:{nbd}\"]\n\
+                 pool = \"pool-{node}\"\ninsecure = true\n[listen]\nnbd = [\"127.0.0.1:{nbd}\"]\n\
                  grpc = \"127.0.0.1:{grpc}\"\nmetrics = \"127.0.0.1:{metrics}\"\n\
                  [volumes]\nleases = \"optional\"\nretention = \"4MiB\"\n[memory]\nlock = false\n{all}"
             );

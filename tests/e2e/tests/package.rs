@@ -45,6 +45,7 @@ fn configure(root: &str) {
     let mut text = own
         .replace("-000000000000\"", "-000000000001\"")
         .replace("/dev/disk/by-id/CHANGE-ME", "/pool")
+        .replace("# insecure = true", "insecure = true")
         .replace("10.0.0.1", "127.0.0.1");
     for port in ["10809", "7430", "7431", "7432"] {
         text = text.replace(&format!(":{port}"), &format!(":{}", free_port()));

@@ -34,6 +34,9 @@ fn with_certificates(plain: &Plain, nodes: usize) -> (Shell, Section) {
     (shell, section)
 }
 
+/// The lines of a node's file whose place [`tables`] takes.
+const WITHOUT_TLS: &str = "insecure = true\n[listen]\n";
+
 fn tables(node: usize, require: bool) -> String {
     format!("[tls]\ndir = 'host-{node}'\nrequire = {require}\n[listen]\nlocal = '{node}.sock'\n")
 }
@@ -49,7 +52,7 @@ fn until_well(shell: &mut Shell, nodes: usize) {
 fn secured(test: &str, nodes: usize) -> (Plain, Shell) {
     let mut plain = Plain::described(test, nodes);
     let (mut shell, mut section) = with_certificates(&plain, nodes);
-    (1..=nodes).for_each(|node| plain.edit(node, "[listen]\n", &tables(node, true)));
+    (1..=nodes).for_each(|node| plain.edit(node, WITHOUT_TLS, &tables(node, true)));
     plain.install(nodes);
     until_well(&mut shell, nodes);
     assert!(shell.follow(&mut section, 1).contains("admin/ops"));
@@ -101,7 +104,7 @@ fn a_cluster_migrates_under_load_and_goes_back() {
     for node in 1..=3 {
         assert!(shell.run_failing("ballastctl cluster tls require peers").contains("host-3"));
         plain.stop(node);
-        plain.edit(node, "[listen]\n", &tables(node, false));
+        plain.edit(node, WITHOUT_TLS, &tables(node, false));
         plain.start(node);
         plain.wait_well(node, 3);
         load.progress(20, 60);
@@ -127,7 +130,7 @@ fn a_cluster_migrates_under_load_and_goes_back() {
     for node in 1..=3 {
         load.progress(20, 60);
         plain.stop(node);
-        plain.edit(node, &tables(node, false), "[listen]\n");
+        plain.edit(node, &tables(node, false), WITHOUT_TLS);
         plain.start(node);
         plain.wait_well(node, 3);
     }
@@ -451,7 +454,7 @@ mod long {
         shell.run("ballastctl --tls-dir ops cluster revoke node/host-2");
         plain.kill(3);
         assert!(shell.run("ballastctl --tls-dir ops status").contains("Both need a quorum"));
-        let without = |node| format!("[listen]\nlocal = '{node}.sock'\n");
+        let without = |node| format!("{WITHOUT_TLS}local = '{node}.sock'\n");
         for node in [1, 2] {
             plain.kill(node);
             plain.edit(node, &tables(node, true), &without(node));

@@ -87,9 +87,12 @@ impl Cluster {
         assert_eq!(pods.matches("Running").count(), PODS, "{pods}");
     }
 
-    /// Copies `deploy`, and patches the node driver's manifest and the chart's copy of it.
+    /// Copies `deploy`, lets its nodes do without TLS, and patches the node driver's manifest and
+    /// the chart's copy of it.
     pub fn copy_deploy(&self) {
         run("cp", &["-a", &path("deploy"), &self.control.file("deploy")]);
+        let config = "deploy/kubernetes/config.yaml";
+        self.write(config, &read(config).replace("# insecure = true", "insecure = true"));
         let (driver, patch) =
             ("deploy/kubernetes/csi-node.yaml", read("tests/e2e/kubernetes/csi-node.yaml"));
         let both = json!({"resources": [driver], "patches": [{"patch": patch}]});
@@ -230,7 +233,7 @@ impl Cluster {
 
     fn shell_with_values(&self, more: &str) -> Shell {
         let (shell, nodes) = (self.shell("default"), read("tests/e2e/kubernetes/values.yaml"));
-        shell.write("my-cluster.yaml", &format!("{nodes}nvme: true\n{more}"));
+        shell.write("my-cluster.yaml", &format!("{nodes}tls: off\nnvme: true\n{more}"));
         shell
     }
 

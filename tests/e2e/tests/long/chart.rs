@@ -144,6 +144,22 @@ fn the_chart_applies_its_values() {
 }
 
 #[test]
+fn listed_nodes_are_insecure_only_if_the_values_say_so() {
+    let scratch = Scratch::new("chart-insecure");
+    for (values, lines) in [
+        ("", 0),
+        ("tls: off", 1),
+        ("tls: 'off'", 1),
+        ("tls: off\nsettings: {keys: insecure = true}", 1),
+    ] {
+        let objects = made(&scratch, &format!("{EXAMPLE}\n{values}"));
+        let data = &objects[&("ConfigMap".to_owned(), "ballast".to_owned())]["data"];
+        let file = text(&data["node-a.toml"]);
+        assert_eq!(file.lines().filter(|it| *it == "insecure = true").count(), lines, "{file}");
+    }
+}
+
+#[test]
 fn a_node_is_reached_by_its_host_name_and_listens_on_an_address() {
     let scratch = Scratch::new("chart-names");
     let objects = made(&scratch, &EXAMPLE.replace("10.0.0.1", "a.example, listen: 0.0.0.0"));

@@ -437,6 +437,7 @@ fn a_storage_node_is_locked_in_memory_and_an_io_flusher() {
             node = 1
             pool = \"pool\"
             volatile = true
+            insecure = true
             [listen]
             peer = \"127.0.0.1:0\"
             [[nodes]]
