@@ -84,16 +84,16 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
         report.add("a new node", Found::Bad(error.to_string()));
     }
     let mut runs = false;
-    for (shard, config) in (0..).map(ShardId).zip(&settings.shards) {
+    for (place, (shard, config)) in settings.numbered().enumerate() {
         let found = match joins && disks::owner(config).is_none() {
-            true => match disks::check_is_empty(&settings, shard.0 as usize) {
+            true => match disks::check_is_empty(&settings, place) {
                 Ok(()) => Found::Note(
                     "no pool yet; one is made only if the cluster knows none under this name"
                         .to_owned(),
                 ),
                 Err(error) => Found::Bad(error.to_string()),
             },
-            false => match disks::check_is_matched(&settings, shard.0 as usize) {
+            false => match disks::check_is_matched(&settings, place) {
                 Ok(()) => pool(config, shard, &arguments.config, &mut runs),
                 Err(error) => Found::Bad(error.to_string()),
             },
@@ -166,8 +166,7 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
             }
         }
         Holds::Pool { .. } => Found::Bad(format!(
-            "{what}, and not of this node: `node` or `cluster` is wrong in this file, or the disk is another's. \
-             `ballastd wipe` frees one that nobody needs any more"
+            "{what}, and not of this node: `node` or `cluster` is wrong in this file, or the disk is another's"
         )),
         Holds::Remains => Found::Bad(what),
         Holds::Foreign | Holds::Nothing => Found::Bad(format!(

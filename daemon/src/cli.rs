@@ -55,7 +55,7 @@ Example, on node-a, with copies of the other nodes' files:
   ballastd check --config /etc/ballast/ballastd.toml --others node-b.toml node-c.toml";
 
 const WIPE_HELP: &str = "Example:
-  ballastd wipe --pool /dev/sdb                                            (says which pool it is)
+  ballastd wipe --pool /dev/sdb                    (names the pool and its volumes)
   ballastd wipe --pool /dev/sdb --id 5c0a7e52-8d0e-4f6c-a3a5-0d9a6c1f2b34";
 
 /// Of `ballastd check`.
@@ -81,6 +81,9 @@ pub struct WipeArguments {
     /// The pool's id; `damaged` where it can't be read. Without it nothing is done but to say it.
     #[arg(long, value_name = "UUID")]
     pub id: Option<String>,
+    /// Needed if the pool has replicas of volumes, or is too damaged to list them.
+    #[arg(long, requires = "id")]
+    pub destroy_volumes: bool,
 }
 
 /// Of `ballastd run`.
@@ -109,7 +112,7 @@ pub struct Overrides {
     /// In addition to `[labels]`; may be given more than once.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub label: Vec<(String, String)>,
-    /// Instead of `pool` or `pools`; may be given more than once, in their order.
+    /// Instead of `pool` or `pools`; may be given more than once.
     #[arg(long, value_name = "PATH")]
     pub pool: Vec<PathBuf>,
     /// Instead of `listen.peer`.
@@ -155,8 +158,8 @@ pub struct FormatArguments {
     /// Destroy what an existing file or disk holds, unless it is a Ballast pool.
     #[arg(long, conflicts_with = "create")]
     pub overwrite_foreign: bool,
-    /// Make only the pool of this shard, its place in `pools` counted from 0: a disk that was
-    /// added, or takes the place of one.
+    /// Make only the pool of this shard, on a disk that was added or takes the place of one.
+    /// `ballastd check` or `ballastctl pool replace` prints the number.
     #[arg(long, value_name = "SHARD")]
     pub shard: Option<u32>,
     /// Make only shard 0's pool, in the place of one that was abandoned: the number that

@@ -26,7 +26,7 @@ pub struct ConfigFile {
     pub node: Option<u32>,
     /// The pool, where the node has one: a disk, partition or file.
     pub pool: Option<PathBuf>,
-    /// The pools, if the node has several. Their order must not change: the index is the shard.
+    /// The pools, if the node has several.
     pub pools: Option<Vec<PathBuf>>,
     /// All nodes of the cluster, unless the file has `join`.
     #[serde(default)]
@@ -37,7 +37,7 @@ pub struct ConfigFile {
     pub name: Option<String>,
     /// With `join`: where the others reach this node.
     pub address: Option<TcpAddress>,
-    /// With `join`: the pools, and how to make them. Their order must not change.
+    /// With `join`: the pools, and how to make them.
     #[serde(default)]
     pub disks: Vec<DiskEntry>,
     /// This node's labels.

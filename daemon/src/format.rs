@@ -5,6 +5,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::show::show_size;
 use ballast_block::{PoolId, ReplicaId, ShardId};
 use ballast_env::linux::LinuxShard;
@@ -17,7 +18,7 @@ use crate::cli::FormatArguments;
 use crate::disk::{self, Medium};
 use crate::error::DaemonError;
 use crate::settings::Settings;
-use crate::{joining, logging, wipe};
+use crate::{joining, logging, numbering, wipe};
 
 /// How to make a pool.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,6 +31,8 @@ pub struct Making<'a> {
     pub replacement: Option<ReplicaId>,
     /// The ids that the cluster gave to a node with `join`.
     pub grant: Option<&'a Grant>,
+    /// Record the shard in a further pool. The cluster must allow that.
+    pub records_shard: bool,
 }
 
 /// Formats all configured pools, or the requested one, and prints their ids.
@@ -38,26 +41,31 @@ pub struct Making<'a> {
 /// [`DaemonError`]; a disk that has ever been a pool is refused, and then no pool is made.
 pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     let mut settings = joining::load(&arguments.config, &arguments.overrides)?;
-    let mut wanted = wanted(arguments, settings.shards.len())?;
     logging::start(&settings.log);
-    if !joining::identify(&mut settings) && !wanted.contains(&0) {
+    let has_id = joining::identify(&mut settings);
+    let are_recorded = numbering::are_recorded(&settings);
+    if let Some(shard) = arguments.shard.filter(|_| are_recorded) {
+        give_to_new_disk(&mut settings, ShardId(shard));
+    }
+    let mut wanted = wanted(arguments, &settings.numbers)?;
+    if !has_id && !wanted.contains(&0) {
         return Err(DaemonError::Usage("this node has no pool yet: leave --shard out".to_owned()));
     }
-    joining::check_order(&settings)?;
     // A wiped file is formatted in place, like a disk.
     let pools = settings.new_pools.iter().zip(&settings.shards);
     let sizes = Vec::from_iter(pools.map(|(new, it)| new.create.filter(|_| !it.pool.exists())));
-    let making = |shard: u32| Making {
-        create: arguments.create.map(|size| size.0).or(sizes[shard as usize]),
+    let making = |place: usize| Making {
+        create: arguments.create.map(|size| size.0).or(sizes[place]),
         overwrite_foreign: arguments.overwrite_foreign,
         replacement: arguments.replacement.map(ReplicaId),
         grant: None,
+        records_shard: are_recorded,
     };
-    for &shard in &wanted {
-        joining::disks::check_is_matched(&settings, shard as usize)?;
-        check_is_no_own_pool(arguments, &settings, shard)?;
-        check(arguments, &settings.shards[shard as usize], making(shard))?;
-        check_is_durable(&settings, &settings.shards[shard as usize].pool)?;
+    for &place in &wanted {
+        joining::disks::check_is_matched(&settings, place)?;
+        check_is_no_own_pool(arguments, &settings, place)?;
+        check(arguments, &settings.shards[place], making(place))?;
+        check_is_durable(&settings, &settings.shards[place].pool)?;
     }
     if wanted.contains(&0) && arguments.replacement.is_none() {
         settings.check_is_secured()?;
@@ -74,11 +82,11 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         // A waiting node starts as soon as it has its first pool.
         wanted.reverse();
     }
-    for &shard in &wanted {
-        let config = &settings.shards[shard as usize];
-        let making = Making { grant: grant.as_ref(), ..making(shard) };
+    for &place in &wanted {
+        let config = &settings.shards[place];
+        let making = Making { grant: grant.as_ref(), ..making(place) };
         let make = if making.create.is_some() && joins { format_new_file } else { format };
-        logging::say(&make(config, ShardId(shard), making)?.to_string());
+        logging::say(&make(config, settings.numbers[place], making)?.to_string());
         for warning in warnings(arguments, config) {
             eprintln!("ballastd: warning: the pool {} {warning}", config.pool.display());
         }
@@ -121,7 +129,7 @@ fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
 
 /// The id of the pool on a shard's disk, if it is one of this node.
 fn own_pool(config: &NodeConfig) -> Option<PoolId> {
-    let Ok(Holds::Pool { pool, cluster, node }) = wipe::look(&config.pool) else { return None };
+    let Ok(Holds::Pool { pool, cluster, node, .. }) = wipe::look(&config.pool) else { return None };
     ((cluster, node) == (config.cluster, config.node)).then_some(pool)
 }
 
@@ -129,22 +137,24 @@ fn own_pool(config: &NodeConfig) -> Option<PoolId> {
 fn check_is_no_own_pool(
     arguments: &FormatArguments,
     settings: &Settings,
-    shard: u32,
+    place: usize,
 ) -> Result<(), DaemonError> {
-    let config = &settings.shards[shard as usize];
+    let config = &settings.shards[place];
     let Some(pool) = own_pool(config) else { return Ok(()) };
     // Only the id tells the abandoned pool from the new one, which may hold an only replica by now.
     let if_abandoned = format!(
         "only if `ballastctl pool replace` has said \"pool {pool} is abandoned\", with this very id, \
          `ballastd wipe` frees its disk"
     );
-    let remedy = match settings.shards.iter().position(|other| own_pool(other).is_none()) {
+    let remedy = match settings.numbered().find(|(_, other)| own_pool(other).is_none()) {
         _ if arguments.replacement.is_some() && settings.new_pools[0].by_itself => format!(
             "with `format = true` the node makes its new pool by itself, and this may be it; \
              {if_abandoned}"
         ),
         _ if arguments.replacement.is_some() => if_abandoned,
-        Some(other) => format!("to make only the one that is missing, give --shard {other}"),
+        Some((ShardId(other), _)) => {
+            format!("to make only the one that is missing, give --shard {other}")
+        }
         None if arguments.shard.is_some() => if_abandoned,
         // A node of this name may have been removed, and this be the one that joined afterwards.
         None if !config.lists_nodes() => {
@@ -157,19 +167,35 @@ fn check_is_no_own_pool(
     Err(DaemonError::OwnPool { path: config.pool.clone(), remedy })
 }
 
-/// The shards whose pools are to be made.
-fn wanted(arguments: &FormatArguments, shards: usize) -> Result<Vec<u32>, DaemonError> {
-    let all = 0..u32::try_from(shards).expect("there is a limit of shards");
+/// Gives a free number to the only further disk without a pool, which would get the lowest.
+/// `ballastctl pool replace` asks for the number of the pool that it has abandoned.
+fn give_to_new_disk(settings: &mut Settings, shard: ShardId) {
+    let places = 1..settings.shards.len();
+    let new = Vec::from_iter(places.filter(|&it| own_pool(&settings.shards[it]).is_none()));
+    let is_free = !settings.numbers.contains(&shard) && (shard.0 as usize) < NODE_SHARDS_MAX;
+    if is_free && let [place] = new[..] {
+        let mut numbers = settings.numbers.clone();
+        numbers[place] = shard;
+        settings.set_numbers(&numbers);
+    }
+}
+
+/// The places, among the node's `shards`, of those whose pools are to be made.
+fn wanted(arguments: &FormatArguments, shards: &[ShardId]) -> Result<Vec<usize>, DaemonError> {
     match (arguments.shard, arguments.replacement) {
-        (Some(shard), _) if !all.contains(&shard) => Err(DaemonError::Usage(format!(
-            "--shard {shard}: the node has {shards} pools, counted from 0; add the pool to `pools`"
-        ))),
         (Some(shard), Some(_)) if shard != 0 => Err(DaemonError::Usage(format!(
             "--replacement is for the pool of shard 0; the one of shard {shard} is made without"
         ))),
-        (Some(shard), _) => Ok(vec![shard]),
+        (Some(shard), _) => match shards.iter().position(|it| it.0 == shard) {
+            Some(place) => Ok(vec![place]),
+            None => Err(DaemonError::Usage(format!(
+                "--shard {shard}: the node's disks have the shards {:?}. Add the disk to the \
+                 configuration; `ballastd check` then prints its number",
+                Vec::from_iter(shards.iter().map(|it| it.0))
+            ))),
+        },
         (None, Some(_)) => Ok(vec![0]),
-        (None, None) => Ok(all.collect()),
+        (None, None) => Ok((0..shards.len()).collect()),
     }
 }
 
@@ -216,7 +242,7 @@ pub fn format(
     shard: ShardId,
     making: Making<'_>,
 ) -> Result<PoolId, DaemonError> {
-    let Making { create, overwrite_foreign, replacement, grant } = making;
+    let Making { create, overwrite_foreign, replacement, grant, records_shard } = making;
     if create.is_none() {
         check_disk(config, making)?;
         let failed = DaemonError::file("erase the backup GPT of", &config.pool);
@@ -229,7 +255,13 @@ pub fn format(
         (ShardId(0), None) => {
             format::format(&env, config, create, overwrite_foreign, replacement).await
         }
-        _ => format::format_further(&env, config, create, overwrite_foreign).await,
+        _ => {
+            let pool = format::format_further(&env, config, create, overwrite_foreign).await?;
+            if records_shard {
+                format::record_shard(&env, config, shard).await?;
+            }
+            Ok(pool)
+        }
     });
     Ok(made.map_err(DaemonError::system("start a shard"))??)
 }

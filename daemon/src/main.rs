@@ -24,6 +24,7 @@ mod limits;
 mod log_limit;
 mod log_tail;
 mod logging;
+mod numbering;
 mod process;
 mod prometheus;
 mod recover;

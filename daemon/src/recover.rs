@@ -21,7 +21,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     let mut settings = crate::joining::load(&arguments.config, &arguments.overrides)?;
     crate::joining::identify(&mut settings);
     logging::start(&settings.log);
-    let shards = &settings.shards;
+    let shards = &Vec::from_iter(settings.numbered().map(|(shard, it)| (shard, it.clone())));
     let plan = LinuxShard::run(async |env| recover::plan(&env, shards, &arguments.lost).await);
     let plan = plan.map_err(DaemonError::system("start a shard"))??;
     if arguments.lost.is_empty() {

@@ -45,9 +45,6 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
     if first.lists_nodes() && !first.pool.exists() && disks::further_owner(&settings).is_none() {
         return Err(DaemonError::PoolMissing(first.pool.clone()));
     }
-    if first.lists_nodes() {
-        joining::check_order(&settings)?;
-    }
     // Without its first pool the node ends, and says the same.
     for shard in (1..settings.shards.len()).filter(|_| disks::owner(settings.first()).is_some()) {
         if let Err(error) = disks::check_is_matched(&settings, shard) {
@@ -193,7 +190,7 @@ fn start_shards(
     joining: &Joining,
 ) -> Result<Vec<Shard>, DaemonError> {
     let cluster = settings.first().cluster;
-    let wirings = wirings(cluster, (0..).map(ShardId).take(settings.shards.len()));
+    let wirings = wirings(cluster, settings.numbers.iter().copied());
     let start = |(config, wiring): (_, ShardWiring)| {
         let recorder = metrics.of_shard(wiring.shard());
         shard::start(config, wiring, recorder, joining.clone())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::limits::NODE_SHARDS_MAX;
-use ballast_block::{ClusterId, DiskClass, Level, NodeId};
+use ballast_block::{ClusterId, DiskClass, Level, NodeId, ShardId};
 use ballast_env::network::Address;
 use ballast_node::cluster::limits::{CLUSTER_NODES_MAX, LABEL_BYTES_MAX, NODE_LABELS_MAX};
 use ballast_node::cluster::{are_labels_in_bounds, is_node_name};
@@ -45,6 +45,8 @@ const READ_CACHE: &str = "memory.read_cache";
 pub struct Settings {
     /// What each shard of the node needs, shard 0 first; they differ in their pools.
     pub shards: Vec<NodeConfig>,
+    /// The number of each of `shards`, ascending. There may be gaps.
+    pub numbers: Vec<ShardId>,
     /// How each shard's pool is made, if it is missing.
     pub new_pools: Vec<NewPool>,
     /// The class of each shard's disk, if the file gives one.
@@ -127,11 +129,13 @@ impl Settings {
         let [grpc, metrics] = [file.listen.grpc, file.listen.metrics].map(|it| Some(it?.0));
         node.exposure = crate::exposure::of(&node, grpc.as_ref(), allows_plain);
         let shard = |pool| NodeConfig { pool, ..node.clone() };
+        let numbers = (0..).map(ShardId).take(pools.len()).collect();
         let shards = pools.into_iter().map(shard).collect();
         let overcommit_percent = overcommit_percent(file.volumes.overcommit_percent)?;
         let (local, log, lock_memory) = (file.listen.local, file.log, file.memory.lock);
         Ok(Self {
             shards,
+            numbers,
             new_pools,
             classes,
             is_volatile: file.volatile,
@@ -192,6 +196,22 @@ impl Settings {
     /// Gives a node with `join` its id, which is 0 until then.
     pub fn set_id(&mut self, node: NodeId) {
         self.shards = self.shards.iter().map(|shard| shard.with_id(node)).collect();
+    }
+
+    /// Gives the disks these shards, and sorts them by that.
+    pub fn set_numbers(&mut self, numbers: &[ShardId]) {
+        fn sorted<T: Clone>(all: &[T], numbers: &[ShardId]) -> Vec<T> {
+            BTreeMap::from_iter(numbers.iter().zip(all)).into_values().cloned().collect()
+        }
+        self.shards = sorted(&self.shards, numbers);
+        self.new_pools = sorted(&self.new_pools, numbers);
+        self.classes = sorted(&self.classes, numbers);
+        self.numbers = sorted(numbers, numbers);
+    }
+
+    /// Each shard's number and configuration.
+    pub fn numbered(&self) -> impl Iterator<Item = (ShardId, &NodeConfig)> {
+        self.numbers.iter().copied().zip(&self.shards)
     }
 
     /// Makes this process display node ids as names.
@@ -344,7 +364,7 @@ fn check_nodes(nodes: &[NodeEntry]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The node's pools, shard 0's first.
+/// The node's pools, as the file lists them.
 fn pools(one: Option<PathBuf>, several: Option<Vec<PathBuf>>) -> Result<Vec<PathBuf>, ConfigError> {
     let (key, pools) = match (one, several) {
         (Some(pool), None) => ("pool", vec![pool]),

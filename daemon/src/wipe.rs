@@ -1,10 +1,12 @@
-//! `ballastd wipe`: erases what marks a disk as a pool. The user must name the pool by its id.
+//! `ballastd wipe`: erases what marks a disk as a pool. The user must name the pool by its id,
+//! and agree to the loss of its volumes.
 
 use std::io;
 use std::path::Path;
 use std::process::Command;
 
 use ballast_env::linux::LinuxShard;
+use ballast_node::offline::contents::{self, OpenPoolError, OpenStoreError};
 use ballast_node::wipe::{self, Holds};
 
 use crate::cli::WipeArguments;
@@ -13,6 +15,8 @@ use crate::logging::say;
 
 /// The stand-in for a pool id that can't be read.
 const DAMAGED: &str = "damaged";
+
+const IN_USE: &str = "is in use: stop ballastd, or whoever has it open, first";
 
 /// The exit code of `blkid -p` when it finds no signature.
 const BLKID_NOTHING: i32 = 2;
@@ -28,9 +32,29 @@ pub fn run(arguments: &WipeArguments) -> Result<(), DaemonError> {
     let holds = look(path)?;
     let problem = |problem: String| DaemonError::Wipe { path: path.clone(), problem };
     let id = id_of(&holds).ok_or_else(|| problem(what_else(&holds).to_owned()))?;
-    if arguments.id.as_deref().map(str::to_lowercase).as_deref() != Some(&id) {
-        let what = describe(&holds);
-        return Err(problem(format!("holds {what}. To lose all that lies on it, add --id {id}")));
+    let loss = match LinuxShard::run(async |env| contents::volumes(&env, path).await) {
+        Ok(Ok(volumes)) if volumes.is_empty() => None,
+        Ok(Ok(volumes)) => {
+            Some(format!("It has replicas of these volumes: {}", volumes.join(", ")))
+        }
+        Ok(Err(OpenPoolError::Store(OpenStoreError::Io(error))))
+            if error.kind() == io::ErrorKind::WouldBlock =>
+        {
+            return Err(problem(IN_USE.to_owned()));
+        }
+        Ok(Err(error)) => Some(format!("It may have volumes, which can't be listed ({error})")),
+        Err(error) => return Err(DaemonError::system("start a shard")(error)),
+    };
+    let is_named = arguments.id.as_deref().map(str::to_lowercase).as_deref() == Some(&id);
+    let what = describe(&holds);
+    if let Some(loss) = loss.filter(|_| !is_named || !arguments.destroy_volumes) {
+        return Err(problem(format!(
+            "holds {what}. {loss}. They may be the only copies, unless the cluster has abandoned \
+             this very pool. To destroy them, give --id {id} --destroy-volumes"
+        )));
+    }
+    if !is_named {
+        return Err(problem(format!("holds {what}, without volumes. To erase it, add --id {id}")));
     }
     let wiped = LinuxShard::run(async |env| wipe::wipe(&env, path, holds).await);
     match wiped.map_err(DaemonError::system("start a shard"))? {
@@ -39,9 +63,7 @@ pub fn run(arguments: &WipeArguments) -> Result<(), DaemonError> {
             Ok(())
         }
         Ok(Err(now)) => Err(problem(format!("holds {} by now: nothing was done", describe(&now)))),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(problem("is in use: stop ballastd, or whoever has it open, first".to_owned()))
-        }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(problem(IN_USE.to_owned())),
         Err(error) => Err(DaemonError::system("wipe the pool")(error)),
     }
 }
@@ -80,7 +102,7 @@ pub fn describe(holds: &Holds) -> String {
             "what is left of a pool, or of two, or a pool of a newer program: its id can't be read"
                 .to_owned()
         }
-        Holds::Pool { pool, cluster, node } => {
+        Holds::Pool { pool, cluster, node, .. } => {
             format!("pool {pool} of the node with id {}, cluster {cluster}", node.0)
         }
     }

@@ -189,8 +189,31 @@ fn a_second_pool_is_not_answered_with_advice_to_wipe_the_first() {
 
     assert!(ballastd(&[&format[..], &["--shard", "1"]].concat()).status.success());
     fs::write(&config, text.replace("pool = \"pool\"", "pools = [\"more\", \"pool\"]")).unwrap();
-    let said = String::from_utf8(ballastd(&["check", "--config", &config]).stdout).unwrap();
-    assert_eq!(said.matches("pools back in their order").count(), 2, "{said}");
+    let checked = ballastd(&["check", "--config", &config]);
+    assert!(checked.status.success(), "the order does not matter: {checked:?}");
+
+    fs::copy(scratch.0.join("more"), scratch.0.join("copy")).unwrap();
+    fs::write(&config, text.replace("pool = \"pool\"", "pools = ['more', 'pool', 'copy']"))
+        .unwrap();
+    let both = format!("{} and {}", scratch.file("more"), scratch.file("copy"));
+    for command in ["run", "check", "format"] {
+        assert_refused(&ballastd(&[command, "--config", &config]), 2, &both);
+    }
+}
+
+#[test]
+fn a_mistake_in_the_file_is_not_answered_with_advice_to_wipe_the_pool() {
+    let scratch = Scratch::new("bad-advice");
+    let config = scratch.config("config.toml", 1, 1);
+    assert!(ballastd(&["format", "--config", &config, "--create", "128MiB"]).status.success());
+    for (cluster, node) in [(1, 2), (2, 1)] {
+        let wrong = scratch.config("wrong.toml", cluster, node);
+        for command in ["format", "check", "run"] {
+            let done = ballastd(&[command, "--config", &wrong]);
+            let said = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+            assert!(done.status.code() == Some(1) && !said.contains("wipe"), "{said}");
+        }
+    }
 }
 
 #[test]
@@ -297,8 +320,10 @@ fn only_the_pool_that_is_named_is_wiped() {
     for copy in superblocks(&pool) {
         patch(&pool, copy + 100, &[0xff; 8]);
     }
-    assert_refused(&ballastd(&["wipe", "--pool", &file]), 1, "add --id damaged");
-    assert!(ballastd(&["wipe", "--pool", &file, "--id", "damaged"]).status.success());
+    assert_refused(&ballastd(&["wipe", "--pool", &file]), 1, "--id damaged");
+    let named = ["wipe", "--pool", &file, "--id", "damaged"];
+    assert_refused(&ballastd(&named), 1, "may have volumes");
+    assert!(ballastd(&[&named[..], &["--destroy-volumes"]].concat()).status.success());
     fs::write(&pool, vec![7; 2 * MIB]).unwrap();
     let foreign = checksum(&pool);
     assert_refused(&ballastd(&["wipe", "--pool", &file, "--id", "damaged"]), 1, "no pool");

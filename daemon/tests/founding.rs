@@ -16,7 +16,7 @@ fn cluster_of(scratch: &Scratch, peers: &[String], grpc: &[String]) -> impl Fn(u
         writeln!(text, "[[nodes]]\nid = {id}\nname = \"n{id}\"\npeer = \"{peer}\"").unwrap();
     }
     let config = scratch.file("config.toml");
-    fs::write(&config, text + "[memory]\nlock = false\n").unwrap();
+    fs::write(&config, format!("insecure = true\n{text}[memory]\nlock = false\n")).unwrap();
     move |id: usize| {
         let (node, pool) = (id.to_string(), scratch.file(&format!("pool-{id}")));
         let own =

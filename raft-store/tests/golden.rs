@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use ballast_block::{BLOCK_SIZE, ClusterId, Level, NodeId, PoolId, ReplicaId};
+use ballast_block::{BLOCK_SIZE, ClusterId, Level, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_raft_store::format::batch::{Batch, BatchFields, BatchWriter};
 use ballast_raft_store::format::segment_header::{SegmentHeader, SegmentUse};
 use ballast_raft_store::format::superblock::{
@@ -71,6 +71,7 @@ fn superblock() -> Superblock {
             next: (stream == 1).then_some(SegmentNumber(300)),
         }),
         level: Level::FIRST,
+        shard: None,
     }
 }
 
@@ -115,6 +116,16 @@ fn superblock_bytes() {
     superblock_with_level().encode(&mut block);
     let block = golden("superblock-mbr", include_str!("golden/superblock-mbr.hex"), &block);
     assert_eq!(Superblock::decode(&block), Ok(superblock_with_level()));
+}
+
+#[test]
+fn superblock_with_shard_bytes() {
+    let superblock =
+        Superblock { level: Level(7), shard: Some(ShardId(2)), ..superblock_with_level() };
+    let mut block = vec![0xff; BLOCK_SIZE];
+    superblock.encode(&mut block);
+    let text = include_str!("golden/superblock-shard.hex");
+    assert_eq!(Superblock::decode(&golden("superblock-shard", text, &block)), Ok(superblock));
 }
 
 #[test]

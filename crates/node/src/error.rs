@@ -58,15 +58,15 @@ pub enum StartNodeError {
     CreateReplica(#[from] CreateReplicaError),
     /// The pool has no replica of the cluster group.
     #[error(
-        "pool {0} has no replica of the cluster group: either it is not the node's first one, then put \
-         the node's pools back in their order; or formatting it was cut short, then wipe it \
-         (`ballastd wipe`) and format it again"
+        "pool {0} has no replica of the cluster group: either it is not the node's first one, then \
+         add that one's disk to the configuration; or formatting it was cut short \
+         (docs/guide/pools.md)"
     )]
     ClusterReplicaMissing(String),
     /// The pool of a shard other than 0 has a replica of the cluster group.
     #[error(
-        "pool {path} is a node's first one, and is configured for {shard}: put the node's pools back \
-         in their order"
+        "pool {path} is a node's first one, and can't run as {shard}: the configuration must name \
+         only one first pool"
     )]
     ClusterReplicaUnexpected {
         /// Its path.

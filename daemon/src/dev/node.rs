@@ -8,7 +8,7 @@ use super::folder::{Description, Folder, NodeDescription};
 use crate::cli::DevNodeArguments;
 use crate::disk::Medium;
 use crate::error::DaemonError;
-use crate::{logging, run};
+use crate::{logging, numbering, run};
 
 /// Runs the node until a signal ends it.
 ///
@@ -48,6 +48,7 @@ pub fn run(arguments: &DevNodeArguments) -> Result<(), DaemonError> {
             node.pid = Some(std::process::id());
         }
     })?;
+    numbering::number_disks(&mut settings)?;
     run::serve(settings)
 }
 

@@ -5,8 +5,8 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use ballast_block::NodeId;
 use ballast_block::show::show_size;
-use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
 use ballast_node::offline::format::{check_format, is_empty};
@@ -34,7 +34,7 @@ pub fn further_owner(settings: &Settings) -> Option<NodeId> {
     settings.shards[1..].iter().find_map(owner)
 }
 
-/// The shards that have no pool of this cluster.
+/// The places in the settings of the shards that have no pool of this cluster.
 pub(super) fn missing(settings: &Settings) -> Vec<usize> {
     (0..settings.shards.len()).filter(|&it| owner(&settings.shards[it]).is_none()).collect()
 }
@@ -77,8 +77,7 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
 
 /// Enlarges the pool files that are under their entries' `size`. One that can't be keeps serving.
 pub fn enlarge_files(settings: &Settings) {
-    for ((shard, config), new) in (0..).map(ShardId).zip(&settings.shards).zip(&settings.new_pools)
-    {
+    for ((shard, config), new) in settings.numbered().zip(&settings.new_pools) {
         // A file that was cut short must not get its length back, or it would open.
         let is_due = |&bytes: &u64| {
             disk::size(&config.pool) < bytes
@@ -170,7 +169,7 @@ pub(super) fn format_missing(settings: &Settings, grant: &Grant) -> Result<(), D
             (settings.shards[shard].with_id(grant.node), settings.new_pools[shard].create);
         let making = Making { create, grant: Some(grant), ..Making::default() };
         let make = if create.is_some() { format::format_new_file } else { format::format };
-        let pool = make(&config, ShardId(shard as u32), making)?;
+        let pool = make(&config, settings.numbers[shard], making)?;
         tracing::info!(%pool, path = ?config.pool, "formatted an empty disk");
     }
     Ok(())

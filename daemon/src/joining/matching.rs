@@ -60,7 +60,7 @@ fn choose(config: &NodeConfig, disks: &[PathBuf]) -> Result<PathBuf, String> {
         _ => None,
     });
     let (own, others): (Vec<_>, Vec<_>) = pools.partition(|it| it.1 == Some(config.cluster));
-    const REMEDY: &str = "narrow the pattern, or zero that disk if nobody needs it";
+    const REMEDY: &str = "narrow the pattern";
     // Beside another pool, an empty disk could start a second cluster or replace a last copy.
     match (&own[..], others.first()) {
         ([(disk, _)], _) => Ok(disk.to_path_buf()),

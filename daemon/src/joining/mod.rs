@@ -13,7 +13,6 @@ use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxShard;
 use ballast_node::cluster::roster::RosterRefusal;
 use ballast_node::config::NodeConfig;
-use ballast_node::error::StartNodeError;
 use ballast_node::offline::join::{self, Grant, JoinError};
 use ballast_node::offline::trial::{Trial, try_start};
 use tokio::sync::{oneshot, watch};
@@ -22,6 +21,7 @@ use self::claim::Claim;
 use crate::cli::Overrides;
 use crate::config::ConfigError;
 use crate::error::DaemonError;
+use crate::numbering;
 use crate::settings::Settings;
 
 /// Pause between two attempts to join.
@@ -99,13 +99,14 @@ impl Joining {
     }
 }
 
-/// A node's settings, with the disks that its patterns lead to on this machine.
+/// A node's settings, with the disks that its patterns lead to on this machine, and their shards.
 ///
 /// # Errors
 /// [`ConfigError`].
 pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
     let mut settings = Settings::load(path, overrides)?;
     matching::choose_disks(&mut settings);
+    numbering::number_disks(&mut settings)?;
     Ok(settings)
 }
 
@@ -113,26 +114,6 @@ pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError>
 pub fn identify(settings: &mut Settings) -> bool {
     settings.first().lists_nodes()
         || settings.shards.iter().find_map(disks::owner).map(|id| settings.set_id(id)).is_some()
-}
-
-/// Refuses a configuration that lists the node's first pool in a later place. The cluster would
-/// take that pool for lost.
-///
-/// # Errors
-/// [`StartNodeError::ClusterReplicaUnexpected`].
-pub fn check_order(settings: &Settings) -> Result<(), DaemonError> {
-    if disks::owner(settings.first()).is_some() {
-        return Ok(());
-    }
-    for (shard, config) in (0..).map(ShardId).zip(&settings.shards) {
-        let Some(node) = disks::owner(config) else { continue };
-        let config = config.with_id(node);
-        let tried = LinuxShard::run(async |env| try_start(&env, &config, shard).await);
-        if let Ok(Err(error @ StartNodeError::ClusterReplicaUnexpected { .. })) = tried {
-            return Err(error.into());
-        }
-    }
-    Ok(())
 }
 
 /// Asks the cluster once for the ids of a first pool.
@@ -159,7 +140,6 @@ fn wait(
     if let Some(id) = disks::owner(settings.first()) {
         return Ok(id);
     }
-    check_order(settings)?;
     // With further pools the node has its id, and serves them on a stand-in for the first.
     let known = disks::further_owner(settings);
     // Before the cluster is asked, or it would list a node that never comes.

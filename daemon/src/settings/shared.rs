@@ -80,7 +80,7 @@ fn source_towards(peer: SocketAddr) -> Option<SocketAddr> {
     Some(SocketAddr::new(socket.local_addr().ok()?.ip(), peer.port()))
 }
 
-/// The node's pools, shard 0's first, and how each is made.
+/// The node's pools, as the file lists them, and how each is made.
 pub(super) fn disks(file: &ConfigFile) -> Result<(Vec<PathBuf>, Vec<NewPool>), ConfigError> {
     if file.disks.is_empty() {
         let pools = pools(file.pool.clone(), file.pools.clone())?;

@@ -41,7 +41,8 @@ pub enum FormatPoolError {
     Io(#[from] std::io::Error),
     /// The file holds a pool or the remains of one.
     #[error(
-        "{path} holds a Ballast pool: it is never formatted again; `ballastd wipe` frees its disk"
+        "{path} holds a Ballast pool: it is never formatted again. Check the path, and `cluster` \
+         and `node` in the configuration"
     )]
     HoldsPool {
         /// The file or device.
@@ -174,6 +175,7 @@ fn new_superblock(env: &Env, options: &FormatOptions, geometry: PoolGeometry) ->
         // Only the hot stream's first segment is reserved; the other streams take any free one.
         starts: [start(0), start(0), start(0)],
         level: Level::OLDEST,
+        shard: None,
     }
 }
 

@@ -3,7 +3,8 @@
 //! There are two copies. Both are rewritten, one after the other, at every open and at every
 //! checkpoint, so that one damaged copy loses nothing.
 
-use ballast_block::{BLOCK_SIZE, ClusterId, Level, NodeId, PoolId};
+use ballast_block::limits::NODE_SHARDS_MAX;
+use ballast_block::{BLOCK_SIZE, ClusterId, Level, NodeId, PoolId, ShardId};
 use thiserror::Error;
 
 use super::fields::{BlockProblem, Reader, Writer, check_block, seal_block};
@@ -14,6 +15,7 @@ const CRC_AT: usize = 4;
 const LINEAGE_AT: usize = 120;
 const POSITIONS_AT: usize = 168;
 const LEVEL_AT: usize = 288;
+const SHARD_AT: usize = 292;
 const PARTITIONS_AT: usize = 446;
 const MBR_SIGNATURE_AT: usize = 510;
 const SEGMENTS_AT: usize = 512;
@@ -129,6 +131,8 @@ pub struct Superblock {
     pub starts: [StreamStart; 3],
     /// The highest feature level that data on the pool may use.
     pub level: Level,
+    /// The shard of its node that runs the pool. Recorded from `Feature::StoredShard` on.
+    pub shard: Option<ShardId>,
 }
 
 /// Bytes that are not a superblock that this version can use.
@@ -189,6 +193,7 @@ impl Superblock {
             out.u32(0);
         }
         Writer::new(block, LEVEL_AT).u32(self.level.number());
+        Writer::new(block, SHARD_AT).u32(self.shard.map_or(0, |shard| shard.0 + 1));
         Writer::new(block, PARTITIONS_AT).bytes(&PROTECTIVE_ENTRY);
         Writer::new(block, MBR_SIGNATURE_AT).bytes(&MBR_SIGNATURE);
         let mut out = Writer::new(block, SEGMENTS_AT);
@@ -254,11 +259,21 @@ impl Superblock {
             lineage,
             starts,
             level,
+            shard: decode_shard(block)?,
         })
     }
 }
 
 const IN_BLOCK: &str = "offset is inside the block";
+
+fn decode_shard(block: &[u8]) -> Result<Option<ShardId>, DecodeSuperblockError> {
+    match Reader::new(block, SHARD_AT).u32().expect(IN_BLOCK) {
+        stored if stored as usize > NODE_SHARDS_MAX => {
+            Err(DecodeSuperblockError::FieldOutOfRange("shard"))
+        }
+        stored => Ok(stored.checked_sub(1).map(ShardId)),
+    }
+}
 
 fn decode_body(
     fields: &mut Reader<'_>,

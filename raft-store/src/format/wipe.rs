@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, NodeId, PoolId};
+use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, NodeId, PoolId, ShardId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
 
@@ -27,6 +27,8 @@ pub enum Holds {
         cluster: ClusterId,
         /// Its node.
         node: NodeId,
+        /// Its shard, if it has recorded that.
+        shard: Option<ShardId>,
     },
 }
 
@@ -80,7 +82,8 @@ fn what_it_holds(start: &[u8]) -> Holds {
     let mut whole = copies.iter().flatten();
     match (whole.next(), whole.next()) {
         (Some(one), other) if other.is_none_or(|other| other.pool == one.pool) => {
-            Holds::Pool { pool: one.pool, cluster: one.cluster, node: one.node }
+            let shard = one.shard.or(other.and_then(|other| other.shard));
+            Holds::Pool { pool: one.pool, cluster: one.cluster, node: one.node, shard }
         }
         _ if !copies.is_empty() => Holds::Remains,
         // A file shorter than one block does not count as a blank disk.

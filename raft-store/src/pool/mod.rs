@@ -31,7 +31,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::path::Path;
 use std::rc::Rc;
 
-use ballast_block::{Level, PoolId, ReplicaId};
+use ballast_block::{Level, PoolId, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use prost::Message;
@@ -182,6 +182,14 @@ impl Pool {
     /// [`PoolFailed`].
     pub async fn raise_level(&self, to: Level) -> Result<(), PoolFailed> {
         self.shared().streams.raise_level(to).await
+    }
+
+    /// Durably records which shard of its node runs the pool. Only the next start reads that.
+    ///
+    /// # Errors
+    /// [`PoolFailed`].
+    pub async fn record_shard(&self, shard: ShardId) -> Result<(), PoolFailed> {
+        self.shared().streams.record_shard(shard).await
     }
 
     /// Notes the cluster's level, up to which the pool has been raised. Not stored.

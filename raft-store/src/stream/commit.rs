@@ -4,7 +4,7 @@
 //! Owns the order (hazards **segment-reuse**, **apply-before-flush**): durable streams, body, both
 //! superblocks, and only then are segments freed.
 
-use ballast_block::{AlignedBuf, BLOCK_SIZE, Level};
+use ballast_block::{AlignedBuf, BLOCK_SIZE, Level, ShardId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::Place;
 use bytes::Bytes;
@@ -285,6 +285,17 @@ impl StreamSet {
             superblock.features.incompat |= INCOMPAT_LEVEL;
         };
         self.rewrite_superblocks(raise).await.map(drop)
+    }
+
+    /// Records the pool's shard in both superblocks, unless they have it.
+    ///
+    /// # Errors
+    /// [`PoolFailed`].
+    pub async fn record_shard(&self, shard: ShardId) -> Result<(), PoolFailed> {
+        if self.shared().superblock.borrow().shard == Some(shard) {
+            return Ok(());
+        }
+        self.rewrite_superblocks(move |superblock| superblock.shard = Some(shard)).await.map(drop)
     }
 
     /// Number of the last durable checkpoint; 0 = none yet.

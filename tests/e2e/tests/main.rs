@@ -32,6 +32,7 @@ mod export;
 mod failover;
 mod grow;
 mod guest_driver;
+mod identities;
 mod leases;
 mod limits;
 mod long;

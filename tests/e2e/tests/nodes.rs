@@ -197,22 +197,25 @@ mod long {
     }
 
     #[test]
-    fn a_disk_out_of_order_is_named_and_a_wiped_file_is_formatted_again() {
+    fn a_new_disk_may_be_listed_first_and_a_wiped_file_is_formatted_again() {
         let mut plain = created("disk-order", 3);
+        plain.create(1, "db", "3");
         until_voters(&plain, 1, 3);
         plain.stop(3);
         let (file, mut shell) = (shared_file(&plain), shell(&plain, 1));
         let new = "[[disks]]\ndirectory = \"new\"\nsize = \"256MiB\"\nformat = true\n[[disks]]";
         shell.run("mkdir host-3/new");
-        for command in ["run", "format", "format --shard 0"] {
+        for command in ["format", "format --shard 0"] {
             let line = line(&plain, 3, command, &file.replace("[[disks]]", new));
-            let said = shell.run_failing(&format!("timeout 60 ballastd {line}"));
-            assert!(said.contains("back in their order"), "{command}: {said}");
+            let said = shell.run_failing(&format!("ballastd {line}"));
+            assert!(said.contains("give --shard 1"), "{command}: {said}");
         }
         plain.say(1, "pool replace --node host-3 --yes");
         let said = shell.run_failing("ballastd wipe --pool host-3/pool");
-        let id = said.split_whitespace().last().unwrap();
-        shell.run(&format!("ballastd wipe --pool host-3/pool --id {id}"));
+        let id = said.split_whitespace().nth_back(1).unwrap();
+        let wipe = format!("ballastd wipe --pool host-3/pool --id {id}");
+        assert!(shell.run_failing(&wipe).contains("these volumes: db."));
+        shell.run(&format!("{wipe} --destroy-volumes"));
         shell.run(&format!("ballastd {}", line(&plain, 3, "format", &file)));
         start(&mut plain, 3);
         plain.wait_well(1, 3);

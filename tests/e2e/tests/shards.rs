@@ -1,7 +1,7 @@
 //! Nodes with several pools, one shard each. Every node serves the volumes of all shards, and an
 //! additional pool can be added, fail and be replaced without affecting the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
@@ -336,45 +336,23 @@ mod long {
     }
 
     #[test]
-    fn pools_in_another_order_are_refused_and_nothing_is_lost() {
+    fn pools_serve_in_any_order() {
         let (mut cluster, volumes) = start("shard-order", 1, 3);
         for (shard, volume) in &volumes {
             qemu_io(&uri(&cluster, 1, volume), &format!("write -P {} 1M 1M", shard + 7));
         }
         let config = config_file(&cluster, 1);
-        let right = std::fs::read_to_string(&config).expect("a file can be read");
-        let order = |pools: &str| {
-            let line = right.lines().find(|line| line.starts_with("pools = ")).expect("several");
-            std::fs::write(&config, right.replace(line, pools)).expect("a file can be written");
-        };
-        stop(&mut cluster, 1);
-        // Only shard 0's pool may be listed first.
-        order("pools = [\"pool-1\", \"pool\", \"pool-2\"]");
-        let program = scratch::program("ballastd").display().to_string();
-        let run_it = ["20", &program, "run", "--config", &config.display().to_string()];
-        let refused = output("timeout", &run_it);
-        let text = [&refused.stdout[..], &refused.stderr[..]].concat();
-        let text = String::from_utf8_lossy(&text).into_owned();
-        assert!(refused.status.code() == Some(1) && text.contains("in their order"), "{text}");
-        // The cluster detects when the other pools are swapped.
-        order("pools = [\"pool\", \"pool-2\", \"pool-1\"]");
-        cluster.restart(1);
-        wait::until_true("both are refused", 60, || {
-            let status = json(&cluster, 1, &["status"]);
-            let reasons = status["reasons"].as_array().expect("a list").iter();
-            let refused = reasons.filter(|reason| reason["code"] == "shard-refused");
-            let told: BTreeSet<String> =
-                refused.map(|reason| reason["message"].as_str().unwrap_or("").to_owned()).collect();
-            told.len() == 2 && told.iter().all(|message| message.contains("order"))
-        });
-        qemu_io(&uri(&cluster, 1, &volumes[&0]), "read -P 7 1M 1M");
-
-        stop(&mut cluster, 1);
-        order(right.lines().find(|line| line.starts_with("pools = ")).expect("several"));
-        cluster.restart(1);
-        for (shard, volume) in &volumes {
-            cluster.wait_in_sync(volume);
-            qemu_io(&uri(&cluster, 1, volume), &format!("read -P {} 1M 1M", shard + 7));
+        let text = std::fs::read_to_string(&config).expect("a file can be read");
+        let line = text.lines().find(|line| line.starts_with("pools = ")).expect("several");
+        for order in ["['pool-1', 'pool', 'pool-2']", "['pool', 'pool-2', 'pool-1']"] {
+            stop(&mut cluster, 1);
+            std::fs::write(&config, text.replace(line, &format!("pools = {order}")))
+                .expect("a file can be written");
+            cluster.restart(1);
+            for (shard, volume) in &volumes {
+                cluster.wait_in_sync(volume);
+                qemu_io(&uri(&cluster, 1, volume), &format!("read -P {} 1M 1M", shard + 7));
+            }
         }
     }
 }

@@ -243,7 +243,7 @@ impl Ballast {
     /// [`RecoverError`].
     pub async fn recover(&self, env: &SimEnv, lost: &[NodeId]) -> Result<Plan, RecoverError> {
         let id = env.node();
-        let shards: Vec<_> = self.shards().map(|shard| self.config(id, shard)).collect();
+        let shards: Vec<_> = self.shards().map(|shard| (shard, self.config(id, shard))).collect();
         let lost: Vec<String> = lost.iter().map(|node| format!("n{}", node.0)).collect();
         let plan = recover::plan(&env.as_env(), &shards, &lost).await?;
         recover::execute(&env.as_env(), &shards, &plan).await?;

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{Feature, Level, NodeId, PoolId};
-use ballast_cluster::{Command, InTheWay, NodeLevel, PoolStart, Rise};
+use ballast_block::{Feature, Level, NodeId, PoolId, ShardId};
+use ballast_cluster::{Command, InTheWay, NodeLevel, PoolStart, PoolState, Rise};
 use ballast_env::clock::timeout;
 use prost::Message;
 
@@ -186,12 +186,25 @@ impl Admin {
                 return tracing::error!(%wanted, problem, "can't raise the pool to the cluster's feature level");
             }
             self.pool.note_cluster_level(level);
+            if let Some(shard) = self.shard_to_record()
+                && let Err(error) = self.pool.record_shard(shard).await
+            {
+                return tracing::error!(%error, "can't record the pool's shard");
+            }
             tokio::select! {
                 biased;
                 changed = asked.changed() => if changed.is_err() { return },
                 going_on = changes.next() => if !going_on { return },
             }
         }
+    }
+
+    /// This shard, once the cluster has confirmed that the pool belongs to it. Until then the
+    /// number may be a guess from the pool's place in the configuration.
+    fn shard_to_record(&self) -> Option<ShardId> {
+        let (state, own) = (self.cluster.state(), self.links.identity());
+        let known = state.pool(own.pool).filter(|it| it.state != PoolState::Lost)?;
+        (known.shard == own.shard && state.level().has(Feature::StoredShard)).then_some(own.shard)
     }
 
     /// Raises as many of this process's pools as it can to the requested level, and reports the

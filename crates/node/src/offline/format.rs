@@ -5,13 +5,13 @@ use std::path::Path;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{AlignedBuf, GroupId, PoolId, ReplicaId, VolumeId};
+use ballast_block::{AlignedBuf, GroupId, PoolId, ReplicaId, ShardId, VolumeId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::format::{PoolGeometry, SegmentNumber};
 use ballast_raft_store::pool::budget::Budget;
-use ballast_raft_store::pool::{FormatOptions, Pool, ReplicaDescriptor};
+use ballast_raft_store::pool::{FormatOptions, FormatPoolError, Pool, ReplicaDescriptor};
 use prost::Message;
 
 use super::join::Grant;
@@ -83,6 +83,25 @@ pub async fn format_further(
     check(config)?;
     let options = format_options(config, create_bytes, overwrite_foreign);
     Ok(Pool::format(env, &config.pool, options).await?)
+}
+
+/// Records the shard in a pool that was just formatted. The cluster must have
+/// `Feature::StoredShard`.
+///
+/// # Errors
+/// [`StartNodeError`].
+pub async fn record_shard(
+    env: &Env,
+    config: &NodeConfig,
+    shard: ShardId,
+) -> Result<(), StartNodeError> {
+    let (pool, _) = open(env, config, None).await?;
+    let failed = |error| FormatPoolError::Io(io::Error::other(error));
+    pool.record_shard(shard).await.map_err(failed)?;
+    if let Err(error) = pool.close().await {
+        tracing::warn!(%error, "checkpoint of the fresh pool failed; its log has everything");
+    }
+    Ok(())
 }
 
 /// Runs the checks of [`format()`] and [`format_further`] without writing, so that a caller can

@@ -1,5 +1,6 @@
 //! Operations on the pools of a stopped node: formatting and recovery.
 
+pub mod contents;
 pub mod format;
 pub mod join;
 mod migration;

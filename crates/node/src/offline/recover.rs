@@ -220,12 +220,16 @@ impl Facts {
 }
 
 /// Plans the recovery on this node, and writes nothing. `shards` are the configurations of the
-/// node's shards; `lost` names nodes (by name or number) and pools.
+/// node's shards, in order; `lost` names nodes (by name or number) and pools.
 ///
 /// # Errors
 /// [`RecoverError`].
-pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<Plan, RecoverError> {
-    let first = shards.first().expect("a node has a shard");
+pub async fn plan(
+    env: &Env,
+    shards: &[(ShardId, NodeConfig)],
+    lost: &[String],
+) -> Result<Plan, RecoverError> {
+    let (_, first) = shards.first().expect("a node has a shard");
     let path = first.pool.display().to_string();
     let first_pool = salvage(env, first).await?;
     let of_cluster = first_pool.replicas().into_iter().find(|it| it.group_id() == GroupId::CLUSTER);
@@ -234,10 +238,10 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
         .await
         .map_err(|problem| RecoverError::ClusterStateDamaged { path: path.clone(), problem })?;
     let mut pools = vec![(0, first_pool)];
-    for (shard, config) in shards.iter().enumerate().skip(1) {
+    for (place, (shard, config)) in shards.iter().enumerate().skip(1) {
         match salvage(env, config).await {
-            Err(_) if is_spare(&state, first.node.at(ShardId(shard as u32)), lost) => {}
-            opened => pools.push((shard, opened?)),
+            Err(_) if is_spare(&state, first.node.at(*shard), lost) => {}
+            opened => pools.push((place, opened?)),
         }
     }
     let own: BTreeSet<PoolId> = pools.iter().map(|(_, pool)| pool.info().pool).collect();
@@ -306,7 +310,10 @@ fn is_spare(state: &ClusterState, NodeShard { node, shard }: NodeShard, lost: &[
 }
 
 /// The cluster's state at the end of this copy of the log.
-async fn cluster_state(config: &NodeConfig, member: &Replica) -> Result<ClusterState, String> {
+pub(super) async fn cluster_state(
+    config: &NodeConfig,
+    member: &Replica,
+) -> Result<ClusterState, String> {
     let machine = Rc::new(RefCell::new(ClusterMachine::new(config.cluster)));
     let stopped = offline::replay(member, machine.clone()).await;
     match stopped.map_err(|DecodeStateError(problem)| problem)? {
@@ -505,14 +512,18 @@ fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(Strin
 ///
 /// # Errors
 /// [`RecoverError`].
-pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<(), RecoverError> {
+pub async fn execute(
+    env: &Env,
+    shards: &[(ShardId, NodeConfig)],
+    plan: &Plan,
+) -> Result<(), RecoverError> {
     let takes_cluster = matches!(plan.groups[0].fate, Fate::Recovered(_));
     if takes_cluster {
         check_silent(env, &plan.members).await?;
     }
     // Recover the cluster group last: until then, a rerun of the same command finds the remaining
     // work.
-    for (shard, config) in shards.iter().enumerate().rev() {
+    for (shard, (_, config)) in shards.iter().enumerate().rev() {
         let mut here: Vec<(&Group, &BTreeMap<ReplicaId, Member>)> = Vec::new();
         for group in plan.groups.iter().rev().filter(|group| group.shard == shard) {
             if let Fate::Recovered(left) = &group.fate {
