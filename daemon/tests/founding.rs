@@ -86,9 +86,40 @@ fn a_new_cluster_has_the_newest_level_as_soon_as_a_majority_runs() {
             .create_volume(api::CreateVolumeRequest { name, size_bytes, ..Default::default() })
             .await?;
         client
-            .create_snapshot(api::CreateSnapshotRequest { volume, name: snapshot.clone() })
+            .create_snapshot(api::CreateSnapshotRequest {
+                volume,
+                name: snapshot.clone(),
+                ..Default::default()
+            })
             .await?;
         client.verify_snapshot(api::VerifySnapshotRequest { snapshot, from_bytes: 0 }).await
     });
     assert_eq!(verified.unwrap().size_bytes, 1 << 20);
+    runtime.block_on(copies_belong_to_their_requests(&client));
+}
+
+async fn copies_belong_to_their_requests(client: &Client) {
+    let [first, second] = [1, 2].map(|it| format!("00000000-0000-4000-8000-00000000000{it}"));
+    let refused = Err(tonic::Code::AlreadyExists);
+    for (id, expected) in [(&*first, Ok(())), (&first, Ok(())), (&second, refused), ("", Ok(()))] {
+        let (name, volume, request_id) = (|| "once".to_owned(), || "db".to_owned(), || id.into());
+        let snapshot =
+            api::CreateSnapshotRequest { name: name(), volume: volume(), request_id: request_id() };
+        let volumes = vec![volume()];
+        let group =
+            api::CreateSnapshotGroupRequest { name: name(), volumes, request_id: request_id() };
+        let source = Some(api::volume_source::Source::Volume(volume()));
+        let clone = api::CreateVolumeRequest {
+            name: name(),
+            source: Some(api::VolumeSource { source }),
+            request_id: request_id(),
+            ..Default::default()
+        };
+        let answers = [
+            client.create_snapshot(snapshot).await.map(drop),
+            client.create_snapshot_group(group).await.map(drop),
+            client.create_volume(clone).await.map(drop),
+        ];
+        assert_eq!(answers.map(|it| it.map_err(|it| it.code())), [expected; 3], "{id:?}");
+    }
 }

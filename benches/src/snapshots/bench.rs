@@ -127,7 +127,11 @@ impl Admin {
 
     /// Takes a snapshot.
     pub fn create_snapshot(&self, volume: &str, name: &str) {
-        let request = api::CreateSnapshotRequest { volume: volume.into(), name: name.into() };
+        let request = api::CreateSnapshotRequest {
+            volume: volume.into(),
+            name: name.into(),
+            ..Default::default()
+        };
         self.runtime.block_on(self.client.create_snapshot(request)).expect(name);
     }
 

@@ -137,7 +137,8 @@ pub enum Command {
         /// The group's current members, as reported by its leader.
         members: BTreeSet<ReplicaId>,
     },
-    /// Ask a volume's group for a snapshot. Returns the existing one if name and volume match.
+    /// Ask a volume's group for a snapshot. Returns the existing one if name and volume match, and
+    /// the request's id if it has one.
     CreateSnapshot(CreateSnapshot),
     /// Delete a snapshot. Its name is free at once; its data stays while clones rest on it. A no-op
     /// if it is not listed.
@@ -180,7 +181,8 @@ pub enum Command {
         seen_revision: Option<u64>,
     },
     /// Create a volume that begins as a copy of a snapshot or of another volume. Returns the
-    /// existing volume if name, source, size and replica count match.
+    /// existing volume if name, source, size and replica count match, and the request's id if it
+    /// has one.
     CloneVolume(CloneVolume),
     /// Ask a volume's group to write the contents of one of its snapshots again. Takes the place of
     /// a rollback that is running.
@@ -399,6 +401,7 @@ impl Command {
         let own_writes = Feature::OwnWrites.since().reader_version();
         match self {
             Command::RaiseLevel { to, .. } => to.reader_version(),
+            _ if self.has_request_id() => Feature::RequestIds.since().reader_version(),
             Command::RollbackVolume(_)
             | Command::FlattenVolume(_)
             | Command::AcquireSnapshotLease { seen_revision: Some(_), .. }
@@ -450,6 +453,16 @@ impl Command {
                 Feature::RaisedLevel.since().reader_version()
             }
             _ => Level::FIRST.reader_version(),
+        }
+    }
+
+    fn has_request_id(&self) -> bool {
+        match self {
+            Command::CreateSnapshot(it) => it.request.is_some(),
+            Command::CloneVolume(it) => it.request.is_some(),
+            Command::RestoreVolume(it) => it.request.is_some(),
+            Command::SnapshotGroup(SnapshotGroupCommand::Confirm(it)) => it.request.is_some(),
+            _ => false,
         }
     }
 

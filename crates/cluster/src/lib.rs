@@ -37,6 +37,7 @@ mod records;
 mod recovery;
 mod replica_table;
 mod reply_codec;
+pub mod requests;
 pub mod roster;
 pub mod security;
 mod shared;

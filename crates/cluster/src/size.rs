@@ -19,7 +19,7 @@ const LABEL_BYTES: usize = 16;
 const POOL_BYTES: usize = 128;
 const VOLUME_BYTES: usize = 152;
 const LEASE_BYTES: usize = 48;
-const ANCESTRY_BYTES: usize = 256;
+const ANCESTRY_BYTES: usize = 276;
 const REWRITES_BYTES: usize = 256;
 const CHANGES_BYTES: usize = 128;
 /// With the goal.

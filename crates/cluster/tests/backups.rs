@@ -78,13 +78,19 @@ pub fn finish(job: u64, epoch: u64, outcome: Outcome) -> Command {
         .into()
 }
 
-fn restore(request: u8) -> Command {
+pub fn restore(request: u8) -> Command {
     let Command::CreateVolume(create) = create("again", 2, 3) else { unreachable!() };
     let content = Some(Content { fs_type: Some("xfs".to_owned()) });
     let work =
         RestoreWork { backup: BACKUP, content, skips_damaged: true, ..RestoreWork::default() };
     let (job, asked) = (job(request, Work::Restore(work)), "offsite/data@1".to_owned());
-    Command::RestoreVolume(Box::new(RestoreVolume { create, job, asked, max_age_seconds: 0 }))
+    Command::RestoreVolume(Box::new(RestoreVolume {
+        create,
+        job,
+        asked,
+        max_age_seconds: 0,
+        request: None,
+    }))
 }
 
 fn due(state: &ClusterState) -> Vec<u64> {

@@ -20,6 +20,7 @@ mod planner;
 mod properties;
 mod recovery;
 mod replies;
+mod requests;
 mod restores;
 mod rewrites;
 mod roster;

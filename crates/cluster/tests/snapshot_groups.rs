@@ -19,7 +19,7 @@ fn id(number: u8) -> Id {
 }
 
 /// With the volumes 1, `data`, and 2, `log`.
-fn with_two() -> ClusterState {
+pub fn with_two() -> ClusterState {
     let mut state = with_rewrites(3);
     ready_volume(&mut state, "log", 2, 3);
     state
@@ -43,10 +43,10 @@ fn members(state: &ClusterState, group: u8) -> Vec<Snapshot> {
 }
 
 /// As leaders that have cut at sequence 5 confirm it.
-fn confirmation(state: &ClusterState, group: u8, name: &str) -> Confirm {
+pub fn confirmation(state: &ClusterState, group: u8, name: &str) -> Confirm {
     let cut = |it: Snapshot| ConfirmedCut { snapshot: it.id.0.into(), sequence: 5, at_ms: 77 };
     let cuts = members(state, group).into_iter().map(cut).collect();
-    Confirm { id: id(group), name: name.to_owned(), cuts, schedule: None }
+    Confirm { id: id(group), name: name.to_owned(), cuts, ..Confirm::default() }
 }
 
 fn confirm(confirmation: Confirm) -> Command {
@@ -62,7 +62,7 @@ fn delete_group(group: u8, force: bool) -> Command {
 }
 
 /// Makes a pending group of both volumes whose members are ready.
-fn cut_both(state: &mut ClusterState, group: u8) {
+pub fn cut_both(state: &mut ClusterState, group: u8) {
     checked(state, begin(group, &[2, 1]));
     (1..=2).for_each(|volume| take(state, volume, 5));
 }

@@ -39,7 +39,13 @@ fn work(number: u8) -> FollowWork {
 fn new_standby(request: u8) -> Command {
     let Command::CreateVolume(create) = create("standby", 2, 3) else { unreachable!() };
     let (job, asked) = (job(request, Work::Follow(work(1))), "offsite/data".to_owned());
-    Command::RestoreVolume(Box::new(RestoreVolume { create, job, asked, max_age_seconds: 60 }))
+    Command::RestoreVolume(Box::new(RestoreVolume {
+        create,
+        job,
+        asked,
+        max_age_seconds: 60,
+        request: None,
+    }))
 }
 
 fn step(state: &ClusterState, volume: u8, request: u8, step: Step) -> Command {

@@ -50,6 +50,8 @@ impl ControllerService {
                     attributes: attributes::to_text(&parameters.attributes),
                     schedules: parameters.schedules.clone(),
                     claim: claim(request, &restriction.class, &parameters, &uses),
+                    // CSI identifies a request by its name.
+                    request_id: String::new(),
                 };
                 let volume = make(asking, request, source.as_ref()).await?;
                 steps::reached(Step::VolumeCreated);

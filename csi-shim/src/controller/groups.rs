@@ -36,7 +36,8 @@ impl ControllerService {
             }
         }
         let _held = self.hold_snapshot(&format!("group/{name}"))?;
-        let request = api::CreateSnapshotGroupRequest { name: name.clone(), volumes };
+        let request =
+            api::CreateSnapshotGroupRequest { name: name.clone(), volumes, ..Default::default() };
         let create = |client: Client| {
             let request = request.clone();
             async move { client.create_snapshot_group(request).await }

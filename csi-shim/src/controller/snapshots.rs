@@ -49,7 +49,11 @@ impl ControllerService {
             let snapshot = created.map_err(|refusal| undecided_unless_refused(name, refusal))?;
             return Ok(CreateSnapshotResponse { snapshot: Some(snapshot) });
         }
-        let request = api::CreateSnapshotRequest { volume: volume.to_owned(), name: name.clone() };
+        let request = api::CreateSnapshotRequest {
+            volume: volume.to_owned(),
+            name: name.clone(),
+            ..Default::default()
+        };
         let create = |client: Client| {
             let request = request.clone();
             async move { client.create_snapshot(request).await }

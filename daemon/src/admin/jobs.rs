@@ -29,6 +29,11 @@ pub fn id(what: &str, text: &str) -> Result<Id, Status> {
         .ok_or_else(|| Status::invalid_argument(format!("{what} {text:?} is no random UUID")))
 }
 
+/// The id of a request that need not have one.
+pub fn optional_id(request_id: &str) -> Result<Option<Id>, Status> {
+    (!request_id.is_empty()).then(|| id("request_id", request_id)).transpose()
+}
+
 /// The age of a standby's data from which it is behind.
 pub fn max_age(seconds: Option<u64>) -> Result<u64, Status> {
     let seconds = Some(seconds.unwrap_or(STANDBY_AGE_SECONDS_DEFAULT));

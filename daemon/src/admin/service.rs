@@ -204,7 +204,7 @@ impl Admin for Service {
         &self,
         request: Request<api::CreateSnapshotRequest>,
     ) -> Result<Response<api::CreateSnapshotResponse>, Status> {
-        let api::CreateSnapshotRequest { volume, name } = request.get_ref().clone();
+        let api::CreateSnapshotRequest { volume, name, .. } = request.get_ref().clone();
         let change = Change::asked(&request, "create snapshot", &format!("{name} of {volume}"));
         let (timeout, request) = (timeout_of(&request), request.into_inner());
         let create = move |node| snapshots::create(node, request, timeout);
@@ -217,6 +217,7 @@ impl Admin for Service {
         request: Request<api::GetSnapshotRequest>,
     ) -> Result<Response<api::GetSnapshotResponse>, Status> {
         let (with_space, request) = (request.get_ref().with_space, request.into_inner());
+        self.check_is_not_refused().await?;
         let (mut snapshot, owners) = self.ask(|node| snapshots::get(node, request)).await??;
         if with_space {
             snapshots::add_space(&self.access, owners, std::slice::from_mut(&mut snapshot)).await;

@@ -50,10 +50,11 @@ pub async fn create(
     request: api::CreateSnapshotRequest,
     timeout: Option<Duration>,
 ) -> Result<api::CreateSnapshotResponse, Status> {
-    let (admin, api::CreateSnapshotRequest { volume, name }) = (node.admin(), request);
+    let (admin, api::CreateSnapshotRequest { volume, name, request_id }) = (node.admin(), request);
+    let id = super::jobs::optional_id(&request_id)?;
     let before = admin.find_snapshot(&name).map(|snapshot| snapshot.id);
     let snapshot =
-        admin.create_snapshot(&volume, &name, ready_max(timeout)).await.map_err(status)?;
+        admin.create_snapshot_for(id, &volume, &name, ready_max(timeout)).await.map_err(status)?;
     let existed = before == Ok(snapshot.id);
     let snapshot = Some(shown(&admin.cluster_state(), &snapshot)?);
     Ok(api::CreateSnapshotResponse { snapshot, existed })

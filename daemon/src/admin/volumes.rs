@@ -10,6 +10,7 @@ use ballast_block::{DiskClass, NodeId, VolumeId};
 use ballast_node::admin::{
     AdminError, CloneAsk, CloneSource, Placing, READY_MAX, RollbackAsk, trash,
 };
+use ballast_node::cluster::backups::Id;
 use ballast_node::cluster::health::{check_growth, check_new};
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
@@ -43,6 +44,7 @@ pub fn ready_max(timeout: Option<Duration>) -> Duration {
 pub async fn create(
     node: Node,
     request: api::CreateVolumeRequest,
+    id: Option<Id>,
     (timeout, overcommit_percent): (Option<Duration>, Option<u64>),
 ) -> Result<Volume, Status> {
     let (admin, name, source) = (node.admin(), &request.name, source(&request)?);
@@ -66,7 +68,7 @@ pub async fn create(
     let created = match source {
         Some(source) => {
             let ask = CloneAsk { name: name.clone(), source, size_bytes, replicas, placing };
-            admin.clone_volume(ask, ready_max(timeout)).await
+            admin.clone_volume_for(id, ask, ready_max(timeout)).await
         }
         None => {
             let (bytes, replicas) = (request.size_bytes, replicas.unwrap_or(REPLICAS_DEFAULT));
@@ -410,6 +412,7 @@ pub(super) mod tests {
                 let random = SnapshotId::from_bytes([(night * 37 % 251) as u8; 16]);
                 let (volume, name) = (*volume, format!("{name}-{night}"));
                 let create = CreateSnapshot {
+                    request: None,
                     volume,
                     name,
                     random,

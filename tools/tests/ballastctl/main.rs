@@ -258,7 +258,8 @@ fn create_with_wait_times_out() {
         failed(&node, "--timeout 1 volume create db --size 1GiB --wait", 1),
         "error: volume \"db\" was created and is not ready after 1 s: it waits for its replicas on \
          node 1 (storage-1), node 2 (storage-2) and node 3 (storage-3, which does not answer); see \
-         `ballastctl status`, or wait longer with --timeout: the same command resumes the wait\n"
+         `ballastctl status`, or wait longer with --timeout: the same command with --if-absent \
+         resumes the wait\n"
     );
     assert!(done(&node, "volume list").contains("creating"));
 }

@@ -217,7 +217,10 @@ impl Admin for Fixed {
 #[test]
 fn snapshots_are_created_listed_and_shown() {
     let node = Node::serve(Fixed);
-    assert_golden("snapshot-create.txt", &done(&node, "snapshot create monday --volume db"));
+    // Like a node below level 7, this one answers with the old snapshot whatever the request's id.
+    let create = "snapshot create monday --volume db";
+    assert!(failed(&node, create, 1).contains("is older than this command"));
+    assert_golden("snapshot-create.txt", &done(&node, &format!("{create} --if-absent")));
     assert_golden("snapshots.txt", &done(&node, "snapshot list"));
     assert_golden("snapshots-all.txt", &done(&node, "snapshot ls --volume db --all"));
     assert_golden("snapshots.json", &done(&node, "snapshot list --volume db -o json"));

@@ -182,6 +182,8 @@ pub struct RestoreRecord {
     pub asked: String,
     #[prost(uint64, tag = "4")]
     pub max_age_seconds: u64,
+    #[prost(message, optional, tag = "5")]
+    pub request: Option<Id>,
 }
 
 impl TryFrom<BackupRecord> for BackupCommand {
@@ -203,8 +205,8 @@ impl TryFrom<BackupRecord> for BackupCommand {
 }
 
 impl From<RestoreVolume> for RestoreRecord {
-    fn from(RestoreVolume { create, job, asked, max_age_seconds }: RestoreVolume) -> Self {
-        Self { create: create.into(), job, asked, max_age_seconds }
+    fn from(RestoreVolume { create, job, asked, max_age_seconds, request }: RestoreVolume) -> Self {
+        Self { create: create.into(), job, asked, max_age_seconds, request }
     }
 }
 
@@ -212,10 +214,10 @@ impl TryFrom<RestoreRecord> for RestoreVolume {
     type Error = CommandError;
 
     fn try_from(record: RestoreRecord) -> Result<Self, CommandError> {
-        let RestoreRecord { create, job, asked, max_age_seconds } = record;
+        let RestoreRecord { create, job, asked, max_age_seconds, request } = record;
         match job.work {
             Some(Work::Restore(_) | Work::Follow(_)) => {
-                Ok(Self { create: create.try_into()?, job, asked, max_age_seconds })
+                Ok(Self { create: create.try_into()?, job, asked, max_age_seconds, request })
             }
             _ => Err(CommandError::Malformed("its job is no restore")),
         }

@@ -29,7 +29,7 @@ pub use self::records::{
     Last, Outcome, Progress, RestoreTest, RestoreWork, Schedule, Series, VolumeBackups, Work,
 };
 pub use self::refusal::BackupRefusal;
-pub use self::restores::{RestoreVolume, check_same};
+pub use self::restores::{RestoreVolume, check_request, check_same};
 use crate::codec::StateProblem;
 use crate::error::Refusal;
 use crate::limits::{JOB_TEXT_BYTES_MAX, REPOSITORIES_MAX};

@@ -273,6 +273,9 @@ pub struct VolumeBackups {
     /// The snapshot that a promotion rolls back to, and then deletes.
     #[prost(message, optional, tag = "6")]
     pub promoted_to: Option<Id>,
+    /// The request that restored it, if that had an id.
+    #[prost(message, optional, tag = "7")]
+    pub request: Option<Id>,
 }
 
 /// A volume's backups in one repository.

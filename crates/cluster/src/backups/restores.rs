@@ -7,8 +7,8 @@ use ballast_block::{Epoch, NodeId, VolumeId};
 
 use super::standby::{FollowWork, Standby, following};
 use super::{
-    BackupRefusal, CheckWork, Content, Edit, End, Finish, Job, Outcome, RestoreTest, RestoreWork,
-    Series, VolumeBackups, Work, jobs, schedules,
+    BackupRefusal, CheckWork, Content, Edit, End, Finish, Id, Job, Outcome, RestoreTest,
+    RestoreWork, Series, VolumeBackups, Work, jobs, schedules,
 };
 use crate::attributes::Profile;
 use crate::command::CreateVolume;
@@ -17,7 +17,7 @@ use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::records::{Lease, LeaseMode, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::SnapshotRefusal;
 use crate::state::{self, ClusterState, Reply};
-use crate::{placement, validate};
+use crate::{placement, requests, validate};
 
 /// The host of a restore's lease.
 pub(super) const HOST: &str = "backup-worker";
@@ -33,15 +33,18 @@ pub struct RestoreVolume {
     pub asked: String,
     /// For a standby: [`Standby::max_age_seconds`].
     pub max_age_seconds: u64,
+    /// See [`crate::requests`].
+    pub request: Option<Id>,
 }
 
 pub(crate) fn begin(
     state: &mut ClusterState,
     command: RestoreVolume,
 ) -> Result<state::Outcome, Refusal> {
-    let RestoreVolume { create, job, asked, max_age_seconds } = command;
+    let RestoreVolume { create, job, asked, max_age_seconds, request } = command;
     if let Some(volume) = state.volume_by_name(&create.name) {
         check_same(volume, Some(&asked))?;
+        check_request(volume, request)?;
         return Ok(state::Outcome { reply: Reply::Volume(volume.clone()), changed: false });
     }
     // A late repetition must not make the volume again after its job has failed.
@@ -61,6 +64,7 @@ pub(crate) fn begin(
     let mut backups = VolumeBackups {
         restored_from: asked,
         restored_number: backup.number,
+        request,
         ..Default::default()
     };
     let first = job.follow().cloned();
@@ -92,6 +96,16 @@ pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), SnapshotRe
     }
     let made = from.map_or("it is from no backup".to_owned(), |it| format!("it is from {it}"));
     Err(SnapshotRefusal::SourceDiffers { name: volume.name.clone(), made })
+}
+
+/// Refuses if another request has restored an existing volume: the same words may mean a newer
+/// backup by now.
+///
+/// # Errors
+/// [`SnapshotRefusal::MadeEarlier`].
+pub fn check_request(volume: &Volume, request: Option<Id>) -> Result<(), SnapshotRefusal> {
+    let made_by = volume.backups.as_ref().and_then(|it| it.request);
+    requests::check_repeat("volume", &volume.name, made_by, request)
 }
 
 /// Whether a worker may have a job that fills a volume.
@@ -191,7 +205,7 @@ pub(crate) fn note_lost_pool(state: &mut ClusterState) {
 pub(super) fn test_if_due(state: &mut ClusterState, backup: &Job, absent: &[NodeId]) {
     let Some((at_ms, test)) = due_test(state, backup) else { return };
     let begun = scratch_for(state, test, absent).and_then(|command| begin(state, command));
-    let source = backup.volume.map(super::Id::volume);
+    let source = backup.volume.map(Id::volume);
     if let (Err(refusal), Some(series)) = (begun, jobs::series_of(state, source, backup)) {
         let problem = super::shortened(&format!("no scratch volume could be made: {refusal}"));
         series.test = Some(RestoreTest { at_ms, seconds: 0, problem });
@@ -250,5 +264,5 @@ fn scratch_for(
         }
     }
     let asked = format!("{}/{}", job.repository, source.name);
-    Ok(RestoreVolume { create, job, asked, max_age_seconds: 0 })
+    Ok(RestoreVolume { create, job, asked, max_age_seconds: 0, request: None })
 }

@@ -80,7 +80,7 @@ impl SnapshotGroups {
 
     pub(crate) fn length_at_most(&self) -> usize {
         /// Without its strings and members: every number at its longest, with tags and lengths.
-        const GROUP_BYTES: usize = 56;
+        const GROUP_BYTES: usize = 76;
         const MEMBER_BYTES: usize = 42;
         let strings = |it: &SnapshotGroup| it.name.len() + it.schedule.len();
         self.all().map(|it| GROUP_BYTES + strings(it) + it.members.len() * MEMBER_BYTES).sum()
@@ -187,7 +187,7 @@ fn begin(state: &mut ClusterState, begin: &Begin) -> Result<bool, Refusal> {
 }
 
 fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Refusal> {
-    let Confirm { id, name, cuts, schedule } = command;
+    let Confirm { id, name, cuts, schedule, request } = command;
     check_snapshot_name(&name)?;
     match state.snapshot_groups.by_name(&name) {
         Some(it) if it.id == id => return Ok(false),
@@ -223,7 +223,7 @@ fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Refusal> 
         let name = member_name(state, &name, &member);
         state.put_snapshot(Snapshot { name, listing: Listing::Listed, created_at_ms, ..member });
     }
-    state.snapshot_groups.insert(SnapshotGroup { name, schedule, ..group });
+    state.snapshot_groups.insert(SnapshotGroup { name, schedule, request, ..group });
     Ok(true)
 }
 

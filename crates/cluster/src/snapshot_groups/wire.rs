@@ -26,6 +26,9 @@ pub struct SnapshotGroup {
     /// The state's revision when it began. It orders groups, which no clock can.
     #[prost(uint64, tag = "6")]
     pub revision: u64,
+    /// The request that made it, if that had an id.
+    #[prost(message, optional, tag = "7")]
+    pub request: Option<Id>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -84,6 +87,9 @@ pub struct Confirm {
     /// The schedule that owes it. If that makes backups, nothing is listed.
     #[prost(message, optional, tag = "4")]
     pub schedule: Option<Seen>,
+    /// See [`crate::requests`].
+    #[prost(message, optional, tag = "5")]
+    pub request: Option<Id>,
 }
 
 /// A cut that a leader has applied under its hold. After a recovery a snapshot may be cut a second

@@ -19,6 +19,7 @@ use crate::disks::DiskRefusal;
 use crate::error::Refusal;
 use crate::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use crate::requests::check_repeat;
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_name};
 use crate::volumes::existing_volume;
@@ -49,7 +50,7 @@ impl ClusterState {
             }
         };
         let parent = &self.volumes[&snapshot.volume];
-        let source = command.source;
+        let (source, request) = (command.source, command.request);
         let create = as_creation(command, parent, &snapshot)?;
         if create.replicas > parent.replica_count && !self.level.has(Feature::ReplicaChanges) {
             let (name, asked, source_replicas) =
@@ -87,7 +88,8 @@ impl ClusterState {
             self.ask_group(snapshot);
         }
         self.hold(&start);
-        let ancestry = Ancestry { source, source_name, asked_bytes: create.size_bytes, start };
+        let asked_bytes = create.size_bytes;
+        let ancestry = Ancestry { source, source_name, asked_bytes, start, request };
         let id = self.add_volume(create, shard, places, Some(ancestry)).id;
         let volume = self.volumes.get_mut(&id).expect("it was added");
         volume.changes.widening = widening;
@@ -271,7 +273,11 @@ fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Outcome, Ref
     let first = volume.ancestry.as_ref().map(|ancestry| ancestry.asked_bytes);
     let size_bytes = command.size_bytes.filter(|&asked| Some(asked) != first);
     let replicas = command.replicas.unwrap_or(volume.replica_count);
-    existing_volume(volume, size_bytes.unwrap_or(volume.size_bytes), replicas, command.disks)
+    let same =
+        existing_volume(volume, size_bytes.unwrap_or(volume.size_bytes), replicas, command.disks)?;
+    let made_by = volume.ancestry.as_ref().and_then(|ancestry| ancestry.request);
+    check_repeat("volume", &volume.name, made_by, command.request)?;
+    Ok(same)
 }
 
 /// Refuses unless an existing volume was made from `source`.

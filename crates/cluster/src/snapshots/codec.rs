@@ -78,6 +78,7 @@ impl From<&Snapshot> for wire::SnapshotRecord {
             revision: it.revision,
             released_at: it.released_at,
             schedule: it.schedule.clone(),
+            request: it.request,
             group: it.group,
         }
     }
@@ -103,6 +104,7 @@ fn snapshot(volume: VolumeId, it: wire::SnapshotRecord) -> Result<Snapshot, Stat
         clones: 0,
         jobs: 0,
         schedule: it.schedule,
+        request: it.request,
         group: it.group,
         leases: it.leases.into_iter().map(lease).collect::<Result<_, _>>()?,
         revision: it.revision,
@@ -144,6 +146,7 @@ impl From<&Ancestry> for wire::AncestryRecord {
             source: source_record(it.source),
             source_name: it.source_name.clone(),
             asked_bytes: it.asked_bytes,
+            request: it.request,
             ..Self::default()
         };
         match &it.start {
@@ -181,7 +184,13 @@ impl TryFrom<wire::AncestryRecord> for Ancestry {
             None => Start::Awaited(snapshot_id(&it.awaited)?),
         };
         let (source_name, asked_bytes) = (it.source_name, it.asked_bytes);
-        Ok(Self { source: source(it.source)?, source_name, asked_bytes, start })
+        Ok(Self {
+            source: source(it.source)?,
+            source_name,
+            asked_bytes,
+            start,
+            request: it.request,
+        })
     }
 }
 
@@ -189,7 +198,14 @@ impl From<CreateSnapshot> for wire::CreateSnapshot {
     fn from(it: CreateSnapshot) -> Self {
         let (volume, random) = (it.volume.as_bytes().to_vec(), it.random.as_bytes().to_vec());
         let absent = it.absent.into_iter().map(|node| node.0).collect();
-        Self { volume, name: it.name, random, created_at_ms: it.created_at_ms, absent }
+        Self {
+            volume,
+            name: it.name,
+            random,
+            created_at_ms: it.created_at_ms,
+            absent,
+            request: it.request,
+        }
     }
 }
 
@@ -199,7 +215,14 @@ impl TryFrom<wire::CreateSnapshot> for CreateSnapshot {
     fn try_from(it: wire::CreateSnapshot) -> Result<Self, StateProblem> {
         let (volume, random) = (volume_id(&it.volume)?, snapshot_id(&it.random)?);
         let absent = it.absent.into_iter().map(NodeId).collect();
-        Ok(Self { volume, name: it.name, random, created_at_ms: it.created_at_ms, absent })
+        Ok(Self {
+            volume,
+            name: it.name,
+            random,
+            created_at_ms: it.created_at_ms,
+            absent,
+            request: it.request,
+        })
     }
 }
 
@@ -218,6 +241,7 @@ impl From<CloneVolume> for wire::CloneVolume {
             disks: it.disks.map(class_number),
             profile: ProfileRecord::of(&it.profile),
             key: it.key,
+            request: it.request,
         }
     }
 }
@@ -239,6 +263,7 @@ impl TryFrom<wire::CloneVolume> for CloneVolume {
             disks: it.disks.map(class).transpose()?,
             profile: it.profile.try_into()?,
             key: it.key,
+            request: it.request,
         })
     }
 }

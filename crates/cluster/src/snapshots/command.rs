@@ -4,6 +4,7 @@ use ballast_block::{DiskClass, NodeId, Sequence, SnapshotId, VolumeId};
 
 use super::records::{SnapshotContent, Source};
 use crate::attributes::Profile;
+use crate::backups::Id;
 
 /// See [`crate::Command::CreateSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct CreateSnapshot {
     /// Nodes whose replica does not count now: they are down, or it is being rebuilt. The volume's
     /// writes don't wait for their pools, so it does not matter how full those are.
     pub absent: Vec<NodeId>,
+    /// See [`crate::requests`].
+    pub request: Option<Id>,
 }
 
 /// See [`crate::Command::CloneVolume`].
@@ -49,6 +52,8 @@ pub struct CloneVolume {
     pub key: Option<String>,
     /// Its attributes and its claim. It inherits neither.
     pub profile: Profile,
+    /// See [`crate::requests`].
+    pub request: Option<Id>,
 }
 
 /// See [`crate::Command::RollbackVolume`].

@@ -34,6 +34,7 @@ use crate::leases::check_host;
 use crate::limits::{BASES_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 use crate::readers;
 use crate::records::{Pool, PoolState, Volume, VolumePhase};
+use crate::requests::check_repeat;
 use crate::snapshot_groups;
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_snapshot_name;
@@ -67,18 +68,19 @@ impl ClusterState {
     }
 
     pub(crate) fn create_snapshot(&mut self, command: CreateSnapshot) -> Result<Outcome, Refusal> {
-        let CreateSnapshot { volume, name, random, created_at_ms, absent } = command;
+        let CreateSnapshot { volume, name, random, created_at_ms, absent, request } = command;
         check_snapshot_name(&name)?;
         if let Some((owner, snapshot)) = self.snapshot_by_name(&name) {
             if owner.id != volume {
                 let (volume, is_deleted) = (owner.name.clone(), owner.is_deleted());
                 return Err(SnapshotRefusal::NameTaken { name, volume, is_deleted }.into());
             }
+            check_repeat("snapshot", &name, snapshot.request, request)?;
             return Ok(Outcome { reply: Reply::Snapshot(snapshot.clone()), changed: false });
         }
         let hidden = self.draft_snapshot(volume, random, created_at_ms)?;
         self.check_fills(volume, &absent)?;
-        let snapshot = Snapshot { name, listing: Listing::Listed, ..hidden };
+        let snapshot = Snapshot { name, listing: Listing::Listed, request, ..hidden };
         self.ask_group(snapshot.clone());
         Ok(Outcome { reply: Reply::Snapshot(snapshot), changed: true })
     }
@@ -281,6 +283,7 @@ impl Snapshot {
             leases: Vec::new(),
             revision: volume.snapshot_revision + 1,
             released_at: 0,
+            request: None,
         }
     }
 

@@ -47,6 +47,8 @@ pub struct Snapshot {
     pub revision: u64,
     /// The state's revision after the last release of a lease of it; 0 = there was none.
     pub released_at: u64,
+    /// The request that made it, if that had an id.
+    pub request: Option<Id>,
 }
 
 impl Snapshot {
@@ -203,6 +205,8 @@ pub struct Ancestry {
     pub asked_bytes: u64,
     /// What its replicas begin with.
     pub start: Start,
+    /// The request that made it, if that had an id.
+    pub request: Option<Id>,
 }
 
 /// What a clone is asked to be a copy of.

@@ -25,6 +25,12 @@ pub enum SnapshotRefusal {
     )]
     NameTaken { name: String, volume: String, is_deleted: bool },
     /// See the message.
+    #[error(
+        "{kind} {name:?} exists, and is older than this command: delete it, use another name, or \
+         accept it as it is with `--if-absent`"
+    )]
+    MadeEarlier { kind: &'static str, name: String },
+    /// See the message.
     #[error("snapshots {one:?} and {other:?} are of different volumes: compare two of one volume")]
     Unrelated { one: String, other: String },
     /// A collision of random ids.
@@ -173,7 +179,9 @@ impl SnapshotRefusal {
                 RefusalCode::InvalidArgument
             }
             Self::Unknown { .. } => RefusalCode::NotFound,
-            Self::NameTaken { .. } | Self::SourceDiffers { .. } => RefusalCode::AlreadyExists,
+            Self::NameTaken { .. } | Self::MadeEarlier { .. } | Self::SourceDiffers { .. } => {
+                RefusalCode::AlreadyExists
+            }
             Self::IdTaken { .. } | Self::RollbacksMovedOn { .. } | Self::ReadersMovedOn { .. } => {
                 RefusalCode::Aborted
             }

@@ -17,6 +17,8 @@ pub struct CreateSnapshot {
     pub created_at_ms: u64,
     #[prost(uint32, repeated, tag = "5")]
     pub absent: Vec<u32>,
+    #[prost(message, optional, tag = "6")]
+    pub request: Option<Id>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -199,6 +201,8 @@ pub struct CloneVolume {
     pub key: Option<String>,
     #[prost(message, optional, tag = "12")]
     pub profile: Option<crate::attributes::wire::ProfileRecord>,
+    #[prost(message, optional, tag = "13")]
+    pub request: Option<Id>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -239,6 +243,8 @@ pub struct SnapshotRecord {
     pub schedule: String,
     #[prost(message, optional, tag = "14")]
     pub group: Option<Id>,
+    #[prost(message, optional, tag = "15")]
+    pub request: Option<Id>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -267,6 +273,8 @@ pub struct AncestryRecord {
     /// The clone is flattened, and holds `base` no longer.
     #[prost(bool, tag = "6")]
     pub released: bool,
+    #[prost(message, optional, tag = "7")]
+    pub request: Option<Id>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -43,6 +43,7 @@ pub fn refusal_of(state: &mut ClusterState, command: Command) -> String {
 pub fn snapshot_of(volume: VolumeId, name: &str) -> Command {
     let (name, random) = (name.to_owned(), SnapshotId::from_bytes([0x55; 16]));
     Command::CreateSnapshot(CreateSnapshot {
+        request: None,
         volume,
         name,
         random,
@@ -126,6 +127,7 @@ pub fn read(snapshot: SnapshotId, host: &str) -> Command {
 /// A clone named after its number, with the size and replicas of its source.
 pub fn clone_of(source: Source, id: u8) -> CloneVolume {
     CloneVolume {
+        request: None,
         volume: volume_id(id),
         name: format!("clone-{id}"),
         source,

@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_block::{Epoch, SnapshotId, VolumeId};
+use ballast_cluster::backups::Id;
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CreateSnapshot, RefusalCode, Reply, Snapshot,
-    SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume,
+    SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume, requests,
 };
 
 use super::Admin;
@@ -64,6 +65,20 @@ impl Admin {
         name: &str,
         ready_max: Duration,
     ) -> Result<Snapshot, AdminError> {
+        self.create_snapshot_for(None, volume, name, ready_max).await
+    }
+
+    /// Like [`Admin::create_snapshot`], but refuses a snapshot that another `request` has made.
+    ///
+    /// # Errors
+    /// The same as that function.
+    pub async fn create_snapshot_for(
+        &self,
+        request: Option<Id>,
+        volume: &str,
+        name: &str,
+        ready_max: Duration,
+    ) -> Result<Snapshot, AdminError> {
         let end = self.env.now().after(ready_max);
         let volume = self.surely(|state| volume_to_cut(state, volume, name)).await?;
         let mut absent = Vec::new();
@@ -77,6 +92,7 @@ impl Admin {
             random: SnapshotId::from_random(self.env.random_16()),
             created_at_ms: self.env.wall_ms(),
             absent,
+            request: requests::storable(&self.cluster_state(), request),
         });
         let asked = self.propose_about_snapshot(&command).await?;
         // The reply may be ahead of this node's state.
@@ -198,6 +214,19 @@ impl Admin {
         ask: CloneAsk,
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
+        self.clone_volume_for(None, ask, ready_max).await
+    }
+
+    /// Like [`Admin::clone_volume`], but refuses a clone that another `request` has made.
+    ///
+    /// # Errors
+    /// The same as that function.
+    pub async fn clone_volume_for(
+        &self,
+        request: Option<Id>,
+        ask: CloneAsk,
+        ready_max: Duration,
+    ) -> Result<Volume, AdminError> {
         let end = self.env.now().after(ready_max);
         let CloneAsk { name, source, size_bytes, replicas, placing } = ask;
         let Placing { preferred, disks, key, profile } = placing;
@@ -223,6 +252,7 @@ impl Admin {
             disks,
             key,
             profile,
+            request: requests::storable(&self.cluster_state(), request),
         });
         let clone = self.propose_about_volume(&command).await?;
         let awaited = clone.held().filter(|_| clone.awaits_cut());

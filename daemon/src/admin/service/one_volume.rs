@@ -14,7 +14,7 @@ use crate::admin::change::Change;
 use crate::admin::errors::{self, volume_unknown};
 use crate::admin::status::with_conditions;
 use crate::admin::visitor::Visitor;
-use crate::admin::{profile, replicas, volumes};
+use crate::admin::{jobs, profile, replicas, volumes};
 
 fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Volume> {
     match source {
@@ -43,7 +43,8 @@ pub(super) async fn create(
     let limits = (timeout, service.access.overcommit_percent);
     let create = async move |node: Node| {
         let before = node.admin().find_volume(&request.name).map(|volume| volume.id);
-        let volume = volumes::create(node, request, limits).await?;
+        let id = jobs::optional_id(&request.request_id)?;
+        let volume = volumes::create(node, request, id, limits).await?;
         Ok((before == Ok(volume.id), volume))
     };
     let created = service.ask_near(move |state| source_volume(state, &source?), create).await;

@@ -3,9 +3,9 @@
 use ballast_api::v1 as api;
 use ballast_block::key::DEFAULT_KEY;
 use ballast_node::admin::backups::{self, RestoreAsk};
-use ballast_node::cluster::backups::{Id, Job};
+use ballast_node::cluster::backups::{Id, Job, check_request};
 use ballast_node::cluster::health::check_new;
-use ballast_node::cluster::{Volume, check_volume_name};
+use ballast_node::cluster::{Refusal, Volume, check_volume_name, requests};
 use ballast_node::node::Node;
 use tonic::{Request, Status};
 
@@ -22,6 +22,7 @@ pub(super) async fn begin(
     let (asked, id) =
         (request.get_ref().clone(), jobs::id("request_id", &request.get_ref().request_id)?);
     let new = asked.volume.clone().unwrap_or_default();
+    let once = jobs::optional_id(&new.request_id)?;
     check_volume_name(&new.name).map_err(|refusal| status(refusal.into()))?;
     if new.source.is_some() || (asked.plain && !new.encryption_key.is_empty()) {
         return Err(Status::invalid_argument(
@@ -37,18 +38,22 @@ pub(super) async fn begin(
     let change =
         service.event(&request, if asked.standby { "make standby" } else { "restore backup" }, &of);
     let (name, named) = (new.name.clone(), asked.backup.clone());
-    let made = match ask(service, async move |admin| {
-        backups::restored_already(admin, &name, &named).await
-    })
-    .await
-    {
-        Ok(Some(volume)) if asked.standby && volume.following().is_none() => {
+    let known = ask(service, async move |admin| {
+        let volume = backups::restored_already(admin, &name, &named).await?;
+        Ok(volume.map(|it| (it, requests::storable(&admin.cluster_state(), once))))
+    });
+    let made = match known.await {
+        Ok(Some((volume, _))) if asked.standby && volume.following().is_none() => {
             Err(Status::already_exists(format!(
                 "volume {:?} was promoted: `ballastctl volume follow` makes it a standby again",
                 volume.name
             )))
         }
-        Ok(Some(volume)) => check_same(&volume, &new, asked.plain).map(|()| (volume, true)),
+        Ok(Some((volume, once))) => check_same(&volume, &new, asked.plain)
+            .and_then(|()| {
+                check_request(&volume, once).map_err(|it| status(Refusal::from(it).into()))
+            })
+            .map(|()| (volume, true)),
         Ok(None) => create(service, id, asked, new).await.map(|volume| (volume, false)),
         Err(refusal) => Err(refusal),
     };
@@ -125,6 +130,7 @@ async fn create(
             placing,
             skips_damaged: skip_damaged,
             standby,
+            request: jobs::optional_id(&new.request_id)?,
         };
         backups::restore(node.admin(), from, ask).await.map_err(status)
     };

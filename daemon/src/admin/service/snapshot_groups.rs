@@ -11,6 +11,7 @@ use super::Service;
 use super::backups::ask;
 use crate::admin::ancestry::Clones;
 use crate::admin::change::Change;
+use crate::admin::jobs;
 use crate::admin::visitor::Visitor;
 use crate::admin::volumes::ready_max;
 
@@ -57,13 +58,15 @@ impl SnapshotGroups for Service {
         &self,
         request: Request<api::CreateSnapshotGroupRequest>,
     ) -> Answered<api::CreateSnapshotGroupResponse> {
-        let api::CreateSnapshotGroupRequest { name, volumes } = request.get_ref().clone();
+        let api::CreateSnapshotGroupRequest { name, volumes, request_id } =
+            request.get_ref().clone();
+        let id = jobs::optional_id(&request_id)?;
         let of = format!("{name} of {}", volumes.join(", "));
         let change = Change::asked(&request, "create snapshot group", &of);
         let ready_max = ready_max(timeout_of(&request));
         let created = ask(self, async move |admin| {
             let Created { group, effort } =
-                snapshot_groups::create(admin, &name, &volumes, ready_max).await?;
+                snapshot_groups::create_for(admin, id, &name, &volumes, ready_max).await?;
             let group = Some(shown(&admin.cluster_state(), &group));
             Ok(api::CreateSnapshotGroupResponse { group, existed: effort.is_none() })
         });
@@ -75,6 +78,7 @@ impl SnapshotGroups for Service {
         request: Request<api::GetSnapshotGroupRequest>,
     ) -> Answered<api::GetSnapshotGroupResponse> {
         let api::GetSnapshotGroupRequest { group, fresh } = request.into_inner();
+        self.check_is_not_refused().await?;
         let found = ask(self, async move |admin| {
             if fresh {
                 admin.hear_all().await?;
@@ -160,7 +164,7 @@ mod tests {
             }));
             cuts.push(ConfirmedCut { snapshot: member.snapshot, sequence: 0, at_ms: 0 });
         }
-        let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, schedule: None };
+        let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, ..Confirm::default() };
         state.apply(SnapshotGroupCommand::Confirm(confirm).into());
     }
 

@@ -199,6 +199,7 @@ mod tests {
         let (mut state, taken) = with_a_ready_snapshot();
         let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
         let Reply::Volume(clone) = state.apply(Command::CloneVolume(CloneVolume {
+            request: None,
             volume: VolumeId::from_bytes([9; 16]),
             name: "clone".to_owned(),
             source: Source::Snapshot(snapshot),

@@ -23,13 +23,15 @@ fn a_development_cluster_backs_up_without_set_up_and_tells_of_damage() {
     ctl(&cluster, "backup create --volume db --wait");
 
     let restore = "volume create --replicas 1 --wait --from-backup local/db@latest";
-    for (flags, is_encrypted) in [("one", true), ("one", true), ("two --plain", false)] {
+    for (flags, is_encrypted) in [("one", true), ("one --if-absent", true), ("two --plain", false)]
+    {
         let made = json(&cluster, &format!("{restore} {flags}"))["volume"].clone();
         assert_eq!(!made["encryption"].is_null(), is_encrypted);
         db.assert_at(&cluster.uri_of(1, made["name"].as_str().unwrap()));
     }
     for (line, words) in [
         (&*format!("{restore} db"), "it is from no backup"),
+        (&format!("{restore} one"), "is older than this command"),
         (&format!("{restore} small --size 4MiB"), "at least 8 MiB"),
         (&format!("{restore} two --encrypted"), "with another encryption"),
         ("volume create x --from-backup db@latest", "as in offsite/db@latest"),

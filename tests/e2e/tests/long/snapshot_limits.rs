@@ -27,7 +27,7 @@ fn a_nearly_full_pool_refuses_snapshots_and_deleting_one_releases_waiting_writes
     assert_refused(&cluster, "volume create clone --from-volume demo", "85%");
     ctl(&cluster, "volume create clone --from-snapshot first --wait");
     ctl(&cluster, "volume delete clone --yes");
-    assert_eq!(json(&cluster, "snapshot create first --volume demo")["existed"], true);
+    assert_eq!(json(&cluster, "snapshot create first --volume demo --if-absent")["existed"], true);
 
     let rest = ["qemu-io", "-f", "raw", "-c", &write(2, 28, 60), &uri];
     let mut writer = Running::start(&cluster.scratch.path().join("writer.log"), &rest, false);

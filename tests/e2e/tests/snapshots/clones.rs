@@ -84,7 +84,8 @@ fn a_deleted_source_is_gone_for_users_and_says_what_stays() {
     assert_eq!(names(&cluster, "snapshot list", "snapshots"), [""; 0]);
     let all = json(&cluster, "snapshot list --all");
     assert_eq!(all["snapshots"][1]["phase"], "kept-for-clones", "{all:#}");
-    let again = json(&cluster, "volume create child --from-snapshot base");
+    assert_refused(&cluster, "volume create child --from-snapshot base", "--if-absent");
+    let again = json(&cluster, "volume create child --from-snapshot base --if-absent");
     assert_eq!(again["existed"], true, "a repeat needs no source");
     assert_eq!(again["volume"]["source"]["snapshot"], "base");
     line.grandchild.assert_volume(&cluster);

@@ -35,11 +35,11 @@ fn groups_are_made_restored_and_deleted_as_the_guide_says() {
     log.assert_at(&cluster.uri_of(1, "again-log"));
 
     let create = "snapshot create shop-monday --volume shop-log --volume";
-    let again = json(&cluster, &format!("{create} shop-data"));
+    let again = json(&cluster, &format!("{create} shop-data --if-absent"));
     assert_eq!(again["existed"], true);
     assert_eq!(again["group"], json(&cluster, "snapshot group show shop-monday")["group"]);
     assert_eq!(again["group"]["snapshots"][1]["clones"][0], "again-log");
-    assert_refused(&cluster, &format!("{create} shop-data --new"), "is older than this command");
+    assert_refused(&cluster, &format!("{create} shop-data"), "is older than this command");
     assert_refused(&cluster, &format!("{create} demo"), "is of other volumes");
     assert_refused(&cluster, "snapshot create g --volume demo --volume demo", "named twice");
     assert_refused(&cluster, "snapshot show shop-monday", "a snapshot group has that name");

@@ -181,7 +181,7 @@ mod long {
         assert_eq!(shared, Some(8 * MIB), "also if the writes were not counted yet at the cut");
         assert_eq!(cluster.metric(2, "ballast_volume_snapshot_bytes"), 5 * MIB);
         assert_eq!(cluster.metric(2, "ballast_volume_snapshots"), 2);
-        assert_eq!(json(&cluster, "snapshot create old --volume far")["existed"], true);
+        assert_eq!(json(&cluster, "snapshot create old --volume far --if-absent")["existed"], true);
         assert_refused(&cluster, "snapshot create old --volume demo", "\"old\"");
         assert_refused(&cluster, "snapshot create x --volume nothing", "there is no volume");
         assert_refused(&cluster, "volume create x --from-volume old", "a snapshot has that name");

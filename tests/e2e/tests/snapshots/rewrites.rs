@@ -15,6 +15,7 @@ fn a_volume_is_rolled_back_and_the_rollback_is_undone() {
     demo.write(&cluster, 2, 2 * MIB, 3 * MIB);
     demo.trim(&cluster, 0, MIB);
 
+    assert_refused(&cluster, "snapshot create good --volume demo", "--if-absent");
     assert_refused(&cluster, "snapshot create good --volume demo --new", "exists");
     ctl(&cluster, "volume attach demo --host user");
     assert_refused(&cluster, "volume rollback demo --to good", "--force");

@@ -96,7 +96,7 @@ fn changes_a_volume(scene: &mut Scene) {
 
 fn keeps_and_restores_data(scene: &mut Scene) {
     scene.browser.click("db");
-    scene.act("Take a snapshot", &[("name", "monday")], "snapshot create monday --volume db --new");
+    scene.act("Take a snapshot", &[("name", "monday")], "snapshot create monday --volume db");
     scene
         .shell
         .run(&format!("qemu-io -f raw -c 'write -P 2 0 1M' {}", scene.cluster.uri_of(1, "db")));

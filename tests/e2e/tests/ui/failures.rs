@@ -80,7 +80,7 @@ mod long {
         scene.cluster.kill(4);
         scene.open("volume?id=single");
         scene.shows("#causes", "unavailable");
-        let line = "snapshot create later --volume single --new";
+        let line = "snapshot create later --volume single";
         assert!(scene.plan("Take a snapshot", &[("name", "later")], line).contains("unavailable"));
         scene.browser.click("Take a snapshot");
         scene.shows("#state", "not known It may have happened, or may still happen");

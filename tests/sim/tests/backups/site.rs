@@ -169,6 +169,7 @@ impl Site {
                 node.admin(),
                 from,
                 RestoreAsk {
+                    request: None,
                     id,
                     name,
                     size_bytes,

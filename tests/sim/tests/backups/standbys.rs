@@ -85,6 +85,7 @@ impl<'a> Sites<'a> {
             let (size_bytes, placing, standby) =
                 (from.size_bytes(), Placing::default(), Some(AGE_SECONDS));
             let ask = RestoreAsk {
+                request: None,
                 id,
                 name,
                 size_bytes,

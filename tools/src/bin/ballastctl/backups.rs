@@ -89,7 +89,7 @@ pub struct Restore {
     /// Fill it from this backup: REPOSITORY/NAME@latest, @NUMBER, or @TIME as in
     /// offsite/db@2026-12-01T02:00Z
     #[arg(long, value_name = "BACKUP", group = "backups")]
-    from_backup: Option<String>,
+    pub from_backup: Option<String>,
     /// Make it a standby, which takes each new backup of REPOSITORY/NAME until it is promoted
     #[arg(long, value_name = "BACKUPS", group = "backups", conflicts_with = "skip_damaged")]
     standby_of: Option<String>,
@@ -179,7 +179,8 @@ pub async fn restore(
 ) -> Result<String, Failure> {
     let Restore { skip_damaged, plain, max_age: max_age_seconds, .. } = *new.restore;
     let standby = new.restore.standby_of.is_some();
-    let (backup, volume) = (backup.to_owned(), Some(create::request(new)?));
+    let (volume, once) = create::request(client, new).await?;
+    let (backup, volume) = (backup.to_owned(), Some(volume));
     let request = v1::RestoreBackupRequest {
         request_id: request_id(),
         backup,
@@ -189,8 +190,10 @@ pub async fn restore(
         standby,
         max_age_seconds,
     };
-    let v1::RestoreBackupResponse { volume, job, existed } = client.restore_backup(request).await?;
+    let v1::RestoreBackupResponse { volume, job, existed } =
+        client.restore_backup(request).await.map_err(|it| once.explain(it))?;
     let (mut volume, mut damage) = (volume.ok_or(Failure::AnswerIncomplete("volume"))?, None);
+    let existed = once.judge(&volume.id, existed)?;
     if let Some(job) = job.filter(|_| new.wait) {
         let job = jobs::wait(cli, client, job).await?;
         damage = (job.state() == v1::JobState::Damaged)

@@ -220,7 +220,7 @@ pub enum ClusterCommand {
 /// `ballastctl volume ...`
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// Create a volume, empty, as a clone or from a backup; the same command again is no change
+    /// Create a volume, empty, as a clone or from a backup
     #[command(after_help = CREATE_HELP)]
     Create(CreateVolume),
     /// List all volumes
@@ -445,6 +445,10 @@ pub struct CreateVolume {
     /// Encrypt it with this key
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub key: Option<String>,
+    /// Succeed if an earlier command has made this clone or restore, however old its data is. For
+    /// an empty volume or a standby that is the default
+    #[arg(long)]
+    pub if_absent: bool,
     /// Wait until it can be used
     #[arg(long)]
     pub wait: bool,

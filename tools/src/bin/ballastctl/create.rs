@@ -13,6 +13,7 @@ use ballast_block::key::DEFAULT_KEY;
 use tonic::{Code, Status};
 
 use crate::cli::CreateVolume;
+use crate::once::{Kind, Once};
 use crate::record::Created;
 use crate::run::Failure;
 
@@ -31,7 +32,7 @@ pub async fn volume(
     deadline: Instant,
 ) -> Result<Created, Failure> {
     let CreateVolume { name, wait, .. } = create;
-    let request = request(create)?;
+    let (request, once) = request(client, create).await?;
     let v1::CreateVolumeResponse { volume, existed } = loop {
         // A clone is an error until its source is cut, which `--wait` waits for too.
         let may_wait = *wait && request.source.is_some();
@@ -43,10 +44,11 @@ pub async fn volume(
             {
                 tokio::time::sleep(WAIT_STEP).await;
             }
-            answer => break answer?,
+            answer => break answer.map_err(|it| once.explain(it))?,
         }
     };
     let created = volume.ok_or(Failure::AnswerIncomplete("volume"))?;
+    let existed = once.judge(&created.id, existed)?;
     if !wait {
         return Ok(Created { volume: created.into(), existed });
     }
@@ -66,7 +68,10 @@ pub async fn volume(
     Ok(Created { volume: settled(client, ready).await.into(), existed })
 }
 
-pub fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
+pub async fn request(
+    client: &Client,
+    create: &CreateVolume,
+) -> Result<(v1::CreateVolumeRequest, Once), Status> {
     let CreateVolume { name, size, replicas, prefer, from_snapshot, from_volume, .. } = create;
     let source = from_snapshot.clone().map(Source::Snapshot);
     let source = source.or_else(|| from_volume.clone().map(Source::Volume));
@@ -81,7 +86,11 @@ pub fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status>
         )));
     }
     let key = create.key.as_deref().or(create.encrypted.then_some(DEFAULT_KEY));
-    Ok(v1::CreateVolumeRequest {
+    // Neither an empty volume nor a standby stands for the data of one moment.
+    let is_copy = source.is_some() || create.restore.from_backup.is_some();
+    let once = Once::begin(client, Kind::Volume, name, create.if_absent || !is_copy).await?;
+    let request = v1::CreateVolumeRequest {
+        request_id: once.request_id.clone(),
         encryption_key: key.unwrap_or_default().to_owned(),
         name: name.clone(),
         size_bytes: size.unwrap_or_default(),
@@ -92,7 +101,8 @@ pub fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status>
         claim: None,
         schedules: create.schedule.clone(),
         source: source.map(|source| v1::VolumeSource { source: Some(source) }),
-    })
+    };
+    Ok((request, once))
 }
 
 /// Waits briefly for the last replica. A majority makes a volume ready, so it would otherwise be

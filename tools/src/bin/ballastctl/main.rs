@@ -29,6 +29,7 @@ mod map;
 mod names;
 mod nodes;
 mod notices;
+mod once;
 mod plan;
 mod record;
 mod render;

@@ -80,11 +80,6 @@ pub enum Failure {
         "name what is to change, such as --replicas or --iops: see `ballastctl volume set --help`"
     )]
     NothingToSet,
-    /// A snapshot of that name exists, and a new one was asked for.
-    #[error(
-        "snapshot {0:?} exists, and is older than this command: delete it, or use another name"
-    )]
-    SnapshotExists(String),
     /// A rollback or a flatten was not confirmed, or has not ended.
     #[error(transparent)]
     Rewrite(#[from] rewrites::RewriteFailure),
@@ -144,7 +139,8 @@ pub enum Failure {
     /// `--wait` took too long.
     #[error(
         "volume {name:?} was created and is not ready after {} s: it waits for {missing}; see \
-         `ballastctl status`, or wait longer with --timeout: the same command resumes the wait",
+         `ballastctl status`, or wait longer with --timeout: the same command with --if-absent \
+         resumes the wait",
         .waited.as_secs()
     )]
     NotReadyInTime {

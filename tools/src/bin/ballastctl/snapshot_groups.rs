@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::cli::Cli;
 use crate::names::some_names;
+use crate::once::{Kind, Once};
 use crate::render::Answer;
 use crate::run::{Failure, all, show};
 use crate::snapshots::{Deleted, Snapshot};
@@ -56,23 +57,21 @@ pub async fn run(cli: &Cli, client: &Client, command: &GroupCommand) -> Result<S
     }
 }
 
-/// Cuts the volumes at one moment. With `new`, fails if the group is there already.
+/// Cuts the volumes at one moment.
 pub async fn create(
     cli: &Cli,
     client: &Client,
-    request: v1::CreateSnapshotGroupRequest,
-    new: bool,
+    name: &str,
+    volumes: &[String],
+    if_absent: bool,
 ) -> Result<String, Failure> {
-    if new {
-        let asked = v1::GetSnapshotGroupRequest { group: request.name.clone(), fresh: true };
-        match client.get_snapshot_group(asked).await {
-            Ok(_) => return Err(Failure::SnapshotExists(request.name)),
-            Err(status) if status.code() == tonic::Code::NotFound => {}
-            Err(status) => return Err(status.into()),
-        }
-    }
-    let answer = client.create_snapshot_group(request).await?;
-    Ok(show(cli, &Created { group: given(answer.group)?, existed: answer.existed }))
+    let once = Once::begin(client, Kind::Group, name, if_absent).await?;
+    let (name, volumes, request_id) = (name.to_owned(), volumes.to_vec(), once.request_id.clone());
+    let request = v1::CreateSnapshotGroupRequest { name, volumes, request_id };
+    let answer = client.create_snapshot_group(request).await.map_err(|it| once.explain(it))?;
+    let group = given(answer.group)?;
+    let existed = once.judge(&group.id, answer.existed)?;
+    Ok(show(cli, &Created { group, existed }))
 }
 
 async fn list(client: &Client) -> Result<Vec<v1::SnapshotGroup>, Failure> {

@@ -10,6 +10,7 @@ use crate::confirm;
 use crate::kinds::Named;
 use crate::leases::{Released, server};
 use crate::names::{natural_key, some_names};
+use crate::once::{Kind, Once};
 use crate::render::{Answer, or_dash};
 use crate::run::{Failure, all, show};
 use crate::snapshot_groups::{self, GroupCommand};
@@ -19,7 +20,7 @@ use ballast_tools::time::show_time;
 /// `ballastctl snapshot ...`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Keep a volume's contents as they are now; the same name and volume again is no change
+    /// Keep a volume's contents as they are now
     #[command(after_help = CREATE_HELP)]
     Create {
         /// 1 to 63 of a-z, 0-9 and '-'; unique in the cluster
@@ -27,8 +28,11 @@ pub enum SnapshotCommand {
         /// The volume's name or id; several are cut at one moment, as a group
         #[arg(long, required = true, value_delimiter = ',')]
         volume: Vec<String>,
-        /// Fail if there is a snapshot or group of that name already
+        /// Succeed if the volume has a snapshot or group of that name already, however old it is
         #[arg(long)]
+        if_absent: bool,
+        /// The default, which scripts for release 0.2.0 ask for
+        #[arg(long, hide = true, conflicts_with = "if_absent")]
         new: bool,
     },
     /// List all snapshots, or those of a volume
@@ -124,18 +128,18 @@ Examples:
 /// Does what the command line says; returns what to print.
 pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Result<String, Failure> {
     match command {
-        SnapshotCommand::Create { name, volume, new } => {
+        SnapshotCommand::Create { name, volume, if_absent, .. } => {
             let [volume] = volume.as_slice() else {
-                let (name, volumes) = (name.clone(), volume.clone());
-                let request = v1::CreateSnapshotGroupRequest { name, volumes };
-                return snapshot_groups::create(cli, client, request, *new).await;
+                return snapshot_groups::create(cli, client, name, volume, *if_absent).await;
             };
-            if *new {
-                check_is_new(client, name).await?;
-            }
-            let request = v1::CreateSnapshotRequest { volume: volume.clone(), name: name.clone() };
-            let answer = client.create_snapshot(request).await?;
-            Ok(show(cli, &Created { snapshot: given(answer.snapshot)?, existed: answer.existed }))
+            let once = Once::begin(client, Kind::Snapshot, name, *if_absent).await?;
+            let (volume, name, request_id) =
+                (volume.clone(), name.clone(), once.request_id.clone());
+            let request = v1::CreateSnapshotRequest { volume, name, request_id };
+            let answer = client.create_snapshot(request).await.map_err(|it| once.explain(it))?;
+            let snapshot = given(answer.snapshot)?;
+            let existed = once.judge(&snapshot.id, answer.existed)?;
+            Ok(show(cli, &Created { snapshot, existed }))
         }
         SnapshotCommand::Group(it) => snapshot_groups::run(cli, client, it).await,
         SnapshotCommand::Diff(it) => crate::diff::run(cli, client, it).await,
@@ -175,17 +179,6 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
             Ok(show(cli, &Released { released }))
         }
         SnapshotCommand::Rollback { .. } => Err(Failure::NoRollback),
-    }
-}
-
-/// Asks before the snapshot is taken: afterwards, a retry on another node would find it there.
-async fn check_is_new(client: &Client, name: &str) -> Result<(), Failure> {
-    let request =
-        v1::GetSnapshotRequest { snapshot: name.to_owned(), fresh: true, with_space: false };
-    match client.get_snapshot(request).await {
-        Ok(_) => Err(Failure::SnapshotExists(name.to_owned())),
-        Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
-        Err(status) => Err(status.into()),
     }
 }
 

@@ -301,6 +301,8 @@ pub struct RestoreAsk {
     pub skips_damaged: bool,
     /// It becomes a standby, which is behind with data that is so many seconds old.
     pub standby: Option<u64>,
+    /// With it, a volume that another request has restored is refused.
+    pub request: Option<Id>,
 }
 
 /// Makes the volume and its job. No host can have it before that has ended.
@@ -312,7 +314,8 @@ pub async fn restore(
     from: Restorable,
     ask: RestoreAsk,
 ) -> Result<Volume, AdminError> {
-    let RestoreAsk { id, name, size_bytes, replicas, placing, skips_damaged, standby } = ask;
+    let RestoreAsk { id, name, size_bytes, replicas, placing, skips_damaged, standby, request } =
+        ask;
     if size_bytes < from.size_bytes() {
         return Err(BackupError::TooSmall { least: from.size_bytes() }.into());
     }
@@ -339,12 +342,14 @@ pub async fn restore(
         }
     };
     let job = Job { id, repository, series, work: Some(work), asked_ms: now_ms, ..Job::default() };
+    let request = ballast_cluster::requests::storable(&admin.cluster_state(), request);
     admin
         .propose_about_volume(&Command::RestoreVolume(Box::new(RestoreVolume {
             create,
             job,
             asked,
             max_age_seconds: standby.unwrap_or(0),
+            request,
         })))
         .await
 }

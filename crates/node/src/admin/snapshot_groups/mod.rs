@@ -1,7 +1,7 @@
 //! Creates, finds and deletes groups of snapshots. For any shard.
 //!
 //! A pending group has no name, so requests for one name never wait for each other: the first to be
-//! confirmed gets it, and the others return that group.
+//! confirmed gets it, and the others return that group or, if they have an id, are refused.
 
 mod cut;
 
@@ -12,7 +12,9 @@ use ballast_cluster::backups::{Id, Schedule, calendar};
 use ballast_cluster::snapshot_groups::{
     self, Confirm, Delete, NoteProblem, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupRefusal,
 };
-use ballast_cluster::{ClusterState, Refusal, RefusalCode, SnapshotPhase, check_snapshot_name};
+use ballast_cluster::{
+    ClusterState, Refusal, RefusalCode, SnapshotPhase, check_snapshot_name, requests,
+};
 use ballast_env::clock::Instant;
 use ballast_volume::hold::HOLD_MAX;
 
@@ -50,6 +52,20 @@ pub async fn create(
     volumes: &[String],
     ready_max: Duration,
 ) -> Result<Created, AdminError> {
+    create_for(admin, None, name, volumes, ready_max).await
+}
+
+/// Like [`create`], but refuses a group that another `request` has made.
+///
+/// # Errors
+/// The same as that function.
+pub async fn create_for(
+    admin: &Admin,
+    request: Option<Id>,
+    name: &str,
+    volumes: &[String],
+    ready_max: Duration,
+) -> Result<Created, AdminError> {
     let end = admin.env.now().after(ready_max);
     check_snapshot_name(name)?;
     snapshot_groups::check_count(volumes.len()).map_err(Refusal::from)?;
@@ -57,14 +73,17 @@ pub async fn create(
     admin.hear_all().await?;
     let find = |asked: &String| volume_to_cut(&admin.cluster_state(), asked, name);
     let volumes = volumes.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+    let request = requests::storable(&admin.cluster_state(), request);
     loop {
         if let Some(group) = admin.cluster_state().snapshot_groups().by_name(name) {
-            return match group.is_of(&volumes) {
-                true => Ok(Created { group: group.clone(), effort: None }),
-                false => Err(Refusal::from(SnapshotGroupRefusal::NameTaken(name.into())).into()),
-            };
+            if !group.is_of(&volumes) {
+                return Err(Refusal::from(SnapshotGroupRefusal::NameTaken(name.into())).into());
+            }
+            requests::check_repeat("snapshot group", name, group.request, request)
+                .map_err(Refusal::from)?;
+            return Ok(Created { group: group.clone(), effort: None });
         }
-        match take(admin, Wanted { name, volumes: &volumes, schedule: None, end }).await {
+        match take(admin, Wanted { name, volumes: &volumes, schedule: None, end, request }).await {
             Err(AdminError::Refused(refusal)) if refusal.code() == RefusalCode::AlreadyExists => {
                 admin.hear_all().await?;
             }
@@ -92,7 +111,8 @@ pub(crate) async fn take_owed(admin: &Admin, schedule: &Schedule) -> bool {
         (name.expect("the names never end"), Vec::from_iter(volumes))
     };
     let end = admin.env.now().after(READY_MAX);
-    let wanted = Wanted { name: &name, volumes: &volumes, schedule: Some(schedule), end };
+    let wanted =
+        Wanted { name: &name, volumes: &volumes, schedule: Some(schedule), end, request: None };
     let Err(error) = take(admin, wanted).await else { return true };
     let note = NoteProblem { schedule: schedule.seen(), problem: error.to_string() };
     // The next attempt says it again.
@@ -109,6 +129,7 @@ struct Wanted<'a> {
     schedule: Option<&'a Schedule>,
     /// No attempt begins later.
     end: Instant,
+    request: Option<Id>,
 }
 
 async fn take(admin: &Admin, wanted: Wanted<'_>) -> Result<(Id, Effort), AdminError> {
@@ -139,11 +160,11 @@ async fn take(admin: &Admin, wanted: Wanted<'_>) -> Result<(Id, Effort), AdminEr
 }
 
 async fn cut_and_confirm(admin: &Admin, id: Id, wanted: Wanted<'_>) -> Result<Attempt, AdminError> {
-    let Wanted { name, volumes, schedule, end } = wanted;
+    let Wanted { name, volumes, schedule, end, request } = wanted;
     let attempt = cut::attempt(admin, id, wanted).await?;
     if let Attempt::Cut { cuts, .. } = &attempt {
         let (is_owed, schedule) = (schedule.is_some(), schedule.map(Schedule::seen));
-        let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone(), schedule };
+        let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone(), schedule, request };
         match admin.decide(SnapshotGroupCommand::Confirm(confirm).into()).await {
             // Another backup was cut in between, so these must be cut again.
             Err(AdminError::Refused(it)) if is_owed && it.code() == RefusalCode::Aborted => {

@@ -103,7 +103,7 @@ const ALL: &[Action] = &[
     action(
         ("snapshot", "Take a snapshot"),
         ("CreateSnapshot", About::Volume),
-        "snapshot create NAME --volume VOLUME --new",
+        "snapshot create NAME --volume VOLUME",
         &[field("name", "Name of the snapshot", NAME_HINT)],
     ),
     action(

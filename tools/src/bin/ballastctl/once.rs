@@ -1,0 +1,87 @@
+//! Keeps a command that copies data from succeeding with the copy of an earlier command.
+//!
+//! The cluster refuses that by the request's id. Below feature level 7 it stores no ids, so the
+//! command also looks up what had the name before it began.
+
+use ballast_api::{Client, v1};
+use ballast_cluster::SnapshotRefusal;
+use tonic::{Code, Status};
+
+use crate::backups::request_id;
+
+/// What a command makes.
+#[derive(Clone, Copy)]
+pub enum Kind {
+    Snapshot,
+    Group,
+    Volume,
+}
+
+/// One command's claim to a name. The default claims nothing.
+#[derive(Default)]
+pub struct Once {
+    /// For all tries of the request; empty if whatever has the name will do.
+    pub request_id: String,
+    /// The id of what had the name before, and the refusal for it.
+    older: Option<(String, SnapshotRefusal)>,
+}
+
+impl Once {
+    /// Call it before the request is first sent: afterwards, it could find that request's work.
+    pub async fn begin(
+        client: &Client,
+        kind: Kind,
+        name: &str,
+        if_absent: bool,
+    ) -> Result<Self, Status> {
+        if if_absent {
+            return Ok(Self::default());
+        }
+        let (asked, fresh) = (name.to_owned(), true);
+        let (kind, found) = match kind {
+            Kind::Snapshot => {
+                let request = v1::GetSnapshotRequest { snapshot: asked, fresh, with_space: false };
+                let found = client.get_snapshot(request).await;
+                ("snapshot", found.map(|it| it.snapshot.map(|it| it.id)))
+            }
+            Kind::Group => {
+                let request = v1::GetSnapshotGroupRequest { group: asked, fresh };
+                let found = client.get_snapshot_group(request).await;
+                ("snapshot group", found.map(|it| it.group.map(|it| it.id)))
+            }
+            Kind::Volume => {
+                let found = client.get_volume(v1::GetVolumeRequest { volume: asked, fresh }).await;
+                ("volume", found.map(|it| it.volume.map(|it| it.id)))
+            }
+        };
+        let older = match found {
+            Err(status) if status.code() == Code::NotFound => None,
+            found => found?,
+        };
+        let refusal = SnapshotRefusal::MadeEarlier { kind, name: name.to_owned() };
+        Ok(Self { request_id: request_id(), older: older.map(|id| (id, refusal)) })
+    }
+
+    /// Refuses an answer with the `id` of something older. Returns whether it `existed` before the
+    /// command: a node also says that of what an earlier try has made.
+    pub fn judge(&self, id: &str, existed: bool) -> Result<bool, Status> {
+        match &self.older {
+            Some((older, refusal)) if older == id => {
+                Err(Status::already_exists(refusal.to_string()))
+            }
+            _ => Ok(existed && self.request_id.is_empty()),
+        }
+    }
+
+    /// Says how to go on after a request whose outcome is unknown.
+    pub fn explain(&self, status: Status) -> Status {
+        if status.code() != Code::Unavailable || self.request_id.is_empty() || self.older.is_some()
+        {
+            return status;
+        }
+        Status::unavailable(format!(
+            "{}; add `--if-absent` when you ask again, to accept what this command may have made",
+            status.message()
+        ))
+    }
+}
