@@ -9,9 +9,10 @@ use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 
+use ballast_block::GroupId;
 use ballast_block::show::show_seconds;
 use ballast_cluster::health::{DatesV1, PlainV1, SecurityV1};
 use ballast_cluster::security::{Rules, Traffic};
@@ -178,6 +179,8 @@ struct Holder {
     caller: Caller,
     is_withdrawn: AtomicBool,
     waker: AtomicWaker,
+    /// The volume that it writes to without a lease, and its address.
+    unleased: OnceLock<(GroupId, String)>,
 }
 
 impl fmt::Debug for Security {
@@ -293,11 +296,19 @@ impl Security {
         let mut state = self.state();
         // The rules may have changed since the caller was checked.
         let is_withdrawn = self.judge(&state.rules, traffic, &caller).is_err().into();
-        let holder = Arc::new(Holder { traffic, caller, is_withdrawn, waker: AtomicWaker::new() });
+        let (waker, unleased) = (AtomicWaker::new(), OnceLock::new());
+        let holder = Arc::new(Holder { traffic, caller, is_withdrawn, waker, unleased });
         state.last_pass += 1;
         let number = state.last_pass;
         state.passes.insert(number, holder.clone());
         Pass { security: self.clone(), number, holder }
+    }
+
+    /// The address of a connection that writes to a volume without a lease.
+    pub(crate) fn unleased_writer(&self, group_id: GroupId) -> Option<String> {
+        let state = self.state();
+        let mut all = state.passes.values().filter_map(|it| it.unleased.get());
+        all.rfind(|(of, _)| *of == group_id).map(|(_, from)| from.clone())
     }
 
     /// Begins TLS if a new client asks for it, and this node has a certificate.
@@ -402,6 +413,11 @@ pub struct Pass {
 }
 
 impl Pass {
+    /// Notes that it writes to a volume without a lease, so that a refusal can name it.
+    pub(crate) fn note_unleased_writer(&self, group_id: GroupId, from: &str) {
+        self.holder.unleased.get_or_init(|| (group_id, from.to_owned()));
+    }
+
     /// Ready once the cluster's rules keep the caller out: the connection must then be closed.
     pub(crate) fn poll_withdrawn(&self, context: &Context<'_>) -> Poll<io::Error> {
         self.holder.waker.register(context.waker());

@@ -75,6 +75,7 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::CantMove { .. }
         | AdminError::PoolKept(_)
         | AdminError::InUse { .. }
+        | AdminError::DeletedInUse { .. }
         | AdminError::KeyMissing { .. }
         | AdminError::NoSuchKeyFile(_)
         | AdminError::KeyNotInUse { .. }

@@ -81,11 +81,7 @@ impl Admin for Service {
         &self,
         request: Request<api::DeleteVolumeRequest>,
     ) -> Result<Response<api::DeleteVolumeResponse>, Status> {
-        hosts::check_copy(self, Visitor::of(&request), &request.get_ref().volume, None).await?;
-        let change = Change::asked(&request, "delete volume", &request.get_ref().volume);
-        let request = request.into_inner();
-        let deleted = self.ask(|node| volumes::delete(node, request)).await;
-        change.came_to_if(deleted.flatten(), |it| it.deleted).map(Response::new)
+        one_volume::delete(self, request).await.map(Response::new)
     }
 
     async fn modify_volume(

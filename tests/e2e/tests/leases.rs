@@ -83,6 +83,23 @@ impl Writer {
 }
 
 #[test]
+fn a_volume_is_not_deleted_under_a_writer_without_a_lease() {
+    let mut cluster = small("delete-written");
+    let mut writer = Writer::start(&cluster, &uri(&cluster, 2, "demo"));
+    writer.tell("write -P 0x11 0 4k", "wrote 4096/4096");
+    let delete = ["volume", "delete", "demo", "--yes"];
+    for part in ["is open for writing by the client at 127.0.0.1:", " through node-2: "] {
+        assert_refused(&cluster, &delete, 1, part);
+    }
+    writer.tell("write -P 0x22 4k 4k", "wrote 4096/4096");
+
+    // The volume's log still lists the writer, and only its dead node could take that back.
+    cluster.kill(2);
+    until_true("the deletion", 30, || ctl(&cluster, &delete).status.success());
+    assert_refused(&cluster, &["volume", "show", "demo"], 1, "there is no volume");
+}
+
+#[test]
 fn a_lease_is_granted_kept_taken_by_force_and_released() {
     let cluster = small("leases");
     let (epoch, export) = acquire(&cluster, 1, &["--host", "host-1"]);

@@ -83,14 +83,25 @@ pub enum AdminError {
     CloneNotCut(String),
     /// A host without a lease writes to a volume that is to be rolled back.
     #[error(
-        "volume {volume:?} is open for writing through {node}: stop that client first, or end its \
+        "volume {volume:?} is open for writing {connection}: stop that client first, or end its \
          session with `--force`"
     )]
     InUse {
         /// The volume.
         volume: String,
-        /// The node that serves the host.
-        node: NodeId,
+        /// The host and the node that serves it, in words.
+        connection: String,
+    },
+    /// A host without a lease writes to a volume that is to be deleted.
+    #[error(
+        "volume {volume:?} is open for writing {connection}: stop that client first, or fence it \
+         with `ballastctl volume attach` and `volume detach`"
+    )]
+    DeletedInUse {
+        /// The volume.
+        volume: String,
+        /// The host and the node that serves it, in words.
+        connection: String,
     },
     /// There is no such node.
     #[error("there is no {0}: see the list of nodes")]

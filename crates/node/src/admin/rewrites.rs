@@ -127,7 +127,9 @@ impl Admin {
             match rewrite_cost::writer_without_lease(&self.groups, volume).await? {
                 Some(_) if force => return Ok(()),
                 Some(_) if self.env.now() < end => self.env.sleep(POLL).await,
-                Some(node) => return Err(AdminError::InUse { volume: volume.name.clone(), node }),
+                Some(connection) => {
+                    return Err(AdminError::InUse { volume: volume.name.clone(), connection });
+                }
                 None => return Ok(()),
             }
         }

@@ -9,7 +9,7 @@ use ballast_cluster::disks;
 use ballast_cluster::health::Role;
 use ballast_cluster::stops::{self, StopCommand};
 use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 
 use super::Admin;
 use super::error::AdminError;
@@ -21,6 +21,10 @@ pub const READY_MAX: Duration = Duration::from_secs(20);
 
 /// Longest wait for a volume's leadership to reach the requested node.
 const MOVED_MAX: Duration = Duration::from_secs(5);
+
+/// Longest wait for a leader to say who writes to a volume that is to be deleted. It outlasts an
+/// election, and is half the time-out of the CSI sidecars.
+const WRITER_ASKED_MAX: Duration = Duration::from_secs(5);
 
 const CALL_MAX: Duration = Duration::from_secs(3);
 
@@ -156,6 +160,26 @@ impl Admin {
         let nothing = Command::DeleteVolume { volume: VolumeId::from_bytes([0; 16]) };
         self.cluster.propose(&nothing).await?;
         Ok(())
+    }
+
+    /// Refuses the deletion of a volume that a host without a lease has open for writing. The
+    /// cluster group refuses for those with one. Call it on the volume's shard.
+    ///
+    /// A volume that finds no leader passes: no host can write to it, and it may never have one
+    /// again. So does one whose writer's node does not answer.
+    ///
+    /// # Errors
+    /// [`AdminError::DeletedInUse`].
+    pub async fn check_deletable(&self, volume: &Volume) -> Result<(), AdminError> {
+        if volume.phase_for_users() != VolumePhase::Ready || volume.is_deleted() {
+            return Ok(());
+        }
+        match timeout(&self.env, WRITER_ASKED_MAX, self.check_unused(volume, false)).await {
+            Some(Err(AdminError::InUse { volume, connection })) => {
+                Err(AdminError::DeletedInUse { volume, connection })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Deletes a volume, and returns whether it existed. Deleting a missing volume succeeds. Its

@@ -12,10 +12,10 @@ use ballast_cluster::{disks, stops};
 use ballast_volume::command::{self, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 
-use super::attach_messages::{AliveAskV1, AttachOutcome, AttachV1, AttachmentV1};
+use super::attach_messages::{AliveAskV1, AliveV1, AttachOutcome, AttachV1, AttachmentV1};
 use super::leadership::hand_over;
 use super::{Groups, leases};
-use crate::peers::calls::{Callee, FlagV1};
+use crate::peers::calls::Callee;
 use crate::peers::redirect::Redirect;
 
 /// How long the leader waits for a node to confirm that its attachment is alive. Timing out is
@@ -45,16 +45,18 @@ impl Groups {
     }
 
     /// Whether a client of this shard holds that attachment.
-    pub(crate) fn attachment_alive_here(&self, ask: AliveAskV1) -> FlagV1 {
-        FlagV1 { flag: self.holds_attachment(ask.attachment) }
+    pub(crate) fn attachment_alive_here(&self, ask: AliveAskV1) -> AliveV1 {
+        AliveV1 { is_alive: self.holds_attachment(ask.attachment), client: None }
     }
 
     /// The same for all shards of this node. Answers a leader that wants to replace it.
-    pub(crate) async fn attachment_alive_on_node(&self, ask: AliveAskV1) -> FlagV1 {
+    pub(crate) async fn attachment_alive_on_node(&self, ask: AliveAskV1) -> AliveV1 {
         let elsewhere = self.links.ask_siblings(GroupId(0), &ask, ALIVE_MAX / 2);
-        let flag =
-            self.holds_attachment(ask.attachment) || elsewhere.await.iter().any(|it| it.flag);
-        FlagV1 { flag }
+        let is_alive =
+            self.holds_attachment(ask.attachment) || elsewhere.await.iter().any(|it| it.is_alive);
+        let client =
+            ask.unleased_of.and_then(|it| self.config.security.unleased_writer(GroupId(it)));
+        AliveV1 { is_alive, client }
     }
 
     /// Makes an attachment a writer, if this node leads and no other writer takes precedence.
@@ -76,12 +78,19 @@ impl Groups {
 
     /// Whether the node that serves `writer` answers, and still holds its attachment.
     pub(crate) async fn is_alive_at_its_node(&self, group_id: GroupId, writer: Writer) -> bool {
-        let ask = AliveAskV1 { attachment: writer.attachment.0, generation: writer.generation.0 };
+        self.ask_its_node(group_id, writer).await.is_alive
+    }
+
+    /// What that node says of it. One that does not answer holds nothing.
+    pub(super) async fn ask_its_node(&self, group_id: GroupId, writer: Writer) -> AliveV1 {
+        let (attachment, generation) = (writer.attachment.0, writer.generation.0);
+        let unleased_of = writer.epoch.is_none().then_some(group_id.0);
+        let ask = AliveAskV1 { attachment, generation, unleased_of };
         if writer.node == self.config.node {
-            return self.attachment_alive_on_node(ask).await.flag;
+            return self.attachment_alive_on_node(ask).await;
         }
-        let Some(way) = self.way_to(writer.node, group_id) else { return false };
-        self.links.ask(Callee::shard(way), &ask, ALIVE_MAX).await.is_ok_and(|it| it.flag)
+        let Some(way) = self.way_to(writer.node, group_id) else { return AliveV1::default() };
+        self.links.ask(Callee::shard(way), &ask, ALIVE_MAX).await.unwrap_or_default()
     }
 
     /// Ends an attachment, if this node leads.

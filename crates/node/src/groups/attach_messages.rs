@@ -3,7 +3,7 @@
 use ballast_block::{Generation, NodeId};
 use prost::Message;
 
-use crate::peers::calls::{Call, FlagV1, Tag};
+use crate::peers::calls::{Call, Tag};
 use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
 
@@ -80,12 +80,25 @@ pub(crate) struct AliveAskV1 {
     /// Its generation (0 where it does not matter).
     #[prost(uint64, tag = "2")]
     pub generation: u64,
+    /// Its volume's group, if it has no lease.
+    #[prost(uint64, optional, tag = "3")]
+    pub unleased_of: Option<u64>,
+}
+
+/// The answer to an [`AliveAskV1`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct AliveV1 {
+    #[prost(bool, tag = "1")]
+    pub is_alive: bool,
+    /// The address of its client, if that has no lease. Only for messages.
+    #[prost(string, optional, tag = "2")]
+    pub client: Option<String>,
 }
 
 impl Call for AliveAskV1 {
     const TAG: Tag = Tag::AttachmentAlive;
     const LANE: Lane = Lane::Control;
-    type Reply = FlagV1;
+    type Reply = AliveV1;
 }
 
 /// The answer to attach and detach.

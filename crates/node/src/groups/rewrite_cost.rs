@@ -37,7 +37,7 @@ impl Call for CostAskV1 {
 }
 
 /// The answer to a [`CostAskV1`].
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(crate) struct CostV1 {
     /// With `node`: see [`Redirect`].
     #[prost(uint32, tag = "1")]
@@ -54,14 +54,21 @@ pub(crate) struct CostV1 {
     /// The node through which a host without a lease has the volume open for writing.
     #[prost(uint32, optional, tag = "6")]
     writer_node: Option<u32>,
+    /// That host's address, if the node has told it.
+    #[prost(string, optional, tag = "7")]
+    writer_address: Option<String>,
 }
 
-/// The node that serves a writer without a lease, if there is one. Call it on the volume's shard.
+/// The connection of a writer without a lease, in words, if there is one.
+/// Call it on the volume's shard.
 pub(crate) async fn writer_without_lease(
     groups: &Groups,
     volume: &Volume,
-) -> Result<Option<NodeId>, LeaseError> {
-    Ok(ask(groups, volume, CostAskV1::default()).await?.writer_node.map(NodeId))
+) -> Result<Option<String>, LeaseError> {
+    let CostV1 { writer_node, writer_address, .. } =
+        ask(groups, volume, CostAskV1::default()).await?;
+    let client = writer_address.map_or_default(|it| format!("by the client at {it} "));
+    Ok(writer_node.map(|node| format!("{client}through {}", NodeId(node))))
 }
 
 /// What a rollback to `back_to` would write, or without it a flatten. Its time grows with that.
@@ -162,13 +169,10 @@ async fn cost_here(groups: &Groups, group_id: GroupId, ask: CostAskV1) -> Result
     member.group().confirm_leadership().await?;
     let Some(from) = ask.from else {
         let writer = member.state().writer().filter(|writer| writer.epoch.is_none());
-        let writer_node = match writer {
-            Some(writer) if groups.is_alive_at_its_node(group_id, writer).await => {
-                Some(writer.node.0)
-            }
-            _ => None,
-        };
-        return Ok(CostV1 { writer_node, ..CostV1::default() });
+        let Some(writer) = writer else { return Ok(CostV1::default()) };
+        let said = groups.ask_its_node(group_id, writer).await;
+        let writer_node = said.is_alive.then_some(writer.node.0);
+        return Ok(CostV1 { writer_node, writer_address: said.client, ..CostV1::default() });
     };
     let goal = match ask.back_to {
         None => Goal::Flatten,

@@ -415,6 +415,13 @@ impl Connection {
             self.handshake_done.set(attached.client().is_some());
             self.pass =
                 attached.client().map(|_| self.hosts.config.security.pass(Traffic::Hosts, caller));
+            if let Some(pass) = &self.pass
+                && open.name.lease.is_none()
+                && !info.read_only
+                && let Some(volume) = self.hosts.cluster.state().volume_by_name(&info.name)
+            {
+                pass.note_unleased_writer(volume.group_id, &self.from);
+            }
             (self.attached, self.client_resends) = (attached, open.name.holds);
             info
         });

@@ -7,8 +7,9 @@ use ballast_node::admin::attributes;
 use ballast_node::cluster::health::check_replicas;
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
+use super::asking::unavailable;
 use super::{Service, hosts, keys};
 use crate::admin::change::Change;
 use crate::admin::errors::{self, volume_unknown};
@@ -79,6 +80,27 @@ pub(super) async fn get(
         replicas: status_report.replicas_of(volume),
         writers: status_report.writers_of(volume),
     }))
+}
+
+pub(super) async fn delete(
+    service: &Service,
+    request: Request<api::DeleteVolumeRequest>,
+) -> Result<api::DeleteVolumeResponse, Status> {
+    let asked = request.get_ref().volume.clone();
+    hosts::check_copy(service, Visitor::of(&request), &asked, None).await?;
+    let change = Change::asked(&request, "delete volume", &asked);
+    let deleted = async {
+        let (volume, shard) = match service.any_volume_at(&asked).await {
+            Err(status) if status.code() == Code::NotFound => return Ok(Default::default()),
+            found => found?,
+        };
+        // By its id, because the name may pass to a volume that was not checked.
+        let request = api::DeleteVolumeRequest { volume: volume.id.to_string() };
+        let check = async move |node: Node| node.admin().check_deletable(&volume).await;
+        shard.ask(check).await.map_err(unavailable)?.map_err(errors::status)?;
+        service.ask(|node| volumes::delete(node, request)).await?
+    };
+    change.came_to_if(deleted.await, |it| it.deleted)
 }
 
 pub(super) async fn modify(

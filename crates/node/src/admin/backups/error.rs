@@ -1,7 +1,7 @@
 //! Why a request about backups was not carried out, where the cluster has not refused it.
 
 use ballast_block::show::show_size;
-use ballast_block::{IoError, NodeId};
+use ballast_block::IoError;
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
 use thiserror::Error;
 
@@ -79,8 +79,8 @@ pub enum BackupError {
          waits for a newer one; `ballastctl volume follow {volume} {series}` lets it go back"
     )]
     Older { volume: String, series: String, has: u32, newest: u32 },
-    #[error("volume {0:?} is open for writing through {1}: stop that client first")]
-    InUse(String, NodeId),
+    #[error("volume {0:?} is open for writing {1}: stop that client first")]
+    InUse(String, String),
     #[error(
         "the backups of {series:?} were never those of volume {volume:?}, and would replace all \
          that it holds: check both names, or give --replace"

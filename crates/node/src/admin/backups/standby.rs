@@ -41,7 +41,7 @@ async fn check_unused(admin: &Admin, volume: &Volume) -> Result<(), AdminError> 
         return Ok(());
     }
     admin.check_unused(volume, false).await.map_err(|error| match error {
-        AdminError::InUse { volume, node } => BackupError::InUse(volume, node).into(),
+        AdminError::InUse { volume, connection } => BackupError::InUse(volume, connection).into(),
         error => error,
     })
 }

@@ -199,6 +199,11 @@ impl Connection {
             let (from, volume, caller) =
                 (&self.from, &association.target.volume, caller.to_string());
             tracing::info!(target: AUDIT, from, volume, caller, "NVMe host connected");
+            if let Some(pass) = &self.pass
+                && association.target.subsystem.lease.is_none()
+            {
+                pass.note_unleased_writer(association.target.group_id, from);
+            }
         }
         // A task for each kind, so that an idle queue has only the memory that its own kind needs.
         match connect.controller {
