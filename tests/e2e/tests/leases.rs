@@ -180,7 +180,7 @@ fn content_under(
 }
 
 /// Several hosts force the lease at once, through `nodes`. Returns each host's epoch, or `None` if
-/// its reply said that the lease was already taken away.
+/// its reply said that another was faster, or had already taken the lease away.
 #[track_caller]
 fn force_at_once(cluster: &Cluster, round: u32, nodes: &[u32]) -> Vec<(String, Option<u64>)> {
     let force = |number: usize, node: u32| {
@@ -191,7 +191,8 @@ fn force_at_once(cluster: &Cluster, round: u32, nodes: &[u32]) -> Vec<(String, O
         let more = ["--host", &host, "--force", "--yes", "--reason", "a race"];
         let ended = output(&program, &[&words[..], &more[..]].concat());
         let says = String::from_utf8_lossy_owned(ended.stderr);
-        assert!(ended.status.success() || says.contains("taken away"), "{says}");
+        let has_lost = says.contains("taken away") || says.contains("after this command began");
+        assert!(ended.status.success() || has_lost, "{says}");
         let json = serde_json::from_slice::<Value>(&ended.stdout).ok();
         (host, json.filter(|_| ended.status.success()).and_then(|it| it["lease"]["epoch"].as_u64()))
     };

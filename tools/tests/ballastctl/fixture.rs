@@ -386,6 +386,20 @@ impl Admin for Fixture {
             let (volume, epoch) = (volume.id, None);
             world.apply(Command::ReleaseLease { volume, host, epoch, seen_revision })?;
         }
+        // On "moving", the host "late" takes the volume from "old" just after it was read.
+        if volume.name == "moving" && volume.lease("old").is_some() {
+            world.apply(Command::AcquireLease(AcquireLease {
+                volume: volume.id,
+                host: "late".to_owned(),
+                mode: ballast_cluster::LeaseMode::SingleNodeWriter,
+                read_only: false,
+                force: true,
+                reason: "it moves".to_owned(),
+                at_ms: 0,
+                unique_epoch: true,
+                seen_revision: None,
+            }))?;
+        }
         if self.makes_ready {
             world.make_ready(&volume)?;
         }
@@ -444,7 +458,7 @@ impl Admin for Fixture {
         let mode = lease_mode(request.mode());
         let v1::AcquireLeaseRequest { volume, host, read_only, force, reason, .. } = request;
         let (volume, at_ms) = (world.find(&volume)?.id, 1_700_000_060_000);
-        assert_eq!(request.seen_lease_revision.is_none(), force, "only force names no revision");
+        assert!(request.seen_lease_revision.is_some(), "it could be carried out late");
         let asked = AcquireLease {
             volume,
             host: host.clone(),

@@ -157,6 +157,20 @@ fn attach_and_detach_ask_again_when_the_leases_have_moved_on() {
         assert_eq!(done(&node, "volume detach busy --host host-1"), "released\n");
     }
     assert!(failed(&node, "volume detach gone --host host-1", 1).contains("does not exist"));
+    done(&node, "volume attach busy --host host-1");
+    done(&node, "volume attach busy --host host-2 --force --reason cut-off --yes");
+}
+
+#[test]
+fn force_spares_a_host_that_came_after_the_command() {
+    let node = Node::start();
+    done(&node, "volume create moving --size 16GiB --wait");
+    done(&node, "volume attach moving --host old");
+    let force = "volume attach moving --host new --force --reason cut-off --yes";
+    assert!(failed(&node, force, 1).contains("leased to host \"late\" after this command began"));
+    assert!(done(&node, "lease list").contains(" late "));
+    done(&node, force);
+    assert!(!done(&node, "lease list").contains(" late "));
 }
 
 #[test]

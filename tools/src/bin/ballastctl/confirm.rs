@@ -81,15 +81,15 @@ pub fn confirm_remove(node: &str) -> io::Result<Answer> {
 ///
 /// # Errors
 /// When the terminal can't be read or written.
-pub fn confirm_force(volume: &str, host: &str) -> io::Result<Answer> {
+pub fn confirm_force(volume: &str, holders: &str, host: &str) -> io::Result<Answer> {
     if !io::stdin().is_terminal() {
         return Ok(Answer::Nobody);
     }
     let mut output = io::stderr();
     write!(
         output,
-        "Hosts that use volume {volume:?} now lose it at once, with what they had not written yet. \
-         Type its name to give it to {host}: "
+        "Hosts that use volume {volume:?} now ({holders}) lose it at once, with what they had not \
+         written yet. Type its name to give it to {host}: "
     )?;
     typed(volume, &mut io::stdin().lock(), &mut output)
 }

@@ -10,8 +10,9 @@ use serde::Serialize;
 use tonic::{Code, Status};
 
 use crate::cli::{AcquireLease, Cli, LeaseCommand, Mode, ReleaseLease};
+use crate::names::some_names;
 use crate::render::Answer;
-use crate::run::{Failure, all, show};
+use crate::run::{Failure, afresh, all, show};
 use crate::{confirm, connect};
 use ballast_tools::table::{fields, table};
 use ballast_tools::time::show_time;
@@ -51,14 +52,27 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
         Mode::Readers => v1::LeaseMode::Readers,
         Mode::Writers => v1::LeaseMode::Writers,
     });
-    let ask = async |volume, seen_lease_revision| {
+    let first = read(client, it.volume.clone()).await?;
+    let holders = first.leases.clone();
+    let confirmed;
+    let client = match it.force && !it.yes {
+        true => {
+            confirm_force(it, &holders)?;
+            confirmed = afresh(cli, client);
+            &confirmed
+        }
+        false => client,
+    };
+    let ask = async |seen: v1::Volume| {
+        if it.force {
+            check_no_newcomer(&holders, &seen, &it.host)?;
+        }
+        let (volume, seen_lease_revision) = (seen.id, seen.lease_revision);
         let request = v1::AcquireLeaseRequest { volume, seen_lease_revision, ..request.clone() };
         client.acquire_lease(request).await
     };
-    let v1::AcquireLeaseResponse { lease, volume, .. } = match it.force {
-        true => ask(it.volume.clone(), None).await?,
-        false => at_revision(cli, client, &it.volume, ask).await?,
-    };
+    let v1::AcquireLeaseResponse { lease, volume, .. } =
+        at_revision(cli, client, first, ask).await?;
     let lease = Lease::from(lease.ok_or(Failure::AnswerIncomplete("lease"))?);
     let export = export_name(&lease.volume, lease.read_only, lease.epoch);
     let nodes = client.list_nodes(v1::ListNodesRequest {}).await.unwrap_or_default().nodes;
@@ -98,12 +112,14 @@ fn server_among(nodes: &[v1::Node], reader: Option<&v1::Lease>) -> Option<Addres
 
 /// Ends a host's lease; returns what to print.
 pub async fn release(cli: &Cli, client: &Client, it: &ReleaseLease) -> Result<String, Failure> {
-    let ask = async |volume, seen_lease_revision| {
+    let ask = async |seen: v1::Volume| {
+        let (volume, seen_lease_revision) = (seen.id, seen.lease_revision);
         let (host, epoch) = (it.host.clone(), it.epoch);
         let request = v1::ReleaseLeaseRequest { volume, host, epoch, seen_lease_revision };
         client.release_lease(request).await
     };
-    let released = at_revision(cli, client, &it.volume, ask).await?.released;
+    let first = read(client, it.volume.clone()).await?;
+    let released = at_revision(cli, client, first, ask).await?.released;
     if !released {
         name_other_holders(client, it).await;
     }
@@ -119,30 +135,46 @@ async fn name_other_holders(client: &Client, it: &ReleaseLease) {
     }
 }
 
+async fn read(client: &Client, volume: String) -> Result<v1::Volume, Failure> {
+    let seen = client.get_volume(v1::GetVolumeRequest { volume, fresh: true }).await?.volume;
+    seen.ok_or(Failure::AnswerIncomplete("volume"))
+}
+
 /// Sends a request with the volume's id and lease revision, so that an abandoned request cannot
 /// take effect after a later one. Retries on a conflict; one competitor wins each round.
 async fn at_revision<A>(
     cli: &Cli,
     client: &Client,
-    volume: &str,
-    ask: impl AsyncFn(String, Option<u64>) -> Result<A, Status>,
+    mut seen: v1::Volume,
+    ask: impl AsyncFn(v1::Volume) -> Result<A, Status>,
 ) -> Result<A, Failure> {
-    let end = Instant::now() + cli.timeout;
-    let mut volume = volume.to_owned();
+    let (end, id) = (Instant::now() + cli.timeout, seen.id.clone());
     loop {
-        let seen = client.get_volume(v1::GetVolumeRequest { volume, fresh: true }).await?.volume;
-        let seen = seen.ok_or(Failure::AnswerIncomplete("volume"))?;
-        volume = seen.id;
-        match ask(volume.clone(), seen.lease_revision).await {
+        match ask(seen).await {
             Err(status) if status.code() == Code::Aborted && Instant::now() < end => {}
             answer => return Ok(answer?),
         }
+        seen = read(client, id.clone()).await?;
     }
 }
 
-/// Asks the user to confirm taking a volume from its current hosts.
-pub fn confirm_force(volume: &str, host: &str) -> Result<(), Failure> {
-    match confirm::confirm_force(volume, host).map_err(Failure::Terminal)? {
+/// Force is meant for the `holders` that the command found, and not for a host that came later.
+fn check_no_newcomer(holders: &[v1::Lease], now: &v1::Volume, host: &str) -> Result<(), Status> {
+    let is_new =
+        |it: &&v1::Lease| it.host != host && holders.iter().all(|old| old.epoch != it.epoch);
+    let Some(lease) = now.leases.iter().find(is_new) else { return Ok(()) };
+    Err(Status::failed_precondition(format!(
+        "volume {:?} was not taken by force, because it was leased to host {:?} after this command \
+         began: see `ballastctl lease list`, and ask again if that host is to lose it too",
+        now.name, lease.host
+    )))
+}
+
+/// Asks the user to confirm taking a volume from its `holders`.
+fn confirm_force(it: &AcquireLease, holders: &[v1::Lease]) -> Result<(), Failure> {
+    let (volume, hosts) = (&it.volume, Vec::from_iter(holders.iter().map(|it| it.host.clone())));
+    let hosts = if hosts.is_empty() { "none with a lease".to_owned() } else { some_names(&hosts) };
+    match confirm::confirm_force(volume, &hosts, &it.host).map_err(Failure::Terminal)? {
         confirm::Answer::Yes => Ok(()),
         confirm::Answer::No => Err(Failure::ForceNotConfirmed(volume.to_owned())),
         confirm::Answer::Nobody => Err(Failure::NobodyToAskForForce(volume.to_owned())),

@@ -9,7 +9,7 @@ use clap::CommandFactory;
 use thiserror::Error;
 use tonic::Status;
 
-use crate::cli::{Cli, ClusterCommand, Command, Format, LeaseCommand, PoolCommand, VolumeCommand};
+use crate::cli::{Cli, ClusterCommand, Command, Format, PoolCommand, VolumeCommand};
 use crate::confirm::{self, confirm_delete};
 use crate::kinds::{self, Named};
 use crate::nodes::{self, NodeCommand};
@@ -418,11 +418,6 @@ fn confirm_first(command: &Command) -> Result<(), Failure> {
         Command::Volume(VolumeCommand::Rollback(it)) => rewrites::confirm(it),
         Command::Node(NodeCommand::Remove { node, yes: false, .. }) => nodes::confirm(node),
         Command::Pool(PoolCommand::Replace { node, yes: false, .. }) => confirm_pool(node),
-        Command::Volume(VolumeCommand::Attach(it)) | Command::Lease(LeaseCommand::Acquire(it))
-            if it.force && !it.yes =>
-        {
-            leases::confirm_force(&it.volume, &it.host)
-        }
         _ => Ok(()),
     }
 }
