@@ -52,7 +52,8 @@ pub async fn make(asking: &Asking, volume_id: &str, epoch: u64) -> Result<Replay
     let copy = asking.ready(copy).await?;
     let mode = api::LeaseMode::SingleNodeWriter as i32;
     let volume = copy.id.clone();
-    let acquire = api::AcquireLeaseRequest { volume, host, mode, ..Default::default() };
+    let acquire =
+        api::AcquireLeaseRequest { volume, host, mode, for_own_device: true, ..Default::default() };
     let lease = take_lease(asking, acquire).await?.0.lease;
     let lease = lease.ok_or(ClusterError::AnswerIncomplete("lease"))?;
     // The controller may have ended the lease, and looked for the copy before it was there.

@@ -118,7 +118,9 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
             HostRule::Any => Hosts::Any,
             HostRule::Known => Hosts::Known(node_id.iter().cloned().collect::<BTreeSet<_>>()),
         };
-        ControllerService::new(cluster.clone(), hosts, cli.nbd_port).with_kubernetes(kubernetes)
+        ControllerService::new(cluster.clone(), hosts, cli.nbd_port)
+            .with_kubernetes(kubernetes)
+            .with_own_host(node_id.clone().filter(|_| cli.mode.node()))
     });
     let metadata = cli.mode.controller().then(|| MetadataService(cluster.clone()));
     let node = match node_id {

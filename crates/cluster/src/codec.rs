@@ -20,7 +20,7 @@ use crate::disks::wire::{DiskRecord, class, class_number};
 use crate::keys::wire::KeyRecord;
 use crate::leases::are_sound;
 use crate::notices::wire::NoticesRecord;
-use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
+use crate::records::{Lease, LeaseOwner, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
 use crate::roster::Duty;
 use crate::security::wire::RulesRecord;
 use crate::snapshot_groups;
@@ -499,6 +499,7 @@ impl From<&Lease> for LeaseRecord {
             epoch: lease.epoch.get(),
             acquired_at_ms: lease.acquired_at_ms,
             reason: lease.reason.clone(),
+            owner: lease.owner.encode(),
         };
         record.set_mode(lease.mode.into());
         record
@@ -517,6 +518,7 @@ impl TryFrom<LeaseRecord> for Lease {
             epoch: Epoch::new(record.epoch).ok_or(StateProblem::LeaseMismatch)?,
             acquired_at_ms: record.acquired_at_ms,
             reason: record.reason,
+            owner: LeaseOwner::decode(record.owner),
         })
     }
 }

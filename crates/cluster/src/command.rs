@@ -15,7 +15,7 @@ use crate::changes::ChangeReplicas;
 use crate::disks::DiskChange;
 use crate::keys::KeyCommand;
 use crate::notices::Notice;
-use crate::records::{LeaseMode, PoolSpace, PoolState};
+use crate::records::{LeaseMode, LeaseOwner, PoolSpace, PoolState};
 use crate::roster::RosterCommand;
 use crate::security::RuleChange;
 use crate::snapshot_groups::SnapshotGroupCommand;
@@ -327,6 +327,8 @@ pub struct AcquireLease {
     /// granted, so a delayed request has no effect once others have followed it. `None` = grant
     /// unconditionally.
     pub seen_revision: Option<u64>,
+    /// Whose own device it is for.
+    pub owner: LeaseOwner,
 }
 
 /// Bytes of the log that are not a command this build can apply.
@@ -402,6 +404,9 @@ impl Command {
         match self {
             Command::RaiseLevel { to, .. } => to.reader_version(),
             _ if self.has_request_id() => Feature::RequestIds.since().reader_version(),
+            Command::AcquireLease(it) if it.owner != LeaseOwner::Unknown => {
+                Feature::LeaseOwners.since().reader_version()
+            }
             Command::RollbackVolume(_)
             | Command::FlattenVolume(_)
             | Command::AcquireSnapshotLease { seen_revision: Some(_), .. }

@@ -14,7 +14,7 @@ use crate::command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, RegisterNode,
 };
 use crate::disks::wire::{DiskCommand, class, class_number};
-use crate::records::{LeaseMode, PoolSpace, PoolState};
+use crate::records::{LeaseMode, LeaseOwner, PoolSpace, PoolState};
 use crate::snapshots::wire as snapshots;
 use crate::wire::{self, CommandKind};
 
@@ -360,6 +360,7 @@ impl From<AcquireLease> for wire::AcquireLease {
             at_ms: it.at_ms,
             unique_epoch: it.unique_epoch,
             seen_revision: it.seen_revision,
+            owner: it.owner.encode(),
         }
     }
 }
@@ -379,6 +380,7 @@ impl TryFrom<wire::AcquireLease> for AcquireLease {
             at_ms: it.at_ms,
             unique_epoch: it.unique_epoch,
             seen_revision: it.seen_revision,
+            owner: LeaseOwner::decode(it.owner),
         })
     }
 }

@@ -40,7 +40,7 @@ pub fn check_reason(volume: &str, reason: &str) -> Result<(), Refusal> {
 
 impl ClusterState {
     pub(crate) fn acquire_lease(&mut self, command: AcquireLease) -> Result<Outcome, Refusal> {
-        let AcquireLease { volume: id, host, mode, force, reason, at_ms, .. } = command;
+        let AcquireLease { volume: id, host, mode, force, reason, at_ms, owner, .. } = command;
         let revision = self.revision + 1;
         let read_only = command.read_only || mode == LeaseMode::Readers;
         check_host(&host)?;
@@ -88,7 +88,7 @@ impl ClusterState {
             if command.unique_epoch { revision } else { Epoch::encode(volume.last_epoch) + 1 };
         let epoch = Epoch::new(number).expect("one was added");
         let reason = if force { reason } else { String::new() };
-        let lease = Lease { host, mode, read_only, epoch, acquired_at_ms: at_ms, reason };
+        let lease = Lease { host, mode, read_only, epoch, acquired_at_ms: at_ms, reason, owner };
         let place = volume.leases.partition_point(|other| other.host < lease.host);
         volume.leases.insert(place, lease);
         volume.last_epoch = Some(epoch);

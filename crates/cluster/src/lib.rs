@@ -62,8 +62,8 @@ pub use leases::{check_host, check_reason};
 pub use level::{InTheWay, NodeLevel, Rise};
 pub use lineage::{Marks, Past};
 pub use records::{
-    Lease, LeaseMode, Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume,
-    VolumePhase,
+    Lease, LeaseMode, LeaseOwner, Node, NodeState, Pool, PoolSpace, PoolState, Replica,
+    ReplicaState, Volume, VolumePhase,
 };
 pub use reply_codec::ReplyError;
 pub use snapshots::{

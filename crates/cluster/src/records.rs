@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use ballast_block::{
-    DiskClass, Epoch, GroupId, NodeId, NodeShard, PoolId, ReplicaId, Sequence, ShardId, SnapshotId,
-    VolumeId,
+    DiskClass, Epoch, Feature, GroupId, Level, NodeId, NodeShard, PoolId, ReplicaId, Sequence,
+    ShardId, SnapshotId, VolumeId,
 };
 
 use crate::attributes::{Goal, Profile};
@@ -315,6 +315,42 @@ pub struct Lease {
     pub acquired_at_ms: u64,
     /// Why it was taken by force; else empty.
     pub reason: String,
+    /// Whose own device it is for.
+    pub owner: LeaseOwner,
+}
+
+/// The administrator who took a lease for a device of their own. Only that one's certificate still
+/// opens the lease after it has expired.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeaseOwner {
+    /// It was granted below the level that records this, or to an administrator without a
+    /// certificate.
+    Unknown,
+    /// It was granted for another's use.
+    Nobody,
+    /// The identity in that administrator's certificate.
+    Admin(String),
+}
+
+impl LeaseOwner {
+    /// What a cluster at `level` records of it.
+    #[must_use]
+    pub fn at(self, level: Level) -> Self {
+        if level.has(Feature::LeaseOwners) { self } else { Self::Unknown }
+    }
+
+    pub(crate) fn encode(&self) -> Option<String> {
+        match self {
+            Self::Unknown => None,
+            Self::Nobody => Some(String::new()),
+            Self::Admin(identity) => Some(identity.clone()),
+        }
+    }
+
+    pub(crate) fn decode(stored: Option<String>) -> Self {
+        stored
+            .map_or(Self::Unknown, |it| if it.is_empty() { Self::Nobody } else { Self::Admin(it) })
+    }
 }
 
 /// A lease's access mode. Leases can coexist only if all are `Readers` or all are `Writers`.

@@ -6,7 +6,7 @@ use prost::Message;
 
 use crate::changes::Changes;
 use crate::limits::{LARGE_STATE_BYTES_MAX, STATE_OF_POOL_ONE_IN};
-use crate::records::{Node, PoolSpace, PoolState, Volume};
+use crate::records::{Lease, LeaseOwner, Node, PoolSpace, PoolState, Volume};
 use crate::snapshots::Rewrites;
 use crate::state::ClusterState;
 
@@ -18,7 +18,7 @@ const NODE_ID_BYTES: usize = 8;
 const LABEL_BYTES: usize = 16;
 const POOL_BYTES: usize = 128;
 const VOLUME_BYTES: usize = 152;
-const LEASE_BYTES: usize = 48;
+const LEASE_BYTES: usize = 52;
 const ANCESTRY_BYTES: usize = 276;
 const REWRITES_BYTES: usize = 256;
 const CHANGES_BYTES: usize = 128;
@@ -78,7 +78,7 @@ fn node_bytes(node: &Node) -> usize {
 }
 
 fn volume_bytes(volume: &Volume) -> usize {
-    let leases = volume.leases.iter().map(|it| LEASE_BYTES + it.host.len() + it.reason.len());
+    let leases = volume.leases.iter().map(lease_bytes);
     let ancestry = volume.ancestry.as_ref().map_or(0, |_| ANCESTRY_BYTES);
     let snapshots = volume.snapshots.encoded_bytes();
     let rewrites = if volume.rewrites == Rewrites::default() { 0 } else { REWRITES_BYTES };
@@ -93,6 +93,11 @@ fn volume_bytes(volume: &Volume) -> usize {
         + encryption
         + volume.backups.as_ref().map_or(0, |it| FRAME_BYTES + it.encoded_len())
         + profile_bytes(volume)
+}
+
+fn lease_bytes(lease: &Lease) -> usize {
+    let owner = if let LeaseOwner::Admin(identity) = &lease.owner { identity.len() } else { 0 };
+    LEASE_BYTES + lease.host.len() + lease.reason.len() + owner
 }
 
 fn profile_bytes(volume: &Volume) -> usize {

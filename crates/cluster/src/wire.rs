@@ -273,6 +273,8 @@ pub struct AcquireLease {
     pub unique_epoch: bool,
     #[prost(uint64, optional, tag = "9")]
     pub seen_revision: Option<u64>,
+    #[prost(string, optional, tag = "10")]
+    pub owner: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -489,6 +491,9 @@ pub struct LeaseRecord {
     pub acquired_at_ms: u64,
     #[prost(string, tag = "6")]
     pub reason: String,
+    /// Left out if it is unknown, and empty for nobody.
+    #[prost(string, optional, tag = "7")]
+    pub owner: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

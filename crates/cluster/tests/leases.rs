@@ -40,6 +40,7 @@ fn acquire_repeat_release() {
     let volume = created(take(&mut state, acquire(1, "n1", SingleNodeWriter)));
     let first = state.revision();
     let lease = Lease {
+        owner: ballast_cluster::LeaseOwner::Unknown,
         host: "n1".to_owned(),
         mode: SingleNodeWriter,
         read_only: false,
@@ -395,4 +396,23 @@ proptest! {
             prop_assert_eq!(decoded.as_ref(), Ok(&state));
         }
     }
+}
+
+#[test]
+fn the_owner_of_a_lease_is_stored_from_its_level_on() {
+    use ballast_cluster::LeaseOwner::{Admin, Nobody, Unknown};
+    let mut state = crate::common::snapshots::with_rewrites(3);
+    let owners = [Unknown, Nobody, Admin("admin/ops".to_owned())];
+    let ask =
+        |(host, owner)| Command::AcquireLease(AcquireLease { owner, ..acquire(1, host, Readers) });
+    let commands = Vec::from_iter(["a", "b", "c"].into_iter().zip(owners.clone()).map(ask));
+    assert!(commands.iter().map(|it| state.check_level(it).is_ok()).eq([true, false, false]));
+    assert_eq!(Nobody.at(state.level()), Unknown);
+    crate::common::snapshots::rise(&mut state, ballast_block::Level(7));
+    for command in &commands {
+        state.apply(command.clone());
+    }
+    let leases = &state.volume_by_name("data").unwrap().leases;
+    assert!(leases.iter().map(|it| &it.owner).eq(&owners));
+    crate::golden::compare_both(include_str!("golden/lease-owners-v12.txt"), commands, state);
 }

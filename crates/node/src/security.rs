@@ -16,6 +16,7 @@ use ballast_block::GroupId;
 use ballast_block::show::show_seconds;
 use ballast_cluster::health::{DatesV1, PlainV1, SecurityV1};
 use ballast_cluster::security::{Rules, Traffic};
+use ballast_cluster::{Lease, LeaseOwner};
 use ballast_secure::{AUDIT, Certificates, Certified, Identity, Profile, Role, Secured, TlsError};
 use futures_util::task::AtomicWaker;
 use ipnet::IpNet;
@@ -158,6 +159,17 @@ pub fn check_dates(certified: &Certified, now_ms: u64) -> Result<(), Denial> {
     }
 }
 
+/// Whether the lease may be one that this certificate has taken for a device of its own. It goes by
+/// the time of the grant, so a clock that is wrong now does not matter.
+fn has_mapped(certified: &Certified, lease: &Lease) -> bool {
+    let is_own = match &lease.owner {
+        LeaseOwner::Unknown => true,
+        LeaseOwner::Nobody => false,
+        LeaseOwner::Admin(identity) => *identity == certified.identity.to_string(),
+    };
+    is_own && lease.acquired_at_ms / 1000 <= certified.expires
+}
+
 /// A process's rules for callers. The default has no certificate.
 #[derive(Default)]
 pub struct Security {
@@ -284,10 +296,29 @@ impl Security {
     pub fn check(&self, traffic: Traffic, caller: &Caller, now_ms: u64) -> Result<(), Denial> {
         self.judge(&self.state().rules, traffic, caller)?;
         match caller {
-            // A device that an administrator has mapped must outlast that certificate, too.
-            _ if traffic == Traffic::Hosts => Ok(()),
             Caller::Certified(it) if it.identity.role().expires() => check_dates(it, now_ms),
             _ => Ok(()),
+        }
+    }
+
+    /// Whether a caller may open an export under `lease`, if it names one that is known. A device
+    /// that an administrator has mapped outlasts that certificate, which opens nothing else then.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub(crate) fn check_export(
+        &self,
+        caller: &Caller,
+        lease: Option<&Lease>,
+        now_ms: u64,
+    ) -> Result<(), Denial> {
+        match (self.check(Traffic::Hosts, caller, now_ms), caller, lease) {
+            (Err(Denial::Expired(..) | Denial::Early(..)), Caller::Certified(it), Some(lease))
+                if has_mapped(it, lease) =>
+            {
+                Ok(())
+            }
+            (checked, ..) => checked,
         }
     }
 

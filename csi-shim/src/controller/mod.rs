@@ -70,18 +70,32 @@ pub struct ControllerService {
     locks: Locks,
     surveys: capacity::Surveys,
     kubernetes: Option<Kubernetes>,
+    own_host: Option<String>,
 }
 
 impl ControllerService {
     /// For this cluster, whose nodes serve NBD on this port.
     pub fn new(cluster: Cluster, hosts: Hosts, nbd_port: u16) -> ControllerService {
         let (locks, surveys) = Default::default();
-        ControllerService { cluster, hosts, nbd_port, locks, surveys, kubernetes: None }
+        ControllerService {
+            cluster,
+            hosts,
+            nbd_port,
+            locks,
+            surveys,
+            kubernetes: None,
+            own_host: None,
+        }
     }
 
     /// With this API to ask, the service honours the `allowedTopologies` of classes.
     pub fn with_kubernetes(self, kubernetes: Option<Kubernetes>) -> ControllerService {
         ControllerService { kubernetes, ..self }
+    }
+
+    /// The host whose devices this process attaches, with the same certificate.
+    pub fn with_own_host(self, own_host: Option<String>) -> ControllerService {
+        ControllerService { own_host, ..self }
     }
 
     /// Runs a call to completion even if its caller has gone. Otherwise a lease request still in

@@ -40,6 +40,7 @@ impl ControllerService {
             force: false,
             reason: String::new(),
             seen_lease_revision: None,
+            for_own_device: self.own_host.as_deref() == Some(host),
         };
         let (answer, replicas) = take_lease(asking, acquire).await?;
         steps::reached(Step::LeaseTaken);

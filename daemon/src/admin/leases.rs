@@ -3,7 +3,7 @@
 use ballast_api::v1 as api;
 use ballast_block::Epoch;
 use ballast_node::admin::LeaseAsk;
-use ballast_node::cluster::{Lease, LeaseMode, Volume};
+use ballast_node::cluster::{Lease, LeaseMode, LeaseOwner, Volume};
 use ballast_node::content::Content;
 use ballast_node::groups::ContentReply;
 use ballast_node::node::Node;
@@ -21,12 +21,14 @@ pub async fn acquire(
     node: Node,
     volume: Volume,
     request: api::AcquireLeaseRequest,
+    owner: LeaseOwner,
 ) -> Result<(Volume, api::Lease), Status> {
     let mode = mode(request.mode())?;
     let api::AcquireLeaseRequest { host, read_only, force, reason, .. } = request;
     let (by_force, seen_revision) = (force.then_some(reason), request.seen_lease_revision);
     let ask = LeaseAsk { host, mode, read_only, by_force, seen_revision };
-    let (volume, granted) = node.admin().acquire_lease_of(volume.id, ask).await.map_err(status)?;
+    let (volume, granted) =
+        node.admin().acquire_lease_for(owner, volume.id, ask).await.map_err(status)?;
     let granted = api_lease(&volume, &granted);
     Ok((volume, granted))
 }

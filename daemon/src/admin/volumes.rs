@@ -384,6 +384,7 @@ pub(super) mod tests {
                 let (host, mode) = (format!("host-{host}"), LeaseMode::Readers);
                 let (read_only, force, reason, at_ms) = (true, false, String::new(), 0);
                 let lease = AcquireLease {
+                    owner: ballast_node::cluster::LeaseOwner::Unknown,
                     volume,
                     host,
                     mode,

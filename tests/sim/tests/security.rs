@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ballast_block::{BlockRange, ClusterId, NodeId};
-use ballast_cluster::LeaseMode;
 use ballast_cluster::security::Traffic;
+use ballast_cluster::{LeaseMode, LeaseOwner};
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::security;
+use ballast_node::admin::{LeaseAsk, security};
 use ballast_node::node::Node;
 use ballast_node::security::Caller;
 use ballast_secure::Identity;
@@ -255,12 +255,59 @@ fn all_restart_with_expired_certificates_and_only_administrators_need_new_ones()
         }
         host.attach(THIRD).await;
         host.must_write(block(1)).await;
-        assert!(admin.can_attach_reader(THIRD).await, "a mapped device outlasts its certificate");
+        assert!(!admin.can_attach_reader(THIRD).await, "it has no lease of its own");
         let caller = Caller::Certified(keyring.of_host(admin.id()).unwrap().own());
         let asked = scene.ballast.security(THIRD).check(Traffic::Admin, &caller, 1 << 40);
         assert!(asked.unwrap_err().to_string().contains("has expired"));
         scene.end().await;
     });
+}
+
+/// Whether `admin/a` opens a lease of `owner`, with a certificate that ends so many seconds after
+/// the grant and has expired since.
+async fn opens_expired(scene: &Scene, owner: LeaseOwner, ends_after: i64, by_nvme: bool) -> bool {
+    let (keyring, host) = (scene.world.keyring(), scene.host());
+    // The clocks begin at 0, and the certificate may have to end before the grant.
+    scene.world.sleep_ms(10_000).await;
+    let lifetime = Duration::from_secs(now(scene).strict_add_signed(ends_after));
+    keyring.give(host.id(), Some(keyring.issue("admin/a", 0, lifetime)));
+    let (name, mode) = (format!("host-{}", host.id().0), LeaseMode::SingleNodeWriter);
+    let by_force = Some("it moves".to_owned());
+    let ask = LeaseAsk { host: name, mode, read_only: false, by_force, seen_revision: None };
+    let grant = async move |it: Node| {
+        let volume = it.admin().find_volume(&volume_name(0))?.id;
+        it.admin().acquire_lease_for(owner, volume, ask).await
+    };
+    scene.ask(FIRST, grant).await.unwrap();
+    assert!(host.take_lease(FIRST, mode, false, 10_000).await, "it has that lease already");
+    scene.world.sleep_ms(8_000).await;
+    if !by_nvme {
+        return host.can_attach(THIRD).await;
+    }
+    let device = Device::of(scene, host).await;
+    scene.world.sleep_ms(3_000).await;
+    !device.open().is_empty()
+}
+
+#[test]
+fn an_expired_administrator_opens_only_the_devices_that_it_has_mapped() {
+    let admin = |name: &str| LeaseOwner::Admin(format!("admin/{name}"));
+    let cases = [
+        (admin("a"), 5, true),
+        (admin("a"), -5, false),
+        (admin("b"), 5, false),
+        (LeaseOwner::Nobody, 5, false),
+        (LeaseOwner::Unknown, 5, true),
+        (LeaseOwner::Unknown, -5, false),
+    ];
+    for by_nvme in [false, true] {
+        for (owner, ends_after, opens) in cases.clone() {
+            play(0, sizes(true), None, async |scene| {
+                let opened = opens_expired(&scene, owner.clone(), ends_after, by_nvme).await;
+                assert_eq!(opened, opens, "{owner:?}, {ends_after} s, by NVMe: {by_nvme}");
+            });
+        }
+    }
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use crate::lease::{lease, lease_mode};
+use crate::lease::{competing, lease, lease_mode};
 use crate::verified;
 
 const GIB: u64 = 1 << 30;
@@ -380,25 +380,8 @@ impl Admin for Fixture {
             replicas: world.replicas(&volume),
             writers: world.writers(&volume),
         };
-        // On "busy", a competing request advances the lease revision after two polls of three.
-        if volume.name == "busy" && volume.lease_revision % 3 != 2 {
-            let (host, seen_revision) = ("other".to_owned(), Some(volume.lease_revision));
-            let (volume, epoch) = (volume.id, None);
-            world.apply(Command::ReleaseLease { volume, host, epoch, seen_revision })?;
-        }
-        // On "moving", the host "late" takes the volume from "old" just after it was read.
-        if volume.name == "moving" && volume.lease("old").is_some() {
-            world.apply(Command::AcquireLease(AcquireLease {
-                volume: volume.id,
-                host: "late".to_owned(),
-                mode: ballast_cluster::LeaseMode::SingleNodeWriter,
-                read_only: false,
-                force: true,
-                reason: "it moves".to_owned(),
-                at_ms: 0,
-                unique_epoch: true,
-                seen_revision: None,
-            }))?;
+        if let Some(command) = competing(&volume) {
+            world.apply(command)?;
         }
         if self.makes_ready {
             world.make_ready(&volume)?;
@@ -469,6 +452,7 @@ impl Admin for Fixture {
             at_ms,
             unique_epoch: true,
             seen_revision: request.seen_lease_revision,
+            owner: ballast_cluster::LeaseOwner::Unknown,
         };
         let Reply::Volume(volume) = world.apply(Command::AcquireLease(asked))? else {
             panic!("not a volume")

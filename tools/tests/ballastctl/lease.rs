@@ -1,7 +1,7 @@
-//! Converts leases between the cluster's state and the API.
+//! Converts leases between the cluster's state and the API, and competes for them.
 
 use ballast_api::v1;
-use ballast_cluster::LeaseMode;
+use ballast_cluster::{AcquireLease, Command, LeaseMode, LeaseOwner};
 
 /// A lease as the service shows it.
 pub fn lease(volume: &ballast_cluster::Volume, it: &ballast_cluster::Lease) -> v1::Lease {
@@ -35,5 +35,29 @@ pub fn lease_mode(mode: v1::LeaseMode) -> LeaseMode {
         v1::LeaseMode::SingleNodePublisher => LeaseMode::SingleNodePublisher,
         v1::LeaseMode::Readers => LeaseMode::Readers,
         v1::LeaseMode::Writers => LeaseMode::Writers,
+    }
+}
+
+/// What another caller does just after the volume was read. On "busy", it advances the lease
+/// revision after two reads of three. On "moving", the host "late" takes the volume from "old".
+pub fn competing(read: &ballast_cluster::Volume) -> Option<Command> {
+    let (volume, seen_revision) = (read.id, Some(read.lease_revision));
+    match read.name.as_str() {
+        "busy" if read.lease_revision % 3 != 2 => {
+            Some(Command::ReleaseLease { volume, host: "other".into(), epoch: None, seen_revision })
+        }
+        "moving" if read.lease("old").is_some() => Some(Command::AcquireLease(AcquireLease {
+            volume,
+            host: "late".to_owned(),
+            mode: LeaseMode::SingleNodeWriter,
+            read_only: false,
+            force: true,
+            reason: "it moves".to_owned(),
+            at_ms: 0,
+            unique_epoch: true,
+            seen_revision,
+            owner: LeaseOwner::Unknown,
+        })),
+        _ => None,
     }
 }

@@ -67,6 +67,7 @@ pub(super) async fn take(asking: &Asking, record: &Record) -> Result<u64, Cluste
         host: record.holder.clone(),
         mode: mode.into(),
         read_only: record.read_only,
+        for_own_device: true,
         ..Default::default()
     };
     loop {

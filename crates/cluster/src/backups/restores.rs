@@ -14,7 +14,7 @@ use crate::attributes::Profile;
 use crate::command::CreateVolume;
 use crate::error::Refusal;
 use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
-use crate::records::{Lease, LeaseMode, Replica, ReplicaState, Volume, VolumePhase};
+use crate::records::{Lease, LeaseMode, LeaseOwner, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::SnapshotRefusal;
 use crate::state::{self, ClusterState, Reply};
 use crate::{placement, requests, validate};
@@ -124,8 +124,10 @@ fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
 pub(super) fn lease(state: &mut ClusterState, job: &Job, acquired_at_ms: u64) {
     let epoch = Epoch::new(state.revision + 1).expect("one was added");
     let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
+    let owner = LeaseOwner::Nobody.at(state.level);
     let volume = volume_of(state, job);
-    volume.leases = vec![Lease { host, mode, read_only: false, epoch, acquired_at_ms, reason }];
+    volume.leases =
+        vec![Lease { host, mode, read_only: false, epoch, acquired_at_ms, reason, owner }];
     volume.last_epoch = Some(epoch);
     volume.lease_revision += 1;
 }

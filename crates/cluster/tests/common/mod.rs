@@ -110,6 +110,7 @@ pub fn preferring(nodes: &[u32], create: Command) -> Command {
 /// A lease of volume N for a host, not forced, not read-only.
 pub fn acquire(id: u8, host: &str, mode: LeaseMode) -> AcquireLease {
     AcquireLease {
+        owner: ballast_cluster::LeaseOwner::Unknown,
         volume: volume_id(id),
         host: host.to_owned(),
         mode,

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use ballast_block::{Epoch, VolumeId};
-use ballast_cluster::{AcquireLease, Command, Lease, LeaseMode, Volume, VolumePhase};
+use ballast_cluster::{AcquireLease, Command, Lease, LeaseMode, LeaseOwner, Volume, VolumePhase};
 use ballast_env::planted::PlantedBug;
 use ballast_volume::content::{Author, Content};
 
@@ -63,11 +63,25 @@ impl Admin {
         volume: VolumeId,
         ask: LeaseAsk,
     ) -> Result<(Volume, Lease), AdminError> {
+        self.acquire_lease_for(LeaseOwner::Nobody, volume, ask).await
+    }
+
+    /// Like [`Admin::acquire_lease_of`], for a lease that may be an administrator's own.
+    ///
+    /// # Errors
+    /// The same as that function.
+    pub async fn acquire_lease_for(
+        &self,
+        owner: LeaseOwner,
+        volume: VolumeId,
+        ask: LeaseAsk,
+    ) -> Result<(Volume, Lease), AdminError> {
+        let owner = owner.at(self.cluster_state().level());
         let is_free = || self.cluster_state().volume(volume).is_some_and(|it| it.leases.is_empty());
-        match self.grant_lease(volume, ask.clone()).await {
+        match self.grant_lease(owner.clone(), volume, ask.clone()).await {
             // The leader of a volume that was just recovered has ended this lease with the others.
             Err(AdminError::LeaseGone { .. }) if ask.seen_revision.is_none() && is_free() => {
-                self.grant_lease(volume, ask).await
+                self.grant_lease(owner, volume, ask).await
             }
             granted => granted,
         }
@@ -75,6 +89,7 @@ impl Admin {
 
     async fn grant_lease(
         &self,
+        owner: LeaseOwner,
         volume: VolumeId,
         ask: LeaseAsk,
     ) -> Result<(Volume, Lease), AdminError> {
@@ -89,6 +104,7 @@ impl Admin {
             at_ms: self.env.wall_ms(),
             unique_epoch: !self.env.is_planted(PlantedBug::EpochsAnew),
             seen_revision,
+            owner,
         });
         let volume = self.propose_about_volume(&command).await?;
         let lease = volume.lease(&host).cloned();

@@ -13,7 +13,7 @@ use super::Hosts;
 use crate::groups::COPY_LAG_MAX;
 use crate::security::{Caller, Denial};
 
-/// Whether the caller may use any export. Logs and counts a refusal.
+/// Whether the caller may list exports. Logs and counts a refusal.
 pub(super) fn check_caller(hosts: &Hosts, caller: &Caller, from: &str) -> Result<(), Denied> {
     let checked = hosts.config.security.check(Traffic::Hosts, caller, hosts.env.wall_ms());
     checked.map_err(|denial| deny(hosts, caller, from, denial))
@@ -31,7 +31,23 @@ pub(super) async fn check_export(
     from: &str,
     name: &ExportName,
 ) -> Result<(), OpenExportError> {
-    check_caller(hosts, caller, from)?;
+    let check = |state: &ClusterState| {
+        let volume = name.volume.as_ref().filter(|_| name.snapshot.is_none());
+        let lease = volume.and_then(|it| state.volume_by_name(it)?.lease_of_epoch(name.lease?));
+        hosts.config.security.check_export(caller, lease, hosts.env.wall_ms())
+    };
+    let mut checked = check(&hosts.cluster.state());
+    if let Some(epoch) = name.lease
+        && matches!(checked, Err(Denial::Expired(..) | Denial::Early(..)))
+    {
+        // A mapped device must try again while this node has not heard of its lease.
+        hosts.cluster.until(&hosts.env, COPY_LAG_MAX, |it| it.revision() >= epoch.get()).await;
+        if hosts.cluster.state().revision() < epoch.get() {
+            return Err(not_heard(epoch));
+        }
+        checked = check(&hosts.cluster.state());
+    }
+    checked.map_err(|denial| deny(hosts, caller, from, denial))?;
     let Some(host) = caller.host() else { return Ok(()) };
     if let Some(epoch) = name.lease {
         let is_known = |state: &ClusterState| {
@@ -62,9 +78,10 @@ fn holder<'a>(
     match volume.leases.iter().find(|lease| lease.epoch == epoch) {
         Some(lease) => Ok(&lease.host),
         None if Some(epoch) <= volume.last_epoch => Err(OpenExportError::LeaseNotInForce(epoch)),
-        None => {
-            let why = format!("this node has not heard of lease {epoch}");
-            Err(OpenExportError::NotServedHere { why })
-        }
+        None => Err(not_heard(epoch)),
     }
+}
+
+fn not_heard(epoch: Epoch) -> OpenExportError {
+    OpenExportError::NotServedHere { why: format!("this node has not heard of lease {epoch}") }
 }

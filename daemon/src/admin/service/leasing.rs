@@ -1,6 +1,9 @@
 //! Grants and ends leases of volumes, and sets what a volume holds, each on the volume's shard.
 
 use ballast_api::v1 as api;
+use ballast_node::cluster::LeaseOwner;
+use ballast_node::security::Caller;
+use ballast_secure::Role;
 use tonic::{Request, Response, Status};
 
 use super::asking::unavailable;
@@ -9,6 +12,15 @@ use crate::admin::change::Change;
 use crate::admin::leases;
 use crate::admin::visitor::Visitor;
 
+fn owner(caller: &Caller, is_for_own_device: bool) -> LeaseOwner {
+    match caller.identity() {
+        _ if !is_for_own_device || caller.role() != Role::Admin => LeaseOwner::Nobody,
+        Some(identity) => LeaseOwner::Admin(identity.to_string()),
+        // Root on a storage node shows no certificate here, and may have one for the device.
+        None => LeaseOwner::Unknown,
+    }
+}
+
 pub(super) async fn acquire(
     service: &Service,
     request: Request<api::AcquireLeaseRequest>,
@@ -16,6 +28,7 @@ pub(super) async fn acquire(
     let (visitor, asked) = (Visitor::of(&request), request.get_ref());
     visitor.check_is_admin_if(asked.force, "take a lease by force")?;
     hosts::check_copy(service, visitor, &asked.volume, Some(&asked.host)).await?;
+    let owner = owner(&visitor.caller, asked.for_own_device);
     let api::AcquireLeaseRequest { volume, host, force, reason, .. } = request.get_ref();
     let what = if *force { "grant lease by force" } else { "grant lease" };
     let change = Change::asked(&request, what, &format!("{volume} for {host}"));
@@ -24,7 +37,10 @@ pub(super) async fn acquire(
     let granted = async {
         let (volume, shard) = service.volume_at(&request.volume).await?;
         change.name(&volume);
-        shard.ask(|node| leases::acquire(node, volume, request)).await.map_err(unavailable)?
+        shard
+            .ask(|node| leases::acquire(node, volume, request, owner))
+            .await
+            .map_err(unavailable)?
     };
     let granted = granted.await;
     let (volume, lease) = change.came_to(granted)?;
@@ -66,5 +82,20 @@ pub(super) async fn set_content(
     match change {
         Some(change) => change.came_to_if(answered.await, |it| !it.refused).map(Response::new),
         None => answered.await.map(Response::new),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_administrator_owns_a_lease_and_only_for_its_own_device() {
+        let caller = |identity: &str| Caller::Authenticated(identity.parse().unwrap());
+        assert_eq!(owner(&caller("admin/a"), true), LeaseOwner::Admin("admin/a".to_owned()));
+        assert_eq!(owner(&caller("admin/a"), false), LeaseOwner::Nobody);
+        assert_eq!(owner(&caller("controller/a"), true), LeaseOwner::Nobody);
+        assert_eq!(owner(&Caller::Local, true), LeaseOwner::Unknown);
+        assert_eq!(owner(&Caller::Local, false), LeaseOwner::Nobody);
     }
 }

@@ -44,6 +44,7 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
         force: it.force,
         reason: it.reason.clone().unwrap_or_default(),
         seen_lease_revision: None,
+        for_own_device: false,
     };
     request.set_mode(match it.mode {
         Mode::SingleNodeWriter => v1::LeaseMode::SingleNodeWriter,

@@ -17,7 +17,7 @@ pub use self::records::{
 };
 use super::{BackupRefusal, Job, Series, Work, jobs, restores, shortened};
 use crate::error::Refusal;
-use crate::records::{Lease, LeaseMode, Volume, VolumePhase};
+use crate::records::{Lease, LeaseMode, LeaseOwner, Volume, VolumePhase};
 use crate::snapshots::{Listing, Snapshot, SnapshotPhase};
 use crate::state::ClusterState;
 
@@ -142,7 +142,9 @@ pub(crate) fn guard(state: &mut ClusterState, id: VolumeId, acquired_at_ms: u64)
     let volume = state.volumes.get_mut(&id).expect("the caller found it");
     if volume.standby().is_some() && volume.phase == VolumePhase::Ready {
         let (host, mode, reason) = (HOST.to_owned(), LeaseMode::SingleNodeWriter, String::new());
-        volume.leases = vec![Lease { host, mode, read_only: true, epoch, acquired_at_ms, reason }];
+        let owner = LeaseOwner::Nobody.at(state.level);
+        volume.leases =
+            vec![Lease { host, mode, read_only: true, epoch, acquired_at_ms, reason, owner }];
         volume.last_epoch = Some(epoch);
         volume.lease_revision += 1;
     }

@@ -221,10 +221,12 @@ impl Connection {
     /// A host's certificate proves the name in its Connect, which admission compares with the
     /// lease. Whatever an administrator can mend is refused for now only, or Linux would give up.
     fn check_caller(&self, caller: &Caller, connect: &Connect) -> Result<(), ConnectError> {
-        let Hosts { env, config, .. } = &*self.hosts;
-        let has_lease = Subsystem::parse(&connect.subsystem).is_none_or(|it| it.lease.is_some());
+        let Hosts { env, config, cluster, .. } = &*self.hosts;
+        let (subsystem, state) = (Subsystem::parse(&connect.subsystem), cluster.state());
+        let has_lease = subsystem.is_none_or(|it| it.lease.is_some());
+        let lease = subsystem.and_then(|it| state.volume(it.volume)?.lease_of_epoch(it.lease?));
         let is_own = |host| has_lease && host_nqn(host) == connect.host;
-        let checked = config.security.check(Traffic::Hosts, caller, env.wall_ms());
+        let checked = config.security.check_export(caller, lease, env.wall_ms());
         let (denial, error) = match (checked, caller.host()) {
             (Err(denial), _) => (denial, ConnectError::NotNow("the host is not let in")),
             (Ok(()), Some(host)) if !is_own(host) && !env.is_planted(PlantedBug::AnyHostsLease) => {
