@@ -282,6 +282,7 @@ impl ClusterState {
             return;
         }
         let (id, replicas, held) = (volume.id, volume.replicas.clone(), volume.held());
+        backups::orphans::keep(self, id, |_| true);
         self.volumes.remove(&id);
         self.volume_groups.remove(&group_id);
         for replica in replicas {

@@ -333,3 +333,37 @@ fn backups_v11() {
     assert_eq!(Vec::from_iter(state.backups().open().map(|it| it.number)), [2, 3, 4, 5]);
     compare_both(include_str!("golden/backups-v11.txt"), commands, state);
 }
+
+#[test]
+fn a_series_that_is_replaced_stays_on_record_until_it_is_over() {
+    let left = |state: &ClusterState| {
+        Vec::from_iter(backups::orphans::of_no_live_volume(state).map(|it| it.2.id))
+    };
+    let anew = Ask {
+        job: job(61, Work::Backup(BackupWork::default())),
+        absent: vec![],
+        begins_anew: true,
+    };
+    let (mut state, anew) = (with_repository(), Command::from(BackupCommand::Ask(anew)));
+    checked(&mut state, back_up(60));
+    take(&mut state, 1, 5);
+    let epoch = hand_out(&mut state, 1);
+    checked(&mut state, finish(1, epoch, Outcome::Done));
+    let mut older = state.clone();
+    checked(&mut older, anew.clone());
+    assert_eq!(left(&older), [], "a node of the last release would drop the record");
+
+    crate::common::snapshots::rise(&mut state, ballast_block::Level(7));
+    checked(&mut state, anew);
+    assert_eq!(left(&state), [id(1)]);
+    let mut forgotten = state.clone();
+    checked(&mut forgotten, BackupCommand::Forget(offsite(50)).into());
+    assert_eq!(left(&forgotten), []);
+    checked(&mut state, ask(62, Work::Check(CheckWork::default())));
+    let epoch = Some(hand_out(&mut state, 3));
+    let over = Finish { job: 3, epoch, is_series_over: true, ..Finish::default() };
+    let over = Command::from(BackupCommand::Finish(over));
+    compare_both(include_str!("golden/orphans-v12.txt"), vec![over.clone()], state.clone());
+    checked(&mut state, over);
+    assert_eq!(left(&state), []);
+}

@@ -10,12 +10,13 @@ use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::backups::protocol::{Assignment, Cut};
 use ballast_cluster::backups::{BackupWork, Finish, Outcome};
 use ballast_repository::checks::{self, Compared};
-use ballast_repository::{Backup, Catalog, Origin, Request, State, Writer, back_up};
+use ballast_repository::{Backup, Origin, Request, State, Writer, back_up};
 
 use crate::attempt::{Attempt, find, generation, id_of};
 use crate::edit::check_a_little;
 use crate::error::Stop;
 use crate::give_way::Patience;
+use crate::retention::expired;
 use crate::source::{self, Snapshot};
 use crate::world::Purpose;
 
@@ -38,7 +39,7 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Fini
     };
     let is_whole = writer.catalog().states().any(|it| it == (&backup, State::Stored));
     if is_whole {
-        for number in expired(writer.catalog(), &attempt.assignment, &work.schedule, None) {
+        for number in expired(attempt, writer.catalog(), &work.schedule, None).await? {
             writer.delete(number, false)?;
         }
     }
@@ -100,8 +101,7 @@ async fn make(
         check_a_little(attempt, writer).await?;
     }
     // Retention must not give an old backup up for one that lacks a pack.
-    let to_go =
-        expired(writer.catalog(), &attempt.assignment, &work.schedule, Some(request.time_ms));
+    let to_go = expired(attempt, writer.catalog(), &work.schedule, Some(request.time_ms)).await?;
     writer.find_missing_packs(to_go.into_iter().min()).await?;
     let since_last = last_ms.map(|it| Duration::from_millis(request.time_ms.saturating_sub(it)));
     let patience = Patience::of(attempt.settings().give_way, since_last, work.is_final);
@@ -155,25 +155,4 @@ async fn copy(
     attempt.begin_at(begun.map_or(0, |it| it.position), request.size / BLOCK_SIZE_U64);
     let made = back_up(writer, &request, &mut snapshot).await;
     made.map_err(|error| snapshot.explain(error))
-}
-
-/// The numbers of the schedule's backups that it no longer keeps, also once it has a good one more
-/// of the time `next_ms`. One whose group lacks a backup counts as a bad one.
-fn expired(
-    catalog: &Catalog,
-    assignment: &Assignment,
-    schedule: &str,
-    next_ms: Option<u64>,
-) -> Vec<u32> {
-    let Some(keep) = assignment.keep else { return Vec::new() };
-    let is_own = |it: &Backup| it.origin.as_ref().is_some_and(|it| it.schedule == schedule);
-    let all = catalog.states().filter(|(it, state)| is_own(it) && *state != State::Deleted);
-    let all = Vec::from_iter(all);
-    let lacks_others = |it: &Backup| assignment.gaps.iter().any(|gap| gap.has(it.time_ms));
-    let times =
-        all.iter().map(|(it, state)| (it.time_ms, *state == State::Stored && !lacks_others(it)));
-    let times = Vec::from_iter(times.chain(next_ms.map(|it| (it, true))));
-    let expired = keep.expired_of_mixed(&assignment.zone, &times).into_iter();
-    let expired = expired.filter_map(|nth| all.get(nth)).map(|(it, _)| *it);
-    expired.filter(|it| !assignment.in_use.contains(&id_of(it))).map(|it| it.number).collect()
 }

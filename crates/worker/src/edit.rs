@@ -49,6 +49,9 @@ pub(crate) async fn check_a_little(
 }
 
 pub(crate) async fn check(attempt: &Attempt<'_>, work: &CheckWork) -> Result<Finish, Stop> {
+    if attempt.assignment.is_orphan && !work.is_whole && is_over(attempt).await? {
+        return Ok(Finish { is_series_over: true, ..attempt.end(Outcome::Done, String::new()) });
+    }
     let (found, damage) = if work.is_whole {
         verify_all(attempt).await?
     } else {
@@ -69,6 +72,14 @@ pub(crate) async fn check(attempt: &Attempt<'_>, work: &CheckWork) -> Result<Fin
     };
     let problem = format!("{problem}: see \"When something is wrong\" in docs/guide/backups.md");
     Ok(Finish { found, ..attempt.end(Outcome::Damaged, problem) })
+}
+
+/// Whether the series has nothing left to check or to free, or another volume has taken it over.
+/// A claim would interrupt that one's backups.
+async fn is_over(attempt: &Attempt<'_>) -> Result<bool, Stop> {
+    let newest = attempt.open(Purpose::Read).await?.newest_catalog(attempt.series()).await?;
+    let catalog = &newest.catalog;
+    Ok(newest.lost().is_none() && (catalog.backups.is_empty() || catalog.owner != attempt.owner()))
 }
 
 /// Reads before it claims, so that the series' owner can go on meanwhile.

@@ -11,6 +11,7 @@ mod give_way;
 pub mod limits;
 mod listener;
 mod restore;
+mod retention;
 pub mod select;
 mod source;
 mod standby;

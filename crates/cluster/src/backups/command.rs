@@ -124,6 +124,9 @@ pub struct Finish {
     /// A backup has failed because the series has another owner.
     #[prost(bool, tag = "9")]
     pub is_taken_over: bool,
+    /// A check has found an orphan without backups, or with another owner.
+    #[prost(bool, tag = "10")]
+    pub is_series_over: bool,
 }
 
 /// A schedule as the sender saw it. A command that comes late does nothing.

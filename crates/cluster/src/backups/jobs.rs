@@ -8,7 +8,7 @@ use ballast_block::{NodeId, PoolId, SnapshotId, VolumeId};
 use super::standby::{following, switching};
 use super::{
     Ask, BackupRefusal, BackupWork, Edit, End, Finish, Holder, Id, Job, Last, Outcome, Progress,
-    Report, Series, Take, Work, named, restores, shortened, standby,
+    Report, Series, Take, Work, named, orphans, restores, shortened, standby,
 };
 use crate::error::Refusal;
 use crate::limits::{ENDED_JOBS_MAX, JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
@@ -109,6 +109,9 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
     let number = state.backups.last_job;
     job.snapshot().into_iter().for_each(|snapshot| hold(state, snapshot));
     if let (Work::Backup(_), Some(volume)) = (job.what(), job.volume) {
+        orphans::keep(state, volume.volume(), |it| {
+            it.repository == job.repository && it.id != job.series
+        });
         let volume = state.volumes.get_mut(&volume.volume()).expect("the caller found it");
         let all = &mut volume.backups.get_or_insert_default().series;
         if !all.iter().any(|it| (&it.repository, it.id) == (&job.repository, job.series)) {
@@ -218,6 +221,9 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
             }
         }
     }
+    if finish.is_series_over {
+        state.backups.orphans.remove(&(job.repository.clone(), job.series));
+    }
     if let Some(work) = finish.check.filter(|_| job.fills()) {
         restores::have_checked(state, &job, work);
     }
@@ -235,12 +241,15 @@ pub(super) fn end(state: &mut ClusterState, finish: Finish) {
     ended.drain(..ended.len().saturating_sub(ENDED_JOBS_MAX));
 }
 
-/// That volume's record of the job's series, if it has one.
+/// The record of the job's series, if it is an orphan or that volume has one.
 pub(super) fn series_of<'a>(
     state: &'a mut ClusterState,
     volume: Option<VolumeId>,
     job: &Job,
 ) -> Option<&'a mut Series> {
+    if let Some(orphan) = state.backups.orphans.get_mut(&(job.repository.clone(), job.series)) {
+        return Some(&mut orphan.series);
+    }
     let all = &mut state.volumes.get_mut(&volume?)?.backups.as_mut()?.series;
     all.iter_mut().find(|it| (&it.repository, it.id) == (&job.repository, job.series))
 }

@@ -8,6 +8,7 @@ pub mod calendar;
 pub(crate) mod command;
 pub(crate) mod jobs;
 mod named;
+pub mod orphans;
 pub mod protocol;
 mod records;
 mod refusal;
@@ -24,6 +25,7 @@ pub use self::command::{
     Ask, BackupCommand, Finish, Report, Repository, Run, Seen, SetSchedule, Take,
 };
 pub use self::named::{Handle, NamedBackup, Release};
+use self::orphans::Orphan;
 pub use self::records::{
     BackupId, BackupWork, CheckWork, Content, Edit, EditWork, End, Found, Holder, Id, Job, Keep,
     Last, Outcome, Progress, RestoreTest, RestoreWork, Schedule, Series, VolumeBackups, Work,
@@ -52,6 +54,8 @@ pub struct Backups {
     /// The number of the last job. A recovery skips many, because none is used twice.
     last_job: u64,
     named: SharedMap<String, NamedBackup>,
+    /// By repository and series.
+    orphans: SharedMap<(String, Id), Orphan>,
 }
 
 /// The same, as it is stored.
@@ -67,6 +71,8 @@ pub struct BackupsRecord {
     last_job: u64,
     #[prost(message, repeated, tag = "5")]
     named: Vec<NamedBackup>,
+    #[prost(message, repeated, tag = "6")]
+    orphans: Vec<Orphan>,
 }
 
 impl Backups {
@@ -99,6 +105,11 @@ impl Backups {
     /// The named backup with that handle.
     pub fn named_by(&self, handle: Handle) -> Option<&NamedBackup> {
         self.named.values().find(|it| it.handle == handle)
+    }
+
+    /// Whether the job is for a series that no volume adds to any more.
+    pub fn is_for_orphan(&self, job: &Job) -> bool {
+        self.orphans.get(&(job.repository.clone(), job.series)).is_some()
     }
 
     /// The schedules, by name.
@@ -135,6 +146,7 @@ impl Backups {
             jobs: self.jobs().cloned().collect(),
             last_job: self.last_job,
             named: self.named.values().cloned().collect(),
+            orphans: self.orphans.values().cloned().collect(),
         })
     }
 
@@ -144,6 +156,7 @@ impl Backups {
         let names = self.repositories.keys().map(|name| name.len() + 4 * FRAME_BYTES);
         let jobs = self.jobs().map(Message::encoded_len);
         let jobs = jobs.chain(self.named.values().map(Message::encoded_len));
+        let jobs = jobs.chain(self.orphans.values().map(Message::encoded_len));
         let all = names.chain(jobs).chain(self.schedules.values().map(Message::encoded_len));
         3 * FRAME_BYTES + all.map(|bytes| bytes + FRAME_BYTES).sum::<usize>()
     }
@@ -158,6 +171,9 @@ impl TryFrom<BackupsRecord> for Backups {
         backups.schedules.extend(record.schedules.into_iter().map(|it| (it.name.clone(), it)));
         for named in record.named {
             backups.named.insert(named.name.clone(), named);
+        }
+        for orphan in record.orphans {
+            backups.orphans.insert(orphan.key(), orphan);
         }
         for job in record.jobs {
             match (&job.work, job.end) {
@@ -289,6 +305,9 @@ fn forget(state: &mut ClusterState, Repository { name, id }: &Repository) -> Res
     for id in Vec::from_iter(state.volumes().filter(has_one).map(|it| it.id)) {
         let backups = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut());
         backups.expect("it was found").series.retain(|it| it.repository != *name);
+    }
+    for key in Vec::from_iter(state.backups.orphans.keys().filter(|it| it.0 == *name).cloned()) {
+        state.backups.orphans.remove(&key);
     }
     Ok(state.backups.repositories.remove(name).is_some())
 }

@@ -150,9 +150,15 @@ pub struct Assignment {
     /// How long ago the job was asked for.
     #[prost(uint64, tag = "10")]
     pub age_ms: u64,
-    /// The times of backups that don't count for that, because their groups lack another.
+    /// See [`super::orphans`].
+    #[prost(bool, tag = "11")]
+    pub is_orphan: bool,
+    /// The times of backups that don't count for `keep`, because their groups lack another.
     #[prost(message, repeated, tag = "30")]
     pub gaps: Vec<Gap>,
+    /// The series of the schedule's other volumes, if it cuts them as one group.
+    #[prost(message, repeated, tag = "31")]
+    pub others: Vec<Id>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -69,6 +69,8 @@ pub(crate) fn begin(
     };
     let first = job.follow().cloned();
     if first.is_some() {
+        // The standby keeps the record of the series from now on.
+        state.backups.orphans.remove(&(job.repository.clone(), job.series));
         let repository = job.repository.clone();
         backups.series.push(Series { repository, id: job.series, ..Series::default() });
         let repository = job.repository.clone();

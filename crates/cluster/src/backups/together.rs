@@ -78,6 +78,16 @@ impl Schedule {
     }
 }
 
+/// The series that hold the rest of the groups which `job` makes a backup for.
+pub fn other_series(state: &ClusterState, schedule: &Schedule, job: &Job) -> Vec<Id> {
+    if schedule.together.is_none() {
+        return Vec::new();
+    }
+    let members = state.volumes().filter(|it| schedule.is_for(it));
+    let series = members.filter_map(|it| Some(it.backups.as_ref()?.series_in(&job.repository)?.id));
+    series.filter(|it| *it != job.series).take(GROUP_VOLUMES_MAX).collect()
+}
+
 /// Skips the time while a job of the last one is open: all volumes must begin together.
 pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
     let is_own = |job: &Job| matches!(job.what(), Work::Backup(it) if it.schedule == schedule.name);

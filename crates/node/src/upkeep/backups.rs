@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use ballast_cluster::backups::calendar::Due;
 use ballast_cluster::backups::{
-    Ask, BackupCommand, BackupWork, CheckWork, End, Finish, Job, Outcome, Work, schedules, standby,
-    together,
+    Ask, BackupCommand, BackupWork, CheckWork, End, Finish, Job, Outcome, Work, orphans, schedules,
+    standby, together,
 };
 use ballast_cluster::snapshot_groups::{Delete, SnapshotGroupCommand};
 use ballast_cluster::{Command, Volume};
@@ -101,18 +101,15 @@ fn expired_snapshots(upkeep: &Upkeep, rounds: &mut Rounds) -> Vec<Command> {
 fn idle_series(upkeep: &Upkeep) -> Vec<Command> {
     let (state, now_ms) = (upkeep.cluster.state(), upkeep.env.wall_ms());
     let busy = BTreeSet::from_iter(state.backups().open().map(|it| (&it.repository, it.series)));
-    let all = state.volumes().flat_map(|volume| volume.own_series().map(move |it| (volume, it)));
-    let idle = all.filter(|(_, it)| {
-        it.last.is_some()
-            && it.visited_ms.abs_diff(now_ms) >= IDLE_MS
-            && !busy.contains(&(&it.repository, it.id))
+    let idle = orphans::checked(&state).filter(|(_, _, it)| {
+        it.visited_ms.abs_diff(now_ms) >= IDLE_MS && !busy.contains(&(&it.repository, it.id))
     });
-    let check = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| Job {
+    let check = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, name, series)| Job {
         id: backups::new_id(&upkeep.admin),
         repository: series.repository.clone(),
         series: series.id,
-        volume: Some(volume.id.0.into()),
-        name: volume.name.clone(),
+        volume: Some(volume),
+        name: name.to_owned(),
         work: Some(Work::Check(CheckWork { is_whole: false, doubts: false })),
         asked_ms: now_ms,
         ..Job::default()

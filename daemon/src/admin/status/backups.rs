@@ -7,7 +7,7 @@ use ballast_api::v1 as api;
 use ballast_block::show::show_seconds;
 use ballast_node::cluster::backups::schedules::{self, Overdue};
 use ballast_node::cluster::backups::standby::{self, Behind};
-use ballast_node::cluster::backups::{self, BackupRefusal, Job, Series};
+use ballast_node::cluster::backups::{self, BackupRefusal, Job, Series, orphans};
 use ballast_node::cluster::{ClusterState, Volume};
 
 use super::reason;
@@ -27,6 +27,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     for volume in state.volumes().filter(|it| it.is_live()) {
         volume.series().iter().for_each(|series| of_series(volume, series, reasons));
     }
+    reasons.extend(orphans::of_no_live_volume(state).filter_map(|it| of_left_series(it.1, it.2)));
     reasons.extend(standby::behind(state, now_ms).into_iter().map(behind));
     reasons.extend(standby::takeovers(state).map(takeover));
     for node in state.nodes() {
@@ -105,6 +106,18 @@ fn takeover((volume, series): (&Volume, &Series)) -> api::HealthReason {
         volume.name, series.repository
     );
     degraded("takeover-waits", &volume.name, message)
+}
+
+/// It goes by the series' id, because the name may be another volume's by now.
+fn of_left_series(name: &str, series: &Series) -> Option<api::HealthReason> {
+    let (count, repository, id) = (series.found.damaged, &series.repository, series.id.uuid());
+    (count > 0).then(|| {
+        let message = format!(
+            "backups of an earlier series of volume {name} may not be whole ({count}): `ballastctl \
+             backup list {repository}/{id}` shows which. Restore what you need, then delete those"
+        );
+        degraded("backup-damaged", &id.to_string(), message)
+    })
 }
 
 fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReason>) {

@@ -1,18 +1,18 @@
 //! Schedules while leaders change and clocks jump.
 
 use ballast_cluster::backups::protocol::Purpose;
-use ballast_cluster::backups::{Outcome, Schedule, Work, schedules};
+use ballast_cluster::backups::{Edit, Outcome, Schedule, Work, orphans, schedules};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::backups;
 use ballast_node::node::Node;
-use ballast_repository::{Shape, State};
-use ballast_sim::ballast::volume_name;
+use ballast_repository::{SeriesId, Shape, State};
+use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
 use ballast_worker::Settings;
 
 use super::site::{REPOSITORY, Site, ended, outcome, until};
-use super::{N1, begin};
+use super::{N1, begin, check_every};
 use crate::last_copy::only_copy;
 use crate::nodes::state;
 use crate::snapshots::{finds, holds, places_of, rot, write_blocks};
@@ -291,5 +291,72 @@ fn retention_counts_no_backup_of_a_group_that_lacks_one() {
             at_hour(&scene, &site, hour).await;
         }
         assert_eq!(kept().await, [6, 7, 8]);
+    });
+}
+
+async fn delete(scene: &Scene, site: &Site, named: String) {
+    let id = site.request_id();
+    let edit = async move |it: Node| {
+        backups::edit(it.admin(), id, &named, Edit::DeleteAtOnce, false).await
+    };
+    let job = scene.ask(N1, edit).await.unwrap();
+    assert_eq!(outcome(&ended(scene, job.number).await), Outcome::Done);
+}
+
+#[test]
+fn a_group_that_has_lost_a_backup_displaces_no_whole_one() {
+    play(0, Sizes { volumes: 2, ..only_copy() }, None, async |scene| {
+        let site = Site::of(&scene).await;
+        let schedule = Schedule { together: Some(Default::default()), ..of_backups("last=2") };
+        hourly(&scene, &site, Schedule { is_for_all: true, ..schedule }).await;
+        let run = async |hour| {
+            at_hour(&scene, &site, hour).await;
+            scene.until("it is backed up", || state(&scene).backups().open().count() == 0).await;
+        };
+        let kept = async |volume| {
+            let series = SeriesId(state(&scene).volume_by_name(&volume_name(volume)).unwrap().id.0);
+            let catalog = site.catalog().await.0.newest_catalog(series).await.unwrap().catalog;
+            Vec::from_iter(
+                catalog.states().filter(|it| it.1 == State::Stored).map(|it| it.0.number),
+            )
+        };
+        for hour in 1..=3 {
+            run(hour).await;
+        }
+        for number in [2, 3] {
+            delete(&scene, &site, format!("{REPOSITORY}/{}@{number}", volume_name(1))).await;
+        }
+        run(4).await;
+        assert_eq!([kept(0).await, kept(1).await], [vec![1, 3, 4], vec![1, 4]]);
+        for hour in 5..=6 {
+            run(hour).await;
+        }
+        assert_eq!([kept(0).await, kept(1).await], [[4, 5, 6]; 2]);
+    });
+}
+
+#[test]
+fn the_backups_of_a_deleted_volume_are_checked_until_the_last_is_deleted() {
+    play(0, only_copy(), None, async |scene| {
+        let (site, _host) = begin(&scene).await;
+        check_every(&site, 1);
+        at_hour(&scene, &site, 0).await;
+        let series = site.back_up(&scene).await.series.uuid();
+        let remove = async |it: Node| it.admin().delete_volume(&volume_name(0)).await;
+        assert_eq!(scene.ask(N1, remove).await, Ok(true));
+        scene.until("its record is gone", || state(&scene).volumes().count() == 0).await;
+        let name = site.bucket.names("/packs/").pop().unwrap();
+        let mut bytes = site.bucket.objects.borrow()[&name].to_vec();
+        *bytes.last_mut().unwrap() ^= 1;
+        site.bucket.objects.borrow_mut().insert(name, bytes.into());
+        let damaged_after = async |hour| {
+            at_hour(&scene, &site, hour).await;
+            scene.world.sleep_ms(90_000).await;
+            Vec::from_iter(orphans::of_no_live_volume(&state(&scene)).map(|it| it.2.found.damaged))
+        };
+        assert_eq!(damaged_after(26).await, [1]);
+        assert_eq!(site.states().await, [(1, State::Suspect)]);
+        delete(&scene, &site, format!("{REPOSITORY}/{series}@all")).await;
+        assert_eq!(damaged_after(52).await, [0_u32; 0]);
     });
 }

@@ -107,6 +107,8 @@ pub(super) fn follow(
     for job in backups_of(state, (id, &repository), |_| true) {
         jobs::cancel(state, job, "its volume has become a standby");
     }
+    crate::backups::orphans::keep(state, id, |it| it.repository == repository && it.id != series);
+    state.backups.orphans.remove(&(repository.clone(), series));
     let backups = state.volumes.get_mut(&id).expect("it was found").backups.get_or_insert_default();
     let given_up = backups.standby.take().map(|it| it.repository);
     backups

@@ -1,7 +1,7 @@
 //! Why a request about backups was not carried out, where the cluster has not refused it.
 
-use ballast_block::show::show_size;
 use ballast_block::IoError;
+use ballast_block::show::show_size;
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
 use thiserror::Error;
 

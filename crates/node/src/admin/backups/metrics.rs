@@ -19,10 +19,11 @@ pub(in crate::admin) const GAUGES: [(&str, &str); 8] = [
 pub(in crate::admin) fn collect(admin: &Admin) {
     let state = admin.cluster_state();
     let series = || state.volumes().filter(|it| it.is_live()).flat_map(|it| it.series());
+    let left = ballast_cluster::backups::orphans::of_no_live_volume(&state).map(|it| it.2);
     let failing = state.backups().schedules().values().filter(|it| !it.problem.is_empty());
     let counts = [
         schedules::overdue(&state, admin.env.wall_ms()).len(),
-        series().map(|it| it.found.damaged as usize).sum(),
+        series().chain(left).map(|it| it.found.damaged as usize).sum(),
         series().filter(|it| it.test.as_ref().is_some_and(|it| !it.problem.is_empty())).count(),
         failing.count(),
         state.backups().open().count(),

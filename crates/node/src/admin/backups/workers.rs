@@ -139,9 +139,11 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
         cluster: state.cluster().0.into(),
         last: blocks::last_of(state, &job).map(|it| it.backup),
         takes_over: blocks::series_of(state, &job).is_some_and(|it| it.takes_over),
+        is_orphan: backups.is_for_orphan(&job),
         cut,
         keep: schedule.map(|it| it.keep),
         gaps: schedule.and_then(|it| Some(it.together.as_ref()?.gaps())).unwrap_or_default(),
+        others: schedule.map_or_default(|it| backups::together::other_series(state, it, &job)),
         zone: schedule.map_or_default(|it| it.zone.clone()),
         in_use: backups
             .open()

@@ -1,0 +1,65 @@
+//! The series that no volume of this cluster adds to any more: the volume is gone, or has begun a
+//! new series. Their backups may be the only copy, so they are checked until the last is deleted.
+
+use ballast_block::{Feature, VolumeId};
+use prost::Message;
+
+use super::{Id, Series};
+use crate::records::Volume;
+use crate::state::ClusterState;
+
+/// Such a series. Protobuf, frozen like `crate::wire`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Orphan {
+    /// The volume that has made it.
+    #[prost(message, required, tag = "1")]
+    pub volume: Id,
+    /// That volume's name.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// What was last found in it.
+    #[prost(message, required, tag = "3")]
+    pub series: Series,
+}
+
+impl Orphan {
+    pub(super) fn key(&self) -> (String, Id) {
+        (self.series.repository.clone(), self.series.id)
+    }
+}
+
+/// Keeps a record of those of a volume's own series that it `leaves`.
+pub(crate) fn keep(state: &mut ClusterState, id: VolumeId, leaves: impl Fn(&Series) -> bool) {
+    if !state.level.has(Feature::RequestIds) {
+        return;
+    }
+    let volume = &state.volumes[&id];
+    for series in volume.own_series().filter(|it| it.last.is_some() && leaves(it)) {
+        let Series { repository, id, found, visited_ms, .. } = series.clone();
+        let series = Series { repository, id, found, visited_ms, ..Series::default() };
+        let orphan = Orphan { volume: volume.id.0.into(), name: volume.name.clone(), series };
+        state.backups.orphans.insert(orphan.key(), orphan);
+    }
+}
+
+/// The series with backups that this cluster checks, each with its volume's id and name.
+pub fn checked(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
+    fn of_volume(volume: &Volume) -> impl Iterator<Item = (Id, &str, &Series)> {
+        let made = volume.own_series().filter(|it| it.last.is_some());
+        made.map(|it| (volume.id.0.into(), &*volume.name, it))
+    }
+    state.volumes().flat_map(of_volume).chain(orphans(state))
+}
+
+/// Those of them that no live volume has.
+pub fn of_no_live_volume(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
+    let deleted = state.volumes().filter(|it| !it.is_live());
+    let kept = deleted.flat_map(|volume| {
+        volume.own_series().map(move |it| (volume.id.0.into(), &*volume.name, it))
+    });
+    kept.chain(orphans(state))
+}
+
+fn orphans(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
+    state.backups.orphans.values().map(|it| (it.volume, &*it.name, &it.series))
+}
