@@ -69,6 +69,10 @@ pub enum Feature {
     RequestIds,
     /// The identity of the administrator who took a lease for a device of their own.
     LeaseOwners,
+    /// Series of backups that stay on record without their volume.
+    OrphanSeries,
+    /// A volume's key that its leader reports after a recovery, and clones that wait for that.
+    RestoredKeys,
     /// A pool's shard number in its superblock.
     StoredShard,
     /// Snapshots that a pool keeps for its clones after their deletion.
@@ -107,6 +111,8 @@ impl Feature {
             | Feature::QueuedCuts
             | Feature::RequestIds
             | Feature::LeaseOwners
+            | Feature::OrphanSeries
+            | Feature::RestoredKeys
             | Feature::StoredShard
             | Feature::BaseHolds
             | Feature::ReplacedAt => Level(7),

@@ -416,6 +416,7 @@ impl Command {
             Command::SnapshotsApplied(it) if it.cuts.iter().any(|cut| cut.at_ms.is_some()) => {
                 Feature::CutTimes.since().reader_version()
             }
+            Command::Key(KeyCommand::Restore(_)) => Feature::RestoredKeys.since().reader_version(),
             Command::Key(_)
             | Command::CreateVolume(CreateVolume { key: Some(_), .. })
             | Command::CloneVolume(CloneVolume { key: Some(_), .. }) => {

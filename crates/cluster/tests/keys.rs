@@ -1,11 +1,12 @@
 //! Wrapping keys in the state, and which volumes are to be encrypted.
 
 use ballast_block::KeyId;
-use ballast_cluster::keys::{KeyCommand, Rekey};
+use ballast_cluster::keys::{KeyCommand, Rekey, Restore};
 use ballast_cluster::{CloneVolume, ClusterState, Command, CreateVolume, Source};
 
 use crate::common::snapshots::{
-    checked, clone_of, form, ready_clone, ready_snapshot, refusal_of, volume, with_rewrites,
+    checked, clone_of, form, ready_clone, ready_snapshot, refusal_of, rise, take, volume,
+    with_rewrites,
 };
 use crate::common::{create, volume_id};
 use crate::golden::compare_both;
@@ -105,4 +106,28 @@ fn keys_v11() {
     assert!(commands.iter().all(|command| command.min_reader() == 11));
     commands.iter().for_each(|command| _ = checked(&mut state, command.clone()));
     compare_both(include_str!("golden/keys-v11.txt"), commands, state);
+}
+
+#[test]
+fn after_a_recovery_clones_wait_for_the_key_that_the_leader_reports() {
+    let mut state = with_keys();
+    rise(&mut state, ballast_block::Level(7));
+    checked(&mut state, Command::Recover { generation: 2, lost: [].into() });
+    let clone = Command::CloneVolume(clone_of(Source::Volume(volume_id(1)), 2));
+    assert!(refusal_of(&mut state, clone.clone()).contains("since a recovery"));
+    let mut plain = state.clone();
+    take(&mut plain, 1, 5);
+    checked(&mut plain, clone.clone());
+    assert_eq!(key_of(&plain, 2), None);
+
+    let restore = |key, asked| {
+        Command::Key(KeyCommand::Restore(Restore { volume: volume_id(1), key, asked }))
+    };
+    let commands = vec![restore(key("lost", 3), 40), restore(key("a", 1), 39)];
+    for command in &commands {
+        checked(&mut state, command.clone());
+    }
+    compare_both(include_str!("golden/restored-keys-v12.txt"), commands, state.clone());
+    checked(&mut state, clone);
+    assert_eq!(key_of(&state, 2).as_deref(), Some("lost"));
 }

@@ -469,7 +469,8 @@ mod long {
             plain.edit(node, &without(node), &tables(node, true));
             plain.start(node);
         }
-        let create = "ballastctl --tls-dir ops snapshot create s --volume db && echo made || true";
+        let create = "ballastctl --tls-dir ops snapshot create s --volume db --if-absent \
+                      && echo made || true";
         until_true("a snapshot", 60, || shell.run(create).contains("made"));
     }
 

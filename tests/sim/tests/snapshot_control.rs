@@ -246,6 +246,30 @@ fn a_recovered_cluster_learns_the_snapshots_from_the_volume() {
     holds(Sizes { shards: 2, volumes: 2, ..Sizes::default() }, the_cluster_goes_back);
 }
 
+#[test]
+fn a_recovered_cluster_learns_from_the_volume_that_it_is_encrypted() {
+    holds(Sizes { shards: 2, volumes: 2, ..Sizes::default() }, async |scene: Scene| {
+        scene.use_shard(ShardId(1));
+        write(&scene).await;
+        snapshot(&scene, N3, "plain").await;
+        let before = scene.world.disk(N3).image();
+        scene.in_time("a rekey begins", scene.history().rekey(&scene.source())).await.unwrap();
+        scene.until("it has a key", || !scene.member(N3).state().keys().is_empty()).await;
+        scene.level().await;
+        scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
+        scene.world.disk(N3).restore_file(Path::new(POOL), Some(&before));
+        scene.recover(N3, &[N1, N2]).await.expect("it is left");
+        scene.start_node(N3);
+        scene.until("it is back", || scene.is_ready(N3)).await;
+        let (name, source) = ("copy".to_owned(), CloneSource::Volume(volume_name(scene.volume())));
+        let placing = Placing::default();
+        let ask = CloneAsk { name, source, size_bytes: None, replicas: Some(1), placing };
+        let made =
+            scene.ask(N3, |node| async move { node.admin().clone_volume(ask, READY_MAX).await });
+        assert!(made.await.expect("it is made").encryption.is_some(), "the clone is plain");
+    });
+}
+
 /// The volume's only surviving replica has missed two requests. The cluster keeps its majority.
 async fn the_volume_goes_back(scene: Scene) {
     write(&scene).await;

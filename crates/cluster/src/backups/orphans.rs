@@ -30,7 +30,7 @@ impl Orphan {
 
 /// Keeps a record of those of a volume's own series that it `leaves`.
 pub(crate) fn keep(state: &mut ClusterState, id: VolumeId, leaves: impl Fn(&Series) -> bool) {
-    if !state.level.has(Feature::RequestIds) {
+    if !state.level.has(Feature::OrphanSeries) {
         return;
     }
     let volume = &state.volumes[&id];

@@ -8,7 +8,7 @@ pub(crate) mod wire;
 use std::collections::BTreeMap;
 
 use ballast_block::key::is_key_name;
-use ballast_block::{KeyId, VolumeId};
+use ballast_block::{Feature, KeyId, VolumeId};
 use thiserror::Error;
 
 pub use self::wire::KeyV1;
@@ -51,6 +51,19 @@ pub enum KeyCommand {
     Rewrap(Vec<VolumeId>),
     /// Asks for a new data key, and for all blocks to be written under it. Returns the volume.
     Rekey(Rekey),
+    /// A leader reports a data key whose request a recovery has lost. A no-op if it is on record.
+    Restore(Restore),
+}
+
+/// See [`KeyCommand::Restore`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// The volume.
+    pub volume: VolumeId,
+    /// What wraps its data keys.
+    pub key: KeyId,
+    /// See [`Encryption::asked`].
+    pub asked: u64,
 }
 
 /// See [`KeyCommand::Rekey`].
@@ -85,6 +98,11 @@ pub enum KeyRefusal {
     )]
     SourceIsPlain(String),
     #[error(
+        "volume {0:?} has had no leader since a recovery, so nobody knows whether its clone must be \
+         encrypted: see `ballastctl status`, and ask again"
+    )]
+    SourceInDoubt(String),
+    #[error(
         "volume {volume:?} exists, and is not encrypted with the key {key:?}: use another name"
     )]
     Differs { volume: String, key: String },
@@ -94,7 +112,7 @@ impl KeyRefusal {
     pub(crate) fn code(&self) -> RefusalCode {
         match self {
             Self::NameInvalid(_) | Self::SourceIsPlain(_) => RefusalCode::InvalidArgument,
-            Self::Unknown(_) => RefusalCode::FailedPrecondition,
+            Self::Unknown(_) | Self::SourceInDoubt(_) => RefusalCode::FailedPrecondition,
             Self::TooMany => RefusalCode::ResourceExhausted,
             Self::Differs { .. } => RefusalCode::AlreadyExists,
         }
@@ -124,6 +142,13 @@ pub(crate) fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), Key
     }
 }
 
+/// Whether a volume is plain on record, and its leader may yet report a key.
+pub fn is_in_doubt(state: &ClusterState, volume: &Volume) -> bool {
+    state.level.has(Feature::RestoredKeys)
+        && volume.encryption.is_none()
+        && volume.has_snapshots_in_doubt()
+}
+
 /// The key of a clone of `parent`.
 pub(crate) fn of_clone(
     name: &str,
@@ -147,6 +172,7 @@ pub(crate) fn apply(state: &mut ClusterState, command: KeyCommand) -> Result<Out
             volumes.into_iter().filter(|&id| rewrap(state, id)).count() > 0
         }
         KeyCommand::Rekey(it) => return rekey(state, it),
+        KeyCommand::Restore(it) => restore(state, it),
     }))
 }
 
@@ -159,6 +185,16 @@ fn use_key(state: &mut ClusterState, id: KeyId) -> Result<bool, KeyRefusal> {
     }
     state.keys.insert(id.name.clone(), Key { id, is_saved: false });
     Ok(true)
+}
+
+fn restore(state: &mut ClusterState, Restore { volume, key, asked }: Restore) -> bool {
+    let is_older = |it: &&mut Volume| it.encryption.as_ref().is_none_or(|it| it.asked < asked);
+    let Some(volume) = state.volumes.get_mut(&volume).filter(is_older) else { return false };
+    let from_birth = volume.encryption.as_ref().is_some_and(|it| it.from_birth);
+    volume.encryption = Some(Box::new(Encryption { key: key.name.clone(), asked, from_birth }));
+    // If there is no room for the key, clones are refused for the lack of it, and none is plain.
+    let _ = use_key(state, key);
+    true
 }
 
 /// A leader that has yet to report looks at the keys anyway.

@@ -3,7 +3,7 @@
 use ballast_block::{KeyId, VolumeId};
 use prost::{Message, Oneof};
 
-use super::{Encryption, Key, KeyCommand, Rekey};
+use super::{Encryption, Key, KeyCommand, Rekey, Restore};
 use crate::codec::{StateProblem, id_bytes};
 
 /// A [`KeyId`] in the state and in reports.
@@ -74,7 +74,7 @@ impl From<EncryptionRecord> for Encryption {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyCommandRecord {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5")]
     kind: Option<Kind>,
 }
 
@@ -88,6 +88,18 @@ enum Kind {
     Rewrap(RewrapRecord),
     #[prost(message, tag = "4")]
     Rekey(RekeyRecord),
+    #[prost(message, tag = "5")]
+    Restore(RestoreRecord),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RestoreRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    volume: Vec<u8>,
+    #[prost(message, required, tag = "2")]
+    key: KeyV1,
+    #[prost(uint64, tag = "3")]
+    asked: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -120,6 +132,9 @@ impl From<KeyCommand> for KeyCommandRecord {
             KeyCommand::Rekey(Rekey { volume, key, seen, adds_bytes }) => {
                 Kind::Rekey(RekeyRecord { volume: bytes(volume), key, seen, adds_bytes })
             }
+            KeyCommand::Restore(Restore { volume, key, asked }) => {
+                Kind::Restore(RestoreRecord { volume: bytes(volume), key: key.into(), asked })
+            }
         };
         Self { kind: Some(kind) }
     }
@@ -131,6 +146,9 @@ impl TryFrom<KeyCommandRecord> for KeyCommand {
     fn try_from(record: KeyCommandRecord) -> Result<Self, StateProblem> {
         let id = |bytes: Vec<u8>| id_bytes(&bytes).map(VolumeId::from_bytes);
         Ok(match record.kind.ok_or(StateProblem::UnknownNumber)? {
+            Kind::Restore(RestoreRecord { volume, key, asked }) => {
+                Self::Restore(Restore { volume: id(volume)?, key: key.id(), asked })
+            }
             Kind::Use(key) => Self::Use(key.id()),
             Kind::Confirm(key) => Self::Confirm(key.id()),
             Kind::Rewrap(it) => {

@@ -50,6 +50,9 @@ impl ClusterState {
             }
         };
         let parent = &self.volumes[&snapshot.volume];
+        if keys::is_in_doubt(self, parent) {
+            return Err(keys::KeyRefusal::SourceInDoubt(parent.name.clone()).into());
+        }
         let (source, request) = (command.source, command.request);
         let create = as_creation(command, parent, &snapshot)?;
         if create.replicas > parent.replica_count && !self.level.has(Feature::ReplicaChanges) {

@@ -12,7 +12,7 @@ use ballast_block::{Epoch, SnapshotId, VolumeId};
 use ballast_cluster::backups::Id;
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CreateSnapshot, RefusalCode, Reply, Snapshot,
-    SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume, requests,
+    SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume, keys, requests,
 };
 
 use super::Admin;
@@ -235,6 +235,7 @@ impl Admin {
         let mut absent = self.absent();
         if self.cluster_state().volume_by_name(&name).is_none() {
             self.state_room.check(&self.cluster_state())?;
+            self.until_key_is_known(source, ready_max / 2).await?;
             if let Source::Volume(volume) = source {
                 absent.extend(self.before_snapshot(volume, ready_max / 2).await);
             }
@@ -265,6 +266,22 @@ impl Admin {
             }
         }
         self.until_ready(&clone, end).await
+    }
+
+    /// After a recovery, waits until the source's leader has said whether it is encrypted.
+    async fn until_key_is_known(&self, source: Source, limit: Duration) -> Result<(), AdminError> {
+        let in_doubt = |state: &ClusterState| {
+            let volume = match source {
+                Source::Snapshot(id) => state.snapshot(id)?.0,
+                Source::Volume(id) => state.volume(id)?,
+            };
+            keys::is_in_doubt(state, volume).then(|| (volume.id, volume.name.clone()))
+        };
+        let Some((id, name)) = in_doubt(&self.cluster_state()) else { return Ok(()) };
+        match self.until_snapshots(id, limit, |state| in_doubt(state).is_none()).await {
+            true => Ok(()),
+            false => Err(AdminError::NotRead(name, "it has had no leader since a recovery".into())),
+        }
     }
 
     /// The bytes that each snapshot of a volume needs, and no newer snapshot nor the volume itself.

@@ -1,10 +1,11 @@
 //! Has a volume's leader log the keys that the cluster group asks for: the first data key, a new
-//! one, or all of them under a newer wrapping key. Also reports which key a replica needs.
+//! one, or all of them under a newer wrapping key. Also reports which key a replica needs, and
+//! one that a recovered cluster has forgotten.
 
-use ballast_block::GroupId;
-use ballast_cluster::Volume;
+use ballast_block::{Feature, GroupId};
 use ballast_cluster::health::ReplicaKeyV1;
-use ballast_cluster::keys::Encryption;
+use ballast_cluster::keys::{Encryption, KeyCommand, Restore};
+use ballast_cluster::{Command, Volume};
 use ballast_volume::state::VolumeState;
 use ballast_volume::volume_group::VolumeGroup;
 
@@ -14,6 +15,18 @@ use crate::peers::redirect::Redirect;
 /// What the cluster asks for, if the volume's log lacks that data key.
 pub(super) fn awaited<'a>(volume: &'a Volume, applied: &VolumeState) -> Option<&'a Encryption> {
     volume.encryption.as_deref().filter(|it| it.asked > applied.keys().asked())
+}
+
+/// The command that tells the cluster of a data key which its record of the volume lacks.
+pub(super) fn forgotten(
+    groups: &Groups,
+    volume: &Volume,
+    applied: &VolumeState,
+) -> Option<Command> {
+    let (key, asked) = (applied.keys().wrapper()?, applied.keys().asked());
+    let is_unknown = volume.encryption.as_ref().is_none_or(|it| it.asked < asked);
+    (is_unknown && groups.cluster.state().level().has(Feature::RestoredKeys))
+        .then_some(Command::Key(KeyCommand::Restore(Restore { volume: volume.id, key, asked })))
 }
 
 /// On the leader, which has passed the read gate. `volume` is a copy of the cluster's record.

@@ -73,7 +73,7 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
                 groups.env.spawn(rewrite(groups.clone(), member.clone()));
             }
         }
-        if !is_due(volume, &member.state()) && !awaits_key(volume, &member) {
+        if !is_due(volume, &member.state()) && !has_key_work(groups, volume, &member) {
             continue;
         }
         groups.snapshot_agenda.keep(id);
@@ -105,8 +105,12 @@ fn is_due(volume: &Volume, applied: &VolumeState) -> bool {
     volume.phase == VolumePhase::Ready && (revision < volume.snapshot_revision || has_news)
 }
 
-fn awaits_key(volume: &Volume, member: &VolumeGroup) -> bool {
-    volume.phase == VolumePhase::Ready && keys::awaited(volume, &member.state()).is_some()
+/// Whether the group lacks a key that the cluster asks for, or the reverse.
+fn has_key_work(groups: &Groups, volume: &Volume, member: &VolumeGroup) -> bool {
+    let applied = member.state();
+    volume.phase == VolumePhase::Ready
+        && (keys::awaited(volume, &applied).is_some()
+            || keys::forgotten(groups, volume, &applied).is_some())
 }
 
 /// The volume's log says what is to be written, so this needs no cluster group.
@@ -155,11 +159,16 @@ async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
 /// Commits what is open in `volume`, a copy of the cluster's record.
 async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<(), Redirect> {
     let has_snapshots = is_due(volume, &member.state());
-    if !has_snapshots && !awaits_key(volume, member) {
+    if !has_snapshots && !has_key_work(groups, volume, member) {
         return Ok(());
     }
     // From here on this replica has applied all that earlier leaders have committed.
     member.group().wake_and_pass_gate().await?;
+    // Before the report of the snapshots, which lets clones be made again after a recovery.
+    let forgotten = keys::forgotten(groups, volume, &member.state());
+    if let Some(restore) = forgotten {
+        tell(groups, &restore).await?;
+    }
     // First, so that a flatten writes under the new key. A missing key holds up no snapshot.
     let keyed = keys::commit(groups, member, volume).await;
     if has_snapshots {
@@ -216,7 +225,7 @@ pub(super) fn cut_at_once(
         && !volume.headless
         && applied.size() >= volume.size_bytes
         && applied.leases().revision() >= volume.lease_revision
-        && (volume.rewrites.flatten.is_none() || !awaits_key(volume, member));
+        && (volume.rewrites.flatten.is_none() || !has_key_work(groups, volume, member));
     is_ready.then(|| open_snapshots(groups, volume))
 }
 

@@ -171,8 +171,9 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     let forgotten = seen.state.volumes().filter(|it| it.is_live() && is_forgotten(seen, it));
     let forgotten = forgotten.map(|Volume { name, .. }| {
         let message = format!(
-            "a recovery has lost the record that volume {name} is encrypted, so new clones of it \
-             would be plain: run `ballastctl volume rekey {name}`"
+            "a recovery has lost the record that volume {name} is encrypted, and its leader \
+             restores that only from feature level 7 on. Until then new clones of it would be \
+             plain: raise the level, or run `ballastctl volume rekey {name}`"
         );
         note("rekey-forgotten", name, message)
     });
