@@ -20,14 +20,14 @@ fn volume(number: u64) -> VolumeId {
 }
 
 /// Makes replica `id` on the pool of `node`, over snapshot 1 of replica `source`.
-async fn clone_on(node: &Node, id: u64, source: u64, blocks: u64) -> Node {
+pub async fn clone_on(node: &Node, id: u64, source: u64, blocks: u64) -> Node {
     let base = Some(Base { volume: volume(source), snapshot: snapshot(1), blocks });
     let descriptor = ReplicaDescriptor { volume: volume(id), base, ..descriptor(id) };
     node.pool.create_replica(descriptor).await.unwrap();
     beside(node, id)
 }
 
-fn beside(node: &Node, id: u64) -> Node {
+pub fn beside(node: &Node, id: u64) -> Node {
     let machine = Machine::new(node.pool.clone(), node.pool.replica(ReplicaId(id)).unwrap());
     Node { env: node.env.clone(), pool: node.pool.clone(), machine }
 }

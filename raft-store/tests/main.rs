@@ -12,6 +12,7 @@ mod forced;
 mod format;
 mod full;
 mod golden;
+mod held_bases;
 mod history_space;
 mod in_place;
 mod joined;

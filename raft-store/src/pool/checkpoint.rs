@@ -147,6 +147,7 @@ impl ReplicaInner {
             resynced_upto: self.resync.in_place_upto().map_or(0, |upto| upto.0),
             doubtful: self.damage.doubtful_since().map(Into::into),
             snapshots: SnapshotV1::list(&snapshots),
+            held_bases: SnapshotV1::list(&self.snapshots.held()),
             flattened: self.inherited.flattened().map(|from| from.0),
             map_is_stale: self.map().is_stale(),
             hidden: self.inherited.hidden().encode(),

@@ -22,6 +22,7 @@ use crate::pool::cleaner::{Cleaned, Unreadable, map_failed};
 use crate::pool::map_io::blocks_of;
 use crate::pool::shared::{Shared, count};
 use crate::replica::core::ReplicaInner;
+use crate::replica::held;
 use crate::segment::Victim;
 use crate::stream::{SpaceClass, StreamId};
 
@@ -37,6 +38,7 @@ pub(crate) async fn keep(shared: Rc<Shared>) {
     let mut stuck = Stuck::new();
     let env = shared.streams.env().clone();
     while shared.check().is_ok() {
+        held::release_unneeded(&shared);
         match shared.keep_once(&mut stuck).await {
             Ok(true) => continue,
             Ok(false) => {}

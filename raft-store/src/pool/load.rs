@@ -70,7 +70,8 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     let membership = saved.membership.unwrap_or_default().decode_membership();
     let membership = membership.map_err(|error| error.to_string())?;
     let snapshots = SnapshotV1::snapshots(&saved.snapshots).ok_or("a snapshot has no id")?;
-    replica.snapshots.change(|all| *all = snapshots);
+    let held = SnapshotV1::snapshots(&saved.held_bases).ok_or("a held base has no id")?;
+    replica.snapshots.recall(snapshots, held);
     let applied = saved.applied.map(Into::into);
     replica.checkpointed.set(applied, membership.clone(), replica.snapshots.all());
     replica.applied.restore(applied, Sequence(saved.sequence), membership, saved.state);

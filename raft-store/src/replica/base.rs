@@ -15,7 +15,7 @@ use crate::pool::Base;
 use crate::pool::shared::Shared;
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::ReadTarget;
-use crate::replica::{ReadError, ReadPart, Replica};
+use crate::replica::{ReadError, ReadPart, Replica, Snapshots};
 
 impl Replica {
     /// Whether everything that this replica reads through to is here and whole. True without a
@@ -70,11 +70,15 @@ impl ReplicaInner {
         if is_older { base.blocks } else { 0 }
     }
 
-    /// Whether the head or any snapshot reads a base.
+    /// Whether the head or any snapshot reads a base, even one that is only held for a clone.
     pub(crate) fn needs_base(&self) -> bool {
+        self.reads_base(&self.snapshots.all()) || self.reads_base(&self.snapshots.held())
+    }
+
+    /// Whether the head or one of `snapshots` reads a base.
+    fn reads_base(&self, snapshots: &Snapshots) -> bool {
         let reads = |at: &Sequence| self.base_blocks_at(Some(*at)) > 0;
-        self.descriptor.base.is_some()
-            && (self.base_blocks() > 0 || self.snapshots.all().values().any(reads))
+        self.descriptor.base.is_some() && (self.base_blocks() > 0 || snapshots.values().any(reads))
     }
 
     /// The base, and the replica that has it.
@@ -93,7 +97,7 @@ impl ReplicaInner {
     }
 
     pub(crate) fn has_base(&self) -> bool {
-        !self.needs_base() || self.finds_base()
+        !self.reads_base(&self.snapshots.all()) || self.finds_base()
     }
 
     /// Like [`Self::has_base`], only for the head or the snapshot at that sequence.

@@ -190,6 +190,8 @@ impl Checkpointed {
 pub(crate) struct SnapshotNames {
     names: RefCell<Rc<Snapshots>>,
     oldest_unnamed: Cell<Option<Sequence>>,
+    held: RefCell<Rc<Snapshots>>,
+    delays_resync: Cell<bool>,
 }
 
 impl SnapshotNames {
@@ -197,12 +199,51 @@ impl SnapshotNames {
         self.names.borrow().clone()
     }
 
+    /// The sequence of a snapshot that is named or held.
     pub fn sequence_of(&self, id: SnapshotId) -> Option<Sequence> {
-        self.names.borrow().get(&id).copied()
+        self.names.borrow().get(&id).copied().or_else(|| self.held.borrow().get(&id).copied())
     }
 
     pub fn change(&self, change: impl FnOnce(&mut Snapshots)) {
         change(Rc::make_mut(&mut self.names.borrow_mut()));
+        self.release(|id| self.names.borrow().contains_key(&id));
+    }
+
+    /// The deleted snapshots that stay for clones: see [`super::held`]. None of them has a name.
+    pub fn held(&self) -> Rc<Snapshots> {
+        self.held.borrow().clone()
+    }
+
+    /// Restores what a checkpoint kept.
+    pub fn recall(&self, names: Snapshots, held: Snapshots) {
+        self.names.replace(Rc::new(names));
+        self.held.replace(Rc::new(held));
+    }
+
+    /// Turns a named snapshot into a held one.
+    pub fn hold(&self, id: SnapshotId) {
+        let named = Rc::make_mut(&mut self.names.borrow_mut()).remove_entry(&id);
+        Rc::make_mut(&mut self.held.borrow_mut()).extend(named);
+    }
+
+    /// Ends some holds. Returns whether there were any.
+    pub fn release(&self, goes: impl Fn(SnapshotId) -> bool) -> bool {
+        let mut held = self.held.borrow_mut();
+        let is_any = held.keys().any(|id| goes(*id));
+        if is_any {
+            Rc::make_mut(&mut held).retain(|id, _| !goes(*id));
+            self.delays_resync.set(false);
+        }
+        is_any
+    }
+
+    /// Whether a resync had to wait for a held base since the last hold ended.
+    pub fn delays_resync(&self) -> bool {
+        self.delays_resync.get()
+    }
+
+    pub fn note_resync_delayed(&self) {
+        self.delays_resync.set(true);
     }
 
     /// Notes the oldest snapshot of the map that may still get a name.

@@ -27,6 +27,7 @@ use prost::Message;
 use crate::limits::KEEPER_PERIOD_MS;
 use crate::pool::PoolFailure;
 use crate::replica::core::Map;
+use crate::replica::held::{has_lost_more_than, hold_needed, needs_more_than};
 use crate::replica::record::{InstallV1, MembershipV1, MovedV1, SnapshotV1};
 use crate::replica::staged::ResyncState;
 use crate::replica::{
@@ -82,14 +83,36 @@ impl Resync {
             deleted.for_each(|at| _ = map.remove_snapshot(at));
             offered.into_iter().for_each(|at| map.add_snapshot(at));
         }
+        if self.state.from_empty {
+            // So that the base can be given up, if its clone never catches up.
+            hold_needed(inner, |id, at| at < upto && !offered.contains_key(&id));
+        }
         *expected = (snapshots, upto);
     }
 
+    /// Checks that the expected state takes no base from a clone on this pool. A full copy would
+    /// replace the map that has it, and a resync in place can't restore what it has lost.
+    ///
+    /// # Errors
+    /// [`ResyncError::HoldsBase`]: try again once the clone has caught up.
+    pub fn check_bases(&self) -> Result<(), ResyncError> {
+        let (inner, offered) = (&self.replica.inner, &self.expected.borrow().0);
+        if self.state.from_empty && needs_more_than(inner, offered)
+            || self.is_in_place() && has_lost_more_than(inner, offered)
+        {
+            inner.snapshots.note_resync_delayed();
+            return Err(ResyncError::HoldsBase(self.replica.id()));
+        }
+        Ok(())
+    }
+
     /// For a resync in place: marks the lost among `blocks` as restored. Returns `false` instead if
-    /// the map lost more since the resync began, which may include those blocks.
+    /// the map lost more since the resync began, which may include those blocks, or if a held base
+    /// still lacks them.
     pub fn found(&self, blocks: Range<u64>) -> bool {
         let losses = &self.replica.inner.losses;
-        let counts = self.is_in_place() && losses.times() == self.state.losses;
+        let counts =
+            self.is_in_place() && losses.times() == self.state.losses && self.check_bases().is_ok();
         if counts && losses.end_by_refill(blocks) {
             self.replica.inner.shared.leaks.suspect();
         }
@@ -107,6 +130,7 @@ impl Resync {
             inner.alive()?;
             return Err(ResyncError::Damaged(self.replica.id()));
         }
+        self.check_bases()?;
         if records.is_empty() {
             return inner.alive().map_err(Into::into);
         }

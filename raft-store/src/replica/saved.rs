@@ -117,6 +117,9 @@ pub(crate) struct ReplicaV1 {
     /// What long trims have hidden of a clone's base.
     #[prost(message, repeated, tag = "62")]
     pub hidden: Vec<HiddenV1>,
+    /// Deleted snapshots that the map keeps for clones on this pool.
+    #[prost(message, repeated, tag = "63")]
+    pub held_bases: Vec<SnapshotV1>,
 }
 
 /// A run of blocks, and their [`Loss`].

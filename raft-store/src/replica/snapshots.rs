@@ -7,7 +7,8 @@
 //!
 //! A snapshot that an offered state lacks, although it is older than that state, is deleted. The
 //! replica drops it at once, and does not add it again if its own log still cuts it. So a named
-//! snapshot is always complete, apart from blocks that the map has lost.
+//! snapshot is always complete, apart from blocks that the map has lost. So is a deleted one that
+//! stays for a clone ([`super::held`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use ballast_block::{BlockRange, Sequence, SnapshotId};
 
 use crate::pool::CheckpointError;
 use crate::replica::core::{Map, ReplicaInner};
+use crate::replica::held::hold_needed;
 use crate::replica::read::ReadTarget;
 use crate::replica::{ReadError, ReadPart, Replica};
 use crate::types::LogId;
@@ -128,6 +130,7 @@ impl ReplicaInner {
             }
         }
         if !change.delete.is_empty() {
+            hold_needed(self, |id, _| change.delete.contains(&id));
             self.snapshots.change(|names| change.delete.iter().for_each(|id| _ = names.remove(id)));
             self.drop_unnamed();
         }
@@ -143,10 +146,11 @@ impl ReplicaInner {
         coming.max(self.resync.in_place_upto())
     }
 
-    /// Drops the map's snapshots that have no name and can't get one any more.
+    /// Drops the map's snapshots that are not held, have no name and can't get one any more.
     pub(crate) fn drop_unnamed(&self) {
         let (map, at) = (self.map(), self.applied.sequence());
-        let named: BTreeSet<Sequence> = self.snapshots.all().values().copied().collect();
+        let (names, held) = (self.snapshots.all(), self.snapshots.held());
+        let named: BTreeSet<Sequence> = names.values().chain(held.values()).copied().collect();
         // The next entry may cut at `at`, and could not add that snapshot again below newer
         // versions.
         let may_be_cut = |cut_at| cut_at > at || cut_at == at && Some(at) < self.newest_in_place();
@@ -167,12 +171,14 @@ impl ReplicaInner {
 
     /// Readies the replica's own map for versions from a state at `upto` that has `offered`.
     pub(crate) fn expect_in_place(&self, offered: &Snapshots, upto: Sequence) {
-        self.snapshots
-            .change(|names| names.retain(|id, at| *at >= upto || offered.contains_key(id)));
+        let is_deleted = |id: SnapshotId, at: Sequence| at < upto && !offered.contains_key(&id);
+        hold_needed(self, is_deleted);
+        self.snapshots.change(|names| names.retain(|id, at| !is_deleted(*id, *at)));
         let (map, newest) = (self.map(), self.newest_in_map());
         let sequences: BTreeSet<Sequence> = offered.values().copied().collect();
         let mut deleted = map.snapshots();
-        deleted.retain(|cut_at| *cut_at < upto && !sequences.contains(cut_at));
+        let held: BTreeSet<Sequence> = self.snapshots.held().values().copied().collect();
+        deleted.retain(|at| *at < upto && !sequences.contains(at) && !held.contains(at));
         self.drop_from_map(&map, deleted);
         sequences.range(newest..).for_each(|cut_at| map.add_snapshot(*cut_at));
         self.drop_unnamed();
@@ -194,6 +200,11 @@ impl ReplicaInner {
         let mut names = installed.clone();
         names.retain(|_, at| is_complete(at));
         names.values().for_each(|at| map.add_snapshot(*at));
+        match replacement {
+            // The resync has waited until no clone needed them.
+            Some(_) => _ = self.snapshots.release(|_| true),
+            None => hold_needed(self, |id, _| !names.contains_key(&id)),
+        }
         self.snapshots.change(|all| *all = names);
     }
 }

@@ -294,6 +294,9 @@ pub enum ResyncError {
     /// The pool has no space for the changes. A staged resync may still fit if retried in place.
     #[error("the pool has no space for the blocks that {0} lacks")]
     Full(ReplicaId),
+    /// The resync would take a deleted snapshot from a clone on the pool that still reads it.
+    #[error("{0} keeps a deleted snapshot for a clone on its pool, which must catch up first")]
+    HoldsBase(ReplicaId),
     /// A map page of the staged changes can't be read.
     #[error("data that {0} received in a resync is damaged on its disk")]
     Damaged(ReplicaId),

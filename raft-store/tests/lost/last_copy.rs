@@ -236,8 +236,8 @@ fn a_merge_takes_no_trimmed_block_from_the_export_of_a_damaged_history() {
     });
 }
 
-/// The node's pool at the newest level, with its newest page of history damaged.
-async fn without_newest_history(node: &Node) -> Image {
+/// The node's pool, with its newest page of history damaged.
+pub async fn without_newest_history(node: &Node) -> Image {
     let mut image = node.env.image(&path());
     let is_history = |offset: &u64| image.block(offset / BLOCK_SIZE as u64)[4] == 3;
     let newest = pages_of(&image).await.into_iter().rfind(is_history).unwrap();

@@ -25,6 +25,7 @@ mod guarantees;
 mod halts;
 mod hazards;
 mod health;
+mod held_bases;
 mod hung_reads;
 mod last_copy;
 mod last_write;

@@ -9,6 +9,7 @@ use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::{ClusterState, ReplicaState, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource};
+use ballast_raft_store::replica::HeldBase;
 use ballast_sim::history::Taken;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -132,7 +133,12 @@ fn a_recovery_names_a_clone_that_missed_its_flatten_and_has_lost_its_base() {
         scene.flatten().await;
         until_flattened(&scene).await;
         scene.delete_snapshot(&base).await;
-        scene.until("the base is freed", move || source.snapshots().is_empty()).await;
+        scene.until("the base is held", || !HeldBase::all_in(&source).is_empty()).await;
+        let given_up = scene.ask(N3, move |node| async move {
+            HeldBase::all_in(&source)[0].give_up();
+            node.pool().checkpoint().await.is_ok()
+        });
+        assert!(given_up.await);
         scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
         for (left, lost, expected) in [(N3, [N1, N2], true), (N2, [N1, N3], false)] {
             let plan = scene.recover(left, &lost).await.expect("it is left");

@@ -7,6 +7,7 @@ mod agenda;
 mod ask_leader;
 mod attach;
 mod attach_messages;
+mod bases;
 mod birth;
 mod catch_up;
 pub(crate) mod changed_blocks;
@@ -73,6 +74,7 @@ use crate::space::Space;
 
 pub use self::ask_leader::LeaseError;
 pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
+pub(crate) use self::bases::give_up_held_bases;
 pub(crate) use self::catch_up::catch_up;
 pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;

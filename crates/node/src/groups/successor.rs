@@ -12,7 +12,7 @@ use ballast_cluster::health::Role;
 use ballast_cluster::{Command, Replica, Reply, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
-use ballast_raft_store::replica::Replica as Stored;
+use ballast_raft_store::replica::{HeldBase, Replica as Stored};
 use ballast_volume::group::Group;
 use prost::Message;
 
@@ -86,6 +86,22 @@ async fn retire(groups: &Groups, group_id: GroupId, others: &Others, ask: Retire
     reply.is_ok_and(|it| it.flag)
 }
 
+/// Whether a majority of the group is in sync without `replica`, as its leader confirms now.
+pub(super) async fn can_do_without(groups: &Groups, group_id: GroupId, replica: ReplicaId) -> bool {
+    let others = Others::of(groups, group_id, replica).await;
+    confirm_majority(groups, group_id, replica, &others).await
+}
+
+async fn confirm_majority(
+    groups: &Groups,
+    group_id: GroupId,
+    replica: ReplicaId,
+    others: &Others,
+) -> bool {
+    let ask = RetireV1 { replica: replica.0, remove: false };
+    others.have_majority() && retire(groups, group_id, others, ask).await
+}
+
 /// Requests a successor for a replica that the cluster lists on this pool, but whose creation
 /// record the disk has lost. While the volume is being created its replica set is fixed, so this
 /// only logs.
@@ -105,8 +121,7 @@ async fn ask(groups: &Groups, group_id: GroupId, replica: ReplicaId, why: &str) 
     if groups.logged_as_inactive.borrow_mut().insert(replica) {
         tracing::error!(%replica, why, ?others, "a replica is out of service, and will be replaced as soon as a majority is in sync without it");
     }
-    let ask = RetireV1 { replica: replica.0, remove: false };
-    if !others.have_majority() || !retire(groups, group_id, &others, ask).await {
+    if !confirm_majority(groups, group_id, replica, &others).await {
         return tracing::debug!(%replica, ?others, "the replica is still needed");
     }
     match groups.cluster.propose(&Command::ReplaceReplica { replica }).await {
@@ -136,6 +151,9 @@ pub(crate) async fn free_predecessors(groups: &Groups, replica: &Replica) {
         let is_replaced = voters.contains(&replica.id.0) && !voters.contains(&old.id().0);
         let is_needed = !is_settled || !is_replaced;
         if is_needed && !retire_early_for_space(groups, &successor, &old).await {
+            continue;
+        }
+        if HeldBase::keeps_predecessor(&old, &successor) {
             continue;
         }
         tracing::warn!(replica = %old.id(), successor = %replica.id, "freeing a replaced replica");

@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::refill::Refills;
 use super::{Repair, resync};
-use crate::groups::{MoveLeaderV1, Moved, Rota, Told};
+use crate::groups::{MoveLeaderV1, Moved, Rota, Told, give_up_held_bases};
 
 const ROUND: Duration = Duration::from_secs(2);
 
@@ -46,6 +46,7 @@ impl Repair {
         loop {
             let env = &self.env;
             resync::drop_stale(&self);
+            give_up_held_bases(&self.groups).await;
             for group in rota.groups(&self.groups) {
                 // It has the only copy of some entries, so an administrator decides on it.
                 if group.replica().has_diverged() {

@@ -309,6 +309,7 @@ impl Pulling<'_> {
 
     async fn all(&self, replica: &Replica, incoming: &mut Incoming) -> Result<(), Stopped> {
         incoming.resync.expect(&self.snapshots, &self.hidden, self.sequence);
+        incoming.resync.check_bases().map_err(Stopped::NotTaken)?;
         self.holes(incoming).await?;
         let Some(mut gap) = incoming.reach.gap(self.sequence) else { return Ok(()) };
         let mut page = self.page(gap.since, gap.from.into(), true, false).await?;

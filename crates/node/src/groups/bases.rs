@@ -1,0 +1,59 @@
+//! Gives up a base that the pool holds for a clone, if holding it would stop a repair for good.
+//!
+//! A full pool may have no room for the clone's own copy of the base. And a resync of the source
+//! may wait for a clone's replica that will never catch up. In both cases the base goes only while
+//! a majority of each clone is in sync elsewhere (hazard **missing-base**).
+
+use ballast_raft_store::replica::{HeldBase, Replica};
+
+use super::{Groups, events, successor};
+
+/// Does nothing unless the pool holds a base.
+pub(crate) async fn give_up_held_bases(groups: &Groups) {
+    let held: Vec<HeldBase> = groups.pool.replicas().iter().flat_map(HeldBase::all_in).collect();
+    for base in held.iter().filter(|base| !base.clones.is_empty()) {
+        let Some(why) = why_in_the_way(groups, base) else { continue };
+        if !are_safe_elsewhere(groups, &base.clones).await {
+            continue;
+        }
+        base.give_up();
+        let (snapshot, clone, more) =
+            (base.snapshot, name_of(groups, &base.clones[0]), base.clones.len() - 1);
+        let others = if more > 0 { format!(" and {more} more") } else { String::new() };
+        tracing::warn!(%snapshot, clone, more, why, "freeing a base that a clone here still needs");
+        let text = format!(
+            "has freed the deleted snapshot {snapshot} although its copy of the clone \
+            {clone}{others} still read it: {why}"
+        );
+        events::record(groups, text);
+        // Its space may be enough, which the next round shows.
+        return;
+    }
+}
+
+fn why_in_the_way(groups: &Groups, base: &HeldBase) -> Option<&'static str> {
+    let pool = &groups.pool;
+    if pool.space_report().full || pool.replicas().iter().any(Replica::lacks_space_for_resync) {
+        return Some("the pool has no space to catch up");
+    }
+    let takes_part = |clone: &Replica| {
+        let running = groups.group(clone.group_id()).map(|group| group.replica().id());
+        running == Some(clone.id()) && !clone.has_diverged()
+    };
+    (base.delays_resync && !base.clones.iter().all(takes_part))
+        .then_some("that copy does not catch up, and the repair of its source waited for it")
+}
+
+async fn are_safe_elsewhere(groups: &Groups, clones: &[Replica]) -> bool {
+    for clone in clones {
+        if !successor::can_do_without(groups, clone.group_id(), clone.id()).await {
+            return false;
+        }
+    }
+    true
+}
+
+fn name_of(groups: &Groups, clone: &Replica) -> String {
+    let id = clone.descriptor().volume;
+    groups.cluster.state().volume(id).map_or_else(|| id.to_string(), |it| it.name.clone())
+}
