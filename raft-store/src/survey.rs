@@ -303,6 +303,10 @@ struct ReadOnly<F: File> {
 }
 
 impl<F: File + 'static> PageIo for ReadOnly<F> {
+    fn stores_ends(&self) -> bool {
+        false
+    }
+
     fn append_page(&self, _: Bytes) -> Result<PageAddress, PageIoError> {
         Err(PageIoError("the pool is only looked at".into()))
     }

@@ -1,6 +1,7 @@
 //! Damaged pages of an extent map: only reads of the blocks they mapped are refused, and a peer
 //! restores those blocks while the log keeps advancing.
 
+mod ends;
 pub mod last_copy;
 mod leaks;
 mod search;

@@ -27,6 +27,10 @@ struct Disk {
 }
 
 impl PageIo for Disk {
+    fn stores_ends(&self) -> bool {
+        true
+    }
+
     fn append_page(&self, page: Bytes) -> Result<PageAddress, PageIoError> {
         let offset = self.next.get().max(4096);
         self.next.set(offset + page.len() as u64);

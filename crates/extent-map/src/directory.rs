@@ -248,7 +248,7 @@ pub(crate) fn encode_leaf(
         let bytes = RANGE_ENTRY + SLOT_ENTRY * range.slots().len() + LABEL_BYTES * labels;
         if header.count > 0 && page.len() + bytes > LEAF_PAGE_BYTES {
             let full = std::mem::replace(&mut page, PageHeader::space(bytes));
-            pages.push(header.seal_leaf(full, labelled));
+            pages.push(header.seal_as(full, labelled));
             (header.count, header.newest) = (0, 0);
         }
         let within = u8::try_from(i).expect("a leaf has 256 ranges");
@@ -275,7 +275,7 @@ pub(crate) fn encode_leaf(
         }
     }
     if header.count > 0 {
-        pages.push(header.seal_leaf(page, labelled));
+        pages.push(header.seal_as(page, labelled));
     }
     pages
 }

@@ -8,7 +8,7 @@ use crate::delta::ChangeKind;
 use crate::directory::Slot;
 use crate::limits::STEP_VERSIONS;
 use crate::lookup::{Loaded, Missing, page_of};
-use crate::page::{PageKind, chunk_records};
+use crate::page::{Format, PageKind, chunk_records};
 use crate::place::Place;
 use crate::state::{State, range_of};
 use crate::types::{DiffData, DiffRun, FreedSink, Lacks, MapError, PageIo};
@@ -46,7 +46,7 @@ impl State {
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
         let slots = self.directory.range(range).expect("present").slots().iter();
         let chunks = slots.filter(|it| it.kind == PageKind::Chunk && may_have_newer(it, since));
-        let all = chunks.map(|slot| chunk_records(slot.bytes())).sum::<usize>() + 256;
+        let all = chunks.map(|it| chunk_records(it.bytes(), Format::Plain)).sum::<usize>() + 256;
         let more = (versions.saturating_mul(256) / all).clamp(1, 256) - 1;
         Some(Window { range, first, last: first.saturating_add(more as u8) })
     }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use self::holds::Holds;
 use self::lookup::{Loaded, Missing};
 use self::merge::Prune;
-use self::page::Page;
+use self::page::{Format, Page};
 use self::state::State;
 use self::version::TOMBSTONE;
 
@@ -242,7 +242,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     async fn merge_range(&self, range: u32, prune: Prune) -> Result<(), MapError> {
         let mut loaded = Loaded::new();
         loop {
-            let merged = self.state.borrow_mut().merge_range(range, prune, &loaded);
+            let format = if self.io.stores_ends() { Format::WithEnds } else { Format::Plain };
+            let merged = self.state.borrow_mut().merge_range(range, prune, format, &loaded);
             match merged {
                 Ok(merged) => {
                     self.cache.subtract(merged.uncached);

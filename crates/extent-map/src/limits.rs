@@ -3,11 +3,11 @@
 //! The caller bounds the delta, the dirty pages and the cache, because all maps of a pool share
 //! that memory.
 
-/// Largest page, in bytes. Most pages are below 16 KiB;
+/// Largest page, in bytes. Most pages are below 21 KiB;
 /// only the directory entry of a MiB with millions of versions gets near the limit.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// Records of a full history chunk: about 16 KiB.
+/// Records of a full history chunk: about 21 KiB.
 pub const CHUNK_RECORDS_MAX: usize = 840;
 
 /// Bytes of a leaf page, exceeded only if a single range needs more.

@@ -55,7 +55,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let (mut state, mut unread) = (State::new(root.holds), Unread::default());
         state.generation = root.generation;
         state.floor = root.floor;
-        let loss = Loss { upto, before: None, is_recent: false };
+        let loss = Loss { upto, before: None, is_recent: false, has_true_ends: false };
         for ranges in load_leaves(&mut state, &*io, &root.leaves, &mut unread.errors).await {
             state.lose_ranges(ranges.clone());
             unread.lost.add(first_block(ranges.start)..first_block(ranges.end), loss);

@@ -2,7 +2,8 @@
 //!
 //! A map abandons only the page that it can't read. It then lacks some versions of some blocks, and
 //! every version that it still has is a real one. So a block is known again once it has a version
-//! that is newer than all that are missing, or once a peer has supplied those.
+//! that is newer than all that are missing, or once a peer has supplied those. If only history is
+//! lost, a snapshot also knows each version that it shows and that was replaced after it.
 
 use std::ops::Range;
 
@@ -13,7 +14,7 @@ use crate::block_runs::BlockRuns;
 use crate::delta::ChangeKind;
 use crate::directory::{Slot, Slots};
 use crate::limits::LOST_RUNS_MAX;
-use crate::lookup::{Best, HEAD};
+use crate::lookup::{Best, HEAD, Loaded, page_of};
 use crate::merge::Prune;
 use crate::page::PageKind;
 use crate::state::{State, range_of};
@@ -29,6 +30,9 @@ pub struct Loss {
     pub before: Option<Sequence>,
     /// Only the last changes are missing, so what the map shows is worth salvaging.
     pub is_recent: bool,
+    /// The newest version was never missing, so [`ExtentMap::proven`] holds. Otherwise a merge may
+    /// have taken an older version for the newest, and noted a later write as its end.
+    pub has_true_ends: bool,
 }
 
 impl Loss {
@@ -42,6 +46,7 @@ impl Loss {
             upto: self.upto.max(other.upto),
             before: self.before.zip(other.before).map(|(one, other)| one.max(other)),
             is_recent: self.is_recent && other.is_recent,
+            has_true_ends: self.has_true_ends && other.has_true_ends,
         }
     }
 }
@@ -114,7 +119,10 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// knows which payload the page referred to. Returns the blocks that it may have had versions
     /// of, or `None` if it was abandoned or replaced already.
     pub fn lose(&self, first: u64, at: PageAddress) -> Option<(Range<u64>, Loss)> {
-        let (uncached, within, loss) = self.state.borrow_mut().lose_page(range_of(first), at)?;
+        let (uncached, within, mut loss) =
+            self.state.borrow_mut().lose_page(range_of(first), at)?;
+        // Below that level a merge raises labels across the lost page.
+        loss.has_true_ends &= self.io.stores_ends();
         self.cache.subtract(uncached);
         Some((first + within.start..first + within.end, loss))
     }
@@ -137,6 +145,21 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         .await
     }
 
+    /// For each block of `range`: whether the version that it shows at `at` was still the newest
+    /// then, so that no lost page of history can have the right one.
+    ///
+    /// # Errors
+    /// [`MapError`].
+    pub async fn proven(&self, at: Sequence, range: BlockRange) -> Result<Vec<bool>, MapError> {
+        self.with_pages(|state, loaded| {
+            let mut shown = vec![Best::NONE; range.count as usize];
+            state.look(at.0, range, loaded, &mut shown)?;
+            let blocks = (range.start..).zip(shown);
+            Ok(blocks.map(|(block, it)| state.proves(at.0, block, it.sequence, loaded)).collect())
+        })
+        .await
+    }
+
     /// Merges the changes of the range that has `block`.
     ///
     /// # Errors
@@ -147,6 +170,25 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 }
 
 impl State {
+    /// Whether `block` still had the version of `sequence` at `at`. Call it after a look-up at
+    /// `at`, which has brought in the pages that can tell.
+    fn proves(&self, at: u64, block: u64, sequence: u64, loaded: &Loaded) -> bool {
+        let within = (block % RANGE_BLOCKS) as u8;
+        let slots = self.directory.range(range_of(block)).map_or(&[][..], |it| it.slots());
+        let mut pages = slots.iter().filter_map(|slot| Some((slot, page_of(slot, loaded)?)));
+        pages.any(|(slot, page)| {
+            if slot.kind.is_head() {
+                // It is the tip or an unmerged change, so all that is in history is older.
+                return page.tip(within).is_some_and(|tip| tip.sequence <= sequence);
+            }
+            let mut is_proven = false;
+            page.for_each_ended((within, within), slot.label, |version, end| {
+                is_proven |= version.sequence == sequence && at < end;
+            });
+            is_proven
+        })
+    }
+
     /// Returns the bytes that left the cache, and which blocks of the range have lost what.
     fn lose_page(&mut self, range: u32, at: PageAddress) -> Option<(usize, Range<u64>, Loss)> {
         let pages = self.directory.range(range)?;
@@ -172,7 +214,8 @@ impl State {
             self.keep_trims(range);
             (0..RANGE_BLOCKS, newest, None)
         };
-        Some((uncached, within, Loss { upto: Sequence(upto), before, is_recent: false }))
+        let (upto, has_true_ends) = (Sequence(upto), before.is_some());
+        Some((uncached, within, Loss { upto, before, is_recent: false, has_true_ends }))
     }
 
     /// Makes the unmerged trims of a range leave tombstones, although what they hide is lost.
@@ -192,7 +235,8 @@ impl State {
 mod tests {
     use super::*;
 
-    const HEAD_PAGE: Loss = Loss { upto: Sequence(7), before: None, is_recent: false };
+    const HEAD_PAGE: Loss =
+        Loss { upto: Sequence(7), before: None, is_recent: false, has_true_ends: false };
 
     #[test]
     fn blocks_between_two_lost_pages_are_not_lost() {

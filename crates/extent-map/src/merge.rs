@@ -6,6 +6,9 @@
 //! A *tip* is the newest version of a block. A range's tips make up its *head* page; all other
 //! versions are history, in *chunk* pages.
 //!
+//! A version's *end* is noted once, when it stops being the tip, and can only fall afterwards. It
+//! is never taken from the next version in history, because a page in between may be lost.
+//!
 //! A merge has five phases:
 //! 1. [`Work::gather`] takes the versions out of the range's pages.
 //! 2. [`Work::apply`] adds the delta's writes and follows its moves.
@@ -20,7 +23,7 @@ use crate::directory::{Range, Slot, Slots};
 use crate::label::Label;
 use crate::limits::CHUNK_RECORDS_MAX;
 use crate::lookup::{Loaded, Missing, page_of};
-use crate::page::{Page, PageKind};
+use crate::page::{Format, Page, PageKind, chunk_records};
 use crate::state::State;
 use crate::version::{TOMBSTONE, Version};
 
@@ -35,9 +38,12 @@ const FRESH: usize = usize::MAX;
 struct Entry {
     version: Version,
     source: usize,
+    /// No snapshot from the version's sequence up to below this one shows another version. 0 if
+    /// that is not known.
+    end: u64,
 }
 
-/// A version that stays, and what is known of its end.
+/// A version that stays in history, and the label that it adds to its chunk's.
 #[derive(Clone, Copy)]
 struct Ended {
     entry: Entry,
@@ -45,6 +51,10 @@ struct Ended {
 }
 
 impl Entry {
+    fn fresh(version: Version) -> Self {
+        Self { version, source: FRESH, end: 0 }
+    }
+
     /// Whether it came from a history page.
     fn is_history(&self, slots: &[Slot]) -> bool {
         slots.get(self.source).is_some_and(|slot| slot.kind == PageKind::Chunk)
@@ -98,6 +108,10 @@ struct Work {
     gathered: Gathered,
     /// Whether the range has history pages.
     has_history: bool,
+    /// Per block: the sequence of its tip before the merge, or 0.
+    old_tips: [u64; 256],
+    /// Per slot: whether it is a gathered chunk whose records have no ends.
+    is_plain: Vec<bool>,
     freed: Vec<u64>,
 }
 
@@ -107,6 +121,7 @@ impl State {
         &mut self,
         range: u32,
         prune: Prune,
+        format: Format,
         loaded: &Loaded,
     ) -> Result<Merged, Vec<Missing>> {
         let wide: Vec<_> = self.wide.iter().filter(|wide| wide.within(range).is_some()).collect();
@@ -124,10 +139,10 @@ impl State {
             || entry.lacks_head()
             || entry.has_history() && sequences.any(|sequence| sequence <= entry.newest);
         let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
-        let mut work = Work::gather(range, entry, gathered, loaded)?;
+        let mut work = Work::gather(range, entry, gathered, format, loaded)?;
         let mut before = work.ends();
         if let Err(NeedsHistory) = work.apply(delta) {
-            work = Work::gather(range, entry, Gathered::All, loaded)?;
+            work = Work::gather(range, entry, Gathered::All, format, loaded)?;
             before = work.ends();
             work.apply(delta).expect("all history is gathered");
         }
@@ -145,7 +160,7 @@ impl State {
         let newest = trims.last().map_or(0, |trim| trim.sequence);
         let newest = newest.max(delta.map_or(0, |delta| delta.newest)).max(entry.newest);
         let (freed, after) = (std::mem::take(&mut work.freed), work.ends());
-        let slots = work.emit(range, entry.slots());
+        let slots = work.emit(range, entry.slots(), format);
         let is_same = |(kept, slot): (&Kept, &Slot)| match kept {
             Kept::Old(_, label) => *label == slot.label,
             Kept::Fresh(..) => false,
@@ -215,18 +230,26 @@ impl Work {
         range: u32,
         pages: &Range,
         gathered: Gathered,
+        format: Format,
         loaded: &Loaded,
     ) -> Result<Self, Vec<Missing>> {
         let (slots, has_history) = (pages.slots(), pages.has_history());
-        let crowded = crowded(slots);
+        let crowded = crowded(slots, format);
         let (mut entries, mut missing) = (Vec::new(), Vec::new());
+        let (mut old_tips, mut is_plain) = ([0; 256], vec![false; slots.len()]);
         for (source, slot) in slots.iter().enumerate() {
             if gathered == Gathered::Heads && !slot.kind.is_head() && !crowded[source] {
                 continue;
             }
             match page_of(slot, loaded) {
+                Some(page) if slot.kind.is_head() => page.for_each(0, 255, |version| {
+                    old_tips[usize::from(version.block)] = version.sequence;
+                    entries.push(Entry { version, source, end: 0 });
+                }),
                 Some(page) => {
-                    page.for_each(0, 255, |version| entries.push(Entry { version, source }));
+                    is_plain[source] = !page.has_ends();
+                    let push = |version, end| entries.push(Entry { version, source, end });
+                    page.for_each_ended((0, 255), slot.label, push);
                 }
                 None => missing.push(Missing::of(range, slot)),
             }
@@ -235,7 +258,8 @@ impl Work {
             return Err(missing);
         }
         entries.sort_by_key(|entry| entry.version.key());
-        Ok(Self { entries, changed: crowded, gathered, has_history, freed: Vec::new() })
+        let (changed, freed) = (crowded, Vec::new());
+        Ok(Self { entries, changed, gathered, has_history, old_tips, is_plain, freed })
     }
 
     /// Whether the range has versions that were not gathered.
@@ -258,7 +282,7 @@ impl Work {
             match change.kind {
                 ChangeKind::Write | ChangeKind::Mark => {
                     let versions = (change.start..=change.last).map(|block| change.version(block));
-                    added.extend(versions.map(|version| Entry { version, source: FRESH }));
+                    added.extend(versions.map(Entry::fresh));
                 }
                 ChangeKind::Trim => {}
                 ChangeKind::Move => {
@@ -291,7 +315,7 @@ impl Work {
                 if let Some(changed) = changed.get_mut(earlier.source) {
                     *changed = true;
                 }
-                *earlier = *later;
+                *earlier = Entry { end: earlier.end, ..*later };
             }
             same
         });
@@ -352,7 +376,10 @@ impl Work {
 
     /// Sorts what is left into pages: the newest versions into the head, the rest into history.
     /// Pages in which nothing changed stay.
-    fn emit(mut self, range: u32, slots: &[Slot]) -> Vec<Kept> {
+    fn emit(mut self, range: u32, slots: &[Slot], format: Format) -> Vec<Kept> {
+        if format == Format::WithEnds {
+            self.note_ends(slots);
+        }
         let (tips, others) = self.tips(slots);
         // When a version moves to another page, its old page must be rewritten too.
         let entries = others.iter().map(|ended| &ended.entry);
@@ -377,12 +404,42 @@ impl Work {
                 }
             });
         }
-        self.emit_history(range, slots, &others, &mut kept);
+        kept.extend(self.emit_history(range, slots, &others, format));
         kept
     }
 
+    /// Gives an end to each version that has just been replaced as the tip, and lowers the ends
+    /// that an older version has arrived before. A version that arrives below the tip gets none.
+    fn note_ends(&mut self, slots: &[Slot]) {
+        let mut lowest = vec![u64::MAX; slots.len()];
+        for i in 1..self.entries.len() {
+            let next = self.entries[i].version;
+            let entry = &mut self.entries[i - 1];
+            if !entry.version.is_replaced_by(&next) {
+                continue;
+            }
+            if entry.is_history(slots) {
+                lowest[entry.source] = lowest[entry.source].min(next.sequence);
+                self.changed[entry.source] |= next.sequence < entry.end;
+            } else if entry.version.sequence >= self.old_tips[usize::from(next.block)] {
+                entry.end = next.sequence;
+            }
+            entry.end = entry.end.min(next.sequence);
+        }
+        // The label of a plain chunk stands for its ends, so they are stored before it rises.
+        for (i, slot) in slots.iter().enumerate().filter(|_| self.gathered == Gathered::All) {
+            self.changed[i] |= self.is_plain[i] && lowest[i] > slot.label.lowest();
+        }
+    }
+
     /// Keeps the history pages that have not changed, and packs the other `versions` into new ones.
-    fn emit_history(&self, range: u32, slots: &[Slot], versions: &[Ended], kept: &mut Vec<Kept>) {
+    fn emit_history(
+        &self,
+        range: u32,
+        slots: &[Slot],
+        versions: &[Ended],
+        format: Format,
+    ) -> Vec<Kept> {
         let (mut loose, mut labels) = (Vec::new(), vec![None::<Label>; slots.len()]);
         for &ended in versions {
             let source = ended.entry.source;
@@ -395,15 +452,19 @@ impl Work {
         }
         let chunks = slots.iter().enumerate().filter(|(_, slot)| slot.kind == PageKind::Chunk);
         let chunks = chunks.filter(|(i, _)| !self.changed[*i]);
-        kept.extend(chunks.map(|(i, slot)| Kept::Old(i, labels[i].unwrap_or(slot.label))));
+        let mut kept =
+            Vec::from_iter(chunks.map(|(i, slot)| Kept::Old(i, labels[i].unwrap_or(slot.label))));
         // By end, so that each chunk of a long history has a narrow label.
         loose.sort_by_key(|ended| ended.label.lowest());
-        for these in loose.chunks(CHUNK_RECORDS_MAX) {
+        for these in loose.chunks_mut(CHUNK_RECORDS_MAX) {
             let label = these.iter().fold(these[0].label, |all, ended| all.and(ended.label));
-            let mut versions: Vec<Version> = these.iter().map(|it| it.entry.version).collect();
-            versions.sort_unstable_by_key(Version::key);
-            kept.push(Kept::Fresh(Page::chunk(range, &versions), label));
+            these.sort_unstable_by_key(|it| it.entry.version.key());
+            let (versions, ends): (Vec<Version>, Vec<u64>) =
+                these.iter().map(|it| (it.entry.version, it.entry.end)).unzip();
+            let ends = (format == Format::WithEnds).then_some(&ends[..]);
+            kept.push(Kept::Fresh(Page::chunk(range, &versions, ends), label));
         }
+        kept
     }
 
     /// The newest version of each block, and all others.
@@ -443,19 +504,19 @@ fn add_tombstone(group: &mut Vec<Entry>, sequence: u64) {
     let block = hidden.version.block;
     let version = Version { sequence, place: TOMBSTONE, crc: 0, block };
     let at = group.partition_point(|entry| entry.version.key() < version.key());
-    group.insert(at, Entry { version, source: FRESH });
+    group.insert(at, Entry::fresh(version));
 }
 
 /// Marks the chunks to merge: those in a size tier that has at least [`TIER_CHUNKS`]. Full chunks
 /// are never merged.
-fn crowded(slots: &[Slot]) -> Vec<bool> {
+fn crowded(slots: &[Slot], format: Format) -> Vec<bool> {
     const FULL: u32 = 3;
     let tier = |slot: &Slot| {
-        // About 13, 105 and 735 records: merging `TIER_CHUNKS` chunks of one tier reaches the next.
-        match slot.bytes() {
-            0..282 => 0,
-            282..2032 => 1,
-            2032..14_000 => 2,
+        // Merging `TIER_CHUNKS` chunks of one tier reaches the next.
+        match chunk_records(slot.bytes(), format) {
+            0..14 => 0,
+            14..106 => 1,
+            106..736 => 2,
             _ => FULL,
         }
     };

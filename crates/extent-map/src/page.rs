@@ -8,26 +8,44 @@ use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
 use bytes::Bytes;
 
+use crate::label::Label;
 use crate::limits::{CHUNK_RECORDS_MAX, PAGE_BYTES_MAX};
 use crate::version::{ONLY_BRANCH, TOMBSTONE, Version, check_branch, get, get32, put};
 
 pub(crate) const HEADER_BYTES: usize = 32;
 const FORMAT_VERSION: u8 = 1;
-/// The version of a leaf whose chunk entries have labels.
-const LABELLED_LEAF_VERSION: u8 = 2;
+/// The version of a leaf whose chunk entries have labels, and of a chunk whose records have ends.
+const EXTENDED_VERSION: u8 = 2;
 const DENSE_ENTRY: usize = 15;
 const DENSE_BYTES: usize = HEADER_BYTES + 256 * DENSE_ENTRY;
 const RUN_ENTRY: usize = 14;
 const RECORD: usize = 19;
+const END_BYTES: usize = 6;
 
-/// The records of a history chunk of this length.
-pub(crate) fn chunk_records(bytes: usize) -> usize {
-    bytes.saturating_sub(HEADER_BYTES) / RECORD
+/// How new history chunks are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// As feature level 6 knows them.
+    Plain,
+    /// Each record has its version's end.
+    WithEnds,
+}
+
+/// The records of a history chunk of this length and format.
+pub(crate) fn chunk_records(bytes: usize, format: Format) -> usize {
+    let record = if format == Format::WithEnds { RECORD + END_BYTES } else { RECORD };
+    bytes.saturating_sub(HEADER_BYTES) / record
 }
 
 /// Whether a leaf page has labels.
 pub(crate) fn is_labelled(leaf: &[u8]) -> bool {
-    leaf[5] == LABELLED_LEAF_VERSION
+    leaf[5] == EXTENDED_VERSION
+}
+
+/// The length of each record in a history chunk.
+#[inline]
+fn record_bytes(chunk: &[u8]) -> usize {
+    if chunk[5] == EXTENDED_VERSION { RECORD + END_BYTES } else { RECORD }
 }
 
 /// The kind of a page, with its number on disk.
@@ -81,14 +99,14 @@ pub(crate) struct PageHeader {
 impl PageHeader {
     /// Writes the header and the checksum into the space at the start of `page`.
     pub fn seal(&self, page: Vec<u8>) -> Bytes {
-        self.seal_leaf(page, false)
+        self.seal_as(page, false)
     }
 
-    /// Like [`Self::seal`], for a leaf that may have labels.
-    pub fn seal_leaf(&self, mut page: Vec<u8>, labelled: bool) -> Bytes {
+    /// Like [`Self::seal`], for a leaf that may have labels, or a chunk that may have ends.
+    pub fn seal_as(&self, mut page: Vec<u8>, is_extended: bool) -> Bytes {
         assert!(page.len() >= HEADER_BYTES && page.len() <= PAGE_BYTES_MAX);
         page[4] = self.kind as u8;
-        page[5] = if labelled { LABELLED_LEAF_VERSION } else { FORMAT_VERSION };
+        page[5] = if is_extended { EXTENDED_VERSION } else { FORMAT_VERSION };
         page[6] = self.first;
         page[7] = self.last;
         page[8..12].copy_from_slice(&self.subject.to_le_bytes());
@@ -119,7 +137,8 @@ impl PageHeader {
         if crc != get32::<4>(page, 0) {
             return Err("not the page that was written here last");
         }
-        if page[5] != FORMAT_VERSION && !(is_labelled(page) && page[4] == PageKind::Leaf as u8) {
+        let may_be_extended = [PageKind::Leaf as u8, PageKind::Chunk as u8].contains(&page[4]);
+        if page[5] != FORMAT_VERSION && !(page[5] == EXTENDED_VERSION && may_be_extended) {
             return Err("unknown version");
         }
         let kind = PageKind::from_byte(page[4]).ok_or("unknown kind")?;
@@ -190,7 +209,7 @@ impl Page {
         match kind {
             PageKind::HeadDense if body == 256 * DENSE_ENTRY => {}
             PageKind::HeadRuns => check_runs(&bytes, count)?,
-            PageKind::Chunk if body == count * RECORD => check_chunk(&bytes, count)?,
+            PageKind::Chunk if body == count * record_bytes(&bytes) => check_chunk(&bytes, count)?,
             _ => return Err("length"),
         }
         Ok(Self::trusted(bytes))
@@ -222,19 +241,48 @@ impl Page {
     }
 
     /// Builds a history chunk from 1 to [`CHUNK_RECORDS_MAX`] versions, ascending by
-    /// [`Version::key`].
-    pub fn chunk(range: u32, versions: &[Version]) -> Self {
+    /// [`Version::key`], and the end of each if it is to have them.
+    pub fn chunk(range: u32, versions: &[Version], ends: Option<&[u64]>) -> Self {
         assert!(!versions.is_empty() && versions.len() <= CHUNK_RECORDS_MAX);
-        let mut page = PageHeader::space(versions.len() * RECORD);
-        for version in versions {
+        let mut page = PageHeader::space(versions.len() * (RECORD + END_BYTES));
+        for (nth, version) in versions.iter().enumerate() {
             page.push(version.block);
             page.extend_from_slice(&put::<3>(ONLY_BRANCH.into()));
             page.extend_from_slice(&put::<6>(version.sequence));
             page.extend_from_slice(&put::<5>(version.place));
             page.extend_from_slice(&version.crc.to_le_bytes());
+            page.extend(ends.into_iter().flat_map(|ends| put::<END_BYTES>(ends[nth])));
         }
         let header = header_of(PageKind::Chunk, range, versions.len(), versions);
-        Self::trusted(header.seal(page))
+        Self::trusted(header.seal_as(page, ends.is_some()))
+    }
+
+    /// Whether it is a chunk whose records have ends.
+    pub fn has_ends(&self) -> bool {
+        record_bytes(&self.bytes) > RECORD
+    }
+
+    /// Like [`Self::for_each`] for a chunk, with the end of each version. A record that has none
+    /// gets the lowest of the chunk's `label`.
+    pub fn for_each_ended(
+        &self,
+        (first, last): (u8, u8),
+        label: Label,
+        mut each: impl FnMut(Version, u64),
+    ) {
+        for i in self.records_of(first, last) {
+            let at = HEADER_BYTES + i * (RECORD + END_BYTES) + RECORD;
+            let end = self.has_ends().then(|| get::<END_BYTES>(&self.bytes, at));
+            each(self.record(i), end.unwrap_or(label.lowest()));
+        }
+    }
+
+    /// The numbers of a chunk's records of blocks `first..=last`.
+    fn records_of(&self, first: u8, last: u8) -> impl Iterator<Item = usize> {
+        let length = record_bytes(&self.bytes);
+        let block = move |i: usize| self.bytes[HEADER_BYTES + i * length];
+        let from = partition(self.count, |i| block(i) >= first);
+        (from..self.count).take_while(move |&i| block(i) <= last)
     }
 
     /// The version of `block` in a head page.
@@ -266,16 +314,7 @@ impl Page {
                     }
                 }
             }
-            PageKind::Chunk => {
-                let block = |i: usize| self.bytes[HEADER_BYTES + i * RECORD];
-                let from = partition(self.count, |i| block(i) >= first);
-                for i in from..self.count {
-                    if block(i) > last {
-                        break;
-                    }
-                    each(self.record(i));
-                }
-            }
+            PageKind::Chunk => self.records_of(first, last).for_each(|i| each(self.record(i))),
             PageKind::Leaf | PageKind::Changes => {}
         }
     }
@@ -325,7 +364,7 @@ pub(crate) fn mapped_max(page_bytes: usize) -> usize {
 }
 
 fn record(bytes: &[u8], i: usize) -> Version {
-    let at = HEADER_BYTES + i * RECORD;
+    let at = HEADER_BYTES + i * record_bytes(bytes);
     let entry = &bytes[at..at + RECORD];
     Version {
         block: entry[0],
@@ -423,7 +462,7 @@ fn check_runs(bytes: &[u8], count: usize) -> Result<(), &'static str> {
 }
 
 fn check_chunk(bytes: &[u8], count: usize) -> Result<(), &'static str> {
-    for entry in bytes[HEADER_BYTES..].as_chunks::<RECORD>().0 {
+    for entry in bytes[HEADER_BYTES..].chunks_exact(record_bytes(bytes)) {
         check_branch(get32::<3>(entry, 1), ONLY_BRANCH)?;
     }
     let sorted = (1..count).all(|i| record(bytes, i - 1).key() < record(bytes, i).key());

@@ -41,6 +41,10 @@ pub trait PageIo {
         pages.into_iter().map(|page| self.append_page(page)).collect()
     }
 
+    /// Whether history may be written with the end of each version, which older releases can't
+    /// read. Once true, it stays so.
+    fn stores_ends(&self) -> bool;
+
     /// Reads exactly the bytes of a page. Checksums are checked by the map.
     fn read_page(&self, at: PageAddress) -> impl Future<Output = Result<Bytes, PageIoError>>;
 }

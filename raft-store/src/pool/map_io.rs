@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::{AlignedBuf, ReplicaId};
+use ballast_block::{AlignedBuf, Feature, ReplicaId};
 use ballast_extent_map::{FreedSink, PageAddress, PageIo, PageIoError, Place};
 use bytes::Bytes;
 
@@ -104,6 +104,10 @@ impl PageIo for MapIo {
             rest = later;
         }
         Ok(addresses)
+    }
+
+    fn stores_ends(&self) -> bool {
+        self.streams.level().has(Feature::ReplacedAt)
     }
 
     async fn read_page(&self, at: PageAddress) -> Result<Bytes, PageIoError> {

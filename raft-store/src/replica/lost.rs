@@ -188,7 +188,8 @@ impl ReplicaInner {
         }
         let map = self.map();
         self.snapshots.all().values().for_each(|at| map.add_snapshot(*at));
-        self.lose(ALL, Loss { upto: self.newest_in_map(), before: None, is_recent: true });
+        let upto = self.newest_in_map();
+        self.lose(ALL, Loss { upto, before: None, is_recent: true, has_true_ends: false });
         self.shared.work.notify_one();
     }
 
@@ -217,14 +218,18 @@ impl ReplicaInner {
     }
 
     /// For each block of `range`, the loss that may have taken what the snapshot or pin at `at`
-    /// shows. A block has none if its version is newer than all that are lost, or if the head,
-    /// which has lost nothing of it, still shows the same version.
+    /// shows. A block has none if its version is newer than all that are lost, or is known to
+    /// have been replaced only later, or if the head, which has lost nothing of it, still shows it.
     pub(crate) async fn unknown_in(
         &self,
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Option<Loss>>, MapError> {
         let sequences = self.map().sequences(at, range).await?;
+        let proven = match at {
+            Some(at) => self.map().proven(at, range).await?,
+            None => vec![false; sequences.len()],
+        };
         // Last, so that the losses are judged by the head as it is now.
         let newest = self.map().sequences(None, range).await?;
         let is_unchanged = |nth: usize| newest[nth] != Sequence(0) && Some(newest[nth]) <= at;
@@ -233,8 +238,9 @@ impl ReplicaInner {
         for (blocks, loss) in self.losses.of(at, range.start..range.end()) {
             let newest_lost = if trusts_any { Sequence(0) } else { loss.upto };
             for nth in blocks.map(|block| (block - range.start) as usize) {
-                let is_known =
-                    sequences[nth] > newest_lost || (!loss.concerns(None) && is_unchanged(nth));
+                let is_known = sequences[nth] > newest_lost
+                    || (loss.has_true_ends && proven[nth])
+                    || (!loss.concerns(None) && is_unchanged(nth));
                 unknown[nth] = (!is_known).then_some(loss);
             }
         }
@@ -306,7 +312,7 @@ pub(crate) async fn load_map(
         let (map, mut lost) = (ExtentMap::new(io.clone(), &shared.pages), LostBlocks::default());
         // The refill brings their versions back.
         snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(at));
-        lost.add(ALL, Loss { upto, before: None, is_recent: false });
+        lost.add(ALL, Loss { upto, before: None, is_recent: false, has_true_ends: false });
         (map, lost, errors)
     };
     let loaded = ExtentMap::load_partly(&saved.map, io.clone(), &shared.pages, upto).await;

@@ -93,7 +93,7 @@ impl Replica {
     }
 
     /// Marks as worth salvaging the versions that a snapshot may have shared with the head until
-    /// after its history was lost. The map keeps no proof of that, so they stay doubtful.
+    /// after its history was lost, but whose ends are not known. They stay doubtful.
     async fn keep_replaced_later(
         &self,
         at: Option<Sequence>,

@@ -135,6 +135,8 @@ pub(crate) struct LostV1 {
     pub before: Option<u64>,
     #[prost(bool, tag = "5")]
     pub is_recent: bool,
+    #[prost(bool, tag = "6")]
+    pub has_true_ends: bool,
 }
 
 impl ReplicaV1 {
@@ -146,21 +148,17 @@ impl ReplicaV1 {
     /// What its map had lost.
     pub fn lost(&self) -> LostBlocks {
         let mut lost = LostBlocks::default();
-        for &LostV1 { start, end, upto, before, is_recent } in &self.lost_runs {
-            lost.add(
-                start..end,
-                Loss { upto: Sequence(upto), before: before.map(Sequence), is_recent },
-            );
+        for &LostV1 { start, end, upto, before, is_recent, has_true_ends } in &self.lost_runs {
+            let (upto, before) = (Sequence(upto), before.map(Sequence));
+            lost.add(start..end, Loss { upto, before, is_recent, has_true_ends });
         }
         if self.map_lost && lost.is_empty() {
             let blocks =
                 if self.lost_end == 0 { 0..u64::MAX } else { self.lost_from..self.lost_end };
             let before = Some(Sequence(self.lost_before)).filter(|it| it.0 > 0);
             // The range may cover whole pages, so what the map shows is worth salvaging.
-            lost.add(
-                blocks,
-                Loss { upto: self.newest_in_map(), before, is_recent: before.is_none() },
-            );
+            let (upto, is_recent) = (self.newest_in_map(), before.is_none());
+            lost.add(blocks, Loss { upto, before, is_recent, has_true_ends: false });
         }
         lost
     }
@@ -173,13 +171,15 @@ impl ReplicaV1 {
         (self.map_lost, self.lost_from, self.lost_end) = (true, first.start, last.end);
         let ends: Option<Vec<Sequence>> = lost.runs().map(|(_, loss)| loss.before).collect();
         self.lost_before = ends.into_iter().flatten().max().map_or(0, |end| end.0);
-        let saved = |(Range { start, end }, Loss { upto, before, is_recent })| LostV1 {
-            start,
-            end,
-            upto: upto.0,
-            before: before.map(|it| it.0),
-            is_recent,
-        };
+        let saved =
+            |(Range { start, end }, Loss { upto, before, is_recent, has_true_ends })| LostV1 {
+                start,
+                end,
+                upto: upto.0,
+                before: before.map(|it| it.0),
+                is_recent,
+                has_true_ends,
+            };
         self.lost_runs = lost.runs().map(saved).collect();
     }
 }

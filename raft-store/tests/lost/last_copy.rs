@@ -5,7 +5,7 @@ use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, BlockRange, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, Sequence, SnapshotId};
 use ballast_env::clock::Clock;
 use ballast_raft_store::replica::{InstallState, ReadContent, ReadError, Replica, ResyncBase};
 use ballast_raft_store::salvage::SalvagedPool;
@@ -33,7 +33,12 @@ pub fn page(number: u64) -> BlockRange {
 
 /// A pool with head pages, history, unmerged changes with moves, and a log beyond its checkpoint.
 pub async fn written() -> (Image, Expected) {
+    written_at(Level::OLDEST).await
+}
+
+async fn written_at(level: Level) -> (Image, Expected) {
     let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
+    node.pool.raise_level(level).await.unwrap();
     let mut index = 0..;
     for round in 1..=5 {
         let mut next = || index.next().unwrap();
@@ -59,7 +64,7 @@ pub async fn written() -> (Image, Expected) {
 }
 
 /// The offsets of the map's pages.
-async fn pages_of(image: &Image) -> BTreeSet<u64> {
+pub async fn pages_of(image: &Image) -> BTreeSet<u64> {
     let env = MemoryEnv::with_image(&path(), image.clone());
     let places = survey(&env.as_env(), &path(), true).await.unwrap().places;
     places.iter().filter(|place| place.kind == Kind::MapPage).map(|place| place.offset).collect()
@@ -87,7 +92,7 @@ async fn export(image: &Image) -> Vec<Vec<(Option<u64>, bool)>> {
     all
 }
 
-async fn export_view(replica: &Replica, view: Option<SnapshotId>) -> Vec<(Option<u64>, bool)> {
+pub async fn export_view(replica: &Replica, view: Option<SnapshotId>) -> Vec<(Option<u64>, bool)> {
     let mut found = Vec::new();
     for range in (0..BLOCKS / 256).map(page) {
         let parts = match view {
@@ -109,7 +114,7 @@ async fn export_view(replica: &Replica, view: Option<SnapshotId>) -> Vec<(Option
 }
 
 /// Starts a node, which reads everything, collects, cleans and makes checkpoints.
-async fn after_a_run(image: Image) -> Node {
+pub async fn after_a_run(image: Image) -> Node {
     let node = Node::on(image).await;
     node.apply().await;
     for (view, number) in views().into_iter().flat_map(|view| (0..6).map(move |it| (view, it))) {
@@ -127,8 +132,17 @@ async fn after_a_run(image: Image) -> Node {
 
 #[test]
 fn whichever_page_is_damaged_an_export_gives_no_less_once_the_node_has_run() {
+    an_export_gives_no_less(Level::NEWEST);
+}
+
+#[test]
+fn nor_does_it_at_the_level_of_the_previous_release() {
+    an_export_gives_no_less(Level::OLDEST);
+}
+
+fn an_export_gives_no_less(level: Level) {
     run(async {
-        let (whole, expected) = written().await;
+        let (whole, expected) = written_at(level).await;
         let (pages, mut doubtful, mut missing) = (pages_of(&whole).await, 0, 0);
         assert!(pages.len() > 12, "{pages:?}");
         for offset in pages {

@@ -35,6 +35,8 @@ pub struct Disk {
     pub written: Cell<u64>,
     /// How often each read yields before it completes.
     pub slow: Cell<usize>,
+    /// History is written as at feature level 6.
+    pub is_old: Cell<bool>,
     /// Pages when the last checkpoint became durable: what a pool knows after a crash.
     durable: RefCell<BTreeSet<u64>>,
 }
@@ -50,6 +52,7 @@ impl Disk {
         disk.next.set(self.next.get());
         disk.accounts.replace(accounts);
         disk.slow.set(self.slow.get());
+        disk.is_old.set(self.is_old.get());
         disk
     }
 
@@ -75,6 +78,10 @@ impl PageIo for Disk {
         let length = page.len() as u32;
         self.pages.borrow_mut().insert(offset, page);
         Ok(PageAddress { offset, length })
+    }
+
+    fn stores_ends(&self) -> bool {
+        !self.is_old.get()
     }
 
     async fn read_page(&self, at: PageAddress) -> Result<Bytes, PageIoError> {

@@ -36,7 +36,7 @@ fn golden_pages() {
             "a1000000a2000000"
         )
     );
-    let chunk = Page::chunk(7, &tips);
+    let chunk = Page::chunk(7, &tips, None);
     assert_eq!(
         hex(&chunk.bytes()[4..]),
         concat!(
@@ -45,6 +45,16 @@ fn golden_pages() {
             "030100000500000000006400000000a1000000",
             "040100000500000000006500000000a2000000",
             "09010000060000000000ffffffffff00000000"
+        )
+    );
+    assert_eq!(
+        hex(&Page::chunk(7, &tips, Some(&[8, 0, 0x0102])).bytes()[4..]),
+        concat!(
+            "0302030907000000000000000300000000000000",
+            "0600000000000000",
+            "030100000500000000006400000000a1000000080000000000",
+            "040100000500000000006500000000a2000000000000000000",
+            "09010000060000000000ffffffffff00000000020100000000"
         )
     );
     let all: Vec<Version> =
@@ -106,6 +116,8 @@ fn pages_that_do_not_match_their_directory_entry_are_refused() {
 /// A map with every kind of page on disk, its root, and its disk.
 pub(super) async fn sample() -> (Rc<Disk>, Vec<u8>) {
     let disk = Rc::new(Disk::default());
+    // As release 0.2.0 wrote it, byte for byte.
+    disk.is_old.set(true);
     let map = ExtentMap::new(disk.clone(), &PageCache::new(1 << 20));
     let write = |sequence, start, count: u32| {
         let range = BlockRange::new(start, count);
@@ -252,7 +264,7 @@ fn with_other_branch(page: &[u8], at: usize) -> (Bytes, u32) {
 #[test]
 fn a_page_with_another_branch_is_refused() {
     let versions = [version(1, 2, 3, 4)];
-    let (head, chunk) = (Page::head(5, &versions), Page::chunk(5, &versions));
+    let (head, chunk) = (Page::head(5, &versions), Page::chunk(5, &versions, None));
     for (page, at) in [(&head, 12), (&chunk, 12), (&chunk, 33)] {
         let (wrong, crc) = with_other_branch(page.bytes(), at);
         assert_eq!(Page::open(wrong, page.header().kind, 5, crc).unwrap_err(), UNKNOWN_BRANCH);
@@ -269,7 +281,7 @@ fn a_page_with_another_branch_is_refused() {
 fn long_leaf() -> Vec<directory::Range> {
     let mut ranges = vec![directory::Range::default(); directory::LEAF_RANGES];
     for (i, range) in ranges.iter_mut().enumerate() {
-        let page = || Page::chunk(i as u32, &[version(1, 2, 3, 4)]);
+        let page = || Page::chunk(i as u32, &[version(1, 2, 3, 4)], None);
         range.slots = directory::Slots::from_vec(
             (0..30).map(|_| directory::Slot::fresh(page(), crate::label::Label::ANY)).collect(),
         );

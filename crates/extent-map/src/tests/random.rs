@@ -496,7 +496,8 @@ fn histories(seeds: std::ops::Range<u64>, steps: usize, many_snapshots: bool) {
         let mut volume = Volume::new(seed, many_snapshots, cache_bytes);
         volume.disk.slow.set(seed as usize % 2);
         run(async {
-            for _ in 0..steps {
+            for step in 0..steps {
+                volume.disk.is_old.set(step < steps / 3);
                 volume.step().await;
             }
             volume.compare_all().await;
