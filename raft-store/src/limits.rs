@@ -215,6 +215,10 @@ pub const RECLAIM_TIME_ONE_IN: u32 = 10;
 /// more, they stay lost.
 pub const LOST_TRIM_BLOCKS_MAX: u64 = 1 << 16;
 
+/// Longest pause between two attempts to read abandoned map pages again. A read of a bad sector can
+/// stall a disk for seconds.
+pub const REREAD_PAUSE_SECONDS_MAX: u64 = 60;
+
 /// Runs of a clone's base that its list of long trims holds: some 20 KiB of a checkpoint. Further
 /// trims leave tombstones.
 pub const HIDDEN_RUNS_MAX: usize = 1024;

@@ -5,6 +5,7 @@ mod ends;
 pub mod last_copy;
 mod leaks;
 mod search;
+mod shelved;
 
 use std::assert_matches;
 use std::time::Duration;

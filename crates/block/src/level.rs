@@ -79,6 +79,8 @@ pub enum Feature {
     BaseHolds,
     /// The sequence that replaced each version in a map's history.
     ReplacedAt,
+    /// Unreadable map pages that a checkpoint lists, so that they are read again after a restart.
+    ShelvedPages,
 }
 
 impl Feature {
@@ -115,6 +117,7 @@ impl Feature {
             | Feature::RestoredKeys
             | Feature::StoredShard
             | Feature::BaseHolds
+            | Feature::ShelvedPages
             | Feature::ReplacedAt => Level(7),
         }
     }

@@ -10,6 +10,7 @@ impl State {
     /// Every page that the last root refers to, plus those written or replaced since.
     fn pages(&self) -> Vec<PageAddress> {
         let mut pages = self.superseded.clone();
+        pages.extend(self.shelves.values().flat_map(|shelf| &shelf.pages).map(|page| page.at));
         pages.extend(self.runs.iter().flat_map(|run| run.pages.iter().map(|(at, _)| *at)));
         for leaf in self.directory.leaves.iter().flatten() {
             pages.extend(leaf.at.iter().map(|(at, _)| *at));

@@ -49,6 +49,7 @@ mod places;
 mod prune;
 mod root;
 mod scrub;
+mod shelf;
 mod snapshots;
 mod state;
 mod types;
@@ -75,6 +76,7 @@ pub use load::Unread;
 pub use loss::{Loss, LostBlocks};
 pub use place::{PLACE_BITS, Place};
 pub use scrub::PagesSeen;
+pub use shelf::{Shelf, ShelvedPage};
 pub use snapshots::snapshots_in;
 pub use types::{
     BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, MapError, Move,
@@ -123,7 +125,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// As [`Self::write`].
     pub fn trim(&self, sequence: Sequence, start: u64, count: u64) -> bool {
         let end = start.saturating_add(count).min(BLOCKS_MAX);
-        start < end && self.state.borrow_mut().trim(sequence.0, start, end - start, false)
+        let state = &mut *self.state.borrow_mut();
+        start < end && {
+            state.trim_shelved(sequence.0, start..end);
+            state.trim(sequence.0, start, end - start, false)
+        }
     }
 
     /// Like [`Self::trim`], but the hole appears in diffs even where nothing was mapped. Used for

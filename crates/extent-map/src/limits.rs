@@ -44,3 +44,7 @@ pub const STEP_VERSIONS: usize = 1024;
 
 /// Separate runs of lost blocks that a map keeps track of: some 20 KiB of a checkpoint.
 pub const LOST_RUNS_MAX: usize = 1024;
+
+/// Ranges with shelved pages in one map: some 30 KiB of a checkpoint, and at most that many records
+/// for one trim. The unreadable pages of further ranges are abandoned for good.
+pub const SHELVES_MAX: usize = 1024;

@@ -13,13 +13,15 @@ use crate::ExtentMap;
 use crate::block_runs::BlockRuns;
 use crate::delta::ChangeKind;
 use crate::directory::{Slot, Slots};
-use crate::limits::LOST_RUNS_MAX;
+use crate::history::{Window, runs_in};
+use crate::limits::{LOST_RUNS_MAX, SHELVES_MAX};
 use crate::lookup::{Best, HEAD, Loaded, page_of};
 use crate::merge::Prune;
 use crate::page::PageKind;
+use crate::shelf::{Shelf, ShelvedPage};
 use crate::state::{State, range_of};
-use crate::types::{FreedSink, MapError, PageAddress, PageIo};
-use crate::version::RANGE_BLOCKS;
+use crate::types::{DiffRun, FreedSink, MapError, PageAddress, PageIo};
+use crate::version::{RANGE_BLOCKS, Version};
 
 /// Which versions of a block may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,13 +120,94 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Abandons the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
     /// knows which payload the page referred to. Returns the blocks that it may have had versions
     /// of, or `None` if it was abandoned or replaced already.
-    pub fn lose(&self, first: u64, at: PageAddress) -> Option<(Range<u64>, Loss)> {
+    ///
+    /// With `may_return`, the page is shelved for [`Self::restore_shelf`]. The range must then have
+    /// lost nothing so far but shelved pages.
+    pub fn lose(
+        &self,
+        first: u64,
+        at: PageAddress,
+        may_return: bool,
+    ) -> Option<(Range<u64>, Loss)> {
         let (uncached, within, mut loss) =
-            self.state.borrow_mut().lose_page(range_of(first), at)?;
+            self.state.borrow_mut().lose_page(range_of(first), at, may_return)?;
         // Below that level a merge raises labels across the lost page.
         loss.has_true_ends &= self.io.stores_ends();
         self.cache.subtract(uncached);
         Some((first + within.start..first + within.end, loss))
+    }
+
+    /// Each range with shelved pages, by its first block. The root does not record them.
+    pub fn shelves(&self) -> Vec<(u64, Shelf)> {
+        let state = self.state.borrow();
+        state
+            .shelves
+            .iter()
+            .map(|(range, it)| (u64::from(*range) * RANGE_BLOCKS, it.clone()))
+            .collect()
+    }
+
+    /// Whether the range of `block` has shelved pages.
+    pub fn has_shelf(&self, block: u64) -> bool {
+        self.state.borrow().shelves.contains_key(&range_of(block))
+    }
+
+    /// Restores one of the [`Self::shelves`] of a checkpoint. Call it before any change or merge.
+    pub fn recall_shelf(&self, first: u64, shelf: Shelf) {
+        self.state.borrow_mut().shelves.insert(range_of(first), shelf);
+    }
+
+    /// Abandons the shelved pages of `blocks` for good: their payload may be freed, or their ranges
+    /// have lost more.
+    pub fn forget_shelves(&self, blocks: Range<u64>) {
+        self.state.borrow_mut().forget_shelves(blocks);
+    }
+
+    /// Reads the shelved pages of the range from block `first` on, and puts back their versions of
+    /// the blocks that are still `lost`. If that gives `None`, it stops. Returns whether the range
+    /// is whole again, without an await since the change.
+    ///
+    /// # Errors
+    /// [`MapError`], of a shelved page or of another in the range.
+    pub async fn restore_shelf(
+        &self,
+        first: u64,
+        lost: impl Fn() -> Option<LostBlocks>,
+    ) -> Result<bool, MapError> {
+        let (range, mut found) = (range_of(first), Vec::new());
+        let shelf = self.state.borrow().shelves.get(&range).cloned();
+        let Some(Shelf { pages, .. }) = shelf else { return Ok(false) };
+        for page in &pages {
+            let Some(missing) = page.missing(range) else { return Ok(false) };
+            self.open_page(&missing).await?.for_each(0, u8::MAX, |version| found.push(version));
+        }
+        if lost().is_none() {
+            return Ok(false);
+        }
+        // A merge puts the moves of those versions on the shelf.
+        self.merge_at(first).await?;
+        let window = Window { range, first: 0, last: u8::MAX };
+        let had = self.with_pages(|state, loaded| state.versions_in(window, 0, loaded)).await?;
+        let Some(lost) = lost() else { return Ok(false) };
+        let state = &mut *self.state.borrow_mut();
+        let delta = state.directory.delta(range);
+        let has_moved = delta.is_some_and(|it| it.changes().any(|it| it.kind == ChangeKind::Move));
+        let shelf = state.shelves.get(&range).filter(|it| it.pages == pages && !has_moved);
+        let Some(shelf) = shelf else { return Ok(false) };
+        found.retain_mut(|version| {
+            let block = window.block(version.block);
+            shelf.follow_moves(block, version);
+            lost.within(block..block + 1).next().is_some()
+                && had.binary_search_by_key(&version.key(), Version::key).is_err()
+        });
+        state.forget_shelves(first..first + 1);
+        for DiffRun { start, count, sequence, data } in runs_in(window, found) {
+            match data {
+                Some(data) => state.write(sequence.0, start, data.first.0, &data.crcs),
+                None => _ = state.trim(sequence.0, start, count.into(), true),
+            }
+        }
+        Ok(true)
     }
 
     /// The sequence of the version that each block of `range` shows, now or at a pinned sequence;
@@ -190,7 +273,12 @@ impl State {
     }
 
     /// Returns the bytes that left the cache, and which blocks of the range have lost what.
-    fn lose_page(&mut self, range: u32, at: PageAddress) -> Option<(usize, Range<u64>, Loss)> {
+    fn lose_page(
+        &mut self,
+        range: u32,
+        at: PageAddress,
+        may_return: bool,
+    ) -> Option<(usize, Range<u64>, Loss)> {
         let pages = self.directory.range(range)?;
         let is_it = |slot: &Slot| !slot.dirty && slot.at == at;
         let (nth, newest) = (pages.slots().iter().position(is_it)?, pages.newest);
@@ -198,7 +286,16 @@ impl State {
         let lost = slots.remove(nth);
         self.directory.range_mut(range).slots = Slots::from_vec(slots);
         self.directory.leaf_mut(range).dirty = true;
-        self.superseded.push(at);
+        let fits = self.shelves.len() < SHELVES_MAX || self.shelves.contains_key(&range);
+        // The places in a page of a stale map may belong to others.
+        if may_return && fits && !self.is_stale {
+            let page = ShelvedPage { at, crc: lost.crc, kind: lost.kind as u8 };
+            self.shelves.entry(range).or_default().pages.push(page);
+        } else {
+            let first = u64::from(range) * RANGE_BLOCKS;
+            self.forget_shelves(first..first + 1);
+            self.superseded.push(at);
+        }
         self.note_history(range);
         self.usage.changed(range);
         let uncached = lost.page.map_or(0, |page| page.memory());
@@ -218,6 +315,21 @@ impl State {
         Some((uncached, within, Loss { upto, before, is_recent: false, has_true_ends }))
     }
 
+    /// Frees the shelved pages of the ranges that have any of `blocks`.
+    pub(crate) fn forget_shelves(&mut self, blocks: Range<u64>) {
+        let is_among = |range: &u32, _: &mut Shelf| overlap(*range, &blocks).is_some();
+        let pages = self.shelves.extract_if(.., is_among).flat_map(|(_, shelf)| shelf.pages);
+        self.superseded.extend(pages.map(|page| page.at));
+    }
+
+    /// Leaves tombstones where a trim meets a shelved head page, whose versions it must hide.
+    pub(crate) fn trim_shelved(&mut self, sequence: u64, blocks: Range<u64>) {
+        let headless = self.shelves.iter().filter(|(_, shelf)| shelf.has_head());
+        for part in Vec::from_iter(headless.filter_map(|(range, _)| overlap(*range, &blocks))) {
+            self.trim(sequence, part.start, part.end - part.start, true);
+        }
+    }
+
     /// Makes the unmerged trims of a range leave tombstones, although what they hide is lost.
     fn keep_trims(&mut self, range: u32) {
         let changes = self.directory.delta(range).into_iter().flat_map(|delta| delta.changes());
@@ -229,6 +341,12 @@ impl State {
             self.trim(sequence, first, u64::from(last - start) + 1, true);
         }
     }
+}
+
+/// Those of `blocks` that are in `range`, if any.
+fn overlap(range: u32, blocks: &Range<u64>) -> Option<Range<u64>> {
+    let first = u64::from(range) * RANGE_BLOCKS;
+    Some(blocks.start.max(first)..blocks.end.min(first + RANGE_BLOCKS)).filter(|it| !it.is_empty())
 }
 
 #[cfg(test)]

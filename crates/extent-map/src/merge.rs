@@ -18,14 +18,19 @@
 
 use std::collections::BTreeSet;
 
+use ballast_block::Sequence;
+
 use crate::delta::{Change, ChangeKind, Delta};
 use crate::directory::{Range, Slot, Slots};
+use crate::holds::Holds;
 use crate::label::Label;
 use crate::limits::CHUNK_RECORDS_MAX;
 use crate::lookup::{Loaded, Missing, page_of};
 use crate::page::{Format, Page, PageKind, chunk_records};
+use crate::place::Place;
 use crate::state::State;
-use crate::version::{TOMBSTONE, Version};
+use crate::types::Move;
+use crate::version::{RANGE_BLOCKS, TOMBSTONE, Version};
 
 /// This many chunks of one size tier are merged together.
 const TIER_CHUNKS: usize = 8;
@@ -112,6 +117,8 @@ struct Work {
     old_tips: [u64; 256],
     /// Per slot: whether it is a gathered chunk whose records have no ends.
     is_plain: Vec<bool>,
+    /// Moves that match no version, oldest first.
+    unmatched: Vec<Move>,
     freed: Vec<u64>,
 }
 
@@ -141,10 +148,10 @@ impl State {
         let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
         let mut work = Work::gather(range, entry, gathered, format, loaded)?;
         let mut before = work.ends();
-        if let Err(NeedsHistory) = work.apply(delta) {
+        if let Err(NeedsHistory) = work.apply(range, delta) {
             work = Work::gather(range, entry, Gathered::All, format, loaded)?;
             before = work.ends();
-            work.apply(delta).expect("all history is gathered");
+            work.apply(range, delta).expect("all history is gathered");
         }
         let wide = wide.iter().filter_map(|wide| {
             let (start, last) = wide.within(range)?;
@@ -156,7 +163,14 @@ impl State {
             narrow.map(|Change { sequence, start, last, .. }| Trim { sequence, start, last });
         let mut trims: Vec<Trim> = wide.chain(narrow).collect();
         trims.sort_unstable_by_key(|trim| trim.sequence);
-        work.prune(self, &touched(delta, &trims, prune), &trims);
+        let is_shelved = self.shelves.contains_key(&range);
+        let unmatched = std::mem::take(&mut work.unmatched);
+        if is_shelved {
+            work.freed.retain(|place| unmatched.iter().all(|one| one.to.0 != *place));
+        }
+        // A tombstone that hides nothing here may still hide a version in another page.
+        let floor = if work.lacks_history() || is_shelved { 0 } else { self.floor };
+        work.prune(&self.holds, floor, &touched(delta, &trims, prune), &trims);
         let newest = trims.last().map_or(0, |trim| trim.sequence);
         let newest = newest.max(delta.map_or(0, |delta| delta.newest)).max(entry.newest);
         let (freed, after) = (std::mem::take(&mut work.freed), work.ends());
@@ -172,6 +186,7 @@ impl State {
             return Ok(Merged::default());
         }
         self.charges.merged(&before, &after);
+        self.shelves.entry(range).and_modify(|shelf| shelf.moves.extend(unmatched));
         Ok(self.replace(range, slots, newest, freed))
     }
 
@@ -258,8 +273,8 @@ impl Work {
             return Err(missing);
         }
         entries.sort_by_key(|entry| entry.version.key());
-        let (changed, freed) = (crowded, Vec::new());
-        Ok(Self { entries, changed, gathered, has_history, old_tips, is_plain, freed })
+        let (changed, unmatched, freed) = (crowded, Vec::new(), Vec::new());
+        Ok(Self { entries, changed, gathered, has_history, old_tips, is_plain, unmatched, freed })
     }
 
     /// Whether the range has versions that were not gathered.
@@ -276,7 +291,7 @@ impl Work {
     }
 
     /// Applies writes, marks and moves in the order in which they came.
-    fn apply(&mut self, delta: Option<&Delta>) -> Result<(), NeedsHistory> {
+    fn apply(&mut self, range: u32, delta: Option<&Delta>) -> Result<(), NeedsHistory> {
         let (mut added, mut unowned) = (Vec::new(), BTreeSet::new());
         for change in delta.into_iter().flat_map(|delta| delta.changes()) {
             match change.kind {
@@ -296,6 +311,10 @@ impl Work {
                         // The version was pruned before the move arrived, or its page is lost, so
                         // nothing refers to the copy.
                         unowned.insert(to);
+                        let block = u64::from(range) * RANGE_BLOCKS + u64::from(change.start);
+                        let (sequence, from, to) =
+                            (Sequence(change.sequence), Place(from), Place(to));
+                        self.unmatched.push(Move { block, sequence, from, to });
                     }
                 }
             }
@@ -338,9 +357,7 @@ impl Work {
     }
 
     /// Adds the tombstones of trims and drops what nothing needs, block by block.
-    fn prune(&mut self, state: &State, touched: &[bool; 256], trims: &[Trim]) {
-        // A tombstone that hides nothing here may still hide a version that was not gathered.
-        let floor = if self.lacks_history() { 0 } else { state.floor };
+    fn prune(&mut self, holds: &Holds, floor: u64, touched: &[bool; 256], trims: &[Trim]) {
         let entries = std::mem::take(&mut self.entries);
         self.entries.reserve(entries.len());
         let (mut group, mut kept) = (Vec::new(), Vec::new());
@@ -358,7 +375,7 @@ impl Work {
                 }
             }
             let versions: Vec<Version> = group.iter().map(|entry| entry.version).collect();
-            state.holds.judge(&versions, floor, &mut kept);
+            holds.judge(&versions, floor, &mut kept);
             for (entry, &kept) in group.iter().zip(&kept) {
                 if kept {
                     self.entries.push(*entry);

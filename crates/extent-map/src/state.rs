@@ -12,6 +12,7 @@ use crate::label::Label;
 use crate::limits::{RANGES_AT_ONCE_MAX, WAITING_WIDE_MAX, WIDE_RANGES};
 use crate::page::Page;
 use crate::prune::Unpruned;
+use crate::shelf::Shelves;
 use crate::types::{Move, PageAddress};
 use crate::usage::Usage;
 use crate::version::{RANGE_BLOCKS, SEQUENCE_MAX};
@@ -84,6 +85,7 @@ pub(crate) struct State {
     pub rewrite_runs: bool,
     /// Some places may belong to others: see [`crate::places`].
     pub is_stale: bool,
+    pub shelves: Shelves,
     /// Ranges with changes, by the size class of their delta; stale entries are skipped.
     classes: Vec<VecDeque<u32>>,
     classed: usize,
@@ -118,6 +120,7 @@ impl State {
             freezing: false,
             rewrite_runs: false,
             is_stale: false,
+            shelves: Shelves::new(),
             classes: vec![VecDeque::new(); usize::BITS as usize + 1],
             classed: 0,
             deltas: 0,
@@ -390,6 +393,7 @@ impl State {
     /// Releases and returns every page on disk that is part of the map, or was since the last
     /// freeze.
     pub fn take_pages(&mut self) -> Vec<PageAddress> {
+        self.forget_shelves(0..u64::MAX);
         let mut pages = std::mem::take(&mut self.superseded);
         pages.extend(self.runs.drain(..).flat_map(|run| run.pages).map(|(at, _)| at));
         for leaf in self.directory.leaves.iter_mut().flatten() {

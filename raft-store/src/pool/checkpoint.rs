@@ -19,6 +19,7 @@ use crate::replica::Snapshots;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::record::{DescriptorV1, MembershipV1, SnapshotV1};
 use crate::replica::saved::{LeaksV1, PoolV1, ReplicaV1, ResyncV1, SuspectV1, pack};
+use crate::replica::shelved::ShelfV1;
 use crate::types::{LogId, StoredMembership};
 
 /// A replica as it was at the freeze.
@@ -157,6 +158,9 @@ impl ReplicaInner {
         };
         saved.set_lost(&self.losses.all());
         let map = self.map();
+        if self.shared.streams.level().has(Feature::ShelvedPages) {
+            saved.shelves = ShelfV1::list(&map);
+        }
         let frozen = map.freeze();
         let resync = resync.map(|resync| (resync.map.clone(), resync.map.freeze()));
         drop(log);

@@ -507,11 +507,13 @@ impl Shared {
     }
 
     /// A clone that rests on `replica`, unless that has a successor here, which gets the base
-    /// again.
+    /// again. No successor gets a base that is only held.
     fn last_under(&self, replica: &ReplicaInner) -> Option<ReplicaId> {
         let (own, replicas) = (&replica.descriptor, self.replicas.borrow());
         let mut all = replicas.values().map(|one| &one.descriptor);
-        if all.any(|other| other.volume == own.volume && other.replica > own.replica) {
+        let is_replaced =
+            all.any(|other| other.volume == own.volume && other.replica > own.replica);
+        if is_replaced && replica.snapshots.held().is_empty() {
             return None;
         }
         let rests =

@@ -22,6 +22,7 @@ use crate::pool::requests::Reason;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
 use crate::replica::record::{VoteV1, later_vote};
+use crate::replica::shelved;
 use crate::replica::{Health, ResyncError};
 use crate::stream::{DroppedRecords, Finding, Opened, Replayed, Suspicion, suspects};
 use crate::types::Vote;
@@ -103,6 +104,7 @@ pub(crate) async fn salvage(
 ) -> Result<(Rc<Shared>, LogEnd), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
     let (shared, recovered) = load_and_replay(opened, true).await?;
+    shelved::restore_all(&shared).await;
     let is_torn = recovered.findings.iter().any(|it| matches!(it, Finding::TornTail { .. }));
     let end = match (is_torn, recovered.replay.is_empty()) {
         (true, _) => LogEnd::Torn,

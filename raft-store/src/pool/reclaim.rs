@@ -27,6 +27,7 @@ use crate::pool::budget::Pressure;
 use crate::pool::relink::relink;
 use crate::pool::shared::Shared;
 use crate::replica::core::{Map, ReplicaInner};
+use crate::replica::shelved::{self, Rereads};
 use crate::segment::LiveSet;
 
 const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
@@ -92,7 +93,11 @@ pub(crate) async fn collect(shared: Rc<Shared>) {
         tracing::error!(%error, "cannot search for the moves that an extent map has lost");
     }
     drop(no_pass);
+    let mut rereads = Rereads::default();
     while shared.check().is_ok() {
+        let no_pass = shared.leaks.one_pass.lock().await;
+        rereads.attempt(&shared).await;
+        drop(no_pass);
         let mut is_stale = false;
         for replica in shared.all() {
             is_stale |= replica.end_staleness().await;
@@ -128,7 +133,7 @@ fn is_wanted(shared: &Shared) -> bool {
 /// Finds the other damaged pages of each map that a peer has refilled, as a pass would. Pages are
 /// damaged with their neighbours, and each that a read finds puts the pass off again.
 ///
-/// A map that no peer refills is left unread: an abandoned page stays lost if the disk recovers.
+/// A map that no peer refills is left unread: not every abandoned page returns with its disk.
 async fn read_refilled_maps(shared: &Shared) {
     for replica in shared.all() {
         if replica.losses.take_refilled() {
@@ -172,6 +177,7 @@ pub(crate) async fn pass(
     if !wanted(shared) {
         return Ok(0);
     }
+    shelved::give_up(shared);
     let freed = segments.mark_all_dead(&unheld);
     leaks.cleared.set(suspicions);
     if freed > 0 {

@@ -4,7 +4,7 @@
 //! **recoverable**). Log and vote are intact, so the replica votes and acknowledges as before. A
 //! lost block can't be read until it is written again, or a resync in place ([`ResyncBase::Lost`])
 //! has restored it from a peer. The payload that only the page knew of has leaked
-//! ([`crate::pool::reclaim`]).
+//! ([`crate::pool::reclaim`]). A page that gave an I/O error may also return ([`super::shelved`]).
 //!
 //! A page of history takes only older snapshots and pins with it, and that loss ends when the last
 //! of them is deleted. So a sole copy survives any loss: its owner rewrites the blocks, and deletes
@@ -154,7 +154,10 @@ impl ReplicaInner {
         };
         // The other kinds of pages are read only by a load.
         let PageSubject::Blocks(first) = what else { return };
-        let lost = self.alive().is_ok().then(|| self.map().lose(first, at));
+        let is_whole = self.losses.blocks.borrow().within(first..first + RANGE_BLOCKS).count() == 0;
+        let may_return =
+            matches!(error, MapError::ReadPage { .. }) && (is_whole || self.map().has_shelf(first));
+        let lost = self.alive().is_ok().then(|| self.map().lose(first, at, may_return));
         let Some((blocks, loss)) = lost.flatten() else { return };
         count(&self.shared.counters.damaged_pages, 1);
         self.lose(blocks, loss);
@@ -188,6 +191,7 @@ impl ReplicaInner {
         }
         let map = self.map();
         self.snapshots.all().values().for_each(|at| map.add_snapshot(*at));
+        map.forget_shelves(ALL);
         let upto = self.newest_in_map();
         self.lose(ALL, Loss { upto, before: None, is_recent: true, has_true_ends: false });
         self.shared.work.notify_one();
@@ -324,6 +328,11 @@ pub(crate) async fn load_map(
         }
         Ok((map, unread)) => {
             map.set_stale(map.is_stale() || saved.map_is_stale);
+            saved.shelves.iter().for_each(|shelf| shelf.recall(&map));
+            unread.lost.runs().for_each(|(blocks, _)| map.forget_shelves(blocks));
+            if map.is_stale() {
+                map.forget_shelves(ALL);
+            }
             let mut lost = saved.lost();
             unread.lost.runs().for_each(|(blocks, loss)| lost.add(blocks, loss));
             (map, lost, unread.errors)

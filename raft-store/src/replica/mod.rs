@@ -34,6 +34,7 @@ mod rewrite;
 mod salvage;
 pub(crate) mod saved;
 mod scrub;
+pub(crate) mod shelved;
 mod snapshots;
 pub(crate) mod staged;
 mod suspicion;

@@ -13,6 +13,7 @@ use thiserror::Error;
 use crate::entry::{self, DecodeEntryError, WriteData};
 use crate::log::index::Slot;
 use crate::replica::record::{DescriptorV1, LogIdV1, MembershipV1, SnapshotV1, VoteV1};
+use crate::replica::shelved::ShelfV1;
 use crate::replica::{HiddenV1, TermHistory};
 use crate::types::{Entry, EntryPayload, LogId};
 
@@ -120,6 +121,9 @@ pub(crate) struct ReplicaV1 {
     /// Deleted snapshots that the map keeps for clones on this pool.
     #[prost(message, repeated, tag = "63")]
     pub held_bases: Vec<SnapshotV1>,
+    /// Abandoned pages that may be readable again.
+    #[prost(message, repeated, tag = "64")]
+    pub shelves: Vec<ShelfV1>,
 }
 
 /// A run of blocks, and their [`Loss`].

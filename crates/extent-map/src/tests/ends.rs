@@ -8,7 +8,7 @@ use ballast_block::{BlockRange, Sequence};
 use super::disk::Disk;
 use super::random::{Dice, run};
 use crate::page::PageKind;
-use crate::{ExtentMap, PageAddress, PageCache, Place};
+use crate::{ExtentMap, LostBlocks, PageAddress, PageCache, Place};
 
 const BLOCKS: u64 = 12;
 const ALL: BlockRange = BlockRange { start: 0, count: BLOCKS as u32 };
@@ -71,7 +71,7 @@ fn no_merge_moves_an_end_across_a_lost_page() {
             let versions = chunks.iter().map(|at| volume.disk.pages.borrow()[&at.offset][5]);
             assert!(versions.eq([if was_old { 1 } else { 2 }; 2]));
             volume.disk.is_old.set(false);
-            assert!(volume.map.lose(0, chunks[1]).unwrap().1.has_true_ends);
+            assert!(volume.map.lose(0, chunks[1], false).unwrap().1.has_true_ends);
             for _ in 0..2 {
                 assert!(volume.is_proven(1).await && volume.is_proven(5).await);
                 assert!(!volume.is_proven(3).await, "it shows the first version");
@@ -86,10 +86,10 @@ fn a_loss_at_the_old_level_or_of_a_head_page_trusts_no_end() {
     run(async {
         let mut volume = Volume::new(true);
         let chunks = volume.versions(&[1, 3, 5]).await;
-        assert!(!volume.map.lose(0, chunks[1]).unwrap().1.has_true_ends);
+        assert!(!volume.map.lose(0, chunks[1], false).unwrap().1.has_true_ends);
         volume.disk.is_old.set(false);
         let head = volume.map.state.borrow().directory.range(0).unwrap().slots()[0].at;
-        assert!(!volume.map.lose(0, head).unwrap().1.has_true_ends);
+        assert!(!volume.map.lose(0, head, false).unwrap().1.has_true_ends);
     });
 }
 
@@ -141,7 +141,7 @@ fn what_is_proven_is_right_and_stays_proven_until_its_own_page_is_lost() {
                         let chunks = volume.chunks().await;
                         chunks
                             .get(dice.roll(6) as usize)
-                            .inspect(|at| _ = volume.map.lose(0, **at));
+                            .inspect(|at| _ = volume.map.lose(0, **at, false));
                         cuts.values_mut().for_each(|(_, was)| was.fill(false));
                     }
                     5..10 => drop(volume.chunks().await),
@@ -162,4 +162,26 @@ fn what_is_proven_is_right_and_stays_proven_until_its_own_page_is_lost() {
         });
     }
     assert!(proven > 10_000 && wrong > 10_000, "{proven} proven, {wrong} wrong");
+}
+
+/// The tombstone has expired, and hides nothing that the map knows of.
+#[test]
+fn a_shelved_page_brings_no_trimmed_block_back() {
+    run(async {
+        let mut volume = Volume::new(false);
+        volume.versions(&[1]).await;
+        volume.map.trim(Sequence(2), 0, 1);
+        let chunks = volume.chunks().await;
+        let (blocks, loss) = volume.map.lose(0, chunks[0], true).unwrap();
+        let mut lost = LostBlocks::default();
+        lost.add(blocks, loss);
+        volume.map.expire_tombstones(Sequence(2));
+        volume.map.trim(Sequence(3), 0, 1);
+        volume.chunks().await;
+        assert!(volume.map.restore_shelf(0, || Some(lost.clone())).await.unwrap());
+        volume.chunks().await;
+        for (at, shown) in [(Some(Sequence(1)), 1), (None, 2)] {
+            assert_eq!(volume.map.sequences(at, ALL).await.unwrap()[0], Sequence(shown));
+        }
+    });
 }

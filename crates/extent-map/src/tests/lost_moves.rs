@@ -26,7 +26,7 @@ fn only_the_last_copy_of_a_lost_version_is_freed() {
                 map.relocate(&[Move { block: 7, sequence, from, to }]);
             }
             let (offset, head) = disk.pages.borrow_mut().pop_first().unwrap();
-            map.lose(0, PageAddress { offset, length: head.len() as u32 }).unwrap();
+            map.lose(0, PageAddress { offset, length: head.len() as u32 }, false).unwrap();
 
             // The disk panics at a second free, which in a pool could hit a reused place.
             map.merge(0).await.unwrap();

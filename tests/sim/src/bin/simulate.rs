@@ -131,6 +131,7 @@ const PLANTS: &[(&str, Plant)] = &[
     ("stale-cut", Plant::Bug(PlantedBug::StaleCut)),
     ("clone-before-checkpoint", Plant::Bug(PlantedBug::CloneBeforeCheckpoint)),
     ("base-deleted", Plant::Bug(PlantedBug::BaseDeleted)),
+    ("base-not-held", Plant::Bug(PlantedBug::BaseNotHeld)),
     ("trim-shows-base", Plant::Bug(PlantedBug::TrimShowsBase)),
     ("missing-base-is-empty", Plant::Bug(PlantedBug::MissingBaseIsEmpty)),
     ("served-half-way", Plant::Bug(PlantedBug::ServedHalfWay)),
