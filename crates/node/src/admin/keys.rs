@@ -102,10 +102,17 @@ pub async fn confirm(admin: &Admin, key: KeyId) -> Result<(), AdminError> {
 /// # Errors
 /// [`AdminError`].
 pub async fn rewrap(admin: &Admin, volumes: Vec<VolumeId>) -> Result<(), AdminError> {
+    let until_idle = async || {
+        // An older copy of the state would show every volume as idle.
+        admin.hear_all().await?;
+        let are_idle = |state: &ClusterState| volumes.iter().all(|id| has_reported(state, *id));
+        admin.cluster.until(&admin.env, LOGGED_MAX, are_idle).await;
+        Ok::<_, AdminError>(())
+    };
+    // The command skips a volume that is busy with snapshots, whose leader may be past its keys.
+    until_idle().await?;
     admin.decide(Command::Key(KeyCommand::Rewrap(volumes.clone()))).await?;
-    let are_done = |state: &ClusterState| volumes.iter().all(|id| has_reported(state, *id));
-    admin.cluster.until(&admin.env, LOGGED_MAX, are_done).await;
-    Ok(())
+    until_idle().await
 }
 
 fn has_reported(state: &ClusterState, id: VolumeId) -> bool {

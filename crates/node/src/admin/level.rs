@@ -65,6 +65,9 @@ pub(crate) struct LevelReportV1 {
     #[prost(message, repeated, tag = "4")]
     pools: Vec<PoolStartV1>,
     // Release 0.2.0 sends tag 5.
+    /// The cluster's level, as far as it knows.
+    #[prost(uint32, tag = "6")]
+    cluster_level: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -195,8 +198,27 @@ impl Admin {
                 biased;
                 changed = asked.changed() => if changed.is_err() { return },
                 going_on = changes.next() => if !going_on { return },
+                level = self.level_missed() => self.levels.want(level),
             }
         }
+    }
+
+    /// Returns the cluster's level, if this pool is refused and is below it. A node without a vote
+    /// gets the cluster's state only once it is accepted, and its links may be older than the rise.
+    async fn level_missed(&self) -> Level {
+        while !self.groups.is_accepted() {
+            self.env.sleep(FIRST_RISE_POLL).await;
+            let members = self.cluster.members();
+            for member in members.all().filter(|_| self.groups.not_accepted().is_some()) {
+                let peer = Callee::shard(member.node.first_shard());
+                let said = self.links.ask(peer, &LevelAskV1::default(), CALL_MAX).await;
+                let level = said.map_or(Level::FIRST, |it| Level::from_number(it.cluster_level));
+                if level > self.pool.level() && level <= Level::NEWEST {
+                    return level;
+                }
+            }
+        }
+        std::future::pending().await
     }
 
     /// This shard, once the cluster has confirmed that the pool belongs to it. Until then the
@@ -231,6 +253,7 @@ impl Admin {
             level_max: self.config.level_max.0,
             running_ms: self.env.now().since(self.begun).as_millis() as u64,
             pools: pools.collect(),
+            cluster_level: self.cluster.state().level().number(),
         }
     }
 
