@@ -17,10 +17,10 @@ const UNFLUSHED_REQUESTS_MAX: usize = 66;
 pub(super) fn damage_on(node: &Node, is_torn: bool) -> Option<String> {
     let (stats, recovery) = (node.pool().stats(), node.recovery());
     let has_payload = stats.damaged_blocks == 0 && recovery.damaged_entries == 0;
-    // A torn header makes replicas suspect too, but only until their peers have answered.
+    // The replicas that this start found in doubt are suspect until their peers have answered.
     let replicas = node.pool().replicas();
-    let suspects =
-        replicas.iter().filter(|it| it.has_lost_records() || it.lost().is_some()).count();
+    let with_loss = replicas.iter().filter(|it| it.has_lost_records() || it.lost().is_some());
+    let suspects = if recovery.in_doubt > 0 { with_loss.count() as u64 } else { stats.suspects };
     let whole = (has_payload || is_torn) && suspects == 0;
     let found = || {
         let (shard, blocks) = (node.shard(), stats.damaged_blocks);

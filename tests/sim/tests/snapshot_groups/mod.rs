@@ -345,12 +345,13 @@ fn a_schedule_owes_its_group_until_it_can_be_taken_and_keeps_the_last() {
 
 #[test]
 fn a_leader_that_is_cut_off_from_the_cluster_group_hands_over() {
-    play(0, at_level_6(), None, async |scene: Scene| {
+    let script = async |scene: Scene| {
         let cast = Cast::of(&scene).await;
         let chain = Chain::attach(&scene, &[cast.early, cast.late]).await;
         scene.world.net().set_cut(&scene.world, cast.cluster, cast.late, true);
         // Before the first attempt it lacks nothing.
         let attempts = cut((&scene, &chain), cast.asked, "g", |nth| chain.in_turn(nth)).await;
         assert_eq!(attempts, Ok(2));
-    });
+    };
+    [at_level_6(), sizes(5, 2)].into_iter().for_each(|sizes| play(0, sizes, None, script));
 }

@@ -46,6 +46,7 @@ fn a_leader_that_is_asked_late_holds_writes_and_trims_until_then() {
         assert_eq!(cut((&scene, &chain), cast.asked, "g", plan).await, Ok(1));
     };
     seeds(3).for_each(|seed| play(seed, sizes(5, 2), None, script));
+    fails(sizes(5, 2), PlantedBug::TrimsPassHold, "is not one cut", script);
 }
 
 #[test]
