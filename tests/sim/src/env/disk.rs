@@ -19,13 +19,14 @@
 //!
 //! Space is not modelled: a pool is one file of fixed size, and decides itself when it is full.
 
+mod content;
 mod damage;
 mod faults;
 
 pub use faults::{DiskFaults, Forgets};
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::ops::Range;
@@ -36,30 +37,21 @@ use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, NodeId};
 use ballast_env::disk::{File, OpenMode};
 use ballast_env::knobs::Knob;
+use ballast_raft_store::format::geometry::SEGMENTS_OFFSET;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
 
+use self::content::{Blocks, Content, SECTOR};
 use crate::env::SimEnv;
 use crate::machine::{Crash, Process};
+use crate::oracle::stamp;
 use crate::rng::Rng;
 use crate::world::World;
-
-/// The unit that a disk writes atomically, in bytes.
-const SECTOR: usize = 512;
-const BLOCK_SECTORS: usize = BLOCK_SIZE / SECTOR;
-
-/// How many recent writes are remembered per file.
-const LAST_WRITES: usize = 4;
-
-/// A confirmed write: its offset, and what was there before, by block.
-type Undo = (u64, Vec<(u64, Option<Box<[u8]>>)>);
 
 /// A copy of everything on a disk.
 #[derive(Clone, Default)]
 pub struct DiskImage(BTreeMap<PathBuf, (u64, Blocks)>);
-
-type Blocks = BTreeMap<u64, Box<[u8]>>;
 
 impl DiskImage {
     /// Offsets of the blocks of `path` that differ from `before`, in ascending order.
@@ -93,22 +85,6 @@ pub struct DiskState {
 struct Stall {
     until_ms: u64,
     only: Option<PathBuf>,
-}
-
-struct Content {
-    path: PathBuf,
-    size: u64,
-    blocks: RefCell<Blocks>,
-    unreadable: RefCell<BTreeSet<u64>>,
-    /// Offset and length of the last writes that were stored, oldest first.
-    last_writes: RefCell<VecDeque<(u64, u64)>>,
-    in_flight: RefCell<BTreeMap<u64, (u64, Vec<Bytes>)>>,
-    /// Undo data for the last confirmed writes, oldest first, if a crash may revert them.
-    undo: RefCell<VecDeque<Undo>>,
-    numbered: Cell<u64>,
-    locked: Cell<bool>,
-    /// Each operation in flight holds a clone.
-    operations: Rc<()>,
 }
 
 impl DiskState {
@@ -293,104 +269,9 @@ impl DiskState {
     }
 }
 
-impl Content {
-    fn new(path: &Path, size: u64) -> Self {
-        Self {
-            path: path.to_owned(),
-            size,
-            blocks: RefCell::default(),
-            unreadable: RefCell::default(),
-            last_writes: RefCell::default(),
-            in_flight: RefCell::default(),
-            undo: RefCell::default(),
-            numbered: Cell::new(0),
-            locked: Cell::new(false),
-            operations: Rc::new(()),
-        }
-    }
-
-    fn is_being_written(&self, bytes: Range<u64>) -> bool {
-        self.in_flight.borrow().values().any(|(start, parts)| {
-            let length: usize = parts.iter().map(Bytes::len).sum();
-            *start < bytes.end && bytes.start < start + length as u64
-        })
-    }
-
-    /// Saves the blocks that a write is about to replace, so that a crash can revert it.
-    fn note_undo(&self, writes: usize, offset: u64, length: usize) {
-        if writes == 0 {
-            return;
-        }
-        let blocks = self.blocks.borrow();
-        let range = offset / BLOCK_SIZE_U64..(offset + length as u64) / BLOCK_SIZE_U64;
-        let before = range.map(|number| (number, blocks.get(&number).cloned())).collect();
-        let mut undo = self.undo.borrow_mut();
-        undo.push_back((offset, before));
-        while undo.len() > writes {
-            undo.pop_front();
-        }
-    }
-
-    fn forget(&self, forgets: Option<Forgets>) {
-        let undo = self.undo.take().into_iter().rev();
-        let Some(Forgets { writes, from }) = forgets else { return };
-        let undo = undo.take(writes);
-        let mut blocks = self.blocks.borrow_mut();
-        for (number, before) in undo.take_while(|(at, _)| *at >= from).flat_map(|(_, it)| it) {
-            match before {
-                Some(bytes) => blocks.insert(number, bytes),
-                None => blocks.remove(&number),
-            };
-        }
-    }
-
-    /// Stores the sectors that `kept` names, counted from the start of the write.
-    fn store(&self, offset: u64, parts: &[Bytes], mut kept: impl FnMut(u64) -> bool) {
-        let mut last = self.last_writes.borrow_mut();
-        last.push_back((offset, length_of(parts) as u64));
-        if last.len() > LAST_WRITES {
-            last.pop_front();
-        }
-        let mut blocks = self.blocks.borrow_mut();
-        let written = parts.iter().flat_map(|part| part.chunks(BLOCK_SIZE));
-        for (nth, new) in (0..).zip(written) {
-            let number = offset / BLOCK_SIZE_U64 + nth;
-            let kept: [bool; BLOCK_SECTORS] =
-                std::array::from_fn(|sector| kept(nth * BLOCK_SECTORS as u64 + sector as u64));
-            if !kept.contains(&true) {
-                continue;
-            }
-            self.unreadable.borrow_mut().remove(&number);
-            if !kept.contains(&false) {
-                blocks.insert(number, new.into());
-                continue;
-            }
-            let block = blocks.entry(number).or_insert_with(|| vec![0; BLOCK_SIZE].into());
-            let sectors = block.chunks_mut(SECTOR).zip(new.chunks(SECTOR)).zip(kept);
-            sectors.filter(|(_, kept)| *kept).for_each(|((old, new), _)| old.copy_from_slice(new));
-        }
-    }
-
-    fn copy_out(&self, offset: u64, into: &mut [u8]) {
-        let blocks = self.blocks.borrow();
-        let first = offset / BLOCK_SIZE_U64;
-        for (number, chunk) in (first..).zip(into.chunks_mut(BLOCK_SIZE)) {
-            match blocks.get(&number) {
-                Some(block) => chunk.copy_from_slice(&block[..chunk.len()]),
-                None => chunk.fill(0),
-            }
-        }
-    }
-
-    fn check(&self, offset: u64, length: usize, eof: io::ErrorKind) -> io::Result<()> {
-        if !offset.is_multiple_of(BLOCK_SIZE_U64) || !length.is_multiple_of(BLOCK_SIZE) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "direct I/O is not aligned"));
-        }
-        if offset.checked_add(length as u64).is_none_or(|end| end > self.size) {
-            return Err(io::Error::new(eof, "past the end of the file"));
-        }
-        Ok(())
-    }
+/// Whether a file tells which parts were never written, like a file system and unlike a device.
+fn tells_extents(world: &World) -> bool {
+    world.turned(Knob::PrewriteStepBytes).is_some_and(|step| step > 0)
 }
 
 pub(crate) async fn open(env: SimEnv, path: PathBuf, mode: OpenMode) -> io::Result<SimFile> {
@@ -538,20 +419,24 @@ impl File for SimFile {
             }
             let forgotten = faults.forgets.map_or(0, |forgets| forgets.writes);
             content.note_undo(forgotten.max(disk.undo_kept.get()), offset, length);
-            if !disk.rng.chance(faults.lose_completed) {
-                content.store(offset, &parts, |_| true);
+            let is_zero = |part: &Bytes| part.chunks(BLOCK_SIZE).all(stamp::is_zero);
+            if disk.rng.chance(faults.lose_completed) {
+                return Ok(());
+            }
+            // An erasure writes zeroes to all segments of a pool.
+            match offset >= SEGMENTS_OFFSET && !tells_extents(world) && parts.iter().all(is_zero) {
+                true => content.clear(offset, length),
+                false => content.store(offset, &parts, |_| true),
             }
             Ok(())
         })
     }
 
-    /// Only where the knob is set does the file tell, like a file system and unlike a device.
     fn next_unwritten(
         &self,
         within: Range<u64>,
     ) -> impl Future<Output = io::Result<Option<Range<u64>>>> + 'static {
-        let tells = self.env.world().turned(Knob::PrewriteStepBytes).is_some_and(|step| step > 0);
-        let told = tells.then(|| {
+        let told = tells_extents(self.env.world()).then(|| {
             self.complete(0, move |_, _, content| {
                 let (blocks, first) = (content.blocks.borrow(), within.start / BLOCK_SIZE_U64);
                 let written = blocks.range(first..).zip(first..).take_while(|(it, n)| it.0 == n);
