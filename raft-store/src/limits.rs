@@ -235,8 +235,17 @@ pub const DROPPED_IDS_MAX: usize = 1 << 14;
 /// device with slow discards can serve other I/O in between.
 pub const DISCARD_BYTES_PER_SECOND: u64 = 256 << 20;
 
-/// Zeroes of one write to a pool file's unwritten space, in bytes: what a host's flush may wait
-/// for.
+/// While hosts use a pool, an erasure takes one part in this many of the time.
+pub const ERASE_TIME_ONE_IN: u32 = 4;
+
+/// Rounds without an erased segment after which an erasure reports its obstacle. The pauses between
+/// them add up to seven seconds, which is enough for a purge.
+pub const ERASE_IDLE_ROUNDS: u32 = 7;
+
+/// The longest pause between two such rounds, in seconds. Each costs a checkpoint.
+pub const ERASE_RETRY_SECONDS_MAX: u64 = 30;
+
+/// Zeroes of one write to a free segment, in bytes: what a host's flush may wait for.
 pub const PREWRITE_STEP_BYTES: u64 = 1 << 20;
 
 /// Such writes in a tenth of a second, at most: 200 MiB a second, a part of what a solid-state disk

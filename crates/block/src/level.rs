@@ -81,6 +81,8 @@ pub enum Feature {
     ReplacedAt,
     /// Unreadable map pages that a checkpoint lists, so that they are read again after a restart.
     ShelvedPages,
+    /// Pools that erase the plain data of volumes that were encrypted later.
+    Erasures,
 }
 
 impl Feature {
@@ -118,6 +120,7 @@ impl Feature {
             | Feature::StoredShard
             | Feature::BaseHolds
             | Feature::ShelvedPages
+            | Feature::Erasures
             | Feature::ReplacedAt => Level(7),
         }
     }

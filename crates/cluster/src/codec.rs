@@ -17,6 +17,7 @@ use crate::backups;
 use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
 use crate::disks::wire::{DiskRecord, class, class_number};
+use crate::keys::erasures::ErasuresRecord;
 use crate::keys::wire::KeyRecord;
 use crate::leases::are_sound;
 use crate::notices::wire::NoticesRecord;
@@ -165,6 +166,7 @@ impl ClusterState {
             snapshot_groups: self.snapshot_groups.all().cloned().collect(),
             security: RulesRecord::of(&self.security),
             keys: self.keys.values().map(KeyRecord::from).collect(),
+            erasures: ErasuresRecord::of(&self.erasures),
         }
     }
 
@@ -204,6 +206,7 @@ impl ClusterState {
         state.keep_deleted_seconds = record.keep_deleted_seconds;
         *state.security = record.security.unwrap_or_default().try_into()?;
         *state.keys = record.keys.into_iter().map(KeyRecord::by_name).collect();
+        *state.erasures = record.erasures.unwrap_or_default().try_into()?;
         state.backups = record.backups.unwrap_or_default().try_into()?;
         state.snapshot_groups = record.snapshot_groups.try_into()?;
         for node in record.nodes {

@@ -417,6 +417,7 @@ impl Command {
                 Feature::CutTimes.since().reader_version()
             }
             Command::Key(KeyCommand::Restore(_)) => Feature::RestoredKeys.since().reader_version(),
+            Command::Key(KeyCommand::Erased(_)) => Feature::Erasures.since().reader_version(),
             Command::Key(_)
             | Command::CreateVolume(CreateVolume { key: Some(_), .. })
             | Command::CloneVolume(CloneVolume { key: Some(_), .. }) => {

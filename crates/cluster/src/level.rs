@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use crate::command::{Command, NodeBooted, PoolStart};
 use crate::error::Refusal;
+use crate::keys::erasures;
 use crate::records::{Pool, PoolState, VolumePhase};
 use crate::state::{ClusterState, Outcome};
 
@@ -134,7 +135,11 @@ impl ClusterState {
             // The log that a recovery lost may have raised the level, and asked for snapshots.
             self.doubt_snapshots();
         }
+        let had_erasures = erasures::has_erasures(self);
         self.level = to;
+        if !had_erasures {
+            erasures::ask_for_all(self);
+        }
         if to.has(Feature::OwnWrites) {
             let deleted = self.volumes().filter(|it| it.phase == VolumePhase::Deleting);
             for id in deleted.map(|it| it.id).collect::<Vec<_>>() {

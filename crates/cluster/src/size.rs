@@ -64,6 +64,7 @@ impl ClusterState {
             + self.backups.length_at_most()
             + self.snapshot_groups.length_at_most()
             + self.keys.len() * KEY_BYTES
+            + self.erasures.length_at_most()
             + self.nodes().map(node_bytes).sum::<usize>()
             + self.removed.len() * NODE_ID_BYTES
             + self.pools.len() * POOL_BYTES

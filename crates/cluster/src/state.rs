@@ -11,6 +11,7 @@ use crate::backups::{self, Backups};
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::keys::Keys;
+use crate::keys::erasures::Erasures;
 use crate::leases::are_sound;
 use crate::notices::Notices;
 use crate::records::{Node, Pool, PoolState, Replica, Volume};
@@ -48,6 +49,7 @@ pub struct ClusterState {
     pub(crate) keep_deleted_seconds: u64,
     pub(crate) security: Shared<Rules>,
     pub(crate) keys: Shared<Keys>,
+    pub(crate) erasures: Shared<Erasures>,
     pub(crate) backups: Backups,
     pub(crate) snapshot_groups: SnapshotGroups,
     pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
@@ -141,6 +143,7 @@ impl ClusterState {
             keep_deleted_seconds: 0,
             security: Shared::default(),
             keys: Shared::default(),
+            erasures: Shared::default(),
             backups: Backups::default(),
             snapshot_groups: SnapshotGroups::default(),
             pools: Shared::default(),
@@ -277,6 +280,11 @@ impl ClusterState {
     /// The wrapping keys in use.
     pub fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    /// The plain data that pools have yet to erase.
+    pub fn erasures(&self) -> &Erasures {
+        &self.erasures
     }
 
     /// Its repositories, jobs and schedules.

@@ -107,9 +107,10 @@ impl ClusterState {
     }
 
     pub(crate) fn replica_ready(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
-        let replica = self.replicas.get(&id).ok_or(Refusal::UnknownReplica { replica: id })?;
+        let replica = *self.replicas.get(&id).ok_or(Refusal::UnknownReplica { replica: id })?;
         match replica.state {
             ReplicaState::Creating => {
+                keys::erasures::note_new_replica(self, &replica);
                 self.replicas.set_state(id, ReplicaState::Ready);
                 Ok(Outcome::done(true))
             }

@@ -14,6 +14,7 @@ use crate::backups::command::{BackupRecord, RestoreRecord};
 use crate::backups::{BackupsRecord, VolumeBackups};
 use crate::changes::wire::{ChangeCommand, ChangesRecord};
 use crate::disks::wire::{DiskCommand, DiskRecord};
+use crate::keys::erasures::ErasuresRecord;
 use crate::keys::wire::{EncryptionRecord, KeyCommandRecord, KeyRecord};
 use crate::notices::wire::{NoticeRecord, NoticesRecord};
 use crate::records;
@@ -350,6 +351,8 @@ pub struct StateRecord {
     pub backups: Option<BackupsRecord>,
     #[prost(message, repeated, tag = "20")]
     pub snapshot_groups: Vec<SnapshotGroup>,
+    #[prost(message, optional, tag = "21")]
+    pub erasures: Option<ErasuresRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]

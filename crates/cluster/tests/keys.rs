@@ -1,6 +1,7 @@
 //! Wrapping keys in the state, and which volumes are to be encrypted.
 
 use ballast_block::KeyId;
+use ballast_cluster::keys::erasures::{Erased, pools_with_plain_data};
 use ballast_cluster::keys::{KeyCommand, Rekey, Restore};
 use ballast_cluster::{CloneVolume, ClusterState, Command, CreateVolume, Source};
 
@@ -130,4 +131,35 @@ fn after_a_recovery_clones_wait_for_the_key_that_the_leader_reports() {
     compare_both(include_str!("golden/restored-keys-v12.txt"), commands, state.clone());
     checked(&mut state, clone);
     assert_eq!(key_of(&state, 2).as_deref(), Some("lost"));
+}
+
+#[test]
+fn the_pools_of_a_volume_that_an_older_release_has_rekeyed_erase_from_level_7() {
+    let mut state = with_keys();
+    let named = |state: &ClusterState| {
+        Vec::from_iter(pools_with_plain_data(state, volume_id(1)).map(|it| it.id))
+    };
+    assert_eq!(named(&state), []);
+    checked(&mut state, rekey(1, "a", None));
+    let pools = named(&state);
+    assert_eq!((pools.len(), state.erasures().volumes().len()), (3, 0));
+    rise(&mut state, ballast_block::Level(7));
+    let revision = state.revision();
+    let erased = |pool, revision| {
+        Command::Key(KeyCommand::Erased(Erased { pool, revision, volumes: vec![volume_id(1)] }))
+    };
+    // The first erasure began before it was asked for.
+    let commands = vec![erased(pools[0], 1), erased(pools[1], revision)];
+    for command in &commands {
+        checked(&mut state, command.clone());
+    }
+    assert_eq!(named(&state), [pools[0], pools[2]]);
+    compare_both(include_str!("golden/erasures-v12.txt"), commands, state.clone());
+    for pool in pools {
+        checked(&mut state, erased(pool, revision));
+    }
+    assert_eq!(state.erasures().volumes().len(), 0);
+    let asked = volume(&state, 1).encryption.map(|it| it.asked);
+    checked(&mut state, rekey(1, "a", asked));
+    assert_eq!(named(&state), [], "a later rekey replaces no plain block");
 }

@@ -180,6 +180,8 @@ pub enum PlantedBug {
     LocalChangesKept,
     /// A node starts its volumes although their cluster is not migrated yet.
     ServedBeforeMigration,
+    /// An erasure begins while replaced versions still count as live (hazard **plain-remains**).
+    ErasedBeforeMerge,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

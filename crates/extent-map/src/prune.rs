@@ -24,6 +24,8 @@ pub(crate) struct Unpruned {
     /// Numbers the passes, because two tasks may prune at once.
     pass: u64,
     waiting: Labels,
+    /// Ranges whose changes are to be merged. Not stored.
+    changed: Vec<u32>,
 }
 
 impl Unpruned {
@@ -87,7 +89,15 @@ impl State {
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Whether [`Self::prune`] has something to do.
     pub fn needs_pruning(&self) -> bool {
-        !self.state.borrow().unpruned.is_empty() || self.has_wide_trim()
+        let unpruned = &self.state.borrow().unpruned;
+        !unpruned.is_empty() || !unpruned.changed.is_empty() || self.has_wide_trim()
+    }
+
+    /// Has [`Self::prune`] merge the changes that exist now, which frees what they have replaced.
+    /// Unlike a merge of everything, that comes to an end while writes go on.
+    pub fn prune_changes(&self) {
+        let mut state = self.state.borrow_mut();
+        state.unpruned.changed = state.changed().into_iter().map(|(range, _)| range).collect();
     }
 
     /// Works on wide trims and on what dropped snapshots and pins have left. Stops after `ranges`
@@ -98,7 +108,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     pub async fn prune(&self, ranges: usize, dirty_bytes: usize) -> Result<(), MapError> {
         let most = self.dirty_bytes().saturating_add(dirty_bytes);
         for _ in 0..ranges {
-            let has_worked = self.trim_next().await? || self.prune_next().await?;
+            let has_worked =
+                self.trim_next().await? || self.merge_next().await? || self.prune_next().await?;
             if !has_worked || self.dirty_bytes() >= most {
                 break;
             }
@@ -141,6 +152,15 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let Some((id, range)) = next else { return Ok(false) };
         self.merge_range(range, Prune::Changed).await?;
         self.state.borrow_mut().wide_reached(id, range);
+        Ok(true)
+    }
+
+    async fn merge_next(&self) -> Result<bool, MapError> {
+        let Some(range) = self.state.borrow().unpruned.changed.last().copied() else {
+            return Ok(false);
+        };
+        self.merge_range(range, Prune::Changed).await?;
+        self.state.borrow_mut().unpruned.changed.pop_if(|last| *last == range);
         Ok(true)
     }
 

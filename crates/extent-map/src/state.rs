@@ -282,7 +282,7 @@ impl State {
     }
 
     /// Every range with changes.
-    fn changed(&self) -> Vec<(u32, &Delta)> {
+    pub fn changed(&self) -> Vec<(u32, &Delta)> {
         let leaves = self.directory.leaves.iter().enumerate();
         let leaves = leaves.filter_map(|(i, leaf)| Some((i, leaf.as_ref()?)));
         let deltas = leaves.flat_map(|(i, leaf)| {

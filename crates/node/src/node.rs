@@ -174,6 +174,7 @@ impl Node {
         self.spawn(upkeep.clone().run_leaders());
         self.spawn(upkeep.clone().run_planner());
         self.spawn(upkeep.clone().run_disk());
+        self.spawn(crate::upkeep::run_erasures(upkeep.clone()));
         if cluster.member().is_some() {
             self.spawn(admin.clone().run_cluster_level());
             self.spawn(upkeep.clone().run_events());

@@ -85,6 +85,10 @@ pub struct Keys {
     /// How many rekeys have begun.
     #[prost(uint64, tag = "7")]
     rekeys: u64,
+    /// From this sequence on the head has no plain block. Apply decides nothing by it, so it needs
+    /// no feature level. After a rekey by release 0.2.0, the next control command sets it.
+    #[prost(uint64, optional, tag = "8")]
+    plain_replaced: Option<u64>,
 }
 
 /// What a stored block is under.
@@ -181,6 +185,18 @@ impl Keys {
         for key in self.keys.iter_mut().filter(|it| it.upto.is_some()) {
             key.replaced.get_or_insert(now.0);
         }
+    }
+
+    /// The sequence from which the head has no plain block, if it has none at `now`.
+    pub(crate) fn plain_until(&self, now: Sequence) -> Option<Sequence> {
+        self.plain_replaced
+            .map(Sequence)
+            .or((!self.is_empty() && !self.has_old_blocks).then_some(now))
+    }
+
+    /// Stores [`Self::plain_until`], before a snapshot can be cut at a later sequence.
+    pub(crate) fn note_plain_until(&mut self, now: Sequence) {
+        self.plain_replaced = self.plain_until(now).map(|it| it.0);
     }
 
     /// Drops the keys that neither the head needs, nor a snapshot at one of these sequences.

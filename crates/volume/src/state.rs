@@ -153,6 +153,11 @@ impl VolumeState {
         self.birth.is_encrypted || !self.keys.is_empty()
     }
 
+    /// Only snapshots below this sequence may have plain blocks. `None` while the head may.
+    pub fn plain_until(&self) -> Option<Sequence> {
+        self.keys.plain_until(self.sequence)
+    }
+
     /// The volume's rollbacks, flattens and rekeys.
     pub fn rewrites(&self) -> &Rewrites {
         &self.rewrites
@@ -372,6 +377,9 @@ impl VolumeState {
 
     /// After every control command: begins a rekey if one is due, and drops unneeded keys.
     fn follow_keys(&mut self) {
+        if !self.birth.is_encrypted {
+            self.keys.note_plain_until(self.sequence);
+        }
         if self.rewrites.running().is_none()
             && !self.snapshots.has_ended()
             && let Some((number, upto)) = self.keys.next_rekey()

@@ -2,6 +2,7 @@
 //! administration interface's types.
 
 mod changes;
+pub mod plain_data;
 mod plan;
 
 use std::collections::BTreeMap;
@@ -192,6 +193,7 @@ impl StatusReport {
             key_version: used.filter(|it| it.name == key).map_or(0, |it| it.version),
             rekeying: report.map(|_| !is_rekeyed && volume.phase == VolumePhase::Ready),
             key,
+            plain_data: plain_data::of(self, volume.id),
         })
     }
 

@@ -92,6 +92,7 @@ impl Shared {
             dropped_below: self.dropped.floor().0,
             leaks: may_leak.then_some(LeaksV1 {}),
             scrub_state: self.scrub_state.borrow().clone(),
+            erasure: self.eraser.save(self),
         }
     }
 

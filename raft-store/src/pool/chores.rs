@@ -16,6 +16,8 @@ pub(crate) enum Chore {
     Prune,
     /// Free dead segments or, failing that, clean some.
     MakeSpace,
+    /// Free segments that an erasure has yet to overwrite.
+    Erase,
 }
 
 /// The figures of a pool that the choice depends on.
@@ -40,6 +42,8 @@ pub(crate) struct Situation {
     pub unmerged_blocks: u64,
     /// Versions may have died that no merge has met yet.
     pub is_unpruned: bool,
+    /// An erasure has overwritten all free segments.
+    pub erasure_waits: bool,
 }
 
 /// What is due, the most urgent first. The keeper stops at the first that makes progress.
@@ -62,13 +66,14 @@ pub(crate) fn chores(now: &Situation, budget: &Budget) -> Vec<Chore> {
         // Before the cleaner, which would move blocks that are about to be freed.
         (Chore::Prune, now.is_full || is_pressed),
         (Chore::MakeSpace, now.pressure > Pressure::None),
+        (Chore::Erase, now.erasure_waits),
     ];
     all.into_iter().filter_map(|(chore, is_due)| is_due.then_some(chore)).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Chore::{Checkpoint, CompactMeta, MakeSpace, Merge, Prune, Settle};
+    use super::Chore::{Checkpoint, CompactMeta, Erase, MakeSpace, Merge, Prune, Settle};
     use super::*;
     use crate::format::PoolGeometry;
 
@@ -83,6 +88,7 @@ mod tests {
         spare_meta: 0,
         unmerged_blocks: 0,
         is_unpruned: false,
+        erasure_waits: false,
     };
 
     #[test]
@@ -92,8 +98,9 @@ mod tests {
         let under = |pressure| Situation { pressure, ..IDLE };
         let dirty = Situation { wants_merge: true, is_dirty_full: true, ..IDLE };
         let unmerged_blocks = budget.unmerged_blocks / 8;
-        let table: [(Situation, &[Chore]); 15] = [
+        let table: [(Situation, &[Chore]); 16] = [
             (IDLE, &[]),
+            (Situation { erasure_waits: true, ..under(Pressure::Low) }, &[MakeSpace, Erase]),
             (Situation { wants_merge: true, shares_blocks: true, ..IDLE }, &[Merge]),
             (dirty, &[Merge, Checkpoint]),
             (Situation { shares_blocks: true, ..dirty }, &[Checkpoint]),

@@ -29,17 +29,17 @@ use crate::stream::{SpaceClass, StreamId};
 /// Victims that could not be emptied, with their live blocks and the time of the attempt. A victim
 /// is retried when that count changes, or after a while: the repair of its damage may have failed,
 /// and the retry reports the damage again.
-type Stuck = BTreeMap<SegmentNumber, (u32, Instant)>;
+pub(super) type Stuck = BTreeMap<SegmentNumber, (u32, Instant)>;
 
 const STUCK_FOR: Duration = Duration::from_secs(CLEANER_STUCK_SECONDS);
 
 /// Runs until the pool stops.
 pub(crate) async fn keep(shared: Rc<Shared>) {
-    let mut stuck = Stuck::new();
+    let (mut stuck, mut stuck_unerased) = (Stuck::new(), Stuck::new());
     let env = shared.streams.env().clone();
     while shared.check().is_ok() {
         held::release_unneeded(&shared);
-        match shared.keep_once(&mut stuck).await {
+        match shared.keep_once(&mut stuck, &mut stuck_unerased).await {
             Ok(true) => continue,
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "pool housekeeping failed"),
@@ -55,7 +55,11 @@ pub(crate) async fn keep(shared: Rc<Shared>) {
 
 impl Shared {
     /// Does the most urgent job. Returns whether there may be more to do.
-    async fn keep_once(self: &Rc<Self>, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
+    async fn keep_once(
+        self: &Rc<Self>,
+        stuck: &mut Stuck,
+        stuck_unerased: &mut Stuck,
+    ) -> Result<bool, CheckpointError> {
         let situation = self.situation();
         let (pressure, mut gained) = (situation.pressure, false);
         for chore in chores(&situation, &self.budget) {
@@ -81,6 +85,7 @@ impl Shared {
                     }
                     false
                 }
+                Chore::Erase => self.erasure_round(stuck_unerased).await.map(|()| false)?,
             };
             if is_enough {
                 return Ok(true);
@@ -114,6 +119,7 @@ impl Shared {
             spare_meta: u64::from(meta).saturating_sub(meta_needed),
             unmerged_blocks: self.unmerged_blocks.get(),
             is_unpruned: self.unpruned.get(),
+            erasure_waits: self.eraser.wants_round(),
         }
     }
 
@@ -167,13 +173,22 @@ impl Shared {
         let geometry = segments.geometry();
         let percent = self.budget.victim_percent(segments.counts().free_normal);
         let live_max = geometry.segment_blocks / 100 * percent;
+        let victims = segments.victims(self.budget.victims as usize + stuck.len(), live_max);
+        self.clean_victims(victims, self.space_to_move(), pressure, stuck).await
+    }
+
+    /// Empties victims in turn while their live blocks fit in `available`; returns whether it did.
+    pub(super) async fn clean_victims(
+        &self,
+        victims: Vec<Victim>,
+        mut available: u64,
+        pressure: Pressure,
+        stuck: &mut Stuck,
+    ) -> Result<bool, CheckpointError> {
         let env = self.streams.env();
-        let looked_at = self.budget.victims as usize + stuck.len();
-        let victims = segments.victims(looked_at, live_max);
-        let mut available = self.space_to_move();
         // Retry at most one stuck victim per round: each retry reads the segment.
         let (mut emptied, mut again) = (false, true);
-        for victim in victims.into_iter().take(looked_at) {
+        for victim in victims {
             let (segment, live) = (victim.segment, victim.live_blocks);
             let Some(left) = available.checked_sub(victim.live_blocks.into()) else { break };
             let seen = stuck.get(&segment).filter(|(lived, _)| *lived == live).map(|(_, at)| *at);
@@ -217,7 +232,7 @@ impl Shared {
 
     /// How many blocks the cleaner may move. Allows for their headers: one per block at worst, or
     /// at most one segment if the pool has more space.
-    fn space_to_move(&self) -> u64 {
+    pub(super) fn space_to_move(&self) -> u64 {
         let segments = self.streams.segments();
         let segment = u64::from(segments.geometry().segment_blocks);
         let free = u64::from(segments.free_for(SpaceClass::Cleaner)) * segment;
@@ -228,16 +243,24 @@ impl Shared {
     /// Rewrites the pages in mostly dead meta segments. Returns whether that freed any.
     async fn compact_meta(self: &Rc<Self>) -> Result<bool, CheckpointError> {
         let segments = self.streams.segments().clone();
-        let geometry = segments.geometry();
-        // Move no more than one checkpoint's budget of dirty pages.
-        let mut available = (self.budget.dirty_bytes / ballast_block::BLOCK_SIZE) as u64;
-        let victims = segments.meta_victims(usize::MAX, geometry.segment_blocks / 2);
-        let fits = |victim: &Victim| match available.checked_sub(victim.live_blocks.into()) {
-            Some(left) => {
-                available = left;
-                true
-            }
-            None => false,
+        let half = segments.geometry().segment_blocks / 2;
+        if !self.move_pages(segments.meta_victims(usize::MAX, half)).await? {
+            return Ok(false);
+        }
+        let before = segments.meta().0;
+        self.checkpoint().await?;
+        Ok(segments.meta().0 < before)
+    }
+
+    /// Has the next checkpoint rewrite the pages in the first victim, and in as many more as its
+    /// budget of dirty pages allows. Returns whether there was a victim.
+    pub(super) async fn move_pages(&self, victims: Vec<Victim>) -> Result<bool, CheckpointError> {
+        let geometry = self.streams.segments().geometry();
+        let (most, mut blocks) = (self.budget.dirty_bytes / ballast_block::BLOCK_SIZE, 0);
+        let fits = |victim: &Victim| {
+            let is_first = blocks == 0;
+            blocks += victim.live_blocks as usize;
+            is_first || blocks <= most
         };
         let victims = victims.into_iter().take_while(fits).map(|victim| victim.segment);
         let victims: BTreeSet<SegmentNumber> = victims.collect();
@@ -257,9 +280,7 @@ impl Shared {
                 }
             }
         }
-        let before = segments.meta().0;
-        self.checkpoint().await?;
-        Ok(segments.meta().0 < before)
+        Ok(true)
     }
 
     /// Partly merges the map with the largest delta, or the next if that fails. Returns whether any

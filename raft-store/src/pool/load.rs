@@ -40,6 +40,9 @@ pub(super) async fn load(shared: &Rc<Shared>, body: Bytes) -> Result<Recoveries,
     shared.dropped.raise_floor(ReplicaId(body.dropped_below));
     // A slice would keep the whole body in memory.
     shared.scrub_state.replace(Bytes::copy_from_slice(&body.scrub_state));
+    if let Some(erasure) = body.erasure {
+        shared.eraser.begin(shared, erasure);
+    }
     if body.leaks.is_some() || body.replicas.iter().any(|saved| saved.leaked_end > 0) {
         shared.leaks.suspect();
     }

@@ -10,6 +10,7 @@ mod chores;
 pub(crate) mod cleaner;
 mod discard;
 mod dropped;
+mod erasure;
 mod keeper;
 mod load;
 pub(crate) mod map_io;
@@ -37,6 +38,7 @@ use ballast_env::spawn::OwnedTask;
 use prost::Message;
 use tokio::sync::watch;
 
+pub use erasure::{Erasure, ErasureObstacle};
 pub use types::{
     Base, CheckpointError, CreateReplicaError, DESCRIPTOR_BYTES_MAX, DropReplicaError,
     OpenPoolError, PoolFailure, PoolStats, RecoveryReport, ReplicaDescriptor, Space, SpaceReport,
@@ -75,8 +77,8 @@ impl Clone for Pool {
 struct PoolInner {
     shared: Rc<Shared>,
     /// The keeper task (checkpoints, merges, cleaning), and those that collect leaked blocks,
-    /// discard and prewrite.
-    _keepers: [OwnedTask; 4],
+    /// discard, prewrite and erase.
+    _keepers: [OwnedTask; 5],
 }
 
 impl Drop for PoolInner {
@@ -126,7 +128,8 @@ impl Pool {
         let discarding = OwnedTask(env.spawn(crate::pool::discard::discard(shared.clone())));
         let prewriting = OwnedTask(env.spawn(crate::pool::prewrite::prewrite(shared.clone())));
         let collecting = OwnedTask(env.spawn(reclaim::collect(shared.clone())));
-        let _keepers = [keeper, discarding, prewriting, collecting];
+        let erasing = OwnedTask(env.spawn(erasure::erase(shared.clone())));
+        let _keepers = [keeper, discarding, prewriting, collecting, erasing];
         Ok((Self { inner: Rc::new(PoolInner { shared, _keepers }) }, report))
     }
 

@@ -72,7 +72,7 @@ enum Load {
 
 impl Shared {
     /// Bytes of log written, and hosts' reads begun.
-    fn activity(&self) -> (u64, u64) {
+    pub(super) fn activity(&self) -> (u64, u64) {
         (self.streams.stats(StreamId::Hot).bytes, self.counters.host_reads.get())
     }
 

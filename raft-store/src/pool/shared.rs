@@ -19,6 +19,7 @@ use crate::limits::{
 use crate::log::cache::{PayloadCache, PayloadKey};
 use crate::pool::budget::{Budget, Pressure};
 use crate::pool::dropped::DroppedIds;
+use crate::pool::erasure::Eraser;
 use crate::pool::map_io::MapIo;
 use crate::pool::reclaim::Leaks;
 use crate::pool::requests::{Reason, Requests};
@@ -68,6 +69,7 @@ pub(crate) struct Shared {
     pub unused_maps: UnusedMaps,
     pub leaks: Rc<Leaks>,
     pub requests: Requests,
+    pub eraser: Eraser,
     /// Hosts' reads and writes that wait for the disk.
     pub turns: Rc<RefCell<Queue>>,
     /// One checkpoint at a time.
@@ -172,6 +174,7 @@ impl Shared {
             unused_maps: UnusedMaps::default(),
             leaks,
             requests: Requests::default(),
+            eraser: Eraser::default(),
             turns: Rc::new(RefCell::new(Queue::new(env.clone()))),
             checkpointing: Mutex::new(()),
             work: Notify::new(),
@@ -359,7 +362,8 @@ impl Shared {
         };
         // Entries from before the open have age 0. Each start begins a new segment, so a few such
         // entries may hold many segments.
-        let horizon_min = u64::from(self.pressure() == Pressure::Tight);
+        let horizon_min =
+            u64::from(self.pressure() == Pressure::Tight).max(self.eraser.purge_before());
         (share, self.log_age().saturating_sub(most).max(horizon_min))
     }
 

@@ -34,6 +34,19 @@ pub(crate) struct PoolV1 {
     /// The scrubber's progress and findings (`crates/node/src/repair/scrub_state.rs`).
     #[prost(bytes = "bytes", tag = "5")]
     pub scrub_state: Bytes,
+    #[prost(message, optional, tag = "6")]
+    pub erasure: Option<ErasureV1>,
+}
+
+/// An erasure that has begun (`raft-store/src/pool/erasure.rs`).
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ErasureV1 {
+    /// Bytes of the layer above.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub purpose: Bytes,
+    /// The segments that are not overwritten yet.
+    #[prost(uint32, repeated, tag = "2")]
+    pub unerased: Vec<u32>,
 }
 
 /// Asks for a pass of the collector. Release 0.1.0 lists segments in field 1.

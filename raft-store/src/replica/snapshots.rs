@@ -96,6 +96,16 @@ impl Replica {
         self.inner.map().history_blocks() * BLOCK_SIZE_U64
     }
 
+    /// Whether the replica may keep versions that were replaced at or before `sequence`: for a
+    /// snapshot, a held base or a pin, in a resync, or in a page that it can't read.
+    pub fn may_keep_state_before(&self, sequence: Sequence) -> bool {
+        let map = self.inner.map();
+        map.snapshots().into_iter().any(|cut_at| cut_at < sequence)
+            || map.is_pinned()
+            || self.inner.resync.current().is_some()
+            || !self.inner.losses.is_empty()
+    }
+
     /// Makes a checkpoint, unless the last one has that snapshot or the replica does not. After a
     /// crash the snapshot is then there before any entry is applied (hazard **missing-base**).
     ///

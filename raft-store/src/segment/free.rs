@@ -1,7 +1,8 @@
 //! The free segments of a pool, and the order in which they are used.
 //!
 //! The first write to a part of a pool file commits the file system's journal, so segments that are
-//! written in full come first. Among equals, reuse comes as late as it can.
+//! written in full come first. Those that an erasure has yet to overwrite come last. Among equals,
+//! reuse comes as late as it can.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,6 +16,8 @@ pub(super) enum Written {
     All,
     Some,
     Nothing,
+    /// Only as a rank: however much is written, an erasure has yet to overwrite it.
+    Unerased,
 }
 
 pub(super) struct FreeList {
@@ -29,6 +32,8 @@ pub(super) struct FreeList {
     cursor: SegmentNumber,
     /// Free segments that nobody may take, because zeroes are being written to them.
     lent: u32,
+    /// Also of those in use.
+    unerased: BTreeSet<SegmentNumber>,
 }
 
 impl FreeList {
@@ -41,6 +46,7 @@ impl FreeList {
             stale: all().collect(),
             cursor: SegmentNumber(0),
             lent: 0,
+            unerased: BTreeSet::new(),
         }
     }
 
@@ -54,15 +60,22 @@ impl FreeList {
         self.stale.insert(number);
     }
 
+    fn rank(&self, number: SegmentNumber) -> Written {
+        match self.unerased.contains(&number) {
+            true => Written::Unerased,
+            false => self.written[number.0 as usize],
+        }
+    }
+
     pub fn put_back(&mut self, number: SegmentNumber) {
-        let written = self.written[number.0 as usize];
+        let written = self.rank(number);
         let is_new = self.free.insert((written, number));
         self.ready += u32::from(is_new && written == Written::All);
     }
 
     /// Returns whether it was free.
     fn remove(&mut self, number: SegmentNumber) -> bool {
-        let written = self.written[number.0 as usize];
+        let written = self.rank(number);
         let was_free = self.free.remove(&(written, number));
         self.ready -= u32::from(was_free && written == Written::All);
         was_free
@@ -91,6 +104,31 @@ impl FreeList {
         assert_eq!(self.lent, 0, "a pool is either discarded or written ahead");
         self.take(number);
         Some(number)
+    }
+
+    pub fn unerased(&self) -> &BTreeSet<SegmentNumber> {
+        &self.unerased
+    }
+
+    pub fn mark_unerased(&mut self, number: SegmentNumber) {
+        let was_free = self.remove(number);
+        self.unerased.insert(number);
+        if was_free {
+            self.put_back(number);
+        }
+    }
+
+    pub fn take_unerased(&mut self) -> Option<SegmentNumber> {
+        let &(_, number) = self.free.last().filter(|it| it.0 == Written::Unerased)?;
+        self.remove(number);
+        self.stale.remove(&number);
+        Some(number)
+    }
+
+    /// Adds a segment from [`Self::take_unerased`].
+    pub fn add_erased(&mut self, number: SegmentNumber) {
+        self.unerased.remove(&number);
+        self.add(number);
     }
 
     fn note(&mut self, number: SegmentNumber, written: Written) {
@@ -131,7 +169,8 @@ impl Drop for Unwritten<'_> {
 }
 
 impl SegmentTable {
-    fn bytes_of(&self, number: SegmentNumber) -> Range<u64> {
+    /// Where a segment lies in the pool, in bytes.
+    pub(crate) fn bytes_of(&self, number: SegmentNumber) -> Range<u64> {
         let start = self.geometry().place(number, 0).offset();
         start..start + self.geometry().segment_bytes()
     }
@@ -162,7 +201,8 @@ impl SegmentTable {
     /// others to spare.
     pub(crate) fn lend_unwritten(&self) -> Option<Unwritten<'_>> {
         let free = &mut self.inner.borrow_mut().free;
-        let &(_, number) = free.free.range((Written::Some, SegmentNumber(0))..).next()?;
+        let ranks = (Written::Some, SegmentNumber(0))..(Written::Unerased, SegmentNumber(0));
+        let &(_, number) = free.free.range(ranks).next()?;
         free.remove(number);
         free.lent += 1;
         Some(Unwritten { table: self, number, written: Written::Some })

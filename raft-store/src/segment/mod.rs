@@ -7,6 +7,7 @@ mod image;
 mod live_set;
 mod reserves;
 mod table;
+mod unerased;
 
 pub use image::DecodeTableError;
 pub(crate) use live_set::LiveSet;

@@ -254,6 +254,14 @@ impl Queue {
         }
     }
 
+    /// Continues in the next segment with an empty batch, if one is free beyond the reserves.
+    pub(super) fn end_segment(&mut self, table: &SegmentTable, buffers: &BufferPool) {
+        self.close_batch();
+        if self.ensure_segment(table, SpaceClass::Normal, self.segment_blocks).is_ok() {
+            self.open_batch(buffers);
+        }
+    }
+
     fn open_batch_takes(&self, record: &RecordHead<'_>, blocks: u32) -> bool {
         let Some(batch) = self.batches.back() else { return false };
         let listed = batch.last_ops.len() < BATCH_REPLICAS_MAX

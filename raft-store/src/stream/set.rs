@@ -179,6 +179,13 @@ impl StreamSet {
         Ok(appended)
     }
 
+    /// Leaves the rest of a stream's segment unused, if the pool has space for that.
+    pub(crate) fn end_segment(&self, stream: StreamId) {
+        let stream = self.shared.stream(stream);
+        stream.queue.borrow_mut().end_segment(&self.shared.table, &self.shared.buffers);
+        stream.wake.notify_one();
+    }
+
     /// Calls `callback` once when everything up to and including batch `at` is durable, or the
     /// pool has failed. Callbacks of one stream are called in the order of their batches; at once
     /// if the answer is known.
@@ -290,7 +297,7 @@ impl StreamSet {
         self.shared.file.next_unwritten(within).await
     }
 
-    /// Writes zeroes to unwritten space. The caller must keep it from being allocated meanwhile. An
+    /// Writes zeroes to free space. The caller must keep it from being allocated meanwhile. An
     /// error fails the pool like any other: a failed flush may have lost other writes.
     pub(crate) async fn write_zeroes(&self, offset: u64, zeroes: Bytes) -> Result<(), PoolFailed> {
         self.shared.write("zeroes", Place::from_offset(offset), vec![zeroes]).await

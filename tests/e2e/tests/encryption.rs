@@ -85,6 +85,33 @@ fn pools_hold_no_plain_text_and_a_missing_key_harms_nothing() {
 }
 
 #[test]
+fn a_rekey_erases_the_plain_blocks_and_says_where_some_remain() {
+    let new = "ballastctl key new --dir keys";
+    let (mut plain, mut shell) = cluster("erased", 3, |_, shell| drop(shell.run(new)));
+    for (name, write) in [("db", "write -P 0x5a 0 4M"), ("kept", "write -P 0x59 0 1M")] {
+        plain.create(1, name, "3");
+        plain.io(1, name, write);
+    }
+    shell.run("ballastctl snapshot create monday --volume kept");
+    let said = shell.run("ballastctl volume rekey kept --wait");
+    assert!(said.contains("Plain data remains in the snapshots monday"), "{said}");
+    let said = shell.run("ballastctl volume rekey db --wait");
+    assert_eq!(said.trim(), "volume db is encrypted with a new data key");
+    assert_eq!((is_on_a_pool(&plain, 'Y'), is_on_a_pool(&plain, 'Z')), (true, false));
+
+    plain.stop(3);
+    shell.run("ballastctl snapshot delete monday --yes");
+    let said = shell.run("ballastctl volume rekey kept --wait");
+    assert!(said.contains("on the pools of host-3 (the pool does not answer)."), "{said}");
+    assert!(shell.run("ballastctl status").contains("plain-data-remains"));
+    plain.start(3);
+    until_true("it is erased", 60, || !shell.run("ballastctl volume show kept").contains("Plain"));
+    assert!(!is_on_a_pool(&plain, 'Y'));
+    plain.io(3, "db", "read -P 0x5a 0 4M");
+    plain.io(3, "kept", "read -P 0x59 0 1M");
+}
+
+#[test]
 fn keys_are_rotated_under_load() {
     let new = "ballastctl key new --dir keys";
     let (mut plain, mut shell) = cluster("rotated", 3, |_, shell| drop(shell.run(new)));

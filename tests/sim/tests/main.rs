@@ -17,6 +17,7 @@ mod diverged;
 mod doubts;
 mod encryption;
 mod env;
+mod erasure;
 mod fairness;
 mod forgotten;
 mod forming;

@@ -160,6 +160,9 @@ pub struct ReplicaKeyV1 {
     /// It takes no further data key.
     #[prost(bool, tag = "6")]
     pub is_full: bool,
+    /// Only snapshots below this sequence may have plain blocks. Absent while the head may.
+    #[prost(uint64, optional, tag = "20")]
+    pub plain_until: Option<u64>,
 }
 
 impl ReplicaReportV1 {
@@ -333,6 +336,20 @@ pub struct NodeReportV1 {
     /// Why the pool fails to create replicas, by their ids.
     #[prost(btree_map = "uint64, string", tag = "63")]
     pub not_created: std::collections::BTreeMap<u64, String>,
+    /// Present while the pool erases plain data.
+    #[prost(message, optional, tag = "70")]
+    pub erasure: Option<ErasureV1>,
+}
+
+/// The progress of a pool's erasure.
+#[derive(Clone, PartialEq, Message)]
+pub struct ErasureV1 {
+    /// Bytes of the pool that are not overwritten yet.
+    #[prost(uint64, tag = "1")]
+    pub left_bytes: u64,
+    /// What keeps it from going on, in words; empty if nothing does.
+    #[prost(string, tag = "2")]
+    pub obstacle: String,
 }
 
 /// A replica whose last write is damaged, and may have been acknowledged.

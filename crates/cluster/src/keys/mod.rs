@@ -3,6 +3,7 @@
 //! Only intent, and never a key: a volume's own log has its data keys
 //! (`crates/volume/src/keys.rs`). Its leader looks here whenever the snapshot revision rises.
 
+pub mod erasures;
 pub(crate) mod wire;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use ballast_block::key::is_key_name;
 use ballast_block::{Feature, KeyId, VolumeId};
 use thiserror::Error;
 
+use self::erasures::Erased;
 pub use self::wire::KeyV1;
 use crate::error::{Refusal, RefusalCode};
 use crate::limits::KEYS_MAX;
@@ -53,6 +55,8 @@ pub enum KeyCommand {
     Rekey(Rekey),
     /// A leader reports a data key whose request a recovery has lost. A no-op if it is on record.
     Restore(Restore),
+    /// A pool reports that it has erased plain data. A no-op unless that was due.
+    Erased(Erased),
 }
 
 /// See [`KeyCommand::Restore`].
@@ -173,6 +177,7 @@ pub(crate) fn apply(state: &mut ClusterState, command: KeyCommand) -> Result<Out
         }
         KeyCommand::Rekey(it) => return rekey(state, it),
         KeyCommand::Restore(it) => restore(state, it),
+        KeyCommand::Erased(it) => erasures::note_erased(state, &it),
     }))
 }
 
@@ -190,11 +195,19 @@ fn use_key(state: &mut ClusterState, id: KeyId) -> Result<bool, KeyRefusal> {
 fn restore(state: &mut ClusterState, Restore { volume, key, asked }: Restore) -> bool {
     let is_older = |it: &&mut Volume| it.encryption.as_ref().is_none_or(|it| it.asked < asked);
     let Some(volume) = state.volumes.get_mut(&volume).filter(is_older) else { return false };
-    let from_birth = volume.encryption.as_ref().is_some_and(|it| it.from_birth);
-    volume.encryption = Some(Box::new(Encryption { key: key.name.clone(), asked, from_birth }));
+    let id = volume.id;
+    set_key(state, id, key.name.clone(), asked);
     // If there is no room for the key, clones are refused for the lack of it, and none is plain.
     let _ = use_key(state, key);
     true
+}
+
+fn set_key(state: &mut ClusterState, id: VolumeId, key: String, asked: u64) {
+    let encryption = &mut state.volumes.get_mut(&id).expect("it was found").encryption;
+    let from_birth = encryption.as_ref().is_some_and(|it| it.from_birth);
+    if encryption.replace(Box::new(Encryption { key, asked, from_birth })).is_none() {
+        erasures::ask(state, id);
+    }
 }
 
 /// A leader that has yet to report looks at the keys anyway.
@@ -212,10 +225,8 @@ fn rekey(state: &mut ClusterState, command: Rekey) -> Result<Outcome, Refusal> {
         return Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: false });
     }
     check_known(state, Some(&key))?;
-    let asked = state.revision + 1;
+    set_key(state, id, key, state.revision + 1);
     let volume = state.volumes.get_mut(&id).expect("it was found");
-    let from_birth = volume.encryption.as_ref().is_some_and(|it| it.from_birth);
-    volume.encryption = Some(Box::new(Encryption { key, asked, from_birth }));
     volume.snapshot_revision += 1;
     if volume.can_be_flattened() && volume.rewrites.flatten.is_none() {
         volume.ask_to_flatten(false, adds_bytes);

@@ -1,8 +1,9 @@
 //! Keys and their commands as protobuf. Frozen like `crate::wire`.
 
-use ballast_block::{KeyId, VolumeId};
+use ballast_block::{KeyId, PoolId, VolumeId};
 use prost::{Message, Oneof};
 
+use super::erasures::Erased;
 use super::{Encryption, Key, KeyCommand, Rekey, Restore};
 use crate::codec::{StateProblem, id_bytes};
 
@@ -74,7 +75,7 @@ impl From<EncryptionRecord> for Encryption {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyCommandRecord {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6")]
     kind: Option<Kind>,
 }
 
@@ -90,6 +91,18 @@ enum Kind {
     Rekey(RekeyRecord),
     #[prost(message, tag = "5")]
     Restore(RestoreRecord),
+    #[prost(message, tag = "6")]
+    Erased(ErasedRecord),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ErasedRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    pool: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    revision: u64,
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    volumes: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -135,6 +148,11 @@ impl From<KeyCommand> for KeyCommandRecord {
             KeyCommand::Restore(Restore { volume, key, asked }) => {
                 Kind::Restore(RestoreRecord { volume: bytes(volume), key: key.into(), asked })
             }
+            KeyCommand::Erased(Erased { pool, revision, volumes }) => Kind::Erased(ErasedRecord {
+                pool: pool.as_bytes().to_vec(),
+                revision,
+                volumes: volumes.into_iter().map(bytes).collect(),
+            }),
         };
         Self { kind: Some(kind) }
     }
@@ -149,6 +167,11 @@ impl TryFrom<KeyCommandRecord> for KeyCommand {
             Kind::Restore(RestoreRecord { volume, key, asked }) => {
                 Self::Restore(Restore { volume: id(volume)?, key: key.id(), asked })
             }
+            Kind::Erased(ErasedRecord { pool, revision, volumes }) => Self::Erased(Erased {
+                pool: PoolId::from_bytes(id_bytes(&pool)?),
+                revision,
+                volumes: volumes.into_iter().map(id).collect::<Result<_, _>>()?,
+            }),
             Kind::Use(key) => Self::Use(key.id()),
             Kind::Confirm(key) => Self::Confirm(key.id()),
             Kind::Rewrap(it) => {

@@ -82,5 +82,6 @@ pub(super) fn report(groups: &Groups, member: &VolumeGroup) -> Option<ReplicaKey
         asked: keys.asked(),
         has_old_blocks: keys.has_old_blocks() && !state.snapshots().has_ended(),
         is_full: keys.count() >= ballast_volume::limits::DATA_KEYS_MAX,
+        plain_until: state.plain_until().map(|it| it.0),
     })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ballast_block::Epoch;
 use ballast_cluster::PoolSpace;
-use ballast_cluster::health::{NodeReportV1, ReplicaReportV1, Role, WriterV1};
+use ballast_cluster::health::{ErasureV1, NodeReportV1, ReplicaReportV1, Role, WriterV1};
 use ballast_raft_store::pool::Space;
 use ballast_raft_store::types::StoredMembership;
 use ballast_volume::command::Writer;
@@ -87,6 +87,10 @@ impl Groups {
                 .iter()
                 .map(|(id, it)| (id.0, it.1.clone()))
                 .collect(),
+            erasure: self.pool.erasure().map(|it| ErasureV1 {
+                left_bytes: it.left_bytes,
+                obstacle: it.obstacle.map_or_default(|it| it.to_string()),
+            }),
             write_micros: None,
             pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,

@@ -5,6 +5,7 @@
 
 mod backups;
 mod disk;
+mod erasure;
 mod events;
 mod leaders;
 mod maintenance;
@@ -27,6 +28,7 @@ use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::pool::Pool;
 
+pub(crate) use self::erasure::run_erasures;
 pub use self::readiness::NotInSync;
 use self::readiness::Readiness;
 use crate::admin::Admin;

@@ -11,7 +11,7 @@ use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
 
 use super::reason;
 use crate::admin::ancestry::handle;
-use crate::admin::status_report::{StatusReport, count};
+use crate::admin::status_report::{StatusReport, count, plain_data};
 
 /// Volumes that are named as examples.
 const EXAMPLES: usize = 3;
@@ -177,5 +177,30 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
         );
         note("rekey-forgotten", name, message)
     });
-    unsaved.chain(unusable).chain(forgotten).collect()
+    unsaved.chain(unusable).chain(forgotten).chain(plain_data_notes(seen)).collect()
+}
+
+/// One note for each pool that has plain data of encrypted volumes, and each reason.
+fn plain_data_notes(seen: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
+    let encrypted = seen.state.volumes().filter(|it| it.encryption.is_some()).map(|it| it.id);
+    let mut pools: BTreeMap<_, (u64, Vec<String>)> = BTreeMap::new();
+    for id in BTreeSet::from_iter(encrypted.chain(seen.state.erasures().volumes())) {
+        for it in plain_data::of(seen, id).into_iter().flat_map(|it| it.pools) {
+            let entry = pools.entry((it.node_name, it.pool_id, it.waits_for));
+            let (_, volumes) = entry.or_insert((it.left_bytes, Vec::new()));
+            volumes.push(seen.state.volume(id).map_or_else(|| id.to_string(), handle));
+        }
+    }
+    pools.into_iter().map(|((node, pool, waits_for), (left_bytes, volumes))| {
+        let more = if volumes.len() > EXAMPLES { ", ..." } else { "" };
+        let some = volumes[..volumes.len().min(EXAMPLES)].join(", ");
+        let state = match waits_for.is_empty() {
+            true => format!("it is being erased, with {} left", show_size(left_bytes)),
+            false => format!("it is not erased yet, because {waits_for}"),
+        };
+        let message = format!(
+            "pool {pool} of {node} has plain data from before the rekey of {some}{more}: {state}"
+        );
+        reason(api::ClusterHealth::Ok, "plain-data-remains", &pool, message)
+    })
 }

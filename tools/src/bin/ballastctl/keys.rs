@@ -11,6 +11,7 @@ use serde::Serialize;
 use thiserror::Error;
 
 use crate::cli::Cli;
+use crate::plain_data::{self, PlainData};
 use crate::record::Volume;
 use crate::render::Answer;
 use crate::rewrites;
@@ -31,6 +32,7 @@ Example:
 const REKEY_HELP: &str = "\
 Hosts go on meanwhile, and their writes use the new data key. Snapshots keep their old one, or stay
 plain, so their blocks then take space twice. A clone is flattened too. Each run makes a new key.
+After a plain volume's first rekey, its pools erase the plain blocks, which rewrites each pool once.
 
 Example:
   ballastctl volume rekey db --wait";
@@ -72,7 +74,8 @@ pub struct Rekey {
     /// Its wrapping key from now on [default: as it is, or `default` for a plain volume]
     #[arg(long, value_name = "NAME")]
     key: Option<String>,
-    /// Wait until all blocks are written, or that has made no progress for --timeout
+    /// Wait until all blocks are written and the pools that answer have erased the plain ones, or
+    /// that has made no progress for --timeout
     #[arg(long)]
     wait: bool,
 }
@@ -97,11 +100,14 @@ pub struct Encryption {
     key: String,
     key_version: Option<u32>,
     rekeying: Option<bool>,
+    /// Present while blocks from before its first rekey are stored.
+    pub plain_data: Option<PlainData>,
 }
 
 impl From<v1::Encryption> for Encryption {
-    fn from(v1::Encryption { key, key_version, rekeying }: v1::Encryption) -> Self {
-        Self { key, key_version: Some(key_version).filter(|&it| it != 0), rekeying }
+    fn from(v1::Encryption { key, key_version, rekeying, plain_data }: v1::Encryption) -> Self {
+        let key_version = Some(key_version).filter(|&it| it != 0);
+        Self { key, key_version, rekeying, plain_data: plain_data.map(PlainData::from) }
     }
 }
 
@@ -146,13 +152,18 @@ impl Answer for Done {
                 )
             }
             Self::Rekeyed { volume } => {
-                let Volume { name, snapshots, .. } = &**volume;
-                let state = match volume.encryption.as_ref().and_then(|it| it.rekeying) {
-                    Some(false) if !volume.flattening => "is encrypted with a new data key".into(),
-                    _ => format!("gets a new data key: see `ballastctl volume show {name}`"),
+                let (name, encryption) = (&volume.name, volume.encryption.as_ref());
+                if encryption.and_then(|it| it.rekeying) != Some(false) || volume.flattening {
+                    return format!(
+                        "volume {name} gets a new data key: see `ballastctl volume show {name}`\n"
+                    );
+                }
+                let remains = match encryption.and_then(|it| it.plain_data.as_ref()) {
+                    Some(plain) => format!("Plain data remains {}.\n", plain.text()),
+                    None if volume.snapshots > 0 => "Its snapshots keep their old key.\n".into(),
+                    None => String::new(),
                 };
-                let kept = "Its older snapshots keep their old key, or stay plain.\n";
-                format!("volume {name} {state}\n{}", if *snapshots > 0 { kept } else { "" })
+                format!("volume {name} is encrypted with a new data key\n{remains}")
             }
         }
     }
@@ -306,6 +317,7 @@ pub async fn rekey(cli: &Cli, client: &Client, it: &Rekey) -> Result<String, Fai
                 || volume.phase() == v1::VolumePhase::Deleting
         };
         volume = rewrites::watch(cli, client, &id, is_over).await?;
+        volume = plain_data::wait(cli, client, volume).await?;
     }
     Ok(show(cli, &Done::Rekeyed { volume: Box::new(volume.into()) }))
 }

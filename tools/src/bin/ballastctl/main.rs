@@ -30,6 +30,7 @@ mod names;
 mod nodes;
 mod notices;
 mod once;
+mod plain_data;
 mod plan;
 mod record;
 mod render;

@@ -390,7 +390,10 @@ fn volume_fields(volume: &Volume) -> String {
         ("Created", show_time(volume.created_at_ms)),
     ];
     shown.extend(volume.disks.clone().map(|class| ("Disks", class)));
-    shown.extend(volume.encryption.as_ref().map(|it| ("Encrypted", it.text())));
+    if let Some(encryption) = &volume.encryption {
+        shown.push(("Encrypted", encryption.text()));
+        shown.extend(encryption.plain_data.as_ref().map(|it| ("Plain data", it.text())));
+    }
     if has_history(volume) {
         shown.push(("Snapshots", volume.snapshots.to_string()));
         shown.push(("Held", or_dash(volume.snapshot_bytes.map(show_size))));

@@ -125,6 +125,19 @@ pub enum RewriteFailure {
         /// What it waits for.
         why: &'static str,
     },
+    /// No pool has erased a rekeyed volume's plain data within the time-out.
+    #[error(
+        "volume {volume:?} is encrypted, but no pool has erased its plain data for {seconds} s. \
+         Plain data remains {remains}. The pools go on by themselves: see `ballastctl volume show`"
+    )]
+    NotErased {
+        /// The volume.
+        volume: String,
+        /// For how long.
+        seconds: u64,
+        /// Where the data is.
+        remains: String,
+    },
     /// It will never end.
     #[error(
         "volume {0:?} was not rolled back to that snapshot: another rollback has taken its place, the \

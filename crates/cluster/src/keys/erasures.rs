@@ -1,0 +1,230 @@
+//! The pools that may still have plain data of a volume that was encrypted later.
+//!
+//! A rekey writes new versions, and the old ones keep their bytes on the disks. So the first rekey
+//! of a plain volume puts each pool that can have them on record. A pool erases its dead data once
+//! it needs no plain version of the volume (`crates/node/src/upkeep/erasure.rs`), and reports that.
+//! A record outlives its volume.
+
+use std::collections::BTreeMap;
+
+use ballast_block::{Feature, PoolId, VolumeId};
+use prost::Message;
+
+use crate::codec::{StateProblem, id_bytes};
+use crate::records::{Pool, PoolState, Replica, Volume};
+use crate::state::ClusterState;
+
+/// The erasures that are due. Each is named by the revision of the state that asked for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Erasures {
+    volumes: BTreeMap<VolumeId, Due>,
+    /// For each pool, the oldest [`Due::everywhere`] that it has not carried out. A list of all
+    /// pools for each volume would grow with their product.
+    oldest_due: BTreeMap<PoolId, u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Due {
+    /// The pools that have had a replica since the rekey.
+    pools: BTreeMap<PoolId, u64>,
+    /// Present if the volume had moved before, from pools that are not on record.
+    everywhere: Option<u64>,
+}
+
+/// A pool's report that it has erased its dead data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Erased {
+    /// The pool.
+    pub pool: PoolId,
+    /// It has carried out nothing that a later revision of the state has asked for.
+    pub revision: u64,
+    /// The volumes of which it needed no plain version when it began.
+    pub volumes: Vec<VolumeId>,
+}
+
+impl Erasures {
+    /// The volumes that have a record. Some may be deleted.
+    pub fn volumes(&self) -> impl ExactSizeIterator<Item = VolumeId> {
+        self.volumes.keys().copied()
+    }
+
+    /// The revision that asked `pool` to erase the plain data of `volume`, if that is still due.
+    pub fn due_since(&self, volume: VolumeId, pool: PoolId) -> Option<u64> {
+        let due = self.volumes.get(&volume)?;
+        due.pools.get(&pool).copied().or(self.due_everywhere_since(volume, pool))
+    }
+
+    /// The same, only where a report that does not name `volume` would count for it.
+    pub fn due_everywhere_since(&self, volume: VolumeId, pool: PoolId) -> Option<u64> {
+        let due = self.volumes.get(&volume).filter(|it| !it.pools.contains_key(&pool))?;
+        due.everywhere.filter(|since| self.oldest_due.get(&pool).is_some_and(|it| it <= since))
+    }
+
+    /// Whether the report would end an erasure that is due.
+    pub fn awaits(&self, erased: &Erased) -> bool {
+        let is_due = |&it| self.due_since(it, erased.pool).is_some_and(|it| it <= erased.revision);
+        erased.volumes.iter().any(is_due)
+    }
+
+    pub(crate) fn length_at_most(&self) -> usize {
+        const ENTRY_BYTES: usize = 40;
+        let pools: usize = self.volumes.values().map(|it| it.pools.len()).sum();
+        (self.volumes.len() + pools + self.oldest_due.len()) * ENTRY_BYTES
+    }
+}
+
+/// The pools of the cluster that may have plain data of an encrypted volume.
+pub fn pools_with_plain_data(state: &ClusterState, id: VolumeId) -> impl Iterator<Item = &Pool> {
+    // Below the level nothing is erased, and nothing is on record.
+    let unrecorded = state.volume(id).filter(|it| was_plain(it) && !has_erasures(state));
+    let is_due = move |pool: &&Pool| match unrecorded {
+        Some(volume) => has_moved(volume) || replicas(state, volume).any(|it| it.pool == pool.id),
+        None => state.erasures.due_since(id, pool.id).is_some(),
+    };
+    let has_record = unrecorded.is_some() || state.erasures.volumes.contains_key(&id);
+    state.pools().take_while(move |_| has_record).filter(|it| is_present(it)).filter(is_due)
+}
+
+/// Whether the cluster's feature level has erasures.
+pub fn has_erasures(state: &ClusterState) -> bool {
+    state.level.has(Feature::Erasures)
+}
+
+/// A disk that was abandoned, or retired and taken out, is beyond the cluster's reach.
+fn is_present(pool: &Pool) -> bool {
+    pool.state == PoolState::Ok || pool.state == PoolState::Failed && !pool.disk.is_retired
+}
+
+fn was_plain(volume: &Volume) -> bool {
+    volume.encryption.as_ref().is_some_and(|it| !it.from_birth)
+}
+
+fn has_moved(volume: &Volume) -> bool {
+    volume.changes.revision > 0
+}
+
+fn replicas<'a>(state: &'a ClusterState, volume: &Volume) -> impl Iterator<Item = &'a Replica> {
+    state.all_replicas_of(volume.group_id)
+}
+
+/// Puts the pools of a volume on record that has just got its first key.
+pub(crate) fn ask(state: &mut ClusterState, id: VolumeId) {
+    let Some(volume) = state.volume(id).filter(|it| was_plain(it) && has_erasures(state)) else {
+        return;
+    };
+    let since = state.revision + 1;
+    let pools = replicas(state, volume).map(|it| (it.pool, since)).collect();
+    let everywhere = has_moved(volume).then_some(since);
+    if everywhere.is_some() {
+        for &pool in state.pools.keys() {
+            state.erasures.oldest_due.entry(pool).or_insert(since);
+        }
+    }
+    state.erasures.volumes.insert(id, Due { pools, everywhere });
+}
+
+/// The same for all volumes that were encrypted before the level had erasures.
+pub(crate) fn ask_for_all(state: &mut ClusterState) {
+    for id in Vec::from_iter(state.volumes().filter(|it| was_plain(it)).map(|it| it.id)) {
+        ask(state, id);
+    }
+}
+
+/// A new replica may get plain data from a snapshot, or from a log that is not purged yet.
+pub(crate) fn note_new_replica(state: &mut ClusterState, replica: &Replica) {
+    let volume = state.volume_of_group(replica.group_id).map(|it| it.id);
+    if let Some(volume) = volume.filter(|it| state.erasures.volumes.contains_key(it)) {
+        let due = state.erasures.volumes.get_mut(&volume).expect("it was found");
+        due.pools.insert(replica.pool, state.revision + 1);
+    }
+}
+
+/// Returns whether the report has changed anything.
+pub(crate) fn note_erased(state: &mut ClusterState, erased: &Erased) -> bool {
+    if !state.erasures.awaits(erased) {
+        return false;
+    }
+    let &Erased { pool, revision, ref volumes } = erased;
+    let Erasures { volumes: all, oldest_due } = &mut *state.erasures;
+    for volume in volumes {
+        if let Some(due) = all.get_mut(volume) {
+            due.pools.retain(|&it, &mut since| it != pool || since > revision);
+        }
+    }
+    oldest_due.entry(pool).and_modify(|it| *it = (*it).max(revision + 1));
+    let may_return = |pool: &PoolId| state.pools.get(pool).is_some_and(is_present);
+    let newest = all.values().filter_map(|it| it.everywhere).max();
+    oldest_due.retain(|pool, oldest| may_return(pool) && Some(*oldest) <= newest);
+    let oldest = oldest_due.values().min();
+    all.retain(|_, due| {
+        due.pools.retain(|pool, _| may_return(pool));
+        due.everywhere.take_if(|since| oldest.is_none_or(|oldest| *since < *oldest));
+        *due != Due::default()
+    });
+    true
+}
+
+/// [`Erasures`] in the state. Frozen like `crate::wire`.
+#[derive(Clone, PartialEq, Message)]
+pub struct ErasuresRecord {
+    #[prost(message, repeated, tag = "1")]
+    volumes: Vec<DueRecord>,
+    #[prost(message, repeated, tag = "2")]
+    oldest_due: Vec<PoolSinceRecord>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct DueRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    volume: Vec<u8>,
+    #[prost(message, repeated, tag = "2")]
+    pools: Vec<PoolSinceRecord>,
+    #[prost(uint64, optional, tag = "3")]
+    everywhere: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PoolSinceRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    pool: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    since: u64,
+}
+
+fn encode_pools(pools: &BTreeMap<PoolId, u64>) -> Vec<PoolSinceRecord> {
+    let record =
+        |(pool, &since): (&PoolId, _)| PoolSinceRecord { pool: pool.as_bytes().to_vec(), since };
+    pools.iter().map(record).collect()
+}
+
+fn decode_pools(records: &[PoolSinceRecord]) -> Result<BTreeMap<PoolId, u64>, StateProblem> {
+    records.iter().map(|it| Ok((PoolId::from_bytes(id_bytes(&it.pool)?), it.since))).collect()
+}
+
+impl ErasuresRecord {
+    /// `None` while nothing is due.
+    pub fn of(erasures: &Erasures) -> Option<Self> {
+        let record = |(volume, due): (&VolumeId, &Due)| DueRecord {
+            volume: volume.as_bytes().to_vec(),
+            pools: encode_pools(&due.pools),
+            everywhere: due.everywhere,
+        };
+        (*erasures != Erasures::default()).then(|| Self {
+            volumes: erasures.volumes.iter().map(record).collect(),
+            oldest_due: encode_pools(&erasures.oldest_due),
+        })
+    }
+}
+
+impl TryFrom<ErasuresRecord> for Erasures {
+    type Error = StateProblem;
+
+    fn try_from(record: ErasuresRecord) -> Result<Self, StateProblem> {
+        let due = |it: &DueRecord| {
+            let due = Due { pools: decode_pools(&it.pools)?, everywhere: it.everywhere };
+            Ok((VolumeId::from_bytes(id_bytes(&it.volume)?), due))
+        };
+        let volumes = record.volumes.iter().map(due).collect::<Result<_, StateProblem>>()?;
+        Ok(Self { volumes, oldest_due: decode_pools(&record.oldest_due)? })
+    }
+}
