@@ -9,6 +9,7 @@ mod changes;
 mod clones;
 mod common;
 mod disks;
+mod founders;
 mod golden;
 mod keys;
 mod leases;

@@ -38,6 +38,7 @@ mod moments;
 mod moves;
 mod neighbours;
 mod nodes;
+mod not_created;
 mod nvme;
 mod nvme_device;
 mod nvme_load;

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 
 use super::clones::{carries_clones, clones_in_the_way, source_of};
+use super::founders::give_up;
 use super::plan::check_begin;
 use super::{Cause, Change, ChangeRefusal, ChangeReplicas, Changes, Motive, Stage, Step};
 use crate::attributes::{end_goal_with_change, goal_left};
@@ -27,6 +28,7 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
     if seen_revision != before.changes.revision {
         return Err(moved_on(&before));
     }
+    let mut changed = false;
     match step {
         Step::Begin { add, drop, bytes, motive } => {
             begin(state, &before, &add, drop, bytes, motive)?
@@ -47,6 +49,7 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
                 change.skips_damaged = true;
             }
         }
+        Step::NotCreated { replica, absent } => changed = give_up(state, &before, replica, &absent),
         Step::Approve { term, voters } => approve(state, &before, term, &voters)?,
         Step::Report { term, index, voters, learners } => {
             report(state, &before, (term, index), &voters, &learners)?;
@@ -55,7 +58,7 @@ pub(crate) fn apply(state: &mut ClusterState, command: ChangeReplicas) -> Result
     let goal = goal_left(state, &state.volumes[&id]);
     let volume = volume_mut(state, id);
     volume.goal = goal;
-    let changed = *volume != before;
+    changed |= *volume != before;
     volume.changes.revision += u64::from(changed);
     Ok(Outcome { reply: Reply::Volume(volume.clone()), changed })
 }

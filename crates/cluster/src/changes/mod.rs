@@ -7,17 +7,19 @@
 
 pub(crate) mod apply;
 mod clones;
+mod founders;
 mod plan;
 mod refusal;
 pub(crate) mod wire;
 
 use std::collections::BTreeSet;
 
-use ballast_block::{Feature, PoolId, ReplicaId, VolumeId};
+use ballast_block::{Feature, NodeId, PoolId, ReplicaId, VolumeId};
 
 pub use self::apply::check_cancel;
 pub use self::clones::{clones_in_the_way, has_majority, moving_with, source_of};
 pub(crate) use self::clones::{clones_of, offered, offers_base, width};
+pub use self::founders::other_pool;
 pub use self::plan::{Observed, Wish, plan, plan_for_clone};
 pub(crate) use self::plan::{check_count, check_places};
 pub use self::refusal::{ChangeRefusal, Obstacle};
@@ -173,6 +175,13 @@ pub enum Step {
     Cancel(Cause),
     /// Set [`Change::skips_damaged`].
     SkipDamaged,
+    /// A pool can't create its replica of a new volume, which has no change: place it elsewhere.
+    NotCreated {
+        /// That replica. It has never run.
+        replica: ReplicaId,
+        /// The nodes that don't answer. They get no replica.
+        absent: Vec<NodeId>,
+    },
     /// The volume's leader asks whether it may switch. It may if the reply is
     /// [`Stage::Switching`], once, and in that term.
     Approve {
@@ -200,7 +209,7 @@ impl Step {
     pub fn feature(&self) -> Feature {
         match self {
             Self::SkipDamaged => Feature::SkipDamaged,
-            Self::Cancel(Cause::NotCreated) => Feature::ReplicaLimits,
+            Self::Cancel(Cause::NotCreated) | Self::NotCreated { .. } => Feature::ReplicaLimits,
             _ => Feature::ReplicaChanges,
         }
     }

@@ -1,6 +1,6 @@
 //! Changes of replicas as protobuf, in commands and in the state. Frozen like `crate::wire`.
 
-use ballast_block::{PoolId, ReplicaId, VolumeId};
+use ballast_block::{NodeId, PoolId, ReplicaId, VolumeId};
 use prost::{Message, Oneof};
 
 use super::{Cause, Change, ChangeReplicas, Changes, Motive, Step};
@@ -13,7 +13,7 @@ pub struct ChangeCommand {
     volume: Vec<u8>,
     #[prost(uint64, tag = "2")]
     seen_revision: u64,
-    #[prost(oneof = "StepKind", tags = "3, 4, 5, 6, 7")]
+    #[prost(oneof = "StepKind", tags = "3, 4, 5, 6, 7, 8")]
     step: Option<StepKind>,
 }
 
@@ -29,6 +29,16 @@ enum StepKind {
     Report(Members),
     #[prost(bool, tag = "7")]
     SkipDamaged(bool),
+    #[prost(message, tag = "8")]
+    NotCreated(NotCreated),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct NotCreated {
+    #[prost(uint64, tag = "1")]
+    replica: u64,
+    #[prost(uint32, repeated, tag = "2")]
+    absent: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -129,6 +139,10 @@ impl From<ChangeReplicas> for ChangeCommand {
             }
             Step::Cancel(cause) => StepKind::Cancel(CauseNumber::from(cause).into()),
             Step::SkipDamaged => StepKind::SkipDamaged(true),
+            Step::NotCreated { replica, absent } => {
+                let absent = absent.iter().map(|node| node.0).collect();
+                StepKind::NotCreated(NotCreated { replica: replica.0, absent })
+            }
             Step::Approve { term, voters } => {
                 StepKind::Approve(Members { term, voters: numbers(&voters), ..Members::default() })
             }
@@ -158,6 +172,10 @@ impl TryFrom<ChangeCommand> for ChangeReplicas {
             }
             StepKind::Cancel(number) => Step::Cancel(cause(number)?),
             StepKind::SkipDamaged(_) => Step::SkipDamaged,
+            StepKind::NotCreated(NotCreated { replica, absent }) => {
+                let absent = absent.into_iter().map(NodeId).collect();
+                Step::NotCreated { replica: ReplicaId(replica), absent }
+            }
             StepKind::Approve(it) => Step::Approve { term: it.term, voters: ids(&it.voters) },
             StepKind::Report(Members { term, index, voters, learners }) => {
                 Step::Report { term, index, voters: ids(&voters), learners: ids(&learners) }

@@ -28,6 +28,8 @@ pub(super) struct Tree<'a> {
     pub(super) has_diverged: bool,
     /// One of them is the only replica of its volume.
     pub(super) has_last_copy: bool,
+    /// The pool works, and can't create one of them for a volume that is ready.
+    pub(super) is_not_created: bool,
 }
 
 /// A shard's pool.
@@ -104,21 +106,26 @@ impl<'a> Board<'a> {
             Some((source, seen.counted(source).find(|it| seen.state.place_of(it) == place)?))
         };
         let root = std::iter::successors(Some((own, replica)), below).last();
-        let (volume, replica) = root.expect("it begins with one");
+        let (volume, lowest) = root.expect("it begins with one");
         let tree = self.trees.entry((volume.group_id, place)).or_insert(Tree {
             volume,
-            replica,
+            replica: lowest,
             place,
             bytes: 0,
             replicas: 0,
             is_wanted_there: false,
             has_diverged,
             has_last_copy: false,
+            is_not_created: false,
         });
         let bytes =
             seen.measured_by(own).map_or(0, |it| it.used_bytes.unwrap_or(0) + it.history_bytes);
         (tree.bytes, tree.replicas) = (tree.bytes + bytes, tree.replicas + 1);
         tree.has_diverged |= has_diverged;
+        tree.is_not_created |= own.phase == VolumePhase::Ready
+            && seen.shard_report(place).is_some_and(|it| {
+                it.pool_failure.is_empty() && it.not_created.contains_key(&replica.id.0)
+            });
         tree.has_last_copy |= own.replicas.len() == 1;
         tree.is_wanted_there |= own.chosen_nodes.contains(&node)
             || own.chosen_leader == Some(node)
@@ -147,6 +154,12 @@ impl<'a> Board<'a> {
     /// The trees that have no move yet.
     pub(super) fn trees(&self) -> Vec<Tree<'a>> {
         self.trees.values().copied().collect()
+    }
+
+    /// Whether the replica, or that of a clone which rests on it, can't be created.
+    pub(super) fn is_not_created(&self, replica: &Replica) -> bool {
+        let tree = self.trees.get(&(replica.group_id, self.seen.state.place_of(replica)));
+        tree.is_some_and(|it| it.is_not_created)
     }
 
     pub(super) fn moves(&self) -> &[Move] {

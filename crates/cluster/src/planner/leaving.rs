@@ -52,7 +52,9 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     board.seen.leader(volume.group_id)?;
     let is_gone =
         |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it));
-    let is_sound = |it| board.seen.is_good(it) && !is_second_on_node(board, volume, it);
+    let is_sound = |it| {
+        board.seen.is_good(it) && !is_second_on_node(board, volume, it) && !board.is_not_created(it)
+    };
     match change.motive {
         Motive::Asked => None,
         Motive::Repair if stays(old) && is_sound(old) => Some(Cause::NotNeeded),
@@ -119,6 +121,7 @@ fn time_to_repair(board: &Board<'_>, tree: &Tree<'_>) -> Option<Duration> {
     let patience = match (duty(state, tree.replica), state.pools[&tree.replica.pool].state) {
         (Duty::Leaving, _) => return Some(Duration::ZERO),
         _ if in_maintenance(state, node) => None,
+        _ if tree.is_not_created => return board.patience.repair.map(|_| Duration::ZERO),
         (Duty::Draining, _) => {
             let is_gone = silence(board, tree.volume, tree.replica)? >= board.patience.brief();
             return is_gone.then_some(Duration::ZERO);

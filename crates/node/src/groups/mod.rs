@@ -27,6 +27,7 @@ mod leases;
 pub(crate) mod linking;
 pub(crate) mod lost_everywhere;
 mod members;
+pub(crate) mod not_created;
 mod quiesce;
 mod raft_server;
 mod reconcile;

@@ -1,5 +1,5 @@
 //! Tells the cluster the class of this shard's disk, its limit of replicas, and when it is slow or
-//! failing.
+//! failing, or can't create a replica.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use ballast_cluster::limits::SLOW_WRITE_MICROS;
 use ballast_cluster::{Command, Pool};
 
 use super::Upkeep;
-use crate::groups::Cover;
+use crate::groups::{Cover, not_created};
 use crate::limits::{FAILING_SEGMENTS_MIN, SLOW_DISK_SECONDS};
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -24,6 +24,7 @@ impl Upkeep {
         let mut slow_at = self.env.now();
         for round in 0..u64::MAX {
             self.env.sleep(ROUND).await;
+            not_created::place_elsewhere(&self.groups).await;
             let Some(pool) = self.own_pool() else { continue };
             let is_slow = self.pool.is_stalled()
                 || round.is_multiple_of(COMPARISON_ROUNDS) && self.is_slow(&pool).await;
@@ -51,12 +52,18 @@ impl Upkeep {
         }
     }
 
-    /// A pool's limit rises when the pool grows.
+    /// A pool's limit rises when the pool grows. It is lower by the replicas that the cluster does
+    /// not count: the cluster group's member, predecessors and strays. Predecessors come and go, so
+    /// those matter only once half the slots are taken.
     fn new_replica_limit(&self, pool: &Pool) -> Option<DiskChange> {
-        let most = self.pool.budget().replicas;
-        (self.cluster.state().level().has(Feature::ReplicaLimits)
-            && most != pool.disk.replicas_max())
-        .then_some(DiskChange::ReplicasMax(most as u32))
+        let (state, own) = (self.cluster.state(), self.pool.replicas());
+        let mut most = self.pool.budget().replicas;
+        if own.len() * 2 >= most {
+            let uncounted = own.iter().filter(|it| state.replica(it.id()).is_none()).count();
+            most = most.saturating_sub(uncounted);
+        }
+        (state.level().has(Feature::ReplicaLimits) && most != pool.disk.replicas_max())
+            .then_some(DiskChange::ReplicasMax(most as u32))
     }
 
     /// The cluster's record of this shard's pool, once the cluster has accepted it.

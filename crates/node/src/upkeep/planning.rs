@@ -11,7 +11,7 @@ use ballast_cluster::changes::Motive;
 use ballast_cluster::health::{WatchV1, handle};
 use ballast_cluster::planner::{self, Move, Turn};
 use ballast_cluster::roster::Duty;
-use ballast_cluster::{ClusterState, Pool, PoolState, Volume};
+use ballast_cluster::{ClusterState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;
@@ -139,8 +139,13 @@ impl Upkeep {
         };
         let is_moved =
             |volume: &Volume| volume.change().is_some_and(|it| it.motive != Motive::Asked);
+        let is_awaited =
+            |it: &Replica| it.state == ReplicaState::Creating && self.admin.is_linked(it.node);
+        let lacks_replica = |volume: &Volume| {
+            volume.phase == VolumePhase::Ready && state.replicas_of(volume.group_id).any(is_awaited)
+        };
         state.volumes().any(Volume::has_goal)
-            || movable.any(|it| is_due || is_moved(it) || shares_node(it))
+            || movable.any(|it| is_due || is_moved(it) || shares_node(it) || lacks_replica(it))
     }
 
     async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ballast_api::v1 as api;
 use ballast_block::VolumeId;
 use ballast_block::show::show_seconds;
-use ballast_node::cluster::changes::Stage;
+use ballast_node::cluster::changes::{Stage, other_pool};
 use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
 
 use super::reason;
@@ -29,7 +29,7 @@ impl Progress {
     /// The volumes that have made no progress for long, and for how long.
     pub fn watch(&self, seen: &StatusReport, now: Instant) -> Vec<(VolumeId, Duration)> {
         let mut known = self.0.lock().expect("a panic ends the process");
-        let busy = seen.state.volumes().filter(|it| work(it).is_some()).map(|volume| {
+        let busy = seen.state.volumes().filter(|it| work(seen, it).is_some()).map(|volume| {
             let mark = mark(seen, volume);
             let same = known.get(&volume.id).filter(|(last, _)| *last == mark);
             (volume.id, (mark, same.map_or(now, |it| it.1)))
@@ -41,10 +41,14 @@ impl Progress {
 }
 
 /// The work under way. A change that waits for its clones leaves the progress to theirs.
-fn work(volume: &Volume) -> Option<&'static str> {
+fn work(seen: &StatusReport, volume: &Volume) -> Option<&'static str> {
+    let mut replicas = seen.state.replicas_of(volume.group_id);
     match volume.phase {
         VolumePhase::Creating => Some("creation"),
         VolumePhase::Deleting => Some("deletion"),
+        VolumePhase::Ready if replicas.any(|it| why_not_created(seen, it).is_some()) => {
+            Some("creation of a replica")
+        }
         VolumePhase::Ready => volume
             .change()
             .filter(|it| it.stage != Stage::MovingClones)
@@ -69,25 +73,78 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         let volume = seen.state.volume(id).expect("it was found in this state");
         let (name, lasts) = (handle(volume), show_seconds(lasts.as_secs()));
         let replicas = seen.state.all_replicas_of(volume.group_id);
-        let mut causes = Vec::from_iter(replicas.filter_map(|it| cause(seen, it)));
+        let mut causes = Vec::from_iter(replicas.filter_map(|it| cause(seen, volume, it)));
         causes.extend(seen.change(volume).map(|it| it.progress));
         if causes.is_empty() {
             causes.push("see the logs of its nodes".to_owned());
         }
-        let (work, causes) = (work(volume).unwrap_or_default(), causes.join("; "));
+        let (work, causes) = (work(seen, volume).unwrap_or_default(), causes.join("; "));
         let message =
             format!("the {work} of volume {name} has made no progress for {lasts}: {causes}");
         reasons.push(reason(api::ClusterHealth::Degraded, "no-progress", &name, message));
     }
 }
 
-fn cause(seen: &StatusReport, replica: &Replica) -> Option<String> {
+fn why_not_created<'a>(seen: &'a StatusReport, replica: &Replica) -> Option<&'a String> {
+    if replica.state != ReplicaState::Creating {
+        return None;
+    }
+    seen.shard_report(seen.state.place_of(replica))?.not_created.get(&replica.id.0)
+}
+
+fn cause(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Option<String> {
     let on = seen.name_of(replica.node);
-    match seen.shard_report(seen.state.place_of(replica)) {
-        None => Some(format!("{on} does not answer")),
-        Some(report) => {
-            let why = report.not_created.get(&replica.id.0)?;
-            Some(format!("{on} can't create its replica: {why}"))
+    if seen.shard_report(seen.state.place_of(replica)).is_none() {
+        return Some(format!("{on} does not answer"));
+    }
+    let cause = format!("{on} can't create its replica: {}", why_not_created(seen, replica)?);
+    let nodes = seen.state.nodes().map(|it| it.id);
+    let absent = Vec::from_iter(nodes.filter(|&node| seen.node_report(node).is_none()));
+    Some(match other_pool(&seen.state, volume, replica, &absent) {
+        Some(_) => cause,
+        None => format!("{cause}; no other pool can take it: delete volumes, or add a disk"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_node::cluster::{Command, CreateVolume, Reply};
+    use ballast_node::groups::NodeReportV1;
+
+    use super::*;
+    use crate::admin::volumes::tests::{status_report, with_snapshots};
+
+    #[test]
+    fn a_replica_without_another_pool_is_reported_also_once_its_volume_is_ready() {
+        let mut state = with_snapshots(0, 0);
+        let Reply::Volume(volume) = state.apply(Command::CreateVolume(CreateVolume {
+            volume: VolumeId::from_bytes([7; 16]),
+            name: "db".to_owned(),
+            size_bytes: 1 << 20,
+            replicas: 1,
+            created_at_ms: 0,
+            preferred: Vec::new(),
+            absent: Vec::new(),
+            disks: None,
+            key: None,
+            profile: Default::default(),
+        })) else {
+            panic!("not a volume")
+        };
+        let replica = *state.replica(volume.replicas[0]).unwrap();
+        for work in ["creation", "creation of a replica"] {
+            let not_created = [(replica.id.0, "no slot".to_owned())].into();
+            let (mut report, progress) = (status_report(state.clone()), Progress::default());
+            let of_node = NodeReportV1 { not_created, ..Default::default() };
+            report.seen.add([(state.place_of(&replica), of_node)].into());
+            let (begun, mut reasons) = (Instant::now(), Vec::new());
+            progress.watch(&report, begun);
+            report.stuck = progress.watch(&report, begun + STUCK_AFTER);
+            all(&report, &mut reasons);
+            let said = &reasons[0].message;
+            assert!(said.starts_with(&format!("the {work} of volume db")), "{said}");
+            assert!(said.contains("no slot; no other pool can take it"), "{said}");
+            state.apply(Command::GroupFormed { group_id: volume.group_id });
         }
     }
 }

@@ -1,0 +1,91 @@
+//! Places a new volume's replicas anew when too many pools can't create theirs.
+//!
+//! Each replica of a new volume writes the first membership itself, so one can't be exchanged
+//! alone: all get new ids. That is safe only if the old ones can never have formed a group, which
+//! is so once most of them were never created. Until then such a replica only counts as lost, and
+//! is replaced like any lost one when the others have formed the group.
+
+use ballast_block::{NodeId, PoolId, ReplicaId, VolumeId};
+
+use super::offers_base;
+use crate::placement;
+use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use crate::state::ClusterState;
+use crate::stops::in_maintenance;
+
+/// The best pool to take the place of a replica that was not created. It may be of the same node.
+pub fn other_pool(
+    state: &ClusterState,
+    volume: &Volume,
+    old: &Replica,
+    absent: &[NodeId],
+) -> Option<PoolId> {
+    let others = Vec::from_iter(state.members_of(volume.group_id).filter(|it| it.id != old.id));
+    let suits = |pool: &&Pool| {
+        pool.state == PoolState::Ok
+            && !absent.contains(&pool.node)
+            && !in_maintenance(state, pool.node)
+            && others.iter().all(|it| it.node != pool.node)
+            && state.all_replicas_of(volume.group_id).all(|it| state.place_of(it) != pool.place())
+            && placement::check_is_open(state, pool, volume).is_ok()
+            && offers_base(state, volume, pool.id)
+    };
+    let ranks = state.pools().filter(suits).filter_map(|it| placement::rank(state, it)).collect();
+    let condition = |(.., pool): &placement::Rank| state.pools[pool].disk.condition;
+    let staying = others.iter().map(|it| it.pool).collect();
+    placement::pick(state, ranks, 1, staying, condition).pop().map(|(.., pool)| pool)
+}
+
+/// Returns whether the replica was given up. One that has no other place stays, and its pool keeps
+/// trying.
+pub(super) fn give_up(
+    state: &mut ClusterState,
+    volume: &Volume,
+    id: ReplicaId,
+    absent: &[NodeId],
+) -> bool {
+    let all = Vec::from_iter(state.replicas_of(volume.group_id).copied());
+    let is_majority = |count: usize| count * 2 > all.len();
+    let count = |wanted| all.iter().filter(|it| it.state == wanted).count();
+    let failed = all.iter().find(|it| it.id == id && it.state == ReplicaState::Creating);
+    if volume.phase != VolumePhase::Creating
+        || is_majority(count(ReplicaState::Ready))
+        || failed.and_then(|it| other_pool(state, volume, it, absent)).is_none()
+    {
+        return false;
+    }
+    // A replica that was lost with its pool may have run.
+    let was_given_up = |it: &Replica| {
+        it.state == ReplicaState::Lost && state.pools[&it.pool].state != PoolState::Lost
+    };
+    let (never_ran, others): (Vec<Replica>, Vec<Replica>) =
+        all.iter().partition(|it| it.id == id || was_given_up(it));
+    if is_majority(never_ran.len()) {
+        never_ran.iter().for_each(|old| renew(state, volume.id, old, Some(absent)));
+        others.iter().for_each(|old| renew(state, volume.id, old, None));
+    } else if is_majority(all.len() - count(ReplicaState::Lost) - 1) {
+        state.replicas.set_state(id, ReplicaState::Lost);
+    } else {
+        return false;
+    }
+    true
+}
+
+/// Puts a replica with a new id in the place of `old`. With `absent`, it goes to another pool,
+/// of none of those nodes, if there is one. On the same pool it is a successor, which frees `old`.
+fn renew(state: &mut ClusterState, id: VolumeId, old: &Replica, absent: Option<&[NodeId]>) {
+    let other = absent.and_then(|absent| other_pool(state, &state.volumes[&id], old, absent));
+    let new = state.add_replica(old.group_id, other.unwrap_or(old.pool));
+    let node = state.replicas[&new].node;
+    let volume = state.volumes.get_mut(&id).expect("the caller found it");
+    volume.replicas.retain(|it| *it != old.id);
+    volume.replicas.push(new);
+    volume.chosen_nodes.retain(|it| *it != old.node || *it == node);
+    if other.is_some() {
+        // A pool that failed midway may have the replica after a restart.
+        volume.changes.dropped.push(old.id);
+        state.replicas.set_state(old.id, ReplicaState::Removing);
+    } else {
+        state.replicas.remove(&old.id);
+    }
+}
