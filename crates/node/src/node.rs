@@ -182,6 +182,7 @@ impl Node {
             self.spawn(upkeep.clone().run_standbys());
             self.spawn(upkeep.clone().run_reductions());
             self.spawn(crate::admin::security::run_rules(admin.clone()));
+            self.spawn(crate::admin::security::run_dates(admin.clone()));
         }
     }
 

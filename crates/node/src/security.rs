@@ -11,12 +11,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use ballast_block::GroupId;
 use ballast_block::show::show_seconds;
+use ballast_block::{Epoch, GroupId, VolumeId};
 use ballast_cluster::health::{DatesV1, PlainV1, SecurityV1};
 use ballast_cluster::security::{Rules, Traffic};
-use ballast_cluster::{Lease, LeaseOwner};
+use ballast_cluster::{ClusterState, Lease, LeaseOwner};
 use ballast_secure::{AUDIT, Certificates, Certified, Identity, Profile, Role, Secured, TlsError};
 use futures_util::task::AtomicWaker;
 use ipnet::IpNet;
@@ -24,6 +25,9 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::limits::REPORTED_CALLERS_MAX;
+
+/// How long a connection or a call may outlast its certificate, whose dates are whole seconds.
+pub const DATES_CHECKED_EVERY: Duration = Duration::from_secs(1);
 
 /// The table `[tls]` of a node's file.
 #[derive(Clone, Debug)]
@@ -159,6 +163,14 @@ pub fn check_dates(certified: &Certified, now_ms: u64) -> Result<(), Denial> {
     }
 }
 
+/// As [`check_dates`], for the roles whose dates count.
+fn check_expiry(caller: &Caller, now_ms: u64) -> Result<(), Denial> {
+    match caller {
+        Caller::Certified(it) if it.identity.role().expires() => check_dates(it, now_ms),
+        _ => Ok(()),
+    }
+}
+
 /// Whether the lease may be one that this certificate has taken for a device of its own. It goes by
 /// the time of the grant, so a clock that is wrong now does not matter.
 fn has_mapped(certified: &Certified, lease: &Lease) -> bool {
@@ -189,10 +201,19 @@ struct State {
 struct Holder {
     traffic: Traffic,
     caller: Caller,
+    /// The lease under which it has opened a volume.
+    lease: Option<(VolumeId, Epoch)>,
     is_withdrawn: AtomicBool,
     waker: AtomicWaker,
     /// The volume that it writes to without a lease, and its address.
     unleased: OnceLock<(GroupId, String)>,
+}
+
+impl Holder {
+    fn withdraw(&self) {
+        self.is_withdrawn.store(true, Ordering::Release);
+        self.waker.wake();
+    }
 }
 
 impl fmt::Debug for Security {
@@ -225,8 +246,23 @@ impl Security {
         state.rules = rules.clone();
         for holder in state.passes.values() {
             if self.judge(rules, holder.traffic, &holder.caller).is_err() {
-                holder.is_withdrawn.store(true, Ordering::Release);
-                holder.waker.wake();
+                holder.withdraw();
+            }
+        }
+    }
+
+    /// Withdraws the passes of the hosts that could not connect anew at `now_ms`, because of their
+    /// certificates' dates.
+    pub(crate) fn withdraw_outdated(&self, cluster: &ClusterState, now_ms: u64) {
+        let is_outdated = |it: &&Arc<Holder>| {
+            it.traffic == Traffic::Hosts && check_expiry(&it.caller, now_ms).is_err()
+        };
+        let outdated = Vec::from_iter(self.state().passes.values().filter(is_outdated).cloned());
+        for holder in outdated {
+            let lease =
+                holder.lease.and_then(|(id, epoch)| cluster.volume(id)?.lease_of_epoch(epoch));
+            if self.check_export(&holder.caller, lease, now_ms).is_err() {
+                holder.withdraw();
             }
         }
     }
@@ -295,10 +331,7 @@ impl Security {
     /// [`Denial`], which the caller should pass to [`Self::note_refusal`].
     pub fn check(&self, traffic: Traffic, caller: &Caller, now_ms: u64) -> Result<(), Denial> {
         self.judge(&self.state().rules, traffic, caller)?;
-        match caller {
-            Caller::Certified(it) if it.identity.role().expires() => check_dates(it, now_ms),
-            _ => Ok(()),
-        }
+        check_expiry(caller, now_ms)
     }
 
     /// Whether a caller may open an export under `lease`, if it names one that is known. A device
@@ -324,11 +357,29 @@ impl Security {
 
     /// Records a connection for as long as the result is kept.
     pub fn pass(self: &Arc<Self>, traffic: Traffic, caller: Caller) -> Pass {
+        self.record(traffic, caller, None)
+    }
+
+    /// The same for a host's connection, with the volume and epoch of its lease if it has one.
+    pub(crate) fn pass_for_export(
+        self: &Arc<Self>,
+        caller: Caller,
+        lease: Option<(VolumeId, Epoch)>,
+    ) -> Pass {
+        self.record(Traffic::Hosts, caller, lease)
+    }
+
+    fn record(
+        self: &Arc<Self>,
+        traffic: Traffic,
+        caller: Caller,
+        lease: Option<(VolumeId, Epoch)>,
+    ) -> Pass {
         let mut state = self.state();
         // The rules may have changed since the caller was checked.
         let is_withdrawn = self.judge(&state.rules, traffic, &caller).is_err().into();
         let (waker, unleased) = (AtomicWaker::new(), OnceLock::new());
-        let holder = Arc::new(Holder { traffic, caller, is_withdrawn, waker, unleased });
+        let holder = Arc::new(Holder { traffic, caller, lease, is_withdrawn, waker, unleased });
         state.last_pass += 1;
         let number = state.last_pass;
         state.passes.insert(number, holder.clone());
@@ -449,11 +500,11 @@ impl Pass {
         self.holder.unleased.get_or_init(|| (group_id, from.to_owned()));
     }
 
-    /// Ready once the cluster's rules keep the caller out: the connection must then be closed.
+    /// Ready once the cluster's rules or a date keep the caller out: the connection must then end.
     pub(crate) fn poll_withdrawn(&self, context: &Context<'_>) -> Poll<io::Error> {
         self.holder.waker.register(context.waker());
         match self.holder.is_withdrawn.load(Ordering::Acquire) {
-            true => Poll::Ready(io::Error::other("it is revoked, or TLS is required now")),
+            true => Poll::Ready(io::Error::other("it is revoked, expired, or needs TLS now")),
             false => Poll::Pending,
         }
     }

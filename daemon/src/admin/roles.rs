@@ -6,9 +6,9 @@
 use std::task::{Context, Poll};
 
 use ballast_node::cluster::security::Traffic;
-use ballast_node::security::Denial;
+use ballast_node::security::{DATES_CHECKED_EVERY, Denial};
 use ballast_secure::Role::{self, Admin, Backup, Controller, Host, Node, Reader};
-use futures_util::future::{Either, Ready, ready};
+use futures_util::future::{BoxFuture, FutureExt, ready};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -145,7 +145,19 @@ fn check(visitor: &Visitor, method: &str) -> Result<(), Status> {
     }
 }
 
-/// Lets only those calls reach a service that the table allows. No request is read before that.
+/// Returns once a call that has begun would be refused. Its client decides when the request's body
+/// arrives, so a check at the start alone would let it keep a call for after the certificate's end.
+async fn until_refused(visitor: Visitor, method: String) -> Status {
+    loop {
+        tokio::time::sleep(DATES_CHECKED_EVERY).await;
+        if let Err(refusal) = check(&visitor, &method) {
+            return refusal;
+        }
+    }
+}
+
+/// Lets only those calls reach a service that the table allows, and only for as long as it does. No
+/// request is read before that.
 #[derive(Clone)]
 pub struct Guarded<S>(pub S);
 
@@ -153,29 +165,87 @@ impl<S: NamedService> NamedService for Guarded<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S: Service<Request<B>, Response = Response<Body>>, B> Service<Request<B>> for Guarded<S> {
+impl<S, B> Service<Request<B>> for Guarded<S>
+where
+    S: Service<Request<B>, Response = Response<Body>, Future: Send + 'static>,
+    S::Error: Send + 'static,
+{
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<Response<Body>, S::Error>>>;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.0.poll_ready(context)
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let visitor = request.extensions().get().expect("every connection has one");
-        match check(visitor, request.uri().path().rsplit('/').next().unwrap_or_default()) {
-            Ok(()) => Either::Left(self.0.call(request)),
-            Err(refusal) => Either::Right(ready(Ok(refusal.into_http()))),
+        let visitor: &Visitor = request.extensions().get().expect("every connection has one");
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+        if let Err(refusal) = check(visitor, method) {
+            return ready(Ok(refusal.into_http())).boxed();
         }
+        let refused = until_refused(visitor.clone(), method.to_owned());
+        let answered = self.0.call(request);
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                refusal = refused => Ok(refusal.into_http()),
+                answer = answered => answer,
+            }
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::{Pending, pending};
+    use std::time::Duration;
+
+    use ballast_block::ClusterId;
     use ballast_node::security::Caller;
+    use ballast_secure::Certified;
 
     use super::*;
+
+    /// As a service that waits for a request's body.
+    struct Waiting(u32);
+
+    impl Service<Request<()>> for Waiting {
+        type Response = Response<Body>;
+        type Error = ();
+        type Future = Pending<Result<Response<Body>, ()>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, _: Request<()>) -> Self::Future {
+            self.0 += 1;
+            pending()
+        }
+    }
+
+    #[tokio::test]
+    async fn an_open_call_ends_with_its_certificate_unless_that_is_a_hosts() {
+        let (mut guarded, expires) = (Guarded(Waiting(0)), wall_ms() / 1000 + 2);
+        let mut call = |identity: &str| {
+            let (cluster, identity) = (ClusterId::from_bytes([1; 16]), identity.parse().unwrap());
+            let caller = Caller::Certified(Certified { cluster, identity, issued: 0, expires });
+            let visitor = Visitor { caller, from: "".into(), security: Default::default() };
+            guarded.call(Request::post("/Admin/GetStatus").extension(visitor).body(()).unwrap())
+        };
+        let (of_host, of_admin) = (call("host/h"), call("admin/a"));
+        assert_eq!(guarded.0.0, 2, "both have begun");
+        let answer = tokio::select! {
+            biased;
+            _ = of_host => panic!("no date stops a host"),
+            answer = of_admin => answer.unwrap(),
+            () = tokio::time::sleep(Duration::from_secs(30)) => panic!("it goes on"),
+        };
+        assert!(wall_ms() / 1000 > expires);
+        let status = Status::from_header_map(answer.headers()).unwrap();
+        assert!(status.code() == Code::Unauthenticated && status.message().contains("has expired"));
+    }
 
     #[test]
     fn every_method_has_one_row_and_one_without_is_refused() {

@@ -310,6 +310,60 @@ fn an_expired_administrator_opens_only_the_devices_that_it_has_mapped() {
     }
 }
 
+/// Whether the holder of `identity` still writes after its certificate has expired, through the
+/// connection that it has opened before. With an `owner`, it has a lease.
+async fn writes_on(scene: &Scene, identity: &str, owner: Option<LeaseOwner>, nvme: bool) -> bool {
+    let (keyring, host) = (scene.world.keyring(), scene.host());
+    let (name, mode) = (format!("host-{}", host.id().0), LeaseMode::SingleNodeWriter);
+    let lifetime = Duration::from_secs(now(scene) + 10);
+    let files = keyring.issue(&identity.replace("NAME", &name), 0, lifetime);
+    keyring.give(host.id(), Some(files));
+    if let Some(owner) = owner {
+        let ask =
+            LeaseAsk { host: name, mode, read_only: false, by_force: None, seen_revision: None };
+        let grant = async move |it: Node| {
+            let volume = it.admin().find_volume(&volume_name(0))?.id;
+            it.admin().acquire_lease_for(owner, volume, ask).await
+        };
+        scene.ask(FIRST, grant).await.unwrap();
+        assert!(host.take_lease(FIRST, mode, false, 10_000).await, "it has that lease already");
+    }
+    let until = |second| scene.until("it is time", move || now(scene) >= second);
+    let (last, after) = (lifetime.as_secs() - 1, lifetime.as_secs() + 3);
+    if nvme {
+        let device = Device::of(scene, host).await;
+        until(last).await;
+        device.must_write(1, 500, "within its dates").await;
+        until(after).await;
+        return device.write(2, 3_000).await.is_some_and(|it| it.is_ok());
+    }
+    host.attach(THIRD).await;
+    until(last).await;
+    host.must_write(block(1)).await;
+    until(after).await;
+    host.write(block(2)).within(3_000).await == Some(Outcome::Done)
+}
+
+#[test]
+fn an_open_connection_ends_with_its_certificate_where_a_new_one_would_be_refused() {
+    let admin = |name: &str| Some(LeaseOwner::Admin(format!("admin/{name}")));
+    let cases = [
+        ("admin/a", None, false),
+        ("admin/a", Some(LeaseOwner::Nobody), false),
+        ("admin/a", admin("b"), false),
+        ("admin/a", admin("a"), true),
+        ("host/NAME", Some(LeaseOwner::Nobody), true),
+    ];
+    for nvme in [false, true] {
+        for (identity, owner, goes_on) in cases.clone() {
+            play(0, sizes(true), None, async |scene| {
+                let writes = writes_on(&scene, identity, owner.clone(), nvme).await;
+                assert_eq!(writes, goes_on, "{identity}, {owner:?}, by NVMe: {nvme}");
+            });
+        }
+    }
+}
+
 #[test]
 fn a_lost_ca_is_replaced_without_a_restart() {
     holds(sizes(false), async |scene: Scene| {

@@ -9,6 +9,7 @@ pub use ballast_nvme_tcp::names::Subsystem;
 use ballast_secure::{Identity, LeaseSecrets};
 
 use super::{Admin, AdminError};
+use crate::security::DATES_CHECKED_EVERY;
 
 /// What new hosts of a lease connect with; `None` if this node lacks their key.
 pub fn lease_secrets(admin: &Admin, subsystem: Subsystem) -> Option<LeaseSecrets> {
@@ -23,6 +24,15 @@ pub(crate) async fn run_rules(admin: Rc<Admin>) {
         if !changes.next().await {
             return;
         }
+    }
+}
+
+/// On shard 0: ends the hosts' connections that their certificates' dates no longer allow. It
+/// polls, because the wall clock may jump.
+pub(crate) async fn run_dates(admin: Rc<Admin>) {
+    while admin.config.security.certificates().is_some() {
+        admin.env.sleep(DATES_CHECKED_EVERY).await;
+        admin.config.security.withdraw_outdated(&admin.cluster_state(), admin.env.wall_ms());
     }
 }
 

@@ -413,12 +413,15 @@ impl Connection {
                 self.others_ended = member.ended().boxed_local();
             }
             self.handshake_done.set(attached.client().is_some());
-            self.pass =
-                attached.client().map(|_| self.hosts.config.security.pass(Traffic::Hosts, caller));
+            let state = self.hosts.cluster.state();
+            let volume = state.volume_by_name(&info.name).filter(|_| open.name.snapshot.is_none());
+            let (security, lease) =
+                (&self.hosts.config.security, volume.map(|it| it.id).zip(open.name.lease));
+            self.pass = attached.client().map(|_| security.pass_for_export(caller, lease));
             if let Some(pass) = &self.pass
                 && open.name.lease.is_none()
                 && !info.read_only
-                && let Some(volume) = self.hosts.cluster.state().volume_by_name(&info.name)
+                && let Some(volume) = volume
             {
                 pass.note_unleased_writer(volume.group_id, &self.from);
             }

@@ -137,7 +137,9 @@ impl Connection {
         if let Err(error) = self.check_caller(&caller, &connect) {
             return self.refuse(&connect, error).await;
         }
-        self.pass = Some(hosts.config.security.pass(Traffic::Hosts, caller.clone()));
+        let lease =
+            Subsystem::parse(&connect.subsystem).and_then(|it| Some((it.volume, it.lease?)));
+        self.pass = Some(hosts.config.security.pass_for_export(caller.clone(), lease));
         if connect.subsystem == DISCOVERY && connect.controller.is_none() {
             hosts.env.spawn(discovery::serve(self, connect));
             return;
