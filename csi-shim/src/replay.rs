@@ -54,12 +54,12 @@ pub async fn make(asking: &Asking, volume_id: &str, epoch: u64) -> Result<Replay
     let volume = copy.id.clone();
     let acquire =
         api::AcquireLeaseRequest { volume, host, mode, for_own_device: true, ..Default::default() };
-    let lease = take_lease(asking, acquire).await?.0.lease;
-    let lease = lease.ok_or(ClusterError::AnswerIncomplete("lease"))?;
+    let taken = take_lease(asking, acquire).await;
     // The controller may have ended the lease, and looked for the copy before it was there.
     if remove_if_over(asking, volume_id, epoch, &copy.id).await? {
         return Err(over().into());
     }
+    let lease = taken?.0.lease.ok_or(ClusterError::AnswerIncomplete("lease"))?;
     Ok(ReplayCopy { volume_id: copy.id, name: copy.name, epoch: lease.epoch })
 }
 

@@ -9,9 +9,9 @@ use ballast_block::{Epoch, VolumeId};
 use crate::command::AcquireLease;
 use crate::error::{Leased, Refusal};
 use crate::limits::{LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, READERS_MAX};
-use crate::readers;
 use crate::records::{Lease, LeaseMode, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
+use crate::{readers, replay};
 
 /// Checks a host's name: like a node name, but upper case and `_` are allowed too.
 ///
@@ -44,6 +44,7 @@ impl ClusterState {
         let revision = self.revision + 1;
         let read_only = command.read_only || mode == LeaseMode::Readers;
         check_host(&host)?;
+        replay::check(self, id, &host)?;
         let limit = if mode == LeaseMode::Readers {
             readers::leases_max(self)
         } else {
@@ -81,7 +82,7 @@ impl ClusterState {
             return Err(Refusal::TooManyLeases { name: name(), limit });
         }
         check_seen(volume, command.seen_revision)?;
-        volume.leases.retain(|lease| lease.mode.goes_with(mode));
+        let ended = Vec::from_iter(volume.leases.extract_if(.., |it| !it.mode.goes_with(mode)));
         // Every grant raises the state's revision, so the revision is an epoch that is unique in
         // the cluster for ever.
         let number =
@@ -93,7 +94,9 @@ impl ClusterState {
         volume.leases.insert(place, lease);
         volume.last_epoch = Some(epoch);
         volume.lease_revision += 1;
-        Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: true })
+        let reply = Reply::Volume(volume.clone());
+        replay::note_ended(self, id, &ended);
+        Ok(Outcome { reply, changed: true })
     }
 
     pub(crate) fn release_lease(
@@ -114,13 +117,13 @@ impl ClusterState {
         if place.is_none() && seen_revision.is_none() {
             return Ok(as_it_is(volume));
         }
-        if let Some(place) = place {
-            volume.leases.remove(place);
-        }
+        let ended = place.map(|place| volume.leases.remove(place));
         // Raise the revision even if no lease ended. A request that its caller has abandoned must
         // not be granted after this, because nobody would release that lease.
         volume.lease_revision += 1;
-        Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: true })
+        let reply = Reply::Volume(volume.clone());
+        replay::note_ended(self, id, ended.as_slice());
+        Ok(Outcome { reply, changed: true })
     }
 }
 

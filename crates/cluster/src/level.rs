@@ -140,6 +140,7 @@ impl ClusterState {
         if !had_erasures {
             erasures::ask_for_all(self);
         }
+        crate::replay::note_rise(self);
         if to.has(Feature::OwnWrites) {
             let deleted = self.volumes().filter(|it| it.phase == VolumePhase::Deleting);
             for id in deleted.map(|it| it.id).collect::<Vec<_>>() {

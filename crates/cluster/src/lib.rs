@@ -35,6 +35,7 @@ pub mod planner;
 pub mod readers;
 mod records;
 mod recovery;
+pub mod replay;
 mod replica_table;
 mod reply_codec;
 pub mod requests;

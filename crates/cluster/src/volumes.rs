@@ -15,7 +15,7 @@ use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::{Ancestry, Rewrites, SnapshotRefusal, Snapshots, Start, check_source};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_size};
-use crate::{backups, placement, trash};
+use crate::{backups, placement, replay, trash};
 
 impl ClusterState {
     pub(crate) fn create_volume(&mut self, command: CreateVolume) -> Result<Outcome, Refusal> {
@@ -207,7 +207,8 @@ impl ClusterState {
         volume.snapshot_revision += 1;
         // Only a volume that a recovery has brought back can have leases here.
         volume.lease_revision += u64::from(!volume.leases.is_empty());
-        volume.leases.clear();
+        let ended = std::mem::take(&mut volume.leases);
+        replay::note_ended(self, id, &ended);
         self.remove_if_unneeded(id);
     }
 

@@ -20,6 +20,7 @@ mod placement;
 mod planner;
 mod properties;
 mod recovery;
+mod replay;
 mod replies;
 mod requests;
 mod restores;

@@ -1,7 +1,7 @@
 //! Ends the replay copies of this host whose readers have lost their leases.
 //!
 //! ControllerUnpublishVolume does that at once. An administrator who ends a lease knows nothing of
-//! the copy, and the reader must get errors all the same.
+//! the copy. The cluster then ends the copy's lease, from feature level 7 on, and deletes nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Weak;

@@ -170,6 +170,12 @@ pub enum SnapshotRefusal {
          delete volumes there"
     )]
     PoolCrowded { name: String, pool: PoolId },
+    /// See the message.
+    #[error(
+        "volume {name:?} is the replay copy of host {host:?}, whose lease of the source has ended: \
+         attach the source to that host first"
+    )]
+    ReplayIsOver { name: String, host: String },
 }
 
 impl SnapshotRefusal {
@@ -195,6 +201,7 @@ impl SnapshotRefusal {
             | Self::RollingBack { .. }
             | Self::OfOtherVolume { .. }
             | Self::NeverWritten { .. }
+            | Self::ReplayIsOver { .. }
             | Self::TooFewBases { .. } => RefusalCode::FailedPrecondition,
             Self::TooMany { .. }
             | Self::PoolTooFull { .. }

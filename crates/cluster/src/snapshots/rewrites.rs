@@ -184,11 +184,12 @@ pub(crate) fn roll_back(
     let volume = state.volumes.get_mut(&id).expect("it was found");
     volume.snapshot_revision = number;
     volume.lease_revision += u64::from(!volume.leases.is_empty());
-    volume.leases.clear();
+    let ended = std::mem::take(&mut volume.leases);
     let (count, phase) = (count + 1, RollbackPhase::Running);
     let rollback = Rollback { count, number, to, to_name, kept_as, skip_damaged, phase };
     volume.rewrites.rollback = Some(Box::new(rollback));
-    Ok(outcome(volume, true))
+    crate::replay::note_ended(state, id, &ended);
+    Ok(outcome(&state.volumes[&id], true))
 }
 
 /// Rolls a volume that has no lease back to one of its listed snapshots, and keeps nothing.

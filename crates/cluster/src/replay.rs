@@ -1,0 +1,71 @@
+//! Ties a host's lease of its replay copy to its lease of the source.
+//!
+//! A host's certificate may make and lease that clone by itself, and the clone has the source's
+//! data. So the host holds the one lease only while it holds the other. Never deletes a copy.
+
+use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::{Feature, VolumeId};
+
+use crate::records::{Lease, Volume};
+use crate::snapshots::{SnapshotRefusal, Source};
+use crate::state::ClusterState;
+
+/// The name of a host's replay copy of a volume. Frozen, and equal to what clients derive in
+/// `crates/api/src/names.rs::replay_copy`, which this crate may not use.
+pub fn copy_name(source: VolumeId, host: &str) -> String {
+    const FNV_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+    const FNV_PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
+    let mix = |hash: u128, byte: u8| (hash ^ u128::from(byte)).wrapping_mul(FNV_PRIME);
+    let hash = format!("replay {source} {host}").bytes().fold(FNV_BASIS, mix);
+    let (start, end) = (format!("replay-{source}"), format!("-x{hash:032x}"));
+    format!("{}{end}", &start[..NAME_BYTES_MAX - end.len()])
+}
+
+/// Whether the volume is the replay copy of a host that has no lease of its source.
+fn is_forfeit(state: &ClusterState, volume: &Volume, host: &str) -> bool {
+    let Some(Source::Volume(source)) = volume.ancestry.as_ref().map(|it| it.source) else {
+        return false;
+    };
+    state.level.has(Feature::LeaseOwners)
+        && volume.name == copy_name(source, host)
+        && state.volume(source).is_none_or(|it| it.lease(host).is_none())
+}
+
+/// Refuses a host the lease of its replay copy, unless it has one of the source.
+pub(crate) fn check(state: &ClusterState, id: VolumeId, host: &str) -> Result<(), SnapshotRefusal> {
+    match state.volume(id).filter(|it| it.is_live() && is_forfeit(state, it, host)) {
+        Some(copy) => {
+            Err(SnapshotRefusal::ReplayIsOver { name: copy.name.clone(), host: host.to_owned() })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Ends the leases that depend on the `ended` ones of a volume.
+pub(crate) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: &[Lease]) {
+    for Lease { host, .. } in ended {
+        if let Some(copy) = state.volume_by_name(&copy_name(id, host)) {
+            end_if_forfeit(state, copy.id, host);
+        }
+    }
+}
+
+/// Ends the leases that outlived their source's below the level that ties them.
+pub(crate) fn note_rise(state: &mut ClusterState) {
+    let clones = state.volumes().filter(|it| it.ancestry.is_some());
+    let leases = clones.flat_map(|it| it.leases.iter().map(|lease| (it.id, lease.host.clone())));
+    for (id, host) in Vec::from_iter(leases) {
+        end_if_forfeit(state, id, &host);
+    }
+}
+
+/// Goes on with the copy's own copy, which its lease has allowed the host to make.
+fn end_if_forfeit(state: &mut ClusterState, mut id: VolumeId, host: &str) {
+    while state.volumes[&id].lease(host).is_some() && is_forfeit(state, &state.volumes[&id], host) {
+        let copy = state.volumes.get_mut(&id).expect("it was found");
+        copy.leases.retain(|it| it.host != host);
+        copy.lease_revision += 1;
+        let Some(next) = state.volume_by_name(&copy_name(id, host)) else { return };
+        id = next.id;
+    }
+}
