@@ -14,7 +14,6 @@ use tokio::net::{TcpStream, UnixStream};
 
 use crate::address::Address;
 use crate::limits::{ANSWER_TIME, HANDSHAKE_TIME, OPTION_REPLY_BYTES_MAX};
-use crate::names::is_volume_id;
 
 const GREETING: u64 = 0x4e42_444d_4147_4943;
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
@@ -127,7 +126,7 @@ pub struct Export<S = Stream> {
     pub sent: u64,
 }
 
-/// Opens an export at one server, unless the server reports an id other than `volume_id`. With its
+/// Opens an export at one server. With a `volume_id`, the server must report that id. With its
 /// `own` certificate, a host uses TCP only with TLS. Flush after writing.
 ///
 /// # Errors
@@ -323,7 +322,7 @@ async fn ask(
     let wrong = |what| ConnectError::Protocol(address.clone(), what);
     stream.write_all(question).await.map_err(failed)?;
     stream.flush().await.map_err(failed)?;
-    let mut found = None;
+    let (mut found, mut is_identified) = (None, volume_id.is_none());
     loop {
         let (kind, data) = next_reply(stream, address).await?;
         match (kind, found) {
@@ -336,8 +335,10 @@ async fn ask(
                         wanted,
                     });
                 }
-                _ => found = parse_export(&data).or(found),
+                (Some(_), _) => is_identified = true,
+                (None, _) => found = parse_export(&data).or(found),
             },
+            (REPLY_ACK, _) if !is_identified => return Err(wrong("it reports no volume id")),
             (REPLY_ACK, Some(found)) => return Ok(found),
             (kind, _) if kind & REPLY_ERROR != 0 => {
                 let message = String::from_utf8_lossy(&data).into_owned();
@@ -362,7 +363,7 @@ fn meaning(kind: u32, message: &str) -> Meaning {
 /// The volume id in a description reply.
 fn parse_volume_id(data: &[u8]) -> Option<&str> {
     let text = data.strip_prefix(&INFO_DESCRIPTION.to_be_bytes())?;
-    std::str::from_utf8(text).ok().filter(|text| is_volume_id(text))
+    std::str::from_utf8(text).ok().filter(|text| !text.is_empty())
 }
 
 fn parse_export(data: &[u8]) -> Option<(u64, u16)> {
@@ -463,7 +464,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_volume_is_never_opened_and_one_without_an_id_is() {
+    async fn only_a_server_that_reports_the_volumes_id_is_asked_to_open_it() {
         let own = "11111111-1111-4111-8111-111111111111";
         let other = "22222222-2222-4222-8222-222222222222";
         for told in [None, Some(""), Some(own), Some(other)] {
@@ -473,11 +474,14 @@ mod tests {
             let sent =
                 connect_holding(None, &address, "db@lease=1", Some(own)).await.map(|it| it.sent);
             let (options, bytes) = server.await.unwrap();
-            if told == Some(other) {
-                assert_matches!(sent, Err(ConnectError::OtherVolume { .. }));
-                assert_eq!(options, [OPTION_INFO]);
-            } else {
+            if told == Some(own) {
                 assert_eq!((options, bytes), (vec![OPTION_INFO, OPTION_GO], sent.unwrap()));
+                continue;
+            }
+            assert_eq!(options, [OPTION_INFO]);
+            match told == Some(other) {
+                true => assert_matches!(sent, Err(ConnectError::OtherVolume { .. })),
+                false => assert!(sent.unwrap_err().to_string().contains("reports no volume id")),
             }
         }
     }

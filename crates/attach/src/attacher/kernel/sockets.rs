@@ -330,11 +330,11 @@ mod tests {
             let mut head = [0; 16];
             stream.read_exact(&mut head).unwrap();
             stream.read_exact(&mut vec![0; usize::from(head[15])]).unwrap();
-            for (kind, length) in [(3, 12), (1, 0)] {
+            for (kind, data) in [(3, &[0; 12][..]), (3, b"\0\x02v"), (1, b"")] {
                 stream.write_all(&0x0003_e889_0455_65a9_u64.to_be_bytes()).unwrap();
                 stream.write_all(&head[8..12]).unwrap();
-                stream.write_all(&[0, 0, 0, kind, 0, 0, 0, length]).unwrap();
-                stream.write_all(&vec![0; usize::from(length)]).unwrap();
+                stream.write_all(&[0, 0, 0, kind, 0, 0, 0, data.len() as u8]).unwrap();
+                stream.write_all(data).unwrap();
             }
         }
     }
