@@ -440,6 +440,9 @@ impl Command {
             | Command::CloneVolume(CloneVolume { disks: Some(_), .. }) => {
                 Feature::Disks.since().reader_version()
             }
+            Command::Backup(it) if matches!(**it, BackupCommand::Adopt(_)) => {
+                Feature::OrphanSeries.since().reader_version()
+            }
             Command::Backup(_) | Command::RestoreVolume(_) => {
                 Feature::Backups.since().reader_version()
             }

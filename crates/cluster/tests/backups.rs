@@ -335,6 +335,23 @@ fn backups_v11() {
 }
 
 #[test]
+fn a_series_from_a_repository_is_recorded_until_its_volume_continues_it() {
+    let mut state = with_repository();
+    let repository = offsite(50).name;
+    let series = backups::Series { repository, id: id(1), ..Default::default() };
+    let orphan = backups::orphans::Orphan { volume: id(1), name: "data".to_owned(), series };
+    let adopt = Command::from(BackupCommand::Adopt(orphan));
+    assert_eq!(Command::decode(&adopt.encode()).as_ref(), Ok(&adopt));
+    assert!(state.check_level(&adopt).is_err());
+    crate::common::snapshots::rise(&mut state, ballast_block::Level(7));
+    let mut left_after = |command| {
+        checked(&mut state, command);
+        backups::orphans::of_no_live_volume(&state).count()
+    };
+    assert_eq!([adopt.clone(), back_up(60), adopt].map(&mut left_after), [1, 0, 0]);
+}
+
+#[test]
 fn a_series_that_is_replaced_stays_on_record_until_it_is_over() {
     let left = |state: &ClusterState| {
         Vec::from_iter(backups::orphans::of_no_live_volume(state).map(|it| it.2.id))

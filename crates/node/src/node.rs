@@ -180,6 +180,7 @@ impl Node {
             self.spawn(upkeep.clone().run_events());
             self.spawn(upkeep.clone().run_clock());
             self.spawn(upkeep.clone().run_standbys());
+            self.spawn(crate::upkeep::run_orphans(upkeep.clone()));
             self.spawn(upkeep.clone().run_reductions());
             self.spawn(crate::admin::security::run_rules(admin.clone()));
             self.spawn(crate::admin::security::run_dates(admin.clone()));

@@ -4,6 +4,7 @@
 use prost::{Message, Oneof};
 
 use super::named::Release;
+use super::orphans::Orphan;
 use super::standby::StandbyCommand;
 use super::{CheckWork, End, Found, Holder, Id, Job, Progress, RestoreVolume, Schedule, Work};
 use crate::codec::StateProblem;
@@ -46,6 +47,9 @@ pub enum BackupCommand {
     /// Demotes or promotes a volume, or has it follow a series.
     #[prost(message, tag = "11")]
     Standby(StandbyCommand),
+    /// Records a series of this cluster that a repository has, unless it is known. Since level 7.
+    #[prost(message, tag = "12")]
+    Adopt(Orphan),
 }
 
 /// All that the cluster learns of one: no address, and no secret.
@@ -171,7 +175,7 @@ pub struct Run {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct BackupRecord {
-    #[prost(oneof = "BackupCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "BackupCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub command: Option<BackupCommand>,
 }
 

@@ -112,6 +112,8 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
         orphans::keep(state, volume.volume(), |it| {
             it.repository == job.repository && it.id != job.series
         });
+        // A volume that had lost the record of its first series continues it.
+        state.backups.orphans.remove(&(job.repository.clone(), job.series));
         let volume = state.volumes.get_mut(&volume.volume()).expect("the caller found it");
         let all = &mut volume.backups.get_or_insert_default().series;
         if !all.iter().any(|it| (&it.repository, it.id) == (&job.repository, job.series)) {

@@ -264,6 +264,7 @@ pub(crate) fn apply(
         BackupCommand::Run(it) => schedules::run(state, &it),
         BackupCommand::Release(it) => named::release(state, &it)?,
         BackupCommand::Standby(it) => standby::apply(state, it)?,
+        BackupCommand::Adopt(it) => orphans::adopt(state, it)?,
     };
     Ok(state::Outcome::done(changed))
 }

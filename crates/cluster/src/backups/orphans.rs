@@ -1,10 +1,12 @@
 //! The series that no volume of this cluster adds to any more: the volume is gone, or has begun a
 //! new series. Their backups may be the only copy, so they are checked until the last is deleted.
 
+use std::collections::BTreeSet;
+
 use ballast_block::{Feature, VolumeId};
 use prost::Message;
 
-use super::{Id, Series};
+use super::{BackupRefusal, Id, Series, shortened};
 use crate::records::Volume;
 use crate::state::ClusterState;
 
@@ -40,6 +42,23 @@ pub(crate) fn keep(state: &mut ClusterState, id: VolumeId, leaves: impl Fn(&Seri
         let orphan = Orphan { volume: volume.id.0.into(), name: volume.name.clone(), series };
         state.backups.orphans.insert(orphan.key(), orphan);
     }
+}
+
+/// The series in a repository that the cluster has a record of, its own or not.
+pub fn known(state: &ClusterState, repository: &str) -> BTreeSet<Id> {
+    let all = state.volumes().flat_map(Volume::series).chain(orphans(state).map(|it| it.2));
+    all.filter(|it| it.repository == repository).map(|it| it.id).collect()
+}
+
+pub(super) fn adopt(state: &mut ClusterState, orphan: Orphan) -> Result<bool, BackupRefusal> {
+    let Series { repository, id, .. } = &orphan.series;
+    state.backups.repository(repository)?;
+    let is_new = !known(state, repository).contains(id);
+    if is_new {
+        let name = shortened(&orphan.name);
+        state.backups.orphans.insert(orphan.key(), Orphan { name, ..orphan });
+    }
+    Ok(is_new)
 }
 
 /// The series with backups that this cluster checks, each with its volume's id and name.

@@ -9,6 +9,7 @@ mod erasure;
 mod events;
 mod leaders;
 mod maintenance;
+mod orphans;
 mod planning;
 mod readiness;
 mod reductions;
@@ -29,6 +30,7 @@ use ballast_env::clock::Instant;
 use ballast_raft_store::pool::Pool;
 
 pub(crate) use self::erasure::run_erasures;
+pub(crate) use self::orphans::run_orphans;
 pub use self::readiness::NotInSync;
 use self::readiness::Readiness;
 use crate::admin::Admin;

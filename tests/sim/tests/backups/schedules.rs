@@ -1,5 +1,6 @@
 //! Schedules while leaders change and clocks jump.
 
+use ballast_block::Level;
 use ballast_cluster::backups::protocol::Purpose;
 use ballast_cluster::backups::{Edit, Outcome, Schedule, Work, orphans, schedules};
 use ballast_env::planted::PlantedBug;
@@ -332,6 +333,38 @@ fn a_group_that_has_lost_a_backup_displaces_no_whole_one() {
             run(hour).await;
         }
         assert_eq!([kept(0).await, kept(1).await], [[4, 5, 6]; 2]);
+    });
+}
+
+#[test]
+fn the_backups_of_a_volume_that_was_deleted_below_level_7_are_found_and_checked() {
+    play(0, Sizes { level_max: Level(6), ..only_copy() }, None, async |scene| {
+        let (site, _host) = begin(&scene).await;
+        check_every(&site, 1);
+        at_hour(&scene, &site, 0).await;
+        let series = site.back_up(&scene).await.series;
+        let remove = async |it: Node| it.admin().delete_volume(&volume_name(0)).await;
+        assert_eq!(scene.ask(N1, remove).await, Ok(true));
+        scene.until("its record is gone", || state(&scene).volumes().count() == 0).await;
+        let name = site.bucket.names("/packs/").pop().unwrap();
+        let mut bytes = site.bucket.objects.borrow()[&name].to_vec();
+        *bytes.last_mut().unwrap() ^= 1;
+        site.bucket.objects.borrow_mut().insert(name, bytes.into());
+        let checked = || {
+            let state = state(&scene);
+            Vec::from_iter(orphans::checked(&state).map(|it| (it.2.id, it.2.found.damaged)))
+        };
+        scene.world.sleep_ms(70_000).await;
+        assert_eq!(checked(), []);
+        scene.ballast.set_level_max(Level::NEWEST);
+        for id in scene.nodes() {
+            scene.machine(id).crash(Crash::Kill);
+            scene.start_node(id);
+        }
+        scene.until("all serve", || scene.nodes().iter().all(|it| scene.is_ready(*it))).await;
+        let raise = async |it: Node| it.admin().raise_level(&Default::default()).await;
+        scene.ask(N1, raise).await.unwrap();
+        scene.until_within(200_000, "the damage is found", || checked() == [(series, 1)]).await;
     });
 }
 

@@ -9,6 +9,7 @@ mod desk;
 mod error;
 pub(super) mod metrics;
 pub mod named;
+pub(crate) mod orphans;
 pub mod schedules;
 pub mod standby;
 mod workers;
