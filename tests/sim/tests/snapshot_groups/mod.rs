@@ -301,46 +301,48 @@ fn the_cluster_deletes_a_group_whose_node_has_died() {
     });
 }
 
+async fn a_schedule_owes_its_group(scene: Scene) {
+    let cast = Cast::of(&scene).await;
+    let chain = Chain::attach(&scene, &[cast.early, cast.late]).await;
+    let schedule = Schedule {
+        name: "s".to_owned(),
+        cron: "@yearly".to_owned(),
+        zone: "UTC".to_owned(),
+        keep: "last=2".parse().unwrap(),
+        is_for_all: true,
+        together: Some(Default::default()),
+        ..Schedule::default()
+    };
+    let set = async |it: Node| backups::schedules::set(it.admin(), schedule, &[], &[]).await;
+    scene.ask(cast.asked, set).await.unwrap();
+    let state = || scene.node(cast.asked).admin().cluster_state().clone();
+    let groups = || Vec::from_iter(state().snapshot_groups().listed().cloned());
+    let run = || {
+        scene.ask(cast.asked, async |node: Node| {
+            let seen = node.admin().cluster_state().backups().schedules()["s"].revision;
+            backups::schedules::run_now(node.admin(), "s", seen).await.unwrap()
+        })
+    };
+    for count in 1..=2 {
+        let before = chain.acknowledged();
+        chain.during(&scene, |nth| chain.in_turn(nth), run()).await;
+        chain.check(&scene, cast.asked, &groups()[count - 1], before).await;
+    }
+    let first = groups();
+    cast.delay(&scene, cast.late, HOLD_MS_MAX + 100);
+    run().await;
+    let problem = || state().backups().schedules()["s"].problem.clone();
+    scene.until("it says why", || problem().contains("was not taken in 5 attempts")).await;
+    scene.heal();
+    assert_eq!(groups(), first);
+    let is_replaced = || groups().len() == 2 && groups()[0] == first[1];
+    scene.until_within(65_000, "a third takes the place of the first", is_replaced).await;
+    assert_eq!(problem(), "");
+}
+
 #[test]
 fn a_schedule_owes_its_group_until_it_can_be_taken_and_keeps_the_last() {
-    play(0, at_level_6(), None, async |scene: Scene| {
-        let cast = Cast::of(&scene).await;
-        let chain = Chain::attach(&scene, &[cast.early, cast.late]).await;
-        let schedule = Schedule {
-            name: "s".to_owned(),
-            cron: "@yearly".to_owned(),
-            zone: "UTC".to_owned(),
-            keep: "last=2".parse().unwrap(),
-            is_for_all: true,
-            together: Some(Default::default()),
-            ..Schedule::default()
-        };
-        let set = async |it: Node| backups::schedules::set(it.admin(), schedule, &[], &[]).await;
-        scene.ask(cast.asked, set).await.unwrap();
-        let state = || scene.node(cast.asked).admin().cluster_state().clone();
-        let groups = || Vec::from_iter(state().snapshot_groups().listed().cloned());
-        let run = || {
-            scene.ask(cast.asked, async |node: Node| {
-                let seen = node.admin().cluster_state().backups().schedules()["s"].revision;
-                backups::schedules::run_now(node.admin(), "s", seen).await.unwrap()
-            })
-        };
-        for count in 1..=2 {
-            let before = chain.acknowledged();
-            chain.during(&scene, |nth| chain.in_turn(nth), run()).await;
-            chain.check(&scene, cast.asked, &groups()[count - 1], before).await;
-        }
-        let first = groups();
-        cast.delay(&scene, cast.late, HOLD_MS_MAX + 100);
-        run().await;
-        let problem = || state().backups().schedules()["s"].problem.clone();
-        scene.until("it says why", || problem().contains("was not taken in 5 attempts")).await;
-        scene.heal();
-        assert_eq!(groups(), first);
-        let is_replaced = || groups().len() == 2 && groups()[0] == first[1];
-        scene.until_within(65_000, "a third takes the place of the first", is_replaced).await;
-        assert_eq!(problem(), "");
-    });
+    play(0, at_level_6(), None, a_schedule_owes_its_group);
 }
 
 #[test]

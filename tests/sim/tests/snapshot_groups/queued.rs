@@ -47,6 +47,12 @@ fn a_leader_that_is_asked_late_holds_writes_and_trims_until_then() {
     };
     seeds(3).for_each(|seed| play(seed, sizes(5, 2), None, script));
     fails(sizes(5, 2), PlantedBug::TrimsPassHold, "is not one cut", script);
+    fails(sizes(5, 2), PlantedBug::CutBeforeAllHold, "is not one cut", script);
+}
+
+#[test]
+fn a_schedule_takes_its_group_once_a_leader_answers_in_time_again() {
+    play(0, sizes(5, 2), None, a_schedule_owes_its_group);
 }
 
 #[test]

@@ -83,6 +83,13 @@ async fn begin_then_hold(
         if let Some(nth) = caught_up.iter().position(|&it| !it) {
             return Ok(Err(nth));
         }
+        if admin.env.is_planted(PlantedBug::CutBeforeAllHold) {
+            let alone = async |(leader, it): (&Leader, &Member)| {
+                leader.hold(groups).await?.end_at_cut(groups, it.snapshot.snapshot()).await
+            };
+            let answers = join_all(leaders.iter().zip(&members).map(alone)).await;
+            return Ok(answers.into_iter().collect::<Option<_>>().map(|it| (members, it)).ok_or(0));
+        }
         match hold_all(admin, &leaders).await {
             Ok(holds) => Ok(cut_all(admin, &holds, members).await),
             Err(nth) => Ok(Err(nth)),
