@@ -8,7 +8,7 @@ mod calls;
 pub mod client;
 mod connector;
 mod endpoints;
-pub mod names;
+pub use ballast_block::names;
 mod probe;
 mod rebuild;
 mod timeout;

@@ -14,6 +14,7 @@ pub mod ids;
 pub mod key;
 pub mod level;
 pub mod limits;
+pub mod names;
 pub mod show;
 pub mod size;
 

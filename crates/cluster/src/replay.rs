@@ -3,22 +3,16 @@
 //! A host's certificate may make and lease that clone by itself, and the clone has the source's
 //! data. So the host holds the one lease only while it holds the other. Never deletes a copy.
 
-use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::names::replay_copy;
 use ballast_block::{Feature, VolumeId};
 
 use crate::records::{Lease, Volume};
 use crate::snapshots::{SnapshotRefusal, Source};
 use crate::state::ClusterState;
 
-/// The name of a host's replay copy of a volume. Frozen, and equal to what clients derive in
-/// `crates/api/src/names.rs::replay_copy`, which this crate may not use.
+/// The name of a host's replay copy of a volume.
 pub fn copy_name(source: VolumeId, host: &str) -> String {
-    const FNV_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
-    const FNV_PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
-    let mix = |hash: u128, byte: u8| (hash ^ u128::from(byte)).wrapping_mul(FNV_PRIME);
-    let hash = format!("replay {source} {host}").bytes().fold(FNV_BASIS, mix);
-    let (start, end) = (format!("replay-{source}"), format!("-x{hash:032x}"));
-    format!("{}{end}", &start[..NAME_BYTES_MAX - end.len()])
+    replay_copy(&source.to_string(), host)
 }
 
 /// Whether the volume is the replay copy of a host that has no lease of its source.

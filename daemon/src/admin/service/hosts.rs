@@ -158,19 +158,3 @@ pub(super) async fn status(
     status.reasons.retain(|reason| own.contains(&reason.object));
     Ok(api::GetStatusResponse { notes: Vec::new(), ..status })
 }
-
-#[cfg(test)]
-mod tests {
-    use ballast_block::VolumeId;
-    use ballast_node::cluster::replay::copy_name;
-
-    use super::*;
-
-    #[test]
-    fn the_cluster_knows_a_replay_copy_by_the_name_that_a_host_may_give_it() {
-        for (byte, host) in [(0, "a"), (0xab, "Web_1.example"), (0xff, &"h".repeat(253))] {
-            let id = VolumeId::from_bytes([byte; 16]);
-            assert_eq!(copy_name(id, host), replay_copy(&id.to_string(), host));
-        }
-    }
-}

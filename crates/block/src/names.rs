@@ -1,6 +1,6 @@
 //! The names that programs derive from other texts. Frozen: volumes are found by them.
 
-use ballast_block::limits::NAME_BYTES_MAX;
+use crate::limits::NAME_BYTES_MAX;
 
 /// The CSI driver's name, which every PersistentVolume carries.
 pub const DRIVER: &str = "csi.ballast.storage";
