@@ -339,3 +339,7 @@ pub const CHANGED_PAGE_TIME: std::time::Duration = std::time::Duration::from_mil
 /// Blocks (16 GiB) that are searched for changes before the shard's other tasks run. That takes
 /// under a millisecond.
 pub const CHANGED_SEARCH_BLOCKS: u64 = 1 << 22;
+
+/// Different excerpts of offered states that a partly resynced replica keeps, of about a KiB each.
+/// It takes a change of keys between two interrupted resyncs to add one. The oldest goes first.
+pub const OFFERED_EXCERPTS_MAX: usize = 16;

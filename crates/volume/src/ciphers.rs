@@ -1,7 +1,8 @@
 //! Unwraps the data keys of a replica and of its bases, and decrypts what was read from them.
 //!
 //! A clone's base keeps its own keys, in its own replica's state. So a rewrap of the base's volume
-//! needs nothing of its clones. Never takes a block of an unknown key for a plain one.
+//! needs nothing of its clones. Blocks that a state does not cover may have their keys in an
+//! excerpt (`raft-store/src/replica/excerpts.rs`). Never guesses a key that neither has.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use ballast_block::buffer::BufferPool;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::BASES_MAX;
 use ballast_block::{KeyId, Payload, ReplicaId, Sequence, VolumeId};
-use ballast_raft_store::replica::{ReadContent, ReadPart, Replica, Source};
+use ballast_raft_store::replica::{Excerpt, ReadContent, ReadPart, Replica, Source};
 use ballast_secure::at_rest::{BlockCipher, DataKey, Keyring};
 use bytes::Bytes;
 use thiserror::Error;
@@ -66,12 +67,46 @@ impl Unwrapped {
     }
 }
 
-/// A copy of another replica's keys.
+/// A copy of the keys of another replica, or of another state.
 struct Layer {
     keys: Keys,
     /// The sequence of the state that they are from. A later block may have a later key.
     known_upto: Sequence,
     unwrapped: Unwrapped,
+}
+
+impl Layer {
+    fn known(&self) -> Known<'_> {
+        Known { keys: &self.keys, upto: self.known_upto, unwrapped: &self.unwrapped }
+    }
+}
+
+/// The keys of the blocks up to a sequence.
+#[derive(Clone, Copy)]
+struct Known<'a> {
+    keys: &'a Keys,
+    upto: Sequence,
+    unwrapped: &'a Unwrapped,
+}
+
+impl Known<'_> {
+    fn is_plain(&self, sequence: Sequence) -> bool {
+        sequence <= self.upto && self.keys.of(sequence) == Under::Nothing
+    }
+
+    /// `None` for a plain block.
+    fn cipher(
+        &self,
+        ring: &Keyring,
+        sequence: Sequence,
+    ) -> Result<Option<Rc<BlockCipher>>, Locked> {
+        match self.keys.of(sequence) {
+            _ if sequence > self.upto => Err(Locked::Unknown),
+            Under::Nothing => Ok(None),
+            Under::Key(key) => self.unwrapped.cipher(ring, self.keys, key).map(Some),
+            Under::Dropped => Err(Locked::Unknown),
+        }
+    }
 }
 
 /// The ciphers that reads and writes of one replica have needed so far.
@@ -108,16 +143,17 @@ impl Ciphers {
         self.own.cipher(&self.ring, keys, keys.all().last().ok_or(Locked::Unknown)?)
     }
 
-    /// Decrypts `parts`, which begin at block `start`. `keys` are the replica's own.
+    /// Decrypts `parts`, which begin at block `start`. `own` are the keys and the sequence of the
+    /// replica's state.
     pub(crate) fn decrypt_all(
         &self,
-        keys: &Keys,
+        own: (&Keys, Sequence),
         mut start: u64,
         parts: &mut [ReadPart],
     ) -> Result<(), Locked> {
         for part in parts {
             if let (ReadContent::Data(data), Some(source)) = (&part.content, &part.source)
-                && let Some(plain) = self.decrypt(keys, start, data, source)?
+                && let Some(plain) = self.decrypt(own, start, data, source)?
             {
                 part.crcs.clear();
                 part.content = ReadContent::Data(plain);
@@ -130,24 +166,35 @@ impl Ciphers {
     /// The plain text of stored blocks from `start` on; `None` if they are plain already.
     pub(crate) fn decrypt(
         &self,
-        keys: &Keys,
+        (keys, upto): (&Keys, Sequence),
         start: u64,
         data: &[u8],
         source: &Source,
     ) -> Result<Option<Payload>, Locked> {
-        if source.replica == self.replica.id() {
-            return self.decrypt_under(keys, &self.own, start, data, source);
-        }
-        let with = |layer: &Layer| match source.sequences().all(|it| it <= layer.known_upto) {
-            true => self.decrypt_under(&layer.keys, &layer.unwrapped, start, data, source),
-            false => Err(Locked::Unknown),
+        let under = |known: &[Known]| self.decrypt_under(known, start, data, source);
+        let with_excerpts = |of_state: Known| {
+            let kept = self.excerpts_of(source.replica);
+            under(&Vec::from_iter([of_state].into_iter().chain(kept.iter().map(Layer::known))))
         };
-        let known = self.bases.borrow().get(&source.replica).cloned();
-        match known.as_deref().map(with) {
+        if source.replica == self.replica.id() {
+            let own = Known { keys, upto, unwrapped: &self.own };
+            return under(&[own]).or_else(|_| with_excerpts(own));
+        }
+        let copy = self.bases.borrow().get(&source.replica).cloned();
+        match copy.map(|layer| under(&[layer.known()])) {
             Some(Ok(plain)) => Ok(plain),
             // Its keys may have been wrapped anew.
-            Some(Err(_)) | None => with(&*self.copy_keys_of(source.replica)?),
+            Some(Err(_)) | None => with_excerpts(self.copy_keys_of(source.replica)?.known()),
         }
+    }
+
+    fn excerpts_of(&self, id: ReplicaId) -> Vec<Layer> {
+        let Some(replica) = self.replica.layer(id) else { return Vec::new() };
+        let layer = |Excerpt { bytes, upto }| {
+            let keys = Keys::in_state(&bytes)?;
+            Some(Layer { keys, known_upto: upto, unwrapped: Unwrapped::of(&replica) })
+        };
+        replica.kept_excerpts().into_iter().filter_map(layer).collect()
     }
 
     fn copy_keys_of(&self, id: ReplicaId) -> Result<Rc<Layer>, Locked> {
@@ -163,15 +210,15 @@ impl Ciphers {
         Ok(layer)
     }
 
+    /// Takes each block's key from the first of `known` that has one which opens.
     fn decrypt_under(
         &self,
-        keys: &Keys,
-        unwrapped: &Unwrapped,
+        known: &[Known],
         start: u64,
         data: &[u8],
         source: &Source,
     ) -> Result<Option<Payload>, Locked> {
-        if source.sequences().all(|it| keys.of(it) == Under::Nothing) {
+        if source.sequences().all(|it| known[0].is_plain(it)) {
             return Ok(None);
         }
         assert_eq!(
@@ -184,14 +231,23 @@ impl Ciphers {
         let blocks =
             data.as_chunks::<BLOCK_SIZE>().0.iter().zip(plain.as_chunks_mut::<BLOCK_SIZE>().0);
         for ((number, (from, to)), sequence) in (start..).zip(blocks).zip(source.sequences()) {
-            match keys.of(sequence) {
-                Under::Nothing => to.copy_from_slice(from),
-                Under::Key(key) => {
-                    unwrapped.cipher(&self.ring, keys, key)?.decrypt(number, from, to);
-                }
-                Under::Dropped => return Err(Locked::Unknown),
+            match self.cipher_in(known, sequence)? {
+                None => to.copy_from_slice(from),
+                Some(cipher) => cipher.decrypt(number, from, to),
             }
         }
         Ok(Some(plain.freeze()))
+    }
+
+    fn cipher_in(&self, known: &[Known], at: Sequence) -> Result<Option<Rc<BlockCipher>>, Locked> {
+        let mut locked = Locked::Unknown;
+        for one in known {
+            match one.cipher(&self.ring, at) {
+                Err(Locked::Unknown) => {}
+                Err(missing) => locked = missing,
+                found => return found,
+            }
+        }
+        Err(locked)
     }
 }

@@ -17,6 +17,7 @@ use crate::ciphers::Locked;
 use crate::command::VolumeCommand;
 use crate::keys::SetKeysV1;
 use crate::limits::DATA_KEYS_MAX;
+use crate::machine::Machine;
 use crate::volume_group::{ExecuteError, VolumeGroup};
 
 impl VolumeGroup {
@@ -52,11 +53,13 @@ impl VolumeGroup {
     /// # Errors
     /// [`Locked`].
     pub fn decrypt(&self, start: u64, parts: &mut [ReadPart]) -> Result<(), Locked> {
-        let state = self.state();
-        if state.keys().is_empty() && !self.inner.is_clone {
+        let (state, replica) = (self.state(), self.inner.group.replica());
+        let is_ahead =
+            replica.is_partly_resynced() || replica.applied_sequence() > state.sequence();
+        if state.keys().is_empty() && !self.inner.is_clone && !is_ahead {
             return Ok(());
         }
-        self.inner.ciphers.decrypt_all(state.keys(), start, parts)
+        self.inner.ciphers.decrypt_all((state.keys(), state.sequence()), start, parts)
     }
 
     /// Sends a request on that this member lacks a key for.

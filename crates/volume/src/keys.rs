@@ -91,6 +91,13 @@ pub struct Keys {
     plain_replaced: Option<u64>,
 }
 
+/// The field of a volume's state that readers of its blocks need. A whole state decodes as this.
+#[derive(Clone, PartialEq, Message)]
+struct ExcerptV1 {
+    #[prost(message, optional, tag = "11")]
+    keys: Option<Keys>,
+}
+
 /// What a stored block is under.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Under<'a> {
@@ -101,6 +108,16 @@ pub(crate) enum Under<'a> {
 }
 
 impl Keys {
+    /// The keys in an encoded state of a volume, or in its [`Self::excerpt`].
+    pub fn in_state(bytes: &[u8]) -> Option<Self> {
+        Some(ExcerptV1::decode(bytes).ok()?.keys.unwrap_or_default())
+    }
+
+    /// What a pool keeps of a state with these keys, for blocks that outlast or precede that state.
+    pub fn excerpt(&self) -> Bytes {
+        ExcerptV1 { keys: Some(self.clone()).filter(|it| !it.is_empty()) }.encode_to_vec().into()
+    }
+
     /// Whether there is no key, so that all blocks are plain.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()

@@ -77,6 +77,11 @@ pub trait Machine: 'static {
     /// The group's write counter.
     fn sequence(&self) -> Sequence;
 
+    /// The part of the state that readers of blocks need. Only control commands change it.
+    fn excerpt(&self) -> Bytes {
+        Bytes::new()
+    }
+
     /// The sequence from which on a clone reads no base.
     fn flattened(&self) -> Option<Sequence> {
         None
@@ -111,6 +116,7 @@ impl StateMachine {
         // Not the checkpoint's state: a start that failed may have applied entries beyond it.
         machine.borrow_mut().restore(&replica.applied_state())?;
         replica.set_flattened(machine.borrow().flattened());
+        replica.set_excerpt(machine.borrow().excerpt());
         applied.send_replace(replica.applied());
         let source = machine.clone();
         replica.set_state_source(Rc::new(move || source.borrow().encode()));
@@ -167,6 +173,7 @@ impl StateMachine {
             }
             (Decision::Snapshots { change, reply }, Body::Control(_)) => {
                 self.replica.apply_snapshot_change(id, &change);
+                self.replica.set_excerpt(self.machine.borrow().excerpt());
                 Ok(reply)
             }
             (Decision::Nothing(reply), Body::Write { .. }) => {
@@ -176,6 +183,7 @@ impl StateMachine {
             (Decision::Nothing(reply), _) => {
                 self.replica.apply_other(id, None, None);
                 self.replica.set_flattened(self.machine.borrow().flattened());
+                self.replica.set_excerpt(self.machine.borrow().excerpt());
                 Ok(reply)
             }
             (Decision::Halt(reason), _) => {
@@ -245,6 +253,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         resync.install(install).await.map_err(io::Error::other)?;
         self.machine.borrow_mut().restore(&state).map_err(io::Error::other)?;
         self.replica.set_flattened(self.machine.borrow().flattened());
+        self.replica.set_excerpt(self.machine.borrow().excerpt());
         self.applied.send_replace(Some(applied));
         self.controlled.send_replace(());
         Ok(())

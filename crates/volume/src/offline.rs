@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{BlockRange, SnapshotId};
+use ballast_block::{BLOCK_SIZE, BlockRange, Sequence, SnapshotId};
 use ballast_raft_store::entry::{Body, Command};
 use ballast_raft_store::replica::{Health, ReadContent, Replica, Salvaged};
 use ballast_raft_store::types::{EntryPayload, LogId};
@@ -36,6 +36,8 @@ pub struct OfflineVolume {
     pub snapshots: Snapshots,
     /// Its data keys.
     pub keys: Keys,
+    /// The sequence of its last write. The keys say nothing about later ones.
+    pub sequence: Sequence,
     /// The last log entry: the replica has everything up to it.
     pub last: Option<LogId>,
     /// The last entry that the replica knew to be committed. Later ones may or may not have been
@@ -60,9 +62,7 @@ impl OfflineVolume {
             doubts.push("later entries may be missing: records of its log were damaged".into());
         }
         if snapshot.is_none() && replica.is_partly_resynced() {
-            // A resync brings the keys last.
-            let noise = "and the newest are noise if the volume was rekeyed meanwhile";
-            doubts.push(format!("it was catching up: blocks are of different moments, {noise}"));
+            doubts.push("it was catching up: blocks are of different moments".into());
         }
         if snapshot.is_none() && !replica.is_voter() {
             doubts.push("it was still being built, or was replaced: it may be far behind".into());
@@ -83,25 +83,43 @@ impl OfflineVolume {
         snapshot: Option<SnapshotId>,
         range: BlockRange,
     ) -> Vec<Salvaged> {
-        let mut parts = match snapshot {
+        let stored = match snapshot {
             Some(id) => replica.salvage_snapshot(id, range).await,
             None if has_nothing(replica) => {
                 vec![Salvaged::lost(range.count, "this copy has nothing of the volume")]
             }
             None => replica.salvage(range).await,
         };
-        let mut start = range.start;
-        for part in &mut parts {
-            if let (Some(ReadContent::Data(data)), Some(source)) = (&part.content, &part.source) {
-                match ciphers.decrypt(&self.keys, start, data, source) {
-                    Ok(None) => {}
-                    Ok(Some(plain)) => part.content = Some(ReadContent::Data(plain)),
-                    Err(locked) => *part = Salvaged::lost(part.count, &locked.to_string()),
-                }
-            }
-            start += u64::from(part.count);
+        let (mut parts, mut start) = (Vec::new(), range.start);
+        for part in stored {
+            let count = u64::from(part.count);
+            self.decrypt(ciphers, start, part, &mut parts);
+            start += count;
         }
         parts
+    }
+
+    /// Adds `part`, which begins at block `start`, to `plain`.
+    fn decrypt(&self, ciphers: &Ciphers, start: u64, part: Salvaged, plain: &mut Vec<Salvaged>) {
+        let (Some(ReadContent::Data(data)), Some(source)) = (&part.content, &part.source) else {
+            return plain.push(part);
+        };
+        match ciphers.decrypt((&self.keys, self.sequence), start, data, source) {
+            Ok(None) => plain.push(part),
+            Ok(Some(data)) => {
+                plain.push(Salvaged { content: Some(ReadContent::Data(data)), ..part })
+            }
+            Err(locked) if part.count == 1 => plain.push(Salvaged::lost(1, &locked.to_string())),
+            // Some of the blocks may be under a key that opens.
+            Err(_) => {
+                for (nth, source) in source.by_block().enumerate() {
+                    let data = data.slice(nth * BLOCK_SIZE..(nth + 1) * BLOCK_SIZE);
+                    let (content, problem) = (Some(ReadContent::Data(data)), part.problem.clone());
+                    let block = Salvaged { content, count: 1, problem, source: Some(source) };
+                    self.decrypt(ciphers, start + nth as u64, block, plain);
+                }
+            }
+        }
     }
 }
 
@@ -148,12 +166,13 @@ pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateE
     let committed = log.read_committed().await.map_err(unreadable)?;
     let (size, snapshots) = (state.borrow().size(), state.borrow().snapshots().clone());
     let rolling_back_to = state.borrow().rewrites().rolling_back_to();
-    let keys = state.borrow().keys().clone();
+    let (keys, sequence) = (state.borrow().keys().clone(), state.borrow().sequence());
     Ok(OfflineVolume {
         name: founding.name,
         size,
         snapshots,
         keys,
+        sequence,
         last: replica.applied(),
         committed,
         voted: vote.map_or(0, |vote| vote.leader_id.term),

@@ -587,6 +587,10 @@ impl Machine for VolumeState {
         self.sequence
     }
 
+    fn excerpt(&self) -> Bytes {
+        self.keys.excerpt()
+    }
+
     fn flattened(&self) -> Option<Sequence> {
         self.rewrites.flattened()
     }

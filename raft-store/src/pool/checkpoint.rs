@@ -15,11 +15,11 @@ use prost::Message;
 
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
-use crate::replica::Snapshots;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::record::{DescriptorV1, MembershipV1, SnapshotV1};
 use crate::replica::saved::{LeaksV1, PoolV1, ReplicaV1, ResyncV1, SuspectV1, pack};
 use crate::replica::shelved::ShelfV1;
+use crate::replica::{Snapshots, excerpts};
 use crate::types::{LogId, StoredMembership};
 
 /// A replica as it was at the freeze.
@@ -161,6 +161,10 @@ impl ReplicaInner {
         let map = self.map();
         if self.shared.streams.level().has(Feature::ShelvedPages) {
             saved.shelves = ShelfV1::list(&map);
+        }
+        let excerpts = excerpts::needed(&self);
+        if self.shared.streams.level().has(Feature::BaseHolds) {
+            saved.excerpts = excerpts;
         }
         let frozen = map.freeze();
         let resync = resync.map(|resync| (resync.map.clone(), resync.map.freeze()));

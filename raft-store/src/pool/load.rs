@@ -75,6 +75,7 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     let snapshots = SnapshotV1::snapshots(&saved.snapshots).ok_or("a snapshot has no id")?;
     let held = SnapshotV1::snapshots(&saved.held_bases).ok_or("a held base has no id")?;
     replica.snapshots.recall(snapshots, held);
+    replica.excerpts.recall(&saved.excerpts);
     let applied = saved.applied.map(Into::into);
     replica.checkpointed.set(applied, membership.clone(), replica.snapshots.all());
     replica.applied.restore(applied, Sequence(saved.sequence), membership, saved.state);

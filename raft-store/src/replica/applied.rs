@@ -25,6 +25,8 @@ pub(crate) struct Applied {
     restored: RefCell<Bytes>,
     /// Nothing was applied since `restored` was set, so `source` may not have loaded it yet.
     is_restored: Cell<bool>,
+    /// See [`super::excerpts`]. `None` until the layer above has loaded `restored`.
+    excerpt: RefCell<Option<Bytes>>,
 }
 
 impl Applied {
@@ -39,6 +41,7 @@ impl Applied {
             source: RefCell::new(None),
             restored: RefCell::default(),
             is_restored: Cell::new(true),
+            excerpt: RefCell::new(None),
         }
     }
 
@@ -87,6 +90,15 @@ impl Applied {
         }
     }
 
+    /// The excerpt of [`Self::state`], or else all of it.
+    pub fn excerpt(&self) -> Bytes {
+        self.excerpt.borrow().clone().unwrap_or_else(|| self.state())
+    }
+
+    pub fn set_excerpt(&self, bytes: Bytes) {
+        self.excerpt.replace(Some(bytes));
+    }
+
     /// Sets what supplies the state once an entry is applied, and returns what did so far.
     pub fn replace_source(&self, source: Option<StateSource>) -> Option<StateSource> {
         self.source.replace(source)
@@ -105,6 +117,7 @@ impl Applied {
         self.membership.replace(membership);
         self.restored.replace(state);
         self.is_restored.set(true);
+        self.excerpt.replace(None);
     }
 
     /// Notes the membership of the entry that is being applied.

@@ -24,6 +24,12 @@ impl Replica {
         self.inner.has_base()
     }
 
+    /// The replica of this pool that has the base, if this one still reads through to it.
+    pub fn base_holder(&self) -> Option<Replica> {
+        let (_, inner) = self.inner.needs_base().then(|| self.inner.base())??;
+        Some(Replica { inner })
+    }
+
     /// Notes that the head, and snapshots from that sequence on, have all their blocks here and
     /// read no base. Call it once the map has that sequence. Calling it late is safe: they
     /// show the same through the base, and fail without it.

@@ -16,6 +16,7 @@ use crate::pool::shared::Shared;
 use crate::pool::turns::Turns;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::replica::applied::Applied;
+use crate::replica::excerpts::Excerpts;
 use crate::replica::health::HealthState;
 use crate::replica::lost::Losses;
 use crate::replica::parts::{
@@ -50,6 +51,9 @@ pub(crate) struct ReplicaInner {
     // Snapshots and the base. Changed in `snapshots.rs` and `base.rs`.
     pub snapshots: SnapshotNames,
     pub inherited: Inherited,
+
+    /// Changed in `held.rs` and `resync.rs`.
+    pub excerpts: Excerpts,
 
     /// What is known of the volume's reader. Changed in `read_ahead.rs`.
     pub(super) reader: Reader,
@@ -94,6 +98,7 @@ impl ReplicaInner {
             applied: Applied::new(sequence),
             snapshots: SnapshotNames::default(),
             inherited: Inherited::default(),
+            excerpts: Excerpts::default(),
             reader: Reader::default(),
             health: HealthState::default(),
             is_dropped: Cell::new(false),

@@ -3,7 +3,8 @@
 //! The cluster deletes a base once a majority of each clone is flattened. A clone's replica that is
 //! behind still reads through to it, and may become the last copy (hazard **missing-base**). So the
 //! snapshot loses its name, and stays in the map until no replica here needs it. A held base is
-//! local: no pin has it, so no peer gets it and none can restore it.
+//! local: no pin has it, so no peer gets it and none can restore it. Its keys leave the replicated
+//! state with its name, so the replica keeps them too ([`super::excerpts`]).
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -92,9 +93,10 @@ pub(super) fn hold_needed(
     let mut deleted = names.iter().filter(|(id, at)| is_deleted(**id, **at)).peekable();
     if deleted.peek().is_some() {
         let needed = needed(holder);
-        deleted
-            .filter(|(id, _)| needed.contains(*id))
-            .for_each(|(id, _)| holder.snapshots.hold(*id));
+        for (&id, &at) in deleted.filter(|(id, _)| needed.contains(*id)) {
+            holder.snapshots.hold(id);
+            holder.excerpts.keep_for_base(&holder.applied.excerpt(), at);
+        }
     }
 }
 

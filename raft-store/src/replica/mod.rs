@@ -16,6 +16,7 @@ mod changed;
 mod condition;
 pub(crate) mod core;
 mod doubt;
+pub(crate) mod excerpts;
 mod find_lost;
 mod forced;
 mod health;
@@ -54,6 +55,7 @@ use openraft::storage::IOFlushed;
 
 pub use changed::Changed;
 pub use condition::Condition;
+pub use excerpts::Excerpt;
 pub use find_lost::LostBlock;
 pub use forced::{recoveries, rewinds, rewound};
 pub use held::HeldBase;
@@ -254,6 +256,22 @@ impl Replica {
     /// The state of the layer above as of [`Self::applied`].
     pub fn applied_state(&self) -> Bytes {
         self.inner.applied.state()
+    }
+
+    /// The part of [`Self::applied_state`] that readers of blocks need, or else all of it.
+    pub fn excerpt(&self) -> Bytes {
+        self.inner.applied.excerpt()
+    }
+
+    /// Sets [`Self::excerpt`]. Call it after the entry that changed the state is applied here: a
+    /// base that the entry deletes needs the excerpt from before.
+    pub fn set_excerpt(&self, bytes: Bytes) {
+        self.inner.applied.set_excerpt(bytes);
+    }
+
+    /// The excerpts of earlier and later states that some blocks here may need, newest first.
+    pub fn kept_excerpts(&self) -> Vec<Excerpt> {
+        excerpts::needed(&self.inner).into_iter().rev().map(Excerpt::from).collect()
     }
 
     /// Sets the callback from which a checkpoint gets the state of the layer above. It is called

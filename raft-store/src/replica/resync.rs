@@ -22,6 +22,7 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{AlignedBuf, BlockRange, Payload, Sequence};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{ExtentMap, Lacks};
+use bytes::Bytes;
 use prost::Message;
 
 use crate::limits::KEEPER_PERIOD_MS;
@@ -88,6 +89,14 @@ impl Resync {
             hold_needed(inner, |id, at| at < upto && !offered.contains_key(&id));
         }
         *expected = (snapshots, upto);
+    }
+
+    /// Notes the excerpt of the expected state ([`Replica::excerpt`]). Call it before the first
+    /// change: in place, changes are in the map before the state that has their keys.
+    pub fn expect_excerpt(&self, bytes: &Bytes) {
+        if self.is_in_place() {
+            self.replica.inner.excerpts.keep_for_offer(bytes, self.expected.borrow().1);
+        }
     }
 
     /// Checks that the expected state takes no base from a clone on this pool. A full copy would

@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use crate::entry::{self, DecodeEntryError, WriteData};
 use crate::log::index::Slot;
+use crate::replica::excerpts::ExcerptV1;
 use crate::replica::record::{DescriptorV1, LogIdV1, MembershipV1, SnapshotV1, VoteV1};
 use crate::replica::shelved::ShelfV1;
 use crate::replica::{HiddenV1, TermHistory};
@@ -137,6 +138,9 @@ pub(crate) struct ReplicaV1 {
     /// Abandoned pages that may be readable again.
     #[prost(message, repeated, tag = "64")]
     pub shelves: Vec<ShelfV1>,
+    /// What held bases and a resync in place need of other states than `state`.
+    #[prost(message, repeated, tag = "70")]
+    pub excerpts: Vec<ExcerptV1>,
 }
 
 /// A run of blocks, and their [`Loss`].

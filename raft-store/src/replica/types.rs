@@ -61,6 +61,11 @@ impl Source {
     pub fn sequences(&self) -> impl Iterator<Item = Sequence> {
         self.versions.iter().map(|version| version.sequence)
     }
+
+    /// The source of each block by itself.
+    pub fn by_block(&self) -> impl Iterator<Item = Self> {
+        self.versions.chunks(1).map(|it| Self { replica: self.replica, versions: it.to_vec() })
+    }
 }
 
 /// What blocks hold.

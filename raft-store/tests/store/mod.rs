@@ -122,6 +122,7 @@ impl Machine {
         assert_eq!(state.borrow().sequence, replica.applied_sequence().0);
         let source = state.clone();
         replica.set_state_source(Rc::new(move || source.borrow().encode()));
+        replica.set_excerpt(Default::default());
         Self { replica, state, snapshot: Rc::default(), _pool: pool }
     }
 

@@ -3,13 +3,15 @@
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_env::planted::PlantedBug;
-use ballast_sim::ballast::Sizes;
+use ballast_node::admin::keys;
+use ballast_node::node::Node;
+use ballast_sim::ballast::{Exported, POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, fails, play};
 
-use crate::away::{purge_logs, replace_disk, slow_down};
-use crate::pools::writer;
+use crate::away::{begins_to_pull, purge_logs, replace_disk, slow_down};
+use crate::pools::{small_pools, writer};
 use crate::snapshots::{self, must_trim, write_blocks};
 use crate::tier::seeds;
 
@@ -162,6 +164,50 @@ fn a_rekey_goes_on_after_a_rollback_has_interrupted_it() {
         scene.read_back(N1).await;
         scene.end().await;
     });
+}
+
+/// The digest of each block in an export of a node's replica; `None` where it is missing.
+async fn exported(scene: &Scene, id: NodeId) -> Vec<Option<u64>> {
+    scene.ask(id, async |node| node.pool().checkpoint().await.unwrap()).await;
+    let image = scene.world.disk(id).image();
+    let mut exports = scene.ballast.export(&scene.world, &image, POOL.into(), &[]).await;
+    let digest = |block| match block {
+        Exported::Certain(digest) | Exported::Doubtful(digest) => Some(digest),
+        Exported::Missing => None,
+    };
+    exports.pop_first().expect("it has the volume").1.blocks.into_iter().map(digest).collect()
+}
+
+/// A rekey changes no block's content, so every mixture of moments must show the same.
+#[test]
+fn a_replica_that_missed_a_rekey_and_is_resynced_in_place_exports_every_block() {
+    for encrypted in [true, false] {
+        let sizes = Sizes { encrypted, volume_blocks: 4096, ..small_pools() };
+        play(0, sizes, None, async |scene: Scene| {
+            let tenth = scene.node(N2).pool().space().capacity / 4096 / 10;
+            write_blocks(&writer(&scene, N2).await, 0..6 * tenth).await;
+            scene.level().await;
+            let right = exported(&scene, N3).await;
+            assert!(right.iter().all(Option::is_some));
+            scene.machine(N3).crash(Crash::PowerLoss);
+            scene.world.sleep_ms(5_000).await;
+            let asked = || scene.member(N2).state().keys().asked();
+            let before = asked();
+            let ask = async |node: Node| keys::rekey(node.admin(), &volume_name(0), None).await;
+            scene.ask(N2, ask).await.expect("two nodes are enough");
+            scene.until("it has a new key", || asked() > before).await;
+            until_keys(&scene, 1).await;
+            scene.world.sleep_ms(5_000).await;
+            purge_logs(&scene).await;
+            begins_to_pull(&scene).await;
+            let replica = scene.member(N3).group().replica().clone();
+            scene.until("it is in place", || replica.is_partly_resynced()).await;
+            scene.world.sleep_ms(2_000).await;
+            scene.set_isolated(N3, true);
+            assert!(replica.is_partly_resynced());
+            assert!(exported(&scene, N3).await == right, "encrypted before: {encrypted}");
+        });
+    }
 }
 
 #[test]

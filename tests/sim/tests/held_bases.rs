@@ -3,10 +3,11 @@
 
 use std::rc::Rc;
 
-use ballast_block::NodeId;
+use ballast_block::{BlockRange, GroupId, NodeId, VolumeId};
 use ballast_env::planted::PlantedBug;
-use ballast_raft_store::replica::HeldBase;
-use ballast_sim::ballast::{Exported, POOL};
+use ballast_raft_store::pool::ReplicaDescriptor;
+use ballast_raft_store::replica::{HeldBase, ReadContent};
+use ballast_sim::ballast::{Exported, POOL, Sizes};
 use ballast_sim::history::Taken;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
@@ -14,7 +15,7 @@ use ballast_sim::scene::{Scene, play};
 use crate::away::{purge_logs, slow_down};
 use crate::pools::{small_pools, writer};
 use crate::rewrites::until_flattened;
-use crate::snapshots::{finds, holds, write_blocks};
+use crate::snapshots::{finds, holds, sizes, write_blocks};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -67,6 +68,87 @@ fn a_clone_that_missed_its_flatten_is_a_whole_last_copy() {
 #[test]
 fn a_base_that_is_not_held_is_found() {
     finds(PlantedBug::BaseNotHeld, "blocks of the clone in an export", the_others_die);
+}
+
+/// Some blocks that the clone has inherited, as a node decrypts them from its own replica.
+async fn inherited(scene: &Scene, id: NodeId) -> Vec<u8> {
+    let member = scene.member(id);
+    let read = scene.ask(id, async move |_| {
+        let mut parts = member.group().replica().read(BlockRange::new(8, 200)).await.unwrap();
+        member.decrypt(8, &mut parts).expect("it has the keys");
+        parts
+    });
+    let bytes =
+        |content| if let ReadContent::Data(data) = content { data.to_vec() } else { vec![] };
+    read.await.into_iter().flat_map(|part| bytes(part.content)).collect()
+}
+
+async fn export_of_clone(scene: &Scene, id: NodeId) -> Vec<Exported> {
+    let image = scene.world.disk(id).image();
+    let mut exports = scene.ballast.export(&scene.world, &image, POOL.into(), &[]).await;
+    exports.pop_last().expect("the clone has the highest id").1.blocks[..600].to_vec()
+}
+
+#[test]
+fn a_held_base_keeps_its_data_key_and_names_its_wrapping_key() {
+    play(0, Sizes { encrypted: true, ..sizes() }, None, async |scene: Scene| {
+        let (volume, source) = (scene.source(), scene.member(N3));
+        let base = clone_of_overwritten(&scene, 600).await;
+        scene.in_time("a rekey begins", scene.history().rekey(&volume)).await.unwrap();
+        let keys = || source.state().keys().clone();
+        scene.until("it ends", || keys().count() == 2 && !keys().has_old_blocks()).await;
+        let clone = scene.member(N3);
+        scene.ask(N3, async move |_| clone.stop().await).await;
+        scene.flatten().await;
+        until_flattened(&scene).await;
+        scene.delete_snapshot(&base).await;
+        scene.until("the state drops the old key", || keys().count() == 1).await;
+        scene.nodes().into_iter().for_each(|id| scene.ballast.keys().give(id, [1, 2]));
+        scene.in_time("a rewrap", scene.history().rewrap()).await.unwrap();
+        scene.until("it is wrapped anew", || keys().wrapper().unwrap().version == 2).await;
+
+        let kept = scene.reports(N1).await.into_values().flat_map(|it| it.kept_keys);
+        assert_eq!(kept.filter(|it| it.key.id().version == 1).count(), 1);
+        let right = inherited(&scene, N1).await;
+        assert!(right.len() == 200 * 4096 && inherited(&scene, N3).await == right);
+        scene.ask(N3, async |node| node.pool().checkpoint().await.unwrap()).await;
+        let right = export_of_clone(&scene, N1).await;
+        assert!(right.iter().all(|it| matches!(it, Exported::Certain(_))));
+        assert!(export_of_clone(&scene, N3).await == right);
+
+        scene.machine(N3).crash(Crash::PowerLoss);
+        scene.start_node(N3);
+        scene.until("it is back", || scene.is_ready(N3)).await;
+        let replicas = || scene.node(N3).pool().replicas();
+        scene
+            .until("the key goes", || replicas().iter().all(|it| it.kept_excerpts().is_empty()))
+            .await;
+        scene.end().await;
+    });
+}
+
+#[test]
+fn a_stray_clone_that_holds_a_deleted_base_is_reported() {
+    play(0, sizes(), None, async |scene: Scene| {
+        let base = clone_of_overwritten(&scene, 100).await;
+        // An id that the cluster has given out, in a group that it does not list.
+        let stray = ReplicaDescriptor {
+            group_id: GroupId(999),
+            volume: VolumeId::from_bytes([9; 16]),
+            ..scene.member(N1).group().replica().descriptor()
+        };
+        let named = (stray.replica.0, scene.member(N1).founding().name.clone());
+        scene.ask(N3, async |node| drop(node.pool().create_replica(stray).await.unwrap())).await;
+        let strays = async || {
+            Vec::from_iter(scene.reports(N1).await.into_values().flat_map(|it| it.stray_clones))
+        };
+        assert_eq!(strays().await, []);
+        scene.flatten().await;
+        until_flattened(&scene).await;
+        scene.delete_snapshot(&base).await;
+        scene.world.sleep_ms(10_000).await;
+        assert_eq!(strays().await, [named]);
+    });
 }
 
 /// Returns whether an event says that node 3 has given the base up.

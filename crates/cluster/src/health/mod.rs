@@ -27,8 +27,8 @@ pub use self::provisioning::{
     Overcommitted, Provisioning, check_growth, check_new, check_replicas,
 };
 pub use self::reports::{
-    DatesV1, DoubtV1, ErasureV1, ExposureV1, NodeReportV1, PlainV1, RebuildV1, ReplicaKeyV1,
-    ReplicaReportV1, RewriteReportV1, Role, SecurityV1, StallV1, WatchV1, WriterV1,
+    DatesV1, DoubtV1, ErasureV1, ExposureV1, KeptKeyV1, NodeReportV1, PlainV1, RebuildV1,
+    ReplicaKeyV1, ReplicaReportV1, RewriteReportV1, Role, SecurityV1, StallV1, WatchV1, WriterV1,
 };
 pub use self::stops::Shortfall;
 use crate::{ClusterState, Replica};

@@ -165,6 +165,17 @@ pub struct ReplicaKeyV1 {
     pub plain_until: Option<u64>,
 }
 
+/// A wrapping key that blocks on one pool need, whatever their volume's state says.
+#[derive(Clone, PartialEq, Message)]
+pub struct KeptKeyV1 {
+    /// The Raft group of the volume that has the blocks. It may be deleted.
+    #[prost(uint64, tag = "1")]
+    pub group_id: u64,
+    /// The key.
+    #[prost(message, required, tag = "2")]
+    pub key: KeyV1,
+}
+
 impl ReplicaReportV1 {
     /// Its part in its group.
     pub fn role(&self) -> Role {
@@ -339,6 +350,14 @@ pub struct NodeReportV1 {
     /// Present while the pool erases plain data.
     #[prost(message, optional, tag = "70")]
     pub erasure: Option<ErasureV1>,
+    /// In a report on all volumes: the wrapping keys that the bases of its clones need, and the
+    /// blocks of unfinished resyncs.
+    #[prost(message, repeated, tag = "80")]
+    pub kept_keys: Vec<KeptKeyV1>,
+    /// In a report on all volumes: the clones that the cluster no longer lists on this pool, and
+    /// that keep a deleted snapshot there. Their names, by replica id.
+    #[prost(btree_map = "uint64, string", tag = "81")]
+    pub stray_clones: std::collections::BTreeMap<u64, String>,
 }
 
 /// The progress of a pool's erasure.

@@ -2,11 +2,15 @@
 //!
 //! A full pool may have no room for the clone's own copy of the base. And a resync of the source
 //! may wait for a clone's replica that will never catch up. In both cases the base goes only while
-//! a majority of each clone is in sync elsewhere (hazard **missing-base**).
+//! a majority of each clone is in sync elsewhere (hazard **missing-base**). A clone that the
+//! cluster has forgotten has no such majority and may be a last copy, so it is only reported.
+
+use std::collections::BTreeMap;
 
 use ballast_raft_store::replica::{HeldBase, Replica};
+use ballast_volume::state::VolumeState;
 
-use super::{Groups, events, successor};
+use super::{Groups, events, reconcile, successor};
 
 /// Does nothing unless the pool holds a base.
 pub(crate) async fn give_up_held_bases(groups: &Groups) {
@@ -29,6 +33,19 @@ pub(crate) async fn give_up_held_bases(groups: &Groups) {
         // Its space may be enough, which the next round shows.
         return;
     }
+}
+
+/// The strays among `stored` that keep a deleted snapshot on the pool, with their names.
+pub(super) fn stray_clones(groups: &Groups, stored: &[Replica]) -> BTreeMap<u64, String> {
+    let state = groups.cluster.state();
+    let keeps_base = |clone: &&Replica| {
+        clone.descriptor().base.is_some_and(|base| state.snapshot(base.snapshot).is_none())
+            && clone.base_holder().is_some()
+            && reconcile::is_stray(groups, &state, clone)
+    };
+    let name =
+        |clone: &Replica| VolumeState::of(&clone.descriptor()).map_or_default(|it| it.0.name);
+    stored.iter().filter(keeps_base).map(|clone| (clone.id().0, name(clone))).collect()
 }
 
 fn why_in_the_way(groups: &Groups, base: &HeldBase) -> Option<&'static str> {

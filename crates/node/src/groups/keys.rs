@@ -2,10 +2,14 @@
 //! one, or all of them under a newer wrapping key. Also reports which key a replica needs, and
 //! one that a recovered cluster has forgotten.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ballast_block::{Feature, GroupId};
-use ballast_cluster::health::ReplicaKeyV1;
+use ballast_cluster::health::{KeptKeyV1, ReplicaKeyV1};
 use ballast_cluster::keys::{Encryption, KeyCommand, Restore};
 use ballast_cluster::{Command, Volume};
+use ballast_raft_store::replica::Replica;
+use ballast_volume::keys::Keys;
 use ballast_volume::state::VolumeState;
 use ballast_volume::volume_group::VolumeGroup;
 
@@ -68,6 +72,21 @@ pub(super) async fn has_first(groups: &Groups, group_id: GroupId) -> bool {
         let _ = commit(groups, &member, &volume).await;
     }
     has_it()
+}
+
+/// The wrapping keys that a pool's replicas need apart from their own: a rewrap reaches neither a
+/// kept excerpt, nor a base in a replica that waits for its removal.
+pub(super) fn kept(stored: &[Replica]) -> Vec<KeptKeyV1> {
+    let holders = stored.iter().filter_map(Replica::base_holder).map(|it| (it.id(), it));
+    let of_bases =
+        BTreeMap::from_iter(holders).into_values().map(|it| (it.group_id(), it.excerpt()));
+    let of_excerpts = stored.iter().flat_map(|replica| {
+        replica.kept_excerpts().into_iter().map(|it| (replica.group_id(), it.bytes))
+    });
+    let all = of_bases.chain(of_excerpts);
+    let keys = all.filter_map(|(id, bytes)| Some((id.0, Keys::in_state(&bytes)?.wrapper()?)));
+    let keys = BTreeSet::from_iter(keys).into_iter();
+    keys.map(|(group_id, key)| KeptKeyV1 { group_id, key: key.into() }).collect()
 }
 
 /// `None` for a replica without data keys.

@@ -14,6 +14,7 @@ use ballast_cluster::changes::{Cause, Step, has_majority};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
+use ballast_raft_store::replica::Replica as Stored;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::agenda::{Agenda, Due};
@@ -223,14 +224,8 @@ fn is_planted_drop(groups: &Groups, replica: &Replica, volume: &Volume) -> bool 
 /// Stops and names the replicas that the cluster no longer has: the disk has lost their removal, or
 /// a recovery their record. They stay, because no data is freed for the mere lack of a record.
 fn set_strays_aside(groups: &Groups, state: &ClusterState) {
-    for replica in groups.pool.replicas() {
+    for replica in groups.pool.replicas().iter().filter(|it| is_stray(groups, state, it)) {
         let (id, group_id) = (replica.id(), replica.group_id());
-        // A successor frees the replica that it replaces.
-        let is_known = group_id == GroupId::CLUSTER
-            || state.all_replicas_of(group_id).any(|it| it.pool == groups.pool.id());
-        if is_known || !state.has_given_out(id) {
-            continue;
-        }
         if let Some(member) = groups.volume_groups.borrow_mut().remove(&group_id) {
             groups.env.spawn(async move { member.stop().await });
         }
@@ -240,6 +235,14 @@ fn set_strays_aside(groups: &Groups, state: &ClusterState) {
                 `ballastctl pool replace` frees its space");
         }
     }
+}
+
+/// Whether the cluster no longer has a replica of this pool.
+pub(super) fn is_stray(groups: &Groups, state: &ClusterState, replica: &Stored) -> bool {
+    // A successor frees the replica that it replaces.
+    let is_known = replica.group_id() == GroupId::CLUSTER
+        || state.all_replicas_of(replica.group_id()).any(|it| it.pool == groups.pool.id());
+    !is_known && state.has_given_out(replica.id())
 }
 
 /// The groups that have several replicas on this pool.

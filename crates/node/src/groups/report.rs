@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::Epoch;
+use ballast_block::{Epoch, Feature};
 use ballast_cluster::PoolSpace;
 use ballast_cluster::health::{ErasureV1, NodeReportV1, ReplicaReportV1, Role, WriterV1};
 use ballast_raft_store::pool::Space;
@@ -14,7 +14,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::report_messages::{Cover, rewrite_report};
-use super::{Groups, doubt, keys, linking};
+use super::{Groups, bases, doubt, keys, linking};
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
@@ -32,33 +32,13 @@ impl Groups {
     /// addresses.
     pub(crate) fn report(&self, cover: Cover) -> NodeReportV1 {
         let space = self.pool.space();
-        let volume_groups = match cover {
-            Cover::All => self.volume_groups(),
-            Cover::Group(id) => Vec::from_iter(self.volume_group(id)),
-        };
-        let of = |group: &Group| {
-            let mut report = replica(group);
-            report.alone = report.role() == Role::Leader && !self.is_followed(group);
-            report
-        };
-        let mut replicas: Vec<_> = self.cluster.group().map(of).into_iter().collect();
-        for member in &volume_groups {
-            let mut report = of(member.group());
-            let state = member.state();
-            report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
-            report.size = state.size();
-            report.rewrite = member.progress().map(rewrite_report);
-            report.key = keys::report(self, member);
-            let waits =
-                self.space.table().waits(member.group().replica().group_id(), self.env.now());
-            report.waits_ms = waits.as_millis() as u64;
-            let writer = |it: Writer| WriterV1 { node: it.node.0, epoch: Epoch::encode(it.epoch) };
-            report.writers = state.writers().map(writer).collect();
-            replicas.push(report);
-        }
+        let replicas = self.replica_reports(cover);
         let links = self.cluster.members().ids();
         let links = links.filter(|&it| self.links.linked_shard_of(it).is_some()).map(|it| it.0);
         let failure = self.pool.failure().borrow().as_ref().map(ToString::to_string);
+        let has_holds = self.cluster.state().level().has(Feature::BaseHolds);
+        let stored =
+            if has_holds && cover == Cover::All { self.pool.replicas() } else { Vec::new() };
         NodeReportV1 {
             replicas,
             pool_total: space.total,
@@ -97,7 +77,37 @@ impl Groups {
             meets_other_cluster: self.links.meets_other_creation(),
             leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
             not_accepted: self.not_accepted().unwrap_or_default(),
+            kept_keys: keys::kept(&stored),
+            stray_clones: bases::stray_clones(self, &stored),
         }
+    }
+
+    fn replica_reports(&self, cover: Cover) -> Vec<ReplicaReportV1> {
+        let volume_groups = match cover {
+            Cover::All => self.volume_groups(),
+            Cover::Group(id) => Vec::from_iter(self.volume_group(id)),
+        };
+        let of = |group: &Group| {
+            let mut report = replica(group);
+            report.alone = report.role() == Role::Leader && !self.is_followed(group);
+            report
+        };
+        let mut replicas: Vec<_> = self.cluster.group().map(of).into_iter().collect();
+        for member in &volume_groups {
+            let mut report = of(member.group());
+            let state = member.state();
+            report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
+            report.size = state.size();
+            report.rewrite = member.progress().map(rewrite_report);
+            report.key = keys::report(self, member);
+            let waits =
+                self.space.table().waits(member.group().replica().group_id(), self.env.now());
+            report.waits_ms = waits.as_millis() as u64;
+            let writer = |it: Writer| WriterV1 { node: it.node.0, epoch: Epoch::encode(it.epoch) };
+            report.writers = state.writers().map(writer).collect();
+            replicas.push(report);
+        }
+        replicas
     }
 
     /// Every list of the nodes has this count, and the CSI driver lists them for every volume that

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{ReplicaId, Sequence};
+use ballast_block::{Feature, ReplicaId, Sequence};
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{
@@ -19,6 +19,7 @@ use ballast_raft_store::replica::{
 };
 use ballast_volume::group::Group;
 use ballast_volume::machine::Machine;
+use bytes::Bytes;
 use prost::Message;
 
 use super::Repair;
@@ -75,6 +76,9 @@ pub struct PinV1 {
     /// What long trims have hidden of a clone's base.
     #[prost(message, repeated, tag = "4")]
     pub hidden: Vec<HiddenV1>,
+    /// The wrapped data keys of its blocks, from feature level 7.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub excerpt: Option<Bytes>,
 }
 
 /// The pins lent to peers, one per requesting replica.
@@ -148,7 +152,8 @@ impl Repair {
         let (sequence, snapshots) = (pin.sequence().0, SnapshotV1::list(pin.snapshots()));
         let hidden = pin.hidden().encode();
         let transfer = self.lent_pins.lend(to, pin, self.env.now());
-        Ok(PinV1 { transfer, sequence, snapshots, hidden })
+        let excerpt = replica.cluster_level().has(Feature::BaseHolds).then(|| replica.excerpt());
+        Ok(PinV1 { transfer, sequence, snapshots, hidden, excerpt })
     }
 }
 
@@ -238,13 +243,14 @@ async fn fill(
 ) -> Result<(), Stopped> {
     let source = Source { repair, callee };
     let reply = repair.links.ask(callee, &ask, PIN_MAX).await;
-    let PinV1 { transfer, sequence, snapshots, hidden } = reply.map_err(Stopped::Peer)?;
+    let PinV1 { transfer, sequence, snapshots, hidden, excerpt } = reply.map_err(Stopped::Peer)?;
     let sequence = Sequence(sequence);
     if sequence < resync.since() {
         return Err(Stopped::Peer(refused("its pin is older than what is here")));
     }
     let hidden = Hidden::decode(&hidden);
     resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, &hidden, sequence);
+    excerpt.iter().for_each(|it| resync.expect_excerpt(it));
     // Until it has applied as much, the replica mixes different points in time and can't be read.
     catch_up(&repair.env, group, sequence).await;
     pull_lost(group.replica(), resync, &source, transfer).await

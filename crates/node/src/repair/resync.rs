@@ -10,7 +10,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, NodeShard, Sequence};
+use ballast_block::{BLOCK_SIZE, GroupId, NodeShard, Sequence};
 use ballast_cluster::changes::Motive;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
@@ -18,7 +18,9 @@ use ballast_raft_store::replica::{
 };
 use ballast_raft_store::types::{LogId, Vote};
 use ballast_volume::group::Group;
+use ballast_volume::keys::Keys;
 use ballast_volume::raft_snapshot::GroupSnapshot;
+use bytes::Bytes;
 use futures_util::future::{OptionFuture, join};
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
@@ -75,6 +77,7 @@ impl Repair {
         let transfer = offer.transfer;
         let callee = Callee::replica(from, frame.group_id, frame.from).asked_by(frame.to);
         let state = state_parts::state_of(&self.links, callee, &offer).await?;
+        let keys = (frame.group_id != GroupId::CLUSTER).then(|| Keys::in_state(&state)).flatten();
         let source = Source { repair: self, callee };
         let pulling = Pulling {
             repair: self,
@@ -83,6 +86,7 @@ impl Repair {
             sequence,
             snapshots,
             hidden,
+            excerpt: keys.as_ref().map(Keys::excerpt),
             share,
             bytes: &bytes,
         };
@@ -252,6 +256,8 @@ struct Pulling<'a> {
     /// The pin's snapshots.
     snapshots: Snapshots,
     hidden: Hidden,
+    /// The data keys of the pin's blocks.
+    excerpt: Option<Bytes>,
     share: Share,
     /// Payload received, in bytes.
     bytes: &'a Cell<u64>,
@@ -309,6 +315,7 @@ impl Pulling<'_> {
 
     async fn all(&self, replica: &Replica, incoming: &mut Incoming) -> Result<(), Stopped> {
         incoming.resync.expect(&self.snapshots, &self.hidden, self.sequence);
+        self.excerpt.iter().for_each(|it| incoming.resync.expect_excerpt(it));
         incoming.resync.check_bases().map_err(Stopped::NotTaken)?;
         self.holes(incoming).await?;
         let Some(mut gap) = incoming.reach.gap(self.sequence) else { return Ok(()) };

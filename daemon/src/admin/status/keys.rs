@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::v1 as api;
 use ballast_block::show::show_size;
-use ballast_block::{KeyId, NodeId};
+use ballast_block::{GroupId, KeyId, NodeId};
 use ballast_node::cluster::health::RewriteReportV1;
 use ballast_node::cluster::keys::KeyV1;
 use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
@@ -62,6 +62,12 @@ pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
         if asked.is_some_and(|asked| said.is_none_or(|said| said.asked < asked)) {
             unheard.push(seen.name_of(replica.node).to_owned());
         }
+    }
+    let reports = seen.state.nodes().flat_map(|it| seen.reports_of(it.id));
+    for kept in reports.flat_map(|it| &it.kept_keys) {
+        let volume = seen.state.volume_of_group(GroupId(kept.group_id));
+        let name = volume.map_or_else(|| "the deleted source of a clone".to_owned(), handle);
+        needs.entry(kept.key.id()).or_default().insert(name);
     }
     let key = |id: &KeyId| {
         let is_same = |other: &KeyId| other.fingerprint == id.fingerprint;

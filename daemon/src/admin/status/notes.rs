@@ -25,6 +25,7 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
             notes.push(reason(api::ClusterHealth::Ok, "node-cordoned", &node.name, message));
         }
         notes.extend(maintenance(status_report, node));
+        notes.extend(stray_clones(status_report, node));
         let theirs = status_report.node_report(node.id).map_or(0, |report| report.wall_ms);
         let apart = theirs.abs_diff(status_report.wall_ms());
         if theirs != 0 && apart > CLOCKS_APART_MS {
@@ -54,6 +55,21 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
     notes.extend(trash_held(status_report));
     super::snapshots::notes(status_report, &mut notes);
     notes
+}
+
+/// Nothing else would tell why such a pool does not get the space of a deleted snapshot back.
+fn stray_clones(seen: &StatusReport, node: &Node) -> Option<api::HealthReason> {
+    let mut strays = seen.reports_of(node.id).flat_map(|it| &it.stray_clones);
+    let (replica, clone) = strays.next()?;
+    let more = Some(strays.count()).filter(|more| *more > 0);
+    let message = format!(
+        "node {} keeps a deleted snapshot for replica {replica} of the clone {clone}{}, which the \
+         cluster no longer lists there: export the clone if you need it, then free the space with \
+         `ballastctl pool replace`",
+        node.name,
+        more.map_or_default(|more| format!(" and {more} more")),
+    );
+    Some(reason(api::ClusterHealth::Ok, "stray-clone", &node.name, message))
 }
 
 /// A full pool never empties the trash, so whoever looks for space must hear of it.

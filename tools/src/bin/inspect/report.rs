@@ -219,6 +219,7 @@ mod tests {
                 size: 1 << 20,
                 snapshots: Default::default(),
                 keys: Default::default(),
+                sequence: ballast_block::Sequence(5),
                 last: Some(log_id(2, 9)),
                 committed: Some(log_id(2, 7)),
                 voted: 3,

@@ -6,7 +6,7 @@ use ballast_api::v1 as api;
 use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId, VolumeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::changes::Step;
-use ballast_node::cluster::health::{ExposureV1, ReplicaKeyV1, SecurityV1};
+use ballast_node::cluster::health::{ExposureV1, KeptKeyV1, ReplicaKeyV1, SecurityV1};
 use ballast_node::cluster::{
     ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply,
     Volume,
@@ -379,6 +379,17 @@ fn the_least_size_of_a_replacement_holds_the_data_of_its_volumes() {
     let request = api::ReplacePoolRequest { node: "n3".to_owned(), ..Default::default() };
     let least = to_replace(&report, &request).unwrap().least_bytes / MIB;
     assert!((1200..2000).contains(&least), "{least} MiB");
+}
+
+#[test]
+fn a_base_that_a_pool_keeps_for_a_stray_clone_is_shown_and_keeps_its_key_needed() {
+    let mut report = well(3);
+    let key = KeyId { name: "k".to_owned(), version: 1, fingerprint: 7 }.into();
+    node(&mut report, 3).kept_keys = vec![KeptKeyV1 { group_id: 99, key }];
+    node(&mut report, 3).stray_clones = [(12, "copy".to_owned())].into();
+    assert_eq!(keys::list(&report).keys[0].some_volumes, ["the deleted source of a clone"]);
+    let note = status(&report).notes.into_iter().find(|it| it.code == "stray-clone").unwrap();
+    assert!(note.object == "n3" && note.message.contains("replica 12 of the clone copy,"));
 }
 
 #[test]

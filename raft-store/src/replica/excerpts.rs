@@ -1,0 +1,90 @@
+//! Excerpts of other states than the applied one, for blocks that the applied state does not cover.
+//!
+//! An *excerpt* is the part of a state without which its blocks can't be read: a volume's wrapped
+//! data keys. A held base ([`super::held`]) needs that of a state from before its deletion. A
+//! resync in place needs that of the offered state, until the replica has applied as much. The
+//! store never looks inside an excerpt, and a whole state may stand in for one.
+
+use std::cell::RefCell;
+
+use ballast_block::Sequence;
+use bytes::Bytes;
+use prost::Message;
+
+use crate::limits::OFFERED_EXCERPTS_MAX;
+use crate::replica::core::ReplicaInner;
+
+/// An excerpt that a replica keeps.
+pub struct Excerpt {
+    /// As the layer above encoded it.
+    pub bytes: Bytes,
+    /// It says nothing about newer versions.
+    pub upto: Sequence,
+}
+
+/// An excerpt and what it is kept for, in memory and in a checkpoint.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ExcerptV1 {
+    #[prost(bytes = "bytes", tag = "1")]
+    bytes: Bytes,
+    /// The sequences of the held bases that need it.
+    #[prost(uint64, repeated, tag = "2")]
+    cuts: Vec<u64>,
+    /// The highest sequence that was offered with it; 0 if there is none above the applied one.
+    #[prost(uint64, tag = "3")]
+    offered: u64,
+}
+
+/// A replica's excerpts, all different, oldest first.
+#[derive(Default)]
+pub(crate) struct Excerpts(RefCell<Vec<ExcerptV1>>);
+
+impl Excerpts {
+    /// Restores what a checkpoint kept.
+    pub fn recall(&self, saved: &[ExcerptV1]) {
+        // A slice would keep the checkpoint's whole body in memory.
+        let copy = |it: &ExcerptV1| ExcerptV1 { bytes: it.bytes.to_vec().into(), ..it.clone() };
+        self.0.replace(saved.iter().map(copy).collect());
+    }
+
+    /// Keeps `bytes` while the base at `cut` is held.
+    pub fn keep_for_base(&self, bytes: &Bytes, cut: Sequence) {
+        self.change(bytes, |it| it.cuts.push(cut.0));
+    }
+
+    /// Keeps `bytes` until `upto` is applied.
+    pub fn keep_for_offer(&self, bytes: &Bytes, upto: Sequence) {
+        self.change(bytes, |it| it.offered = it.offered.max(upto.0));
+        let mut all = self.0.borrow_mut();
+        let offers = all.iter_mut().rev().filter(|it| it.offered > 0);
+        offers.skip(OFFERED_EXCERPTS_MAX).for_each(|it| it.offered = 0);
+    }
+
+    fn change(&self, bytes: &Bytes, change: impl FnOnce(&mut ExcerptV1)) {
+        let mut all = self.0.borrow_mut();
+        let known = all.extract_if(.., |it| it.bytes == *bytes).next();
+        let new = || ExcerptV1 { bytes: bytes.clone(), ..ExcerptV1::default() };
+        let mut excerpt = known.unwrap_or_else(new);
+        change(&mut excerpt);
+        all.push(excerpt);
+    }
+}
+
+/// The excerpts that `replica` still needs. Forgets the others.
+pub(crate) fn needed(replica: &ReplicaInner) -> Vec<ExcerptV1> {
+    let (mut all, held) = (replica.excerpts.0.borrow_mut(), replica.snapshots.held());
+    all.retain_mut(|it| {
+        it.cuts.retain(|cut| held.values().any(|at| at.0 == *cut));
+        if it.offered <= replica.applied.sequence().0 {
+            it.offered = 0;
+        }
+        it.offered > 0 || !it.cuts.is_empty()
+    });
+    all.clone()
+}
+
+impl From<ExcerptV1> for Excerpt {
+    fn from(ExcerptV1 { bytes, cuts, offered }: ExcerptV1) -> Self {
+        Self { bytes, upto: Sequence(cuts.into_iter().fold(offered, u64::max)) }
+    }
+}
