@@ -59,7 +59,11 @@ impl Shared {
             let Frozen { replica, applied, membership, snapshots, mut saved, map, frozen, resync } =
                 one;
             let id = replica.descriptor.replica;
-            saved.map = self.write_map(id, &map, frozen).await?;
+            let root = self.write_map(id, &map, frozen).await?;
+            // A map that is not loaded keeps the root that it had.
+            if saved.map.is_empty() {
+                saved.map = root;
+            }
             if let (Some(saved), Some((map, frozen))) = (&mut saved.resync, resync) {
                 saved.map = self.write_map(id, &map, frozen).await?;
             }
@@ -157,10 +161,13 @@ impl ReplicaInner {
             terms: has_term_ids.then(|| self.applied.terms().clone()),
             ..ReplicaV1::default()
         };
-        saved.set_lost(&self.losses.all());
         let map = self.map();
         if self.shared.streams.level().has(Feature::ShelvedPages) {
             saved.shelves = ShelfV1::list(&map);
+        }
+        match self.unloaded.saved() {
+            Some(earlier) => saved.repeat_map(&earlier),
+            None => saved.set_lost(&self.losses.all()),
         }
         let excerpts = excerpts::needed(&self);
         if self.shared.streams.level().has(Feature::BaseHolds) {

@@ -216,7 +216,7 @@ struct StoredWrite {
 type Writes = Vec<(u64, usize)>;
 
 /// What a record's payload is made of, and the checksums of all its blocks.
-fn writes_of(record: &BatchRecord) -> Option<(Writes, Vec<u32>)> {
+pub(super) fn writes_of(record: &BatchRecord) -> Option<(Writes, Vec<u32>)> {
     let (writes, crcs): (Writes, _) = match record.kind {
         RecordKind::Entry => {
             let entry = entry::decode(&record.body, Some(WriteData::Stored)).ok()?;

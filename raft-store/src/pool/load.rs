@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
+use ballast_block::{BLOCK_SIZE, Feature, ReplicaId, Sequence};
 use ballast_extent_map::{ExtentMap, Place};
 use bytes::Bytes;
 use prost::Message;
@@ -14,7 +14,7 @@ use crate::pool::recovering::{Recoveries, Recovering};
 use crate::pool::shared::{Shared, count};
 use crate::replica::Hidden;
 use crate::replica::core::ReplicaInner;
-use crate::replica::lost::load_map;
+use crate::replica::lost::{OnIoError, empty_map, load_map};
 use crate::replica::record::{DescriptorV1, SnapshotV1};
 use crate::replica::saved::{Packed, PoolV1, ReplicaV1, ResyncV1, unpack};
 use crate::replica::staged::ResyncState;
@@ -59,8 +59,16 @@ pub(super) async fn load(shared: &Rc<Shared>, body: Bytes) -> Result<Recoveries,
 async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recovering, String> {
     let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
     let (descriptor, slot) = descriptor.ok_or("no descriptor")?;
-    let (map, lost) = load_map(shared, descriptor.replica, &saved).await;
+    // An install must be finished now, and a peer has just had all of the volume.
+    let waits = shared.streams.level().has(Feature::ShelvedPages)
+        && !shared.salvages
+        && !saved.resync.as_ref().is_some_and(|resync| resync.installed);
+    let on_error = if waits { OnIoError::Wait } else { OnIoError::Abandon };
+    let loaded = load_map(shared, descriptor.replica, &saved, on_error).await;
+    let unloaded = loaded.is_none().then(|| saved.clone());
+    let (map, lost) = loaded.unwrap_or_else(|| empty_map(shared, &saved));
     let replica = Rc::new(ReplicaInner::with_map(shared.clone(), descriptor, slot, map));
+    unloaded.into_iter().for_each(|saved| replica.unloaded.begin(saved));
     let mut one = Recovering::new(replica.clone());
     replica.recall_lost(&lost);
     replica.inherited.recall(Hidden::decode(&saved.hidden), saved.flattened.map(Sequence));

@@ -41,10 +41,9 @@ impl MapIo {
         Self { streams, leaks, shared: RefCell::default() }
     }
 
-    /// Sets the meta stream's live blocks afresh, from the pages of all maps.
-    pub fn count_pages(&self, pages: &[PageAddress]) {
+    /// Counts all pages of some maps as live. No two maps share a block.
+    pub fn add_pages(&self, pages: &[PageAddress]) {
         let segments = self.streams.segments();
-        segments.clear_live(StreamId::Meta);
         let inside = pages.iter().filter(|at| !at.offset.is_multiple_of(BLOCK_SIZE_U64));
         let mut shared: BTreeMap<_, _> = inside.map(|at| (blocks_of(*at).0, 0)).collect();
         for &at in pages {
@@ -52,7 +51,7 @@ impl MapIo {
             segments.mark_live(place, blocks);
             shared.entry(place).and_modify(|bits| *bits |= bit_of(at));
         }
-        *self.shared.borrow_mut() = shared;
+        self.shared.borrow_mut().append(&mut shared);
     }
 
     /// Writes pages back to back as one record: a single page, or several that fit one block.

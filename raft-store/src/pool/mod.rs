@@ -395,8 +395,8 @@ impl Pool {
         self.shared().leaks.may_exist()
     }
 
-    /// Frees leaked blocks now, and returns their number. That includes the payload of lost pages,
-    /// which otherwise stays while the pool has space.
+    /// Frees leaked blocks now, and returns their number. That includes the payload of damaged
+    /// pages, which otherwise stays while the pool has space. That of shelved pages always stays.
     ///
     /// # Errors
     /// [`CheckpointError`].

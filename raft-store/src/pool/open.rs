@@ -22,9 +22,8 @@ use crate::pool::requests::Reason;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
 use crate::replica::record::{VoteV1, later_vote};
-use crate::replica::shelved;
-use crate::replica::{Health, ResyncError};
-use crate::stream::{DroppedRecords, Finding, Opened, Replayed, Suspicion, suspects};
+use crate::replica::{Health, ResyncError, shelved, unloaded};
+use crate::stream::{DroppedRecords, Finding, Opened, Replayed, StreamId, Suspicion, suspects};
 use crate::types::Vote;
 
 /// Opens a pool and recovers each replica up to the end of its log.
@@ -195,11 +194,14 @@ async fn finish_resyncs(shared: &Shared) -> Result<(), OpenPoolError> {
 /// Recomputes the meta stream's live blocks from the pages of all maps. The checkpoint's table may
 /// list more: pages that the previous process released after the checkpoint.
 fn count_pages(shared: &Shared) {
+    if !unloaded::exist(shared) {
+        shared.streams.segments().clear_live(StreamId::Meta);
+    }
     let replicas = shared.all();
     let resyncs = replicas.iter().filter_map(|one| Some(one.resync.current()?.map.clone()));
     let unused = shared.unused_maps.all();
     let maps = replicas.iter().map(|one| one.map()).chain(resyncs).chain(unused);
-    shared.map_io.count_pages(&maps.flat_map(|map| map.pages()).collect::<Vec<_>>());
+    shared.map_io.add_pages(&maps.flat_map(|map| map.pages()).collect::<Vec<_>>());
 }
 
 /// Compares the votes with their second copies, and marks the suspects.

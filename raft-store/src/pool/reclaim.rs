@@ -5,7 +5,7 @@
 //! is wiped or a repaired block is mapped. Whoever may have caused that calls [`Leaks::suspect`]. A
 //! pass then notes what is live, strikes off all that a log, a repair or a map holds, and frees the
 //! rest. It reads the maps only, so it needs no batch header, and works in open segments and on an
-//! idle pool.
+//! idle pool. Headers only tell which blocks a page may have that gave an I/O error. Those stay.
 //!
 //! The pool goes on meanwhile. What is appended later is not among the noted blocks. Those can pass
 //! only from a log or a repair into a map, and from a resync's map into the replica's, so they are
@@ -17,20 +17,27 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::ReplicaId;
 use ballast_env::planted::PlantedBug;
-use ballast_extent_map::{MapError, Place};
+use ballast_extent_map::{MapError, Place, RANGE_BLOCKS};
 use tokio::sync::{Mutex, Notify};
 
 use crate::limits::{KEEPER_PERIOD_MS, RECLAIM_TIME_ONE_IN};
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
+use crate::pool::cleaner::writes_of;
 use crate::pool::relink::relink;
 use crate::pool::shared::Shared;
+use crate::pool::walk::Walk;
 use crate::replica::core::{Map, ReplicaInner};
-use crate::replica::shelved::{self, Rereads};
+use crate::replica::shelved::{self, Backoff, Rereads};
+use crate::replica::unloaded;
 use crate::segment::LiveSet;
 
 const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
+
+/// Ranges with shelved pages, each by its replica and its first block.
+type Shelves = BTreeSet<(ReplicaId, u64)>;
 
 /// Whether a pool may have leaked blocks.
 #[derive(Default)]
@@ -42,6 +49,10 @@ pub(crate) struct Leaks {
     one_pass: Mutex<()>,
     /// Blocks that repairs have written and no map has yet.
     repairs: RefCell<BTreeSet<Place>>,
+    /// The shelves whose blocks the last pass has spared.
+    spared: RefCell<Shelves>,
+    /// A stale map was loaded, and its lost moves have not been searched for.
+    wants_relink: Cell<bool>,
 }
 
 /// Keeps the collector from a block. If it is dropped before [`Held::end`], the block has leaked.
@@ -69,7 +80,16 @@ impl Leaks {
         self.suspected.notify_one();
     }
 
+    /// Has the lost moves of stale maps searched for, before the next pass.
+    pub fn want_relink(&self) {
+        self.wants_relink.set(true);
+    }
+
     pub fn may_exist(&self) -> bool {
+        self.wants_pass() || !self.spared.borrow().is_empty()
+    }
+
+    fn wants_pass(&self) -> bool {
         self.suspicions.get() > self.cleared.get()
     }
 
@@ -87,17 +107,16 @@ impl Leaks {
 /// Runs until the pool stops.
 pub(crate) async fn collect(shared: Rc<Shared>) {
     let env = shared.streams.env().clone();
-    // Maps become stale only when the pool is opened.
-    let no_pass = shared.leaks.one_pass.lock().await;
-    if let Err(error) = relink(&shared).await {
-        tracing::error!(%error, "cannot search for the moves that an extent map has lost");
-    }
-    drop(no_pass);
-    let mut rereads = Rereads::default();
+    // Maps become stale only when they are loaded.
+    shared.leaks.want_relink();
+    let (mut rereads, mut loads) = (Rereads::default(), Backoff::default());
     while shared.check().is_ok() {
+        unloaded::attempt(&shared, &mut loads).await;
         let no_pass = shared.leaks.one_pass.lock().await;
+        relink_if_wanted(&shared).await;
         rereads.attempt(&shared).await;
         drop(no_pass);
+        suspect_if_unshelved(&shared);
         let mut is_stale = false;
         for replica in shared.all() {
             is_stale |= replica.end_staleness().await;
@@ -109,7 +128,7 @@ pub(crate) async fn collect(shared: Rc<Shared>) {
         }
         if !is_wanted(&shared) {
             read_refilled_maps(&shared).await;
-        } else if shared.leaks.may_exist()
+        } else if shared.leaks.wants_pass()
             && let Err(error) = pass(&shared, is_wanted).await
         {
             tracing::error!(%error, "cannot reclaim leaked blocks");
@@ -123,7 +142,61 @@ pub(crate) async fn collect(shared: Rc<Shared>) {
     }
 }
 
-/// The payload of lost pages may be the last copy, so it stays while its space is not needed.
+/// Call it while no pass can run.
+async fn relink_if_wanted(shared: &Rc<Shared>) {
+    while shared.leaks.wants_relink.take() {
+        if let Err(error) = relink(shared).await {
+            tracing::error!(%error, "cannot search for the moves that an extent map has lost");
+        }
+    }
+}
+
+/// Asks for a pass once a shelf has ended whose blocks the last one has spared.
+fn suspect_if_unshelved(shared: &Shared) {
+    let replicas = shared.replicas.borrow();
+    let stays = |(id, first): &(ReplicaId, u64)| {
+        replicas.get(id).is_some_and(|replica| replica.map().has_shelf(*first))
+    };
+    if !shared.leaks.spared.borrow().iter().all(stays) {
+        shared.leaks.spared.take();
+        shared.leaks.suspect();
+    }
+}
+
+/// Strikes off the blocks that shelved pages may refer to, and returns those shelves. Blocks that
+/// no readable header vouches for stay, too.
+async fn spare_shelved(shared: &Shared, unheld: &mut LiveSet) -> Shelves {
+    let wanted = shelved::wanted_shelves(shared).into_iter();
+    let shelves: Shelves = wanted.map(|(it, first)| (it.descriptor.replica, first)).collect();
+    if shelves.is_empty() {
+        return shelves;
+    }
+    let geometry = shared.streams.segments().geometry();
+    for (segment, generation) in unheld.segments() {
+        let (mut walk, mut unread) = (Walk::new(shared, segment), 1);
+        while let Some((batch, header)) = walk.next_batch().await
+            && batch.fields.generation == generation
+        {
+            for record in &batch.records {
+                let first = header.plus(1 + u64::from(record.payload_first));
+                let writes = writes_of(record).into_iter().flat_map(|(writes, _)| writes);
+                let blocks = writes.flat_map(|(start, count)| (start..).take(count));
+                for (nth, block) in (0..).zip(blocks) {
+                    if shelves.contains(&(record.replica, block - block % RANGE_BLOCKS)) {
+                        unheld.remove(first.plus(nth), 1);
+                    }
+                }
+            }
+            unread += 1 + batch.fields.payload_blocks;
+        }
+        if unread < geometry.segment_blocks {
+            unheld.remove(geometry.place(segment, unread), geometry.segment_blocks - unread);
+        }
+    }
+    shelves
+}
+
+/// The payload of damaged pages may be the last copy, so it stays while its space is not needed.
 fn is_wanted(shared: &Shared) -> bool {
     shared.is_crowded()
         || shared.pressure() >= Pressure::Pressed
@@ -149,6 +222,10 @@ pub(crate) async fn pass(
 ) -> Result<u64, CheckpointError> {
     let (leaks, segments) = (&shared.leaks, shared.streams.segments());
     let _one = leaks.one_pass.lock().await;
+    if unloaded::exist(shared) {
+        return Ok(0);
+    }
+    relink_if_wanted(shared).await;
     let (suspicions, replicas, mut unheld) =
         (leaks.suspicions.get(), shared.all(), segments.live_set());
     leaks.repairs.borrow().iter().for_each(|place| unheld.remove(*place, 1));
@@ -162,6 +239,7 @@ pub(crate) async fn pass(
             shared.streams.env().sleep(PERIOD).await;
         }
     }
+    let spared = spare_shelved(shared, &mut unheld).await;
     let _no_map_ends = loop {
         let no_map_ends = shared.checkpointing.lock().await;
         shared.check()?;
@@ -177,7 +255,7 @@ pub(crate) async fn pass(
     if !wanted(shared) {
         return Ok(0);
     }
-    shelved::give_up(shared);
+    leaks.spared.replace(spared);
     let freed = segments.mark_all_dead(&unheld);
     leaks.cleared.set(suspicions);
     if freed > 0 {

@@ -27,10 +27,12 @@ use crate::pool::recovering::{Recoveries, Recovering, refused};
 use crate::pool::shared::{Shared, count};
 use crate::replica::InstallState;
 use crate::replica::core::ReplicaInner;
+use crate::replica::lost::OnIoError;
 use crate::replica::record::{
     DescriptorV1, InstallV1, LogPointV1, MovedEntryV1, SnapshotV1, VoteV1,
 };
 use crate::replica::saved::Packed;
+use crate::replica::unloaded;
 use crate::stream::{PayloadState, RecordKind, Replayed};
 use crate::types::{LogId, Vote};
 
@@ -120,7 +122,10 @@ pub(super) async fn replay_one(
                 _ => free_payload(shared, record),
             }
         }
-        RecordKind::Install => one.replay_install(record).await.map_err(problem)?,
+        RecordKind::Install => {
+            unloaded::load(&one.replica, OnIoError::Abandon).await;
+            one.replay_install(record).await.map_err(problem)?;
+        }
         RecordKind::CreateReplica | RecordKind::Moved | RecordKind::Page => {}
     }
     Ok(())

@@ -23,6 +23,7 @@ use crate::replica::parts::{
     Checkpointed, Damage, IncomingResync, Inherited, Records, SnapshotNames, Unmerged,
 };
 use crate::replica::read_ahead::Reader;
+use crate::replica::unloaded::Unloaded;
 use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
 
 /// The extent map of a replica.
@@ -64,6 +65,7 @@ pub(crate) struct ReplicaInner {
     // What is wrong with the replica. `condition.rs` has the combinations.
     pub health: HealthState,
     pub losses: Losses,
+    pub unloaded: Unloaded,
     is_dropped: Cell<bool>,
     pub damage: Damage,
     pub turns: Turns,
@@ -103,6 +105,7 @@ impl ReplicaInner {
             health: HealthState::default(),
             is_dropped: Cell::new(false),
             losses: Losses::default(),
+            unloaded: Unloaded::default(),
             checkpointed: Checkpointed::default(),
             resync: IncomingResync::default(),
             damage: Damage::default(),

@@ -16,8 +16,9 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, ReplicaId, Sequence};
+use ballast_block::{BlockRange, Feature, ReplicaId, Sequence};
 use ballast_env::planted::PlantedBug;
+use ballast_extent_map::limits::SHELVES_MAX;
 use ballast_extent_map::{
     ExtentMap, Loss, LostBlocks, MapError, PageSubject, RANGE_BLOCKS, snapshots_in,
 };
@@ -29,6 +30,7 @@ use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::saved::ReplicaV1;
 use crate::replica::staged::ResyncState;
 use crate::replica::{ReadError, Replica};
+use crate::stream::PoolFailed;
 
 /// Every block of any volume.
 const ALL: Range<u64> = 0..u64::MAX;
@@ -157,12 +159,26 @@ impl ReplicaInner {
         let is_whole = self.losses.blocks.borrow().within(first..first + RANGE_BLOCKS).count() == 0;
         let may_return =
             matches!(error, MapError::ReadPage { .. }) && (is_whole || self.map().has_shelf(first));
+        if may_return && is_whole && self.is_out_of_shelves() {
+            // The whole disk may be away, and every further page would be lost for good.
+            let operation = format!("reading the extent map of {}", self.descriptor.replica);
+            let problem = format!("pages of more than {SHELVES_MAX} MiB give I/O errors");
+            return self.shared.streams.fail(PoolFailed { operation, problem });
+        }
         let lost = self.alive().is_ok().then(|| self.map().lose(first, at, may_return));
         let Some((blocks, loss)) = lost.flatten() else { return };
         count(&self.shared.counters.damaged_pages, 1);
         self.lose(blocks, loss);
         tracing::error!(replica = %self.descriptor.replica, %error, ?loss,
             "part of the extent map is lost");
+    }
+
+    /// Whether the map can shelve no further range, and a restart would keep those that it has.
+    fn is_out_of_shelves(&self) -> bool {
+        self.shared.streams.level().has(Feature::ShelvedPages)
+            && !self.shared.salvages
+            && self.alive().is_ok()
+            && self.map().shelves().len() >= SHELVES_MAX
     }
 
     /// Handles an error of a resync's map. A damaged resync accepts no more changes. If it is
@@ -304,22 +320,38 @@ impl ReplicaInner {
     }
 }
 
+/// What becomes of a page that gives an I/O error while its map is loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnIoError {
+    /// The load fails: see [`super::unloaded`].
+    Wait,
+    Abandon,
+}
+
+/// A map with a checkpoint's snapshots, and without any of its blocks.
+pub(crate) fn empty_map(shared: &Shared, saved: &ReplicaV1) -> (Map, LostBlocks) {
+    let map = ExtentMap::new(shared.map_io.clone(), &shared.pages);
+    // The refill brings their versions back.
+    snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(at));
+    let (mut lost, upto) = (LostBlocks::default(), saved.newest_in_map());
+    lost.add(ALL, Loss { upto, before: None, is_recent: false, has_true_ends: false });
+    (map, lost)
+}
+
 /// Loads a checkpoint's extent map, and returns it with what it had lost before and has lost now.
-/// Log and vote are intact regardless, so the replica stays.
+/// Log and vote are intact regardless, so the replica stays. `None` only for [`OnIoError::Wait`].
 pub(crate) async fn load_map(
     shared: &Shared,
     replica: ReplicaId,
     saved: &ReplicaV1,
-) -> (Map, LostBlocks) {
+    on_error: OnIoError,
+) -> Option<(Map, LostBlocks)> {
     let (io, upto) = (shared.map_io.clone(), saved.newest_in_map());
     let empty = |errors| {
-        let (map, mut lost) = (ExtentMap::new(io.clone(), &shared.pages), LostBlocks::default());
-        // The refill brings their versions back.
-        snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(at));
-        lost.add(ALL, Loss { upto, before: None, is_recent: false, has_true_ends: false });
+        let (map, lost) = empty_map(shared, saved);
         (map, lost, errors)
     };
-    let loaded = ExtentMap::load_partly(&saved.map, io.clone(), &shared.pages, upto).await;
+    let loaded = ExtentMap::load_partly(&saved.map, io, &shared.pages, upto).await;
     let (map, lost, errors) = match loaded {
         Err(error) => empty(vec![error]),
         Ok((map, unread)) if saved.map_lost && saved.lost_end == 0 && !shared.salvages => {
@@ -327,6 +359,11 @@ pub(crate) async fn load_map(
             empty(unread.errors)
         }
         Ok((map, unread)) => {
+            let failed = unread.errors.iter().find(|it| matches!(it, MapError::ReadPage { .. }));
+            if let (Some(error), OnIoError::Wait) = (failed, on_error) {
+                tracing::error!(%replica, %error, "cannot load the extent map: the replica waits");
+                return None;
+            }
             map.set_stale(map.is_stale() || saved.map_is_stale);
             saved.shelves.iter().for_each(|shelf| shelf.recall(&map));
             unread.lost.runs().for_each(|(blocks, _)| map.forget_shelves(blocks));
@@ -342,5 +379,5 @@ pub(crate) async fn load_map(
         tracing::error!(%replica, %error, "part of the extent map is lost");
         count(&shared.counters.damaged_pages, 1);
     }
-    (map, lost)
+    Some((map, lost))
 }

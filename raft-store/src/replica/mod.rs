@@ -44,6 +44,7 @@ mod torn;
 mod transfer;
 mod trims;
 mod types;
+pub(crate) mod unloaded;
 
 use std::rc::Rc;
 
@@ -73,6 +74,7 @@ pub use types::{
     ClearSuspectError, DamagedBlock, DiffChange, DiffPage, DiffRecord, Health, InstallState,
     ReadContent, ReadError, ReadPart, RepairError, ResyncBase, ResyncError, Source,
 };
+pub use unloaded::UnloadedMap;
 
 pub use ballast_extent_map::{DiffCursor, LostBlocks};
 

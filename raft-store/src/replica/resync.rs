@@ -143,6 +143,8 @@ impl Resync {
         if records.is_empty() {
             return inner.alive().map_err(Into::into);
         }
+        let first = records.iter().map(|it| it.start).min().unwrap_or(0);
+        let supplied = first..records.iter().map(|it| it.start + it.count).max().unwrap_or(0);
         let mut end = None;
         for record in records {
             inner.alive()?;
@@ -153,7 +155,8 @@ impl Resync {
                 Some((crcs, payload)) => {
                     let range = BlockRange::new(start, crcs.len() as u32);
                     let taken = self.put_data(sequence, range, payload, &crcs).await;
-                    end = taken.inspect_err(|error| self.note_out_of_space(error))?.or(end);
+                    let note = |error: &_| self.note_out_of_space(error, supplied.clone());
+                    end = taken.inspect_err(note)?.or(end);
                 }
             }
             match self.is_in_place() {
@@ -310,11 +313,13 @@ impl Resync {
     }
 
     /// Notes that the resync ran out of space, unless it can still be retried in place.
-    fn note_out_of_space(&self, error: &ResyncError) {
+    /// The peer has the `supplied` blocks, so the collector may free what is left of them here.
+    fn note_out_of_space(&self, error: &ResyncError, supplied: Range<u64>) {
         let inner = &self.replica.inner;
         let last_resort = self.is_in_place() || self.state.from_empty;
         if matches!(error, ResyncError::Full(_)) && last_resort {
             inner.resync.note_out_of_space(inner.progress());
+            inner.map().forget_shelves(supplied);
         }
     }
 }

@@ -184,6 +184,13 @@ impl ReplicaV1 {
         lost
     }
 
+    /// Takes the map and its losses from an earlier checkpoint.
+    pub fn repeat_map(&mut self, earlier: &Self) {
+        (self.map, self.map_is_stale) = (earlier.map.clone(), earlier.map_is_stale);
+        self.shelves.clone_from(&earlier.shelves);
+        self.set_lost(&earlier.lost());
+    }
+
     /// The reverse of [`Self::lost`].
     pub fn set_lost(&mut self, lost: &LostBlocks) {
         let Some(((first, _), (last, _))) = lost.runs().next().zip(lost.runs().next_back()) else {

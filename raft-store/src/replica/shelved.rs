@@ -1,8 +1,8 @@
 //! Reads abandoned map pages again that gave an I/O error, and ends their loss if that works
 //! (docs/decisions/0018-leaks-and-lost-pages.md).
 //!
-//! The payload of such a page counts as leaked meanwhile. So no pass of the collector may run
-//! during an attempt, and one that frees anything must [`give_up`] first.
+//! No map refers to the payload of such a page meanwhile. So the collector spares the blocks of
+//! all [`wanted_shelves`], and none of its passes may run during an attempt.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -93,11 +93,30 @@ impl ShelfV1 {
     }
 }
 
-/// Paces the attempts of one pool: a read of a bad sector can stall a disk for seconds.
+/// A pause that doubles with each failure: a read of a bad sector can stall a disk for seconds.
 #[derive(Default)]
-pub(crate) struct Rereads {
+pub(crate) struct Backoff {
     pause: Duration,
     due: Instant,
+}
+
+impl Backoff {
+    pub fn is_over(&self, now: Instant) -> bool {
+        now >= self.due
+    }
+
+    pub fn note_failure(&mut self, now: Instant) {
+        let least = Duration::from_millis(KEEPER_PERIOD_MS);
+        let most = Duration::from_secs(REREAD_PAUSE_SECONDS_MAX);
+        self.pause = (2 * self.pause).clamp(least, most);
+        self.due = now.after(self.pause);
+    }
+}
+
+/// Paces the attempts of one pool.
+#[derive(Default)]
+pub(crate) struct Rereads {
+    backoff: Backoff,
     /// Counts failures. Each attempt begins one shelf further, so a dead page blocks no other.
     turn: usize,
 }
@@ -110,20 +129,18 @@ impl Rereads {
             *self = Self::default();
             return;
         }
-        if env.now() < self.due {
+        if !self.backoff.is_over(env.now()) {
             return;
         }
         let first = self.turn % all.len();
         all.rotate_left(first);
         for (replica, first) in all {
             if !restore(&replica, first).await {
-                let least = Duration::from_millis(KEEPER_PERIOD_MS);
-                let most = Duration::from_secs(REREAD_PAUSE_SECONDS_MAX);
-                self.pause = (2 * self.pause).clamp(least, most);
-                (self.due, self.turn) = (env.now().after(self.pause), self.turn + 1);
+                self.backoff.note_failure(env.now());
+                self.turn += 1;
                 return;
             }
-            self.pause = Duration::ZERO;
+            self.backoff = Backoff::default();
             // It fails only if the replica or the pool has ended.
             let _ = replica.wait_for_map_memory().await;
         }
@@ -137,13 +154,8 @@ pub(crate) async fn restore_all(shared: &Shared) {
     }
 }
 
-/// Abandons all shelved pages of the pool for good.
-pub(crate) fn give_up(shared: &Shared) {
-    shared.replicas.borrow().values().for_each(|it| it.map().forget_shelves(0..u64::MAX));
-}
-
 /// Each shelf with the first block of its range. Forgets those that hosts or peers have replaced.
-fn wanted_shelves(shared: &Shared) -> Vec<(Rc<ReplicaInner>, u64)> {
+pub(crate) fn wanted_shelves(shared: &Shared) -> Vec<(Rc<ReplicaInner>, u64)> {
     let mut wanted = Vec::new();
     for replica in shared.all() {
         let (map, mut lost) = (replica.map(), None);

@@ -14,6 +14,13 @@ pub(crate) struct LiveSet {
 }
 
 impl LiveSet {
+    /// The segments that have any of the blocks, each with its generation.
+    pub fn segments(&self) -> Vec<(SegmentNumber, u64)> {
+        let all = (0..).map(SegmentNumber).zip(&self.segments);
+        let used = all.filter(|(_, (_, words))| words.iter().any(|word| *word != 0));
+        used.map(|(number, (generation, _))| (number, *generation)).collect()
+    }
+
     /// Strikes off `count` blocks from `first` on. Any place may be given.
     pub fn remove(&mut self, first: Place, count: u32) {
         let places = (0..count).filter_map(|nth| self.geometry.locate(first.plus(nth.into())));

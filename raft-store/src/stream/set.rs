@@ -368,6 +368,11 @@ impl StreamSet {
     pub fn close(&self) {
         self.shared.fail(closed());
     }
+
+    /// Like [`Self::close`], because of a fault of the disk.
+    pub(crate) fn fail(&self, failed: PoolFailed) {
+        self.shared.fail(failed);
+    }
 }
 
 pub(super) fn closed() -> PoolFailed {

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use ballast_block::{BLOCK_SIZE, BlockRange, Level, Sequence};
+use ballast_block::{BLOCK_SIZE, BlockRange, Level};
 use ballast_env::clock::Clock;
+use ballast_extent_map::Place;
+use ballast_extent_map::limits::SHELVES_MAX;
+use ballast_raft_store::replica::UnloadedMap;
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::types::Entry;
 use openraft::storage::RaftLogStorage;
 
-use super::last_copy::{export_view, page, pages_of};
+use super::last_copy::{export_view, page, pages_of, rot_heads};
 use crate::store::node::{Node, trim};
 use crate::store::snapshots::{Expected, cut, delete, snapshot, words};
 use crate::store::{blocks, write};
@@ -20,6 +23,8 @@ use crate::support::{AsEnv, MemoryEnv, run};
 const HEADS: &[u8] = &[1, 2];
 const HISTORY: &[u8] = &[3];
 const BOTH: &[u8] = &[1, 2, 3];
+const DIRECTORY: &[u8] = &[4];
+const CHANGES: &[u8] = &[5];
 
 /// An only copy, and what it must show.
 struct Volume {
@@ -109,6 +114,9 @@ fn the_blocks_return_with_the_disk_whatever_has_happened_meanwhile() {
                 if random.below(3) == 0 {
                     volume.node.pool.checkpoint().await.unwrap();
                 }
+                if random.below(3) == 0 {
+                    while volume.node.pool.reclaim().await.is_err() {}
+                }
                 if random.below(4) == 0 {
                     volume.node = volume.node.crash().await;
                     volume.node.apply().await;
@@ -136,16 +144,112 @@ fn an_export_reads_the_page_that_its_node_could_not() {
 }
 
 #[test]
-fn a_page_does_not_return_once_its_payload_is_freed() {
+fn the_collector_spares_the_blocks_of_a_shelved_page_and_no_others() {
     run(async {
-        let volume = Volume::new(HEADS, false).await;
-        assert_eq!(volume.node.pool.reclaim().await.unwrap(), 190);
-        volume.heal();
-        volume.node.env.sleep(Duration::from_secs(70)).await;
-        assert!(volume.node.replica().read(BlockRange::new(60, 1)).await.is_err());
-        let lost = volume.node.replica().check_snapshot_map(Sequence(3), 0..256).await;
-        assert!(lost.is_err());
+        let node = Node::new().await;
+        // Pages of one checkpoint would share a block.
+        for nth in 0..2 {
+            node.take(&[write(nth, nth * 256, blocks(256, nth + 1))]).await;
+            node.pool.quiesce_maps().await.unwrap();
+            node.pool.checkpoint().await.unwrap();
+        }
+        let right = words(node.replica(), None, page(0)).await.unwrap();
+        let mut image = rot_heads(node.env.image(&path()), &[1]).await;
+        let pages = pages_of(&node.env.image(&path())).await;
+        let is_first = |at: &u64| image.block(*at)[4] <= 2 && image.block(*at)[8..12] == [0; 4];
+        let head = pages.iter().map(|at| at / BLOCK_SIZE as u64).find(is_first).unwrap();
+        image.make_unreadable(head);
+        let node = Node::on(image).await;
+        assert_eq!(node.pool.reclaim().await.unwrap(), 256, "those of the rotten page");
+        assert_eq!(node.replica().lost().unwrap().count(), 512);
+        node.env.disk.borrow_mut().images.get_mut(&path()).unwrap().make_readable(head);
+        node.env.sleep(Duration::from_secs(70)).await;
+        assert_eq!(words(node.replica(), None, page(0)).await.unwrap(), right);
+        assert_eq!(node.pool.segments().live_payload(), 256);
     });
+}
+
+#[test]
+fn more_failing_pages_than_a_map_can_shelve_stop_the_pool_and_cost_nothing() {
+    run(async {
+        let (node, ranges) = (Node::new().await, 0..SHELVES_MAX as u64 + 50);
+        node.pool.raise_level(Level::NEWEST).await.unwrap();
+        let one_block = |nth| write(nth, nth * 256, blocks(1, nth));
+        node.take(&Vec::from_iter(ranges.clone().map(one_block))).await;
+        node.pool.quiesce_maps().await.unwrap();
+        node.pool.checkpoint().await.unwrap();
+        let mut image = node.env.image(&path());
+        let pages = pages_of(&image).await.into_iter().map(|at| at / BLOCK_SIZE as u64);
+        let heads = Vec::from_iter(pages.filter(|at| HEADS.contains(&image.block(*at)[4])));
+        heads.iter().for_each(|at| image.make_unreadable(*at));
+        let node = Node::on(image).await;
+        let first_word = async |node: &Node, nth: u64| {
+            words(node.replica(), None, BlockRange::new(nth * 256, 1)).await
+        };
+        for nth in ranges.clone() {
+            assert!(first_word(&node, nth).await.is_err());
+            if nth % 100 == 50 {
+                let _unless_it_has_stopped = node.pool.checkpoint().await;
+            }
+        }
+        assert!(node.pool.failure().borrow().is_some());
+        let mut image = node.env.image(&path());
+        heads.iter().for_each(|at| image.make_readable(*at));
+        let node = Node::on(image).await;
+        node.env.sleep(Duration::from_secs(70)).await;
+        for nth in ranges {
+            assert_eq!(first_word(&node, nth).await.unwrap(), [nth << 16]);
+        }
+    });
+}
+
+#[test]
+fn spared_blocks_are_freed_once_they_are_overwritten() {
+    run(async {
+        let mut volume = Volume::new(HEADS, false).await;
+        assert_eq!(volume.node.pool.reclaim().await.unwrap(), 0);
+        volume.take(&[write(5, 0, blocks(256, 5)), delete(6, 1), delete(7, 2)]).await;
+        volume.node.replica().end_rewritten_losses(256).await;
+        volume.is_whole_again().await;
+    });
+}
+
+#[test]
+fn a_map_that_gives_an_error_at_the_start_is_kept_as_it_is_and_loaded_later() {
+    for kinds in [DIRECTORY, CHANGES] {
+        run(async {
+            let mut volume = Volume::new(kinds, true).await;
+            for _ in 0..2 {
+                let pool = &volume.node.pool;
+                assert!(UnloadedMap::of(volume.node.replica()).is_some());
+                assert_eq!(pool.reclaim().await.unwrap(), 0);
+                pool.clean().await.unwrap();
+                pool.checkpoint().await.unwrap();
+                assert!(volume.failing.iter().any(|at| pool.segments().is_live(Place(*at))));
+                volume.node = volume.node.crash().await;
+            }
+            volume.heal();
+            volume.is_whole_again().await;
+            volume.take(&[write(5, 0, blocks(30, 5)), delete(6, 1)]).await;
+            volume.node.pool.quiesce_maps().await.unwrap();
+            volume.node.pool.checkpoint().await.unwrap();
+            volume.node = volume.node.crash().await;
+            volume.is_whole_again().await;
+        });
+    }
+}
+
+#[test]
+fn a_map_that_is_given_up_stays_loaded_without_the_page() {
+    for kinds in [DIRECTORY, CHANGES] {
+        run(async {
+            let node = Volume::new(kinds, true).await.node;
+            UnloadedMap::of(node.replica()).unwrap().give_up().await;
+            node.pool.checkpoint().await.unwrap();
+            let node = node.crash().await;
+            assert!(UnloadedMap::of(node.replica()).is_none() && node.replica().lost().is_some());
+        });
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ use ballast_sim::world::run;
 use ballast_volume::offline::replay_log;
 
 use crate::away::purge_logs;
+use crate::doubts::accept_loss;
 use crate::snapshots::{sizes, write_blocks};
 
 const N1: NodeId = NodeId(1);
@@ -399,6 +400,80 @@ fn running_the_node_of_an_only_copy_makes_no_less_of_it_recoverable() {
 fn an_export_that_takes_an_older_version_for_a_lost_one_is_found() {
     let script = |scene| an_only_copy_is_exported(scene, PageKind::Changes);
     fails(only_copy(), PlantedBug::OlderVersionForLost, "is certain of a wrong block", script);
+}
+
+/// Restarts a node whose map has pages of every kind. Those of `kind` give I/O errors.
+async fn restart_with_failing(scene: &Scene, id: NodeId, kind: PageKind) {
+    let writer = written(scene).await;
+    save(scene, id).await;
+    writer.must_write(BlockRange::new(256, 3)).await;
+    scene.level().await;
+    purge_logs(scene).await;
+    scene.machine(id).crash(Crash::Kill);
+    let (disk, pool) = (scene.world.disk(id), Path::new(POOL));
+    let failing = pages_of(&disk, pool).into_iter().filter(|page| page.kind == kind);
+    failing.for_each(|page| disk.fail_reads_of(pool, page.offset));
+    scene.start_node(id);
+    scene.until("the node serves", || scene.is_ready(id)).await;
+}
+
+async fn waits_for_its_map(scene: &Scene) -> bool {
+    let reports = scene.reports(N1).await;
+    scene.ballast.member(N1, 0).is_none() && reports.values().any(|it| it.unloaded.len() == 1)
+}
+
+#[test]
+fn a_page_that_fails_for_a_while_costs_an_only_copy_nothing() {
+    for kind in [PageKind::Head, PageKind::Leaf, PageKind::Changes] {
+        play(0, only_copy(), None, async |scene: Scene| {
+            restart_with_failing(&scene, N1, kind).await;
+            scene.world.sleep_ms(90_000).await;
+            if kind == PageKind::Head {
+                meet_damage(&scene, N1).await;
+                assert_eq!(lost(&scene, N1), 1024);
+            } else {
+                assert!(waits_for_its_map(&scene).await, "{kind:?}");
+            }
+            // As a full pool would.
+            let collected = scene.ask(N1, async |node| {
+                node.pool().reclaim().await.expect("its maps merge");
+                node.pool().checkpoint().await.expect("a checkpoint is made");
+            });
+            collected.await;
+            scene.machine(N1).crash(Crash::PowerLoss);
+            scene.start_node(N1);
+            scene.world.sleep_ms(5_000).await;
+            scene.world.disk(N1).end_failed_reads(Path::new(POOL));
+            let is_whole = || scene.ballast.member(N1, 0).is_some() && lost(&scene, N1) == 0;
+            scene.until("it is whole", is_whole).await;
+            scene.read_back(N1).await;
+            scene.end().await;
+        });
+    }
+}
+
+#[test]
+fn a_dead_page_of_the_directory_is_left_to_a_whole_peer() {
+    play(0, sizes(), None, async |scene: Scene| {
+        restart_with_failing(&scene, N3, PageKind::Leaf).await;
+        let is_whole = || scene.ballast.member(N3, 0).is_some() && lost(&scene, N3) == 0;
+        scene.until("it is whole", is_whole).await;
+        assert!(scene.node(N3).pool().stats().damaged_pages > 0);
+        scene.end().await;
+    });
+}
+
+#[test]
+fn an_only_copy_goes_on_without_a_dead_page_of_the_directory_once_that_is_accepted() {
+    play(0, only_copy(), None, async |scene: Scene| {
+        restart_with_failing(&scene, N1, PageKind::Leaf).await;
+        assert!(waits_for_its_map(&scene).await);
+        assert_eq!(accept_loss(&scene, N1, N1).await.len(), 1);
+        scene.machine(N1).crash(Crash::PowerLoss);
+        scene.start_node(N1);
+        scene.until("it runs", || scene.ballast.member(N1, 0).is_some()).await;
+        assert!(lost(&scene, N1) >= 1024);
+    });
 }
 
 /// The collector runs while a write waits in the leader's log for a majority.

@@ -1,4 +1,5 @@
-//! Which groups wait for absent nodes, because a replica's last write is damaged.
+//! Which groups wait for absent nodes, because a replica's last write is damaged, and which wait
+//! for a disk that fails to read a replica's map.
 
 use std::collections::BTreeSet;
 
@@ -33,10 +34,19 @@ impl Observation {
         self.with_doubts().map(|(place, _)| place)
     }
 
+    /// The replicas whose maps can't be loaded, by place and group.
+    pub fn unloaded(&self) -> impl Iterator<Item = (NodeShard, GroupId)> {
+        self.by_place()
+            .flat_map(|(place, it)| it.unloaded.iter().map(move |id| (place, GroupId(*id))))
+    }
+
     fn with_doubts(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {
-        let all = self.reports.iter().flat_map(|(&shard, reports)| {
+        self.by_place().filter(|(_, report)| !report.doubts.is_empty())
+    }
+
+    fn by_place(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {
+        self.reports.iter().flat_map(|(&shard, reports)| {
             reports.iter().map(move |(node, report)| (node.at(shard), report))
-        });
-        all.filter(|(_, report)| !report.doubts.is_empty())
+        })
     }
 }

@@ -358,6 +358,9 @@ pub struct NodeReportV1 {
     /// that keep a deleted snapshot there. Their names, by replica id.
     #[prost(btree_map = "uint64, string", tag = "81")]
     pub stray_clones: std::collections::BTreeMap<u64, String>,
+    /// The groups whose replicas here do not run, because loading their maps gives an I/O error.
+    #[prost(uint64, repeated, tag = "82")]
+    pub unloaded: Vec<u64>,
 }
 
 /// The progress of a pool's erasure.

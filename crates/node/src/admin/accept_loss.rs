@@ -1,6 +1,8 @@
 //! Lets the replicas of a node go on without the absent nodes that alone could vouch for their
-//! damaged last write (`crates/node/src/groups/doubt/mod.rs`). Needs no quorum.
+//! damaged last write (`crates/node/src/groups/doubt/mod.rs`), and without the map pages that keep
+//! them from starting (`crates/node/src/groups/reconcile/unloaded.rs`). Needs no quorum.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, NodeShard, ShardId};
@@ -15,7 +17,8 @@ use crate::peers::connection::PeerError;
 const SHARD_MAX: Duration = Duration::from_secs(20);
 
 impl Admin {
-    /// Drops the last writes on `node` that wait for absent nodes, and returns their groups.
+    /// Drops the last writes on `node` that wait for absent nodes, and the map pages that replicas
+    /// there wait for. Returns their groups.
     ///
     /// # Errors
     /// [`AdminError::LossNotAccepted`] if a shard of the node does not confirm it.
@@ -28,7 +31,8 @@ impl Admin {
         let failed = |why: String| AdminError::LossNotAccepted { node, why };
         seen.node_report(node).ok_or_else(|| failed("it does not answer".to_owned()))?;
         let mut groups = Vec::new();
-        for NodeShard { shard, .. } in seen.shards_in_doubt().filter(|it| it.node == node) {
+        let waiting = seen.shards_in_doubt().chain(seen.unloaded().map(|(place, _)| place));
+        for NodeShard { shard, .. } in BTreeSet::from_iter(waiting.filter(|it| it.node == node)) {
             let ask = AcceptLossV1 { reason: reason.to_owned(), shard: Some(shard.0) };
             let accepted = match node == self.config.node {
                 true => self.answer_accept_loss(ask).await,
@@ -46,7 +50,12 @@ impl Admin {
         ask: AcceptLossV1,
     ) -> Result<AcceptedLossV1, PeerError> {
         let other = ask.shard.map(ShardId).filter(|&shard| shard != self.groups.place().shard);
-        let Some(shard) = other else { return accept_loss(&self.groups, &ask.reason).await };
+        let Some(shard) = other else {
+            let mut accepted = accept_loss(&self.groups, &ask.reason).await?;
+            let unread = self.groups.accept_unread_maps(&ask.reason).await.map_err(refused)?;
+            accepted.groups.extend(unread.iter().map(|id| id.0));
+            return Ok(accepted);
+        };
         let accepted = self.links.ask_sibling((shard, GroupId(0)), &ask, SHARD_MAX).await;
         accepted.ok_or_else(|| refused(format!("{shard} has not confirmed it")))
     }

@@ -4,6 +4,8 @@
 //! crash between any two steps. A replica is created only while the cluster lists it as "creating",
 //! so a pool that lost one never recreates it under the same id (hazard **amnesia**).
 
+mod unloaded;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -14,7 +16,8 @@ use ballast_cluster::changes::{Cause, Step, has_majority};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
-use ballast_raft_store::replica::Replica as Stored;
+use ballast_raft_store::pool::CheckpointError;
+use ballast_raft_store::replica::{Replica as Stored, UnloadedMap};
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::agenda::{Agenda, Due};
@@ -39,6 +42,15 @@ const CREATION_PATIENCE: Duration = Duration::from_mins(1);
 const PEERS_THERE_MAX: Duration = Duration::from_secs(1);
 
 impl Groups {
+    /// Lets the replicas whose maps can't be loaded go on without the unreadable pages. Returns
+    /// their groups.
+    pub(crate) async fn accept_unread_maps(
+        &self,
+        reason: &str,
+    ) -> Result<Vec<GroupId>, CheckpointError> {
+        unloaded::accept_loss(self, reason).await
+    }
+
     pub(crate) async fn run_reconcile(self: Rc<Self>) {
         start_existing(&self).await;
         form_cluster(&self).await;
@@ -90,7 +102,7 @@ async fn start_existing(groups: &Rc<Groups>) {
     for replica in replicas {
         let group_id = replica.group_id();
         let is_running = groups.volume_groups.borrow().contains_key(&group_id);
-        if group_id == GroupId::CLUSTER || is_running {
+        if group_id == GroupId::CLUSTER || is_running || UnloadedMap::of(&replica).is_some() {
             continue;
         }
         // A member starts only once its creation is confirmed, which the local state may not show
@@ -312,6 +324,7 @@ async fn create(
             if known == Some(ReplicaState::Ready)
                 && groups.volume_group(replica.group_id).is_none()
                 && let Some(stored) = groups.pool.replica(replica.id)
+                && UnloadedMap::of(&stored).is_none()
             {
                 groups.start_group(stored).await;
             }
@@ -341,7 +354,13 @@ async fn reconcile_replica(groups: &Rc<Groups>, replica: &Replica, volume: &Volu
     let running = groups.volume_groups.borrow().contains_key(&replica.group_id);
     if !running {
         match groups.pool.replica(replica.id) {
-            Some(stored) => groups.start_group(stored).await,
+            Some(stored) => {
+                unloaded::leave_to_peer(groups, &stored).await;
+                if UnloadedMap::of(&stored).is_some() {
+                    return;
+                }
+                groups.start_group(stored).await;
+            }
             // The missing replica may have voted and acknowledged, so never recreate it under its
             // id.
             None => return successor::of_missing(groups, replica, volume).await,

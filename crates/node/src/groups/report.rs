@@ -7,6 +7,7 @@ use ballast_block::{Epoch, Feature};
 use ballast_cluster::PoolSpace;
 use ballast_cluster::health::{ErasureV1, NodeReportV1, ReplicaReportV1, Role, WriterV1};
 use ballast_raft_store::pool::Space;
+use ballast_raft_store::replica::{Replica, UnloadedMap};
 use ballast_raft_store::types::StoredMembership;
 use ballast_volume::command::Writer;
 use ballast_volume::group::Group;
@@ -79,7 +80,20 @@ impl Groups {
             not_accepted: self.not_accepted().unwrap_or_default(),
             kept_keys: keys::kept(&stored),
             stray_clones: bases::stray_clones(self, &stored),
+            unloaded: self.unloaded(cover),
         }
+    }
+
+    fn unloaded(&self, cover: Cover) -> Vec<u64> {
+        let listed = match cover {
+            Cover::All => self.pool.replicas(),
+            Cover::Group(id) => {
+                let state = self.cluster.state();
+                state.replicas_of(id).filter_map(|it| self.pool.replica(it.id)).collect()
+            }
+        };
+        let waits = |replica: &&Replica| UnloadedMap::of(replica).is_some();
+        listed.iter().filter(waits).map(|it| it.group_id().0).collect()
     }
 
     fn replica_reports(&self, cover: Cover) -> Vec<ReplicaReportV1> {

@@ -1,4 +1,4 @@
-//! Accepts the loss of a node's damaged last writes.
+//! Accepts the loss of a node's damaged last writes, and of the map pages that it can't load.
 
 use ballast_api::v1 as api;
 use ballast_block::GroupId;
@@ -26,10 +26,14 @@ pub(super) async fn accept(
         let seen = node.admin().observe(Cover::All).await;
         let of = seen.state.find_node(&name).ok_or_else(|| node_unknown(&name))?.id;
         let groups = node.admin().accept_loss(&seen, of, &reason).await.map_err(status)?;
-        let volumes = groups.iter().filter_map(|&id| seen.state.volume_of_group(id));
+        let is_of_map = |id: &GroupId| seen.unloaded().any(|(at, it)| (at.node, it) == (of, *id));
+        let names = |of_maps: bool| {
+            let ids = groups.iter().filter(|id| is_of_map(id) == of_maps);
+            ids.filter_map(|&id| seen.state.volume_of_group(id)).map(handle).collect()
+        };
         let cluster_group = groups.contains(&GroupId::CLUSTER);
-        Ok(api::AcceptLossResponse { volumes: volumes.map(handle).collect(), cluster_group })
+        Ok(api::AcceptLossResponse { volumes: names(false), cluster_group, maps: names(true) })
     };
-    let has_changed = |it: &api::AcceptLossResponse| it.cluster_group || !it.volumes.is_empty();
+    let has_changed = |it: &api::AcceptLossResponse| *it != api::AcceptLossResponse::default();
     change.came_to_if(service.ask(accept).await.flatten(), has_changed)
 }

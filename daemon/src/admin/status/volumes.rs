@@ -55,7 +55,7 @@ pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthR
         )),
         Redundancy::Ok | Redundancy::Unknown => {}
     }
-    for add in [stalled, map_damaged, waiting, scrubbed] {
+    for add in [stalled, map_unreadable, map_damaged, waiting, scrubbed] {
         add(status_report, volume, &mut reasons);
     }
     reasons
@@ -116,10 +116,11 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
              source: its hosts wait until one has (`ballastctl key status`)"
         );
     }
-    if status_report.doubt(volume.group_id).is_some() {
-        return format!(
-            "volume {name} has no leader, and hosts wait: do what `write-in-doubt` says"
-        );
+    let in_doubt = status_report.doubt(volume.group_id).map(|_| "write-in-doubt");
+    if let Some(code) =
+        in_doubt.or(unloaded(status_report, volume).next().map(|_| "map-unreadable"))
+    {
+        return format!("volume {name} has no leader, and hosts wait: do what `{code}` says");
     }
     if volume.is_switching() {
         return unavailable_in_switch(status_report, volume);
@@ -266,6 +267,27 @@ pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bo
             || rests_on_damaged_map(status_report, volume, it.node)
     };
     kept.peek().is_some() && kept.all(is_damaged)
+}
+
+/// The replicas that do not run because their extent maps can't be loaded.
+fn unloaded<'a>(seen: &'a StatusReport, volume: &'a Volume) -> impl Iterator<Item = &'a Replica> {
+    seen.counted(volume).filter(|replica| {
+        let report = seen.shard_report(seen.state.place_of(replica));
+        report.is_some_and(|it| it.unloaded.contains(&volume.group_id.0))
+    })
+}
+
+fn map_unreadable(seen: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    for replica in unloaded(seen, volume) {
+        let (name, on) = (&handle(volume), seen.name_of(replica.node));
+        let message = format!(
+            "the replica of volume {name} on {on} waits, because a page of its extent map gives an \
+             I/O error: check the disk and its cable, and start the nodes of any other replicas. \
+             If neither helps, `ballastctl pool accept-loss --node {on} --reason TEXT` goes on \
+             without the blocks of that page"
+        );
+        reasons.push(reason(api::ClusterHealth::Degraded, "map-unreadable", name, message));
+    }
 }
 
 /// Reports the replicas whose extent maps have lost blocks.

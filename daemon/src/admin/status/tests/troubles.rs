@@ -393,6 +393,14 @@ fn a_base_that_a_pool_keeps_for_a_stray_clone_is_shown_and_keeps_its_key_needed(
 }
 
 #[test]
+fn a_replica_that_waits_for_a_page_of_its_map_is_named_with_the_way_out() {
+    let mut report = well(3);
+    let waiting = node(&mut report, 3);
+    waiting.unloaded = vec![waiting.replicas.remove(1).group_id];
+    assert_says(&report, &["volume db on n3 waits", "accept-loss --node n3"], &[]);
+}
+
+#[test]
 fn a_diverged_replica_is_not_said_to_catch_up() {
     let mut report = well(3);
     let diverged = replica(&mut report, 3);

@@ -67,6 +67,11 @@ impl DiskState {
         }
     }
 
+    /// Makes all blocks of `path` readable again, with what they held.
+    pub fn end_failed_reads(&self, path: &Path) {
+        self.file(path).inspect(|content| content.unreadable.borrow_mut().clear());
+    }
+
     /// The offset of the last stored write to `path`.
     pub fn last_write(&self, path: &Path) -> Option<u64> {
         let content = self.file(path)?;
