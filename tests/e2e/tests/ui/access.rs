@@ -163,14 +163,14 @@ fn the_page_acts_as_its_caller_and_a_reader_sees_no_action() {
 const KUBECTL: &str = r#"#!/bin/bash
 case "$*" in
     *'get pods'*) printf '1,True,true\n2,True,true\n' ;;
-    *port-forward*) echo Forwarding; exec sleep infinity ;;
+    *port-forward*) echo $$ >forwarder; echo Forwarding; exec sleep infinity ;;
     *'-- true') ;;
     *) echo $$ >"pod-$5"; BALLAST_ENDPOINT=$(cut -d , -f "$5" <<<"$BALLAST_ENDPOINT") exec "${@:9}" ;;
 esac
 "#;
 
 #[test]
-fn the_plugin_moves_the_page_to_another_pod_and_the_browser_stays_in() {
+fn the_plugin_moves_the_page_to_another_pod_and_ends_the_old_cookie() {
     let mut cluster = Cluster::start("ui-plugin");
     let mut shell = Shell::beside(&cluster);
     shell.write("kubectl", KUBECTL);
@@ -180,15 +180,26 @@ fn the_plugin_moves_the_page_to_another_pod_and_the_browser_stays_in() {
     let command = format!("{} --why test ui --port {}", plugin.display(), ports.next().unwrap());
     assert!(shell.run_failing(&format!("{command} --nonsense")).contains("--nonsense"));
     let mut page = Page::start(&shell, &command, "ui.log");
-    let cookie = enter(&page);
-    let is_seen_by = |node: &str| {
-        let answer = http::send("GET", &page.url("overview"), &[("Cookie", &cookie)], "");
-        answer.is_ok_and(|it| it.body.contains(&format!("as {node} saw it")))
+    let overview = |page: &Page, cookie: &str| get(&page.url("overview"), &[("Cookie", cookie)]);
+    let mut cookie = enter(&page);
+    assert!(overview(&page, &cookie).body.contains("as node-1 saw it"));
+    let mut has_moved = |page: &mut Page| {
+        let (old_root, old_url) = (page.url(""), page.url("overview"));
+        page.link = until("a link to a new page", SOON, || {
+            links(&page.process).pop().filter(|it| !it.starts_with(&old_root))
+        });
+        assert_eq!(get(&old_url, &[("Cookie", &cookie)]).status, 403);
+        assert_eq!(overview(page, &cookie).status, 403);
+        cookie = enter(page);
+        overview(page, &cookie).body
     };
-    assert!(is_seen_by("node-1"));
-    cluster.kill(1);
-    until_true("the page in the other pod", SOON, || is_seen_by("node-2"));
-    let in_pod = fs::read_to_string(cluster.scratch.file("pod-2")).unwrap().trim().parse().unwrap();
+    // The port still answers, as it would for another user who has taken it.
+    let forwarder = fs::read_to_string(cluster.scratch.file("forwarder")).unwrap();
+    run("kill", &[forwarder.trim()]);
+    assert!(has_moved(&mut page).contains("as node-2 saw it"));
+    cluster.kill(2);
+    assert!(has_moved(&mut page).contains("as node-1 saw it"));
+    let in_pod = fs::read_to_string(cluster.scratch.file("pod-1")).unwrap().trim().parse().unwrap();
     run("kill", &[&page.process.pid().to_string()]);
     assert_eq!(page.process.wait(SOON), 0);
     until_true("the end of the page", SOON, || !ballast_e2e::process::is_alive(in_pod));
