@@ -237,6 +237,7 @@ impl ReplicaInner {
     /// because an installed state covers them.
     pub fn purge_index(&self, upto: LogId) {
         let removed = self.log_mut().purge(upto);
+        self.applied.terms().shorten(upto);
         let applied = self.applied.id();
         let applied_ones = removed.partition_point(|slot| Some(slot.entry.log_id) <= applied);
         self.release(&removed[..applied_ones], false);

@@ -12,7 +12,11 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_extent_map::Place;
 
 use crate::entry::{Body, Command, Targets};
-use crate::types::{Entry, EntryPayload, LogId, Vote};
+use crate::limits::TERMS_KEPT_MAX;
+use crate::types::{Entry, EntryPayload, LogId, Vote, term_of};
+
+/// The terms that a log retains. Votes and append streams carry some 35 bytes for each.
+const TERMS_RETAINED_MAX: usize = 8 * TERMS_KEPT_MAX;
 
 /// A retained entry.
 #[derive(Clone, Debug)]
@@ -202,20 +206,31 @@ impl LogIndex {
         removed
     }
 
-    /// The last entry to purge so that at most `bytes` remain and no remaining entry was born
-    /// before `horizon`. Never above `applied`.
+    /// The last entry to purge so that at most `bytes` and [`TERMS_RETAINED_MAX`] terms remain, and
+    /// no remaining entry was born before `horizon`. Never above `applied`.
     pub fn purge_target(&self, bytes: u64, horizon: u64, applied: Option<LogId>) -> Option<LogId> {
         let applied = applied?;
         let mut left = self.bytes;
         let mut target = None;
+        let too_old = self.end_of_excess_terms();
         for slot in &self.slots {
-            if (left <= bytes && slot.born >= horizon) || slot.entry.log_id > applied {
+            let may_stay = left <= bytes && slot.born >= horizon;
+            if (may_stay && Some(slot.entry.log_id) > too_old) || slot.entry.log_id > applied {
                 break;
             }
             left -= slot.charge();
             target = Some(slot.entry.log_id);
         }
         target
+    }
+
+    /// The last entry before the latest [`TERMS_RETAINED_MAX`] terms.
+    fn end_of_excess_terms(&self) -> Option<LogId> {
+        let (first, last) = (self.slots.front()?.entry.log_id, self.slots.back()?.entry.log_id);
+        if term_of(&last).saturating_sub(term_of(&first)) < TERMS_RETAINED_MAX as u64 {
+            return None;
+        }
+        self.key_log_ids(first..=last).into_iter().nth_back(TERMS_RETAINED_MAX)
     }
 
     /// The last retained entry of each leader in `range`. (openraft's documentation of the trait
@@ -281,6 +296,16 @@ mod tests {
         assert_eq!(index.purge(log_id(3, 50)).len(), 1);
         assert_eq!((index.bytes(), index.last()), (0, Some(log_id(3, 50))));
         assert!(index.truncate_after(None).is_empty());
+    }
+
+    #[test]
+    fn a_log_retains_only_so_many_terms() {
+        let target = |terms: usize| {
+            let index = index_of(&Vec::from_iter((1..=terms as u64).map(|at| (3 * at, at))));
+            index.purge_target(u64::MAX, 0, index.last())
+        };
+        assert_eq!(target(TERMS_RETAINED_MAX), None);
+        assert_eq!(target(TERMS_RETAINED_MAX + 2), Some(log_id(6, 2)));
     }
 
     #[test]

@@ -8,13 +8,13 @@
 //! **forked-log**). Raft rules that out, so openraft takes every position up to the commit index as
 //! matching. But a disk can lose the end of its log unnoticed, and help to elect a leader.
 
+use ballast_block::Sequence;
 use ballast_env::planted::PlantedBug;
 use prost::Message;
 
 use super::core::ReplicaInner;
 use super::record::LogPointV1;
 use super::saved::SuspectV1;
-use super::term_history::fit_one_log;
 use super::{ClearSuspectError, Health, Replica, TermHistory};
 use crate::pool::PoolFailure;
 use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId};
@@ -113,7 +113,7 @@ impl Replica {
         self.inner.health.has_diverged()
     }
 
-    /// The recent terms of the log, including those that are not applied yet.
+    /// The history of the log's terms, including those that are not applied yet.
     pub fn term_history(&self) -> TermHistory {
         let inner = &self.inner;
         if inner.shared.streams.env().is_planted(PlantedBug::OfferWithoutTerms) {
@@ -138,7 +138,23 @@ impl Replica {
     /// Takes the history of a leader that offers its state at the entry `upto`. The replica will
     /// never see the entries that the state replaces.
     pub fn adopt_terms(&self, offered: &TermHistory, upto: LogId) {
-        self.inner.applied.terms().add(offered, upto);
+        self.inner.applied.terms().adopt(offered, upto);
+    }
+
+    /// Shortens the history, because no member needs the terms before `term`.
+    pub fn forget_terms_before(&self, term: u64) {
+        self.inner.applied.terms().forget_before(term);
+    }
+
+    /// Whether the state that a leader offers at the entry `upto` is known to build on the blocks
+    /// here. If not, the logs may have forked in a term that the leader's `history` lacks, and only
+    /// a full copy makes the replicas equal. The history must not [conflict](Self::conflicts_with).
+    pub fn is_continued_by(&self, history: &TermHistory, upto: LogId) -> bool {
+        let committed = self.inner.log().committed().max(self.applied());
+        // Below feature level 7, terms have no ids and a restart empties the history.
+        self.inner.applied.terms().ids.is_empty()
+            || self.applied_sequence() == Sequence(0)
+            || committed.is_none_or(|committed| history.shows(upto, committed))
     }
 
     /// Whether a log with that history and these entries lacks what is committed here, or has a
@@ -152,13 +168,14 @@ impl Replica {
         let mut entries = history.entries().chain(entries);
         let compares_ids = !history.ids.is_empty()
             && !self.inner.shared.streams.env().is_planted(PlantedBug::TermIdsIgnored);
-        committed.is_some_and(|committed| entries.any(|it| !fit_one_log(it, committed)))
+        let fits = |committed, entry| self.inner.applied.terms().fits(committed, entry);
+        committed.is_some_and(|committed| entries.any(|it| !fits(committed, it)))
             || compares_ids && self.term_history().contradicts(history)
     }
 
     /// Compares the log of the leader of `term` with this one. If they
     /// [conflict](Self::conflicts_with), marks the replica as diverged, in memory, and returns
-    /// true.
+    /// true. Otherwise forgets the terms that the leader has found no member to need.
     pub fn diverges_from(
         &self,
         term: u64,
@@ -174,6 +191,9 @@ impl Replica {
             return false;
         }
         if !self.conflicts_with(history, entries) {
+            if let Some(oldest) = history.entries().next() {
+                self.forget_terms_before(term_of(&oldest));
+            }
             return false;
         }
         tracing::error!(replica = %self.id(), applied = ?self.applied(), term,

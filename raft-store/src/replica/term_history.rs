@@ -1,8 +1,11 @@
-//! Where the recent terms of a log begin and end, and which leader each had. No I/O.
+//! Where the terms of a log begin and end, and which leader each had. No I/O.
 //!
 //! Raft takes two entries with one term and index for the same entry. A disk that was restored from
 //! a copy breaks that rule, because its replica votes a second time in one term (hazard
 //! **forked-log**). So each leader draws a random id for its term, and replicas compare histories.
+//!
+//! A history is bounded. It keeps the terms that a returning member is likely to ask for, and every
+//! term of the retained log. docs/decisions/0051-term-ids.md has the rules.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +14,11 @@ use prost::Message;
 use crate::limits::TERMS_KEPT_MAX;
 use crate::types::{Entry, EntryPayload, LogId, log_id, term_of};
 
-/// The recent terms of one log. It is stored in checkpoints, and sent to peers.
+/// The oldest terms that a history keeps while a member is away. It had the latest
+/// [`TERMS_KEPT_MAX`] when the member left, and a few more if it had yet to learn of a shortening.
+const OLDEST_TERMS_KEPT: usize = 2 * TERMS_KEPT_MAX;
+
+/// Some terms of one log. It is stored in checkpoints, and sent to peers.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TermHistory {
     /// The terms of the entries on both sides of each change of term, by index.
@@ -37,8 +44,9 @@ impl TermHistory {
     /// Notes that the entry `id` directly follows `before`.
     pub(crate) fn note_step(&mut self, before: LogId, id: LogId) {
         if before.leader_id != id.leader_id {
+            // An offer that was never installed may name entries that a recovery has lost since.
+            self.edges.retain(|&index, &mut term| fit_one_log(log_id(term, index), id));
             self.edges.extend([before, id].map(|it| (it.index, term_of(&it))));
-            self.shorten();
         }
     }
 
@@ -53,14 +61,14 @@ impl TermHistory {
 
     pub(crate) fn note_id(&mut self, term: u64, id: u64) {
         self.ids.insert(term, id);
-        self.shorten();
     }
 
-    /// Adds what `other` says about the log up to the committed entry `upto`.
-    pub(crate) fn add(&mut self, other: &Self, upto: LogId) {
+    /// Takes what `other` says about the log up to the committed entry `upto`. The own ids stay
+    /// until the own log is purged.
+    pub(crate) fn adopt(&mut self, other: &Self, upto: LogId) {
+        self.edges.retain(|&index, _| index > upto.index);
         self.edges.extend(other.edges.range(..=upto.index));
         self.ids.extend(other.ids.range(..=term_of(&upto)));
-        self.shorten();
     }
 
     /// Whether some term had one leader in this log, and another in `other`.
@@ -68,13 +76,57 @@ impl TermHistory {
         other.ids.iter().any(|(term, id)| self.ids.get(term).is_some_and(|own| own != id))
     }
 
-    fn shorten(&mut self) {
-        for (map, most) in [(&mut self.edges, 2 * TERMS_KEPT_MAX), (&mut self.ids, TERMS_KEPT_MAX)]
+    /// Whether one log can have `entry` together with this log up to its entry `last`.
+    pub(crate) fn fits(&self, last: LogId, entry: LogId) -> bool {
+        let before = self.edges.range(..=entry.index.min(last.index)).next_back();
+        let after = self.edges.range(entry.index..).next().filter(|it| *it.0 <= last.index);
+        let neighbours = before.into_iter().chain(after).map(|(&index, &term)| log_id(term, index));
+        neighbours.chain([last]).all(|own| fit_one_log(own, entry))
+    }
+
+    /// Whether the history shows that its log, which reaches `last`, has the place of `entry` in
+    /// the same term, or has not left that term yet.
+    pub(crate) fn shows(&self, last: LogId, entry: LogId) -> bool {
+        let term = term_of(&entry);
+        term >= term_of(&last) || self.edges.range(entry.index..).any(|(_, &it)| it == term)
+    }
+
+    /// Forgets the terms before `term`, which no member needs, except for the latest ones.
+    pub(crate) fn forget_before(&mut self, term: u64) {
+        if self.edges.first_key_value().is_some_and(|(_, &oldest)| oldest < term)
+            && let Some(&latest) = self.terms().iter().nth_back(TERMS_KEPT_MAX - 1)
         {
-            while map.len() > most {
-                map.pop_first();
+            self.edges.retain(|_, it| *it >= term.min(latest));
+            self.keep_needed_ids(latest);
+        }
+    }
+
+    /// Forgets the terms between the oldest and the latest ones, as far as the log is `purged`.
+    pub(crate) fn shorten(&mut self, purged: LogId) {
+        let terms = self.terms();
+        if terms.len() > OLDEST_TERMS_KEPT + TERMS_KEPT_MAX {
+            let end = terms[terms.len() - TERMS_KEPT_MAX].min(term_of(&purged));
+            self.edges.retain(|_, term| !(terms[OLDEST_TERMS_KEPT]..end).contains(term));
+        }
+        self.keep_needed_ids(term_of(&purged));
+    }
+
+    /// Keeps the id of each term that has an edge or is `from` or later. A term without an id has
+    /// the contents that the last one with an id left, so it needs that id.
+    fn keep_needed_ids(&mut self, from: u64) {
+        let (terms, with_id) = (self.terms(), Vec::from_iter(self.ids.keys().copied()));
+        for &[term, next] in with_id.array_windows() {
+            if next <= from && !terms.iter().any(|it| (term..next).contains(it)) {
+                self.ids.remove(&term);
             }
         }
+    }
+
+    /// The terms that have an edge, oldest first.
+    fn terms(&self) -> Vec<u64> {
+        let mut terms = Vec::from_iter(self.edges.values().copied());
+        terms.dedup();
+        terms
     }
 }
 
@@ -94,15 +146,46 @@ mod tests {
         assert_eq!(fitting(6), [false, false, true]);
     }
 
-    #[test]
-    fn only_the_latest_changes_of_term_are_kept() {
-        let (mut history, terms) = (TermHistory::default(), TERMS_KEPT_MAX as u64 + 2);
-        for index in 1..2 * terms {
-            history.note_step(log_id((index - 1) / 2, index - 1), log_id(index / 2, index));
+    /// Term `t` has the entries `10 * t` to `10 * t + 9`, and an id if it is even.
+    fn of_terms(last: u64) -> TermHistory {
+        let mut history = TermHistory::default();
+        for term in 2..=last {
+            history.note_step(log_id(term - 1, 10 * term - 1), log_id(term, 10 * term));
         }
-        let entries = Vec::from_iter(history.entries());
-        assert_eq!(entries.len(), 2 * TERMS_KEPT_MAX);
-        assert_eq!(entries[..2], [log_id(1, 3), log_id(2, 4)]);
+        (2..=last).step_by(2).for_each(|term| history.note_id(term, term));
+        history
+    }
+
+    #[test]
+    fn the_oldest_and_the_latest_terms_are_kept_and_those_of_the_log() {
+        let mut history = of_terms(200);
+        history.shorten(log_id(101, 1_015));
+        assert_eq!(history.terms(), Vec::from_iter((1..=64).chain(101..=200)));
+        history.shorten(log_id(200, 2_005));
+        assert_eq!(history.terms(), Vec::from_iter((1..=64).chain(169..=200)));
+        let with_id = (2..=64).chain(168..=200).filter(|term| term % 2 == 0);
+        assert_eq!(Vec::from_iter(history.ids.keys().copied()), Vec::from_iter(with_id));
+
+        let shown = |term, index| history.shows(log_id(200, 2_005), log_id(term, index));
+        assert!(shown(64, 645) && shown(169, 1_699) && shown(200, 2_007));
+        assert!(!shown(65, 650) && !shown(168, 1_689) && !shown(64, 650));
+    }
+
+    #[test]
+    fn the_terms_that_no_member_needs_are_forgotten() {
+        let mut history = of_terms(100);
+        history.forget_before(50);
+        assert_eq!(history.terms(), Vec::from_iter(50..=100));
+        history.forget_before(100);
+        assert_eq!(history.terms(), Vec::from_iter(69..=100));
+        assert_eq!(history.ids.first_key_value(), Some((&68, &68)));
+    }
+
+    #[test]
+    fn an_entry_must_fit_every_committed_change_of_term() {
+        let (history, last) = (of_terms(100), log_id(90, 905));
+        assert!(history.fits(last, log_id(5, 55)) && history.fits(last, log_id(91, 906)));
+        assert!(!history.fits(last, log_id(5, 60)) && !history.fits(last, log_id(6, 59)));
     }
 
     #[test]
@@ -113,13 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_committed_part_of_a_leaders_history_is_added() {
+    fn the_committed_part_of_a_leaders_history_replaces_the_own() {
         let mut offered = with_ids(&[(3, 30), (5, 50)]);
         offered.note_step(log_id(2, 9), log_id(3, 10));
         offered.note_step(log_id(3, 20), log_id(5, 21));
-        let mut own = TermHistory::default();
-        own.add(&offered, log_id(3, 15));
+        let mut own = with_ids(&[(1, 10)]);
+        own.note_step(log_id(0, 0), log_id(1, 1));
+        own.adopt(&offered, log_id(3, 15));
+        own.shorten(log_id(3, 15));
         assert_eq!(Vec::from_iter(own.entries()), [log_id(2, 9), log_id(3, 10)]);
-        assert_eq!(own.ids, [(3, 30)].into());
+        assert_eq!(own.ids, [(1, 10), (3, 30)].into(), "term 2 has the contents of term 1");
     }
 }

@@ -11,6 +11,7 @@ use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
 use openraft::storage::RaftLogStorage;
 
+use crate::away::purge_logs;
 use crate::forgotten::{holds, writer_at_2};
 use crate::last_copy::lose_second_page;
 use crate::last_write::{LAST, tear_a_write};
@@ -35,10 +36,25 @@ fn has_diverged(scene: &Scene, replica: ReplicaId) -> bool {
     stored.is_some_and(|it| it.has_diverged())
 }
 
-/// Node 1 (and 4) loses writes unnoticed, and goes on with node 3 (and 5), which never had them.
-/// Node 2 has applied them, and returns after `later` more writes. Returns the writer, and where
-/// the log of node 2 ended.
+/// More elections than the latest and the oldest terms of a history together.
+const MANY: usize = 110;
+
+/// Hands the lead back and forth between nodes 1 and 3, with a write in each term.
+async fn elect_often(scene: &Scene, writer: &ScriptHost, elections: usize) {
+    for _ in 0..elections {
+        scene.move_leader(if scene.leader() == Some(N1) { N3 } else { N1 }).await;
+        writer.must_write(BLOCKS).await;
+    }
+}
+
 async fn node_2_diverges(scene: &Scene, later: u64) -> (ScriptHost, u64) {
+    node_2_diverges_after(scene, later, 0).await
+}
+
+/// Node 1 (and 4) loses writes unnoticed, and goes on with node 3 (and 5), which never had them.
+/// Node 2 has applied them, and returns after `later` more writes and some `elections`. Returns the
+/// writer, and where the log of node 2 ended.
+async fn node_2_diverges_after(scene: &Scene, later: u64, elections: usize) -> (ScriptHost, u64) {
     let writer = writer_at_2(scene).await;
     let minority = scene.nodes().len() / 2;
     let (forgetful, away) = (&[N1, N4][..minority], &[N3, N5][..minority]);
@@ -64,6 +80,10 @@ async fn node_2_diverges(scene: &Scene, later: u64) -> (ScriptHost, u64) {
         if round % 10 == 0 {
             scene.ballast.checkpoint(&scene.world, N1, || {});
         }
+    }
+    if elections > 0 {
+        elect_often(scene, &writer, elections).await;
+        purge_logs(scene).await;
     }
     scene.start_node(N2);
     scene.until("node 2 notices", || has_diverged(scene, replica)).await;
@@ -111,9 +131,66 @@ fn a_replica_with_writes_that_its_group_has_lost_takes_no_resync() {
     fails(sizes, PlantedBug::OfferWithoutTerms, "node 2 notices", script);
 }
 
+#[test]
+fn a_fork_is_noticed_after_many_elections() {
+    holds(async |scene| _ = node_2_diverges_after(&scene, 40, MANY).await);
+}
+
+/// Starts a node that needs a resync. Returns whether the leader's history shows its last entry,
+/// and the blocks that it pulls.
+async fn resync(scene: &Scene, id: NodeId) -> (bool, u64) {
+    scene.set_isolated(id, true);
+    scene.start_node(id);
+    scene.until("it runs", || scene.ballast.member(id, scene.volume()).is_some()).await;
+    let replica = |id| scene.member(id).group().replica().clone();
+    let (history, last) = (replica(N1).term_history(), replica(N1).applied().unwrap());
+    let is_shown = replica(id).is_continued_by(&history, last);
+    scene.set_isolated(id, false);
+    scene.until("it serves", || scene.is_ready(id)).await;
+    scene.until_installed(id).await;
+    (is_shown, scene.node(id).admin().resyncs().received / 4096)
+}
+
+#[test]
+fn a_replica_that_missed_many_elections_pulls_only_the_changes() {
+    holds(async |scene| {
+        let writer = scene.host();
+        writer.attach(N1).await;
+        write_blocks(&writer, 0..600).await;
+        elect_often(&scene, &writer, MANY).await;
+        let terms = |id| scene.member(id).group().replica().term_history().ids.len();
+        assert!(scene.nodes().into_iter().all(|id| terms(id) < 40), "no member needs more");
+        scene.machine(N2).crash(Crash::PowerLoss);
+        elect_often(&scene, &writer, MANY).await;
+        purge_logs(&scene).await;
+        assert!(terms(N1) < 100 && terms(N3) < 100, "the history is bounded");
+        assert_eq!(resync(&scene, N2).await, (true, BLOCKS.count.into()));
+        scene.end().await;
+    });
+}
+
+/// Node 5 holds the oldest terms in the history, so those in which node 4 left are forgotten.
+#[test]
+fn a_replica_whose_last_term_is_forgotten_is_not_trusted() {
+    play(0, Sizes { nodes: 5, replicas: 5, ..Sizes::default() }, None, async |scene| {
+        let writer = writer_at_2(&scene).await;
+        write_blocks(&writer, 0..600).await;
+        elect_often(&scene, &writer, 4).await;
+        scene.level().await;
+        scene.machine(N5).crash(Crash::PowerLoss);
+        elect_often(&scene, &writer, 70).await;
+        scene.machine(N4).crash(Crash::PowerLoss);
+        elect_often(&scene, &writer, 40).await;
+        purge_logs(&scene).await;
+        assert_matches!(resync(&scene, N5).await, (true, ..100));
+        assert_matches!(resync(&scene, N4).await, (false, _));
+        scene.end().await;
+    });
+}
+
 /// Node 1 elects node 2, is put back to a copy from before that vote, and votes again in the same
 /// term. The second log is the longer one, so no term and index show the fork.
-async fn two_leaders_share_a_term(scene: Scene) {
+async fn two_leaders_share_a_term(scene: Scene, elections: usize) {
     let term = || scene.member(scene.leader().unwrap()).group().leading_term().unwrap();
     scene.move_leader(N1).await;
     scene.level().await;
@@ -135,6 +212,7 @@ async fn two_leaders_share_a_term(scene: Scene) {
     for _ in 0..5 {
         writer.must_write(BLOCKS).await;
     }
+    elect_often(&scene, &writer, elections).await;
     scene.start_node(N2);
     scene.until("node 2 notices", || has_diverged(&scene, replica)).await;
     writer.must_write(LOST).await;
@@ -144,8 +222,14 @@ async fn two_leaders_share_a_term(scene: Scene) {
 
 #[test]
 fn a_replica_whose_term_had_another_leader_stays_out() {
-    holds(two_leaders_share_a_term);
-    fails(Sizes::default(), PlantedBug::TermIdsIgnored, "node 2 notices", two_leaders_share_a_term);
+    let script = |scene| two_leaders_share_a_term(scene, 0);
+    holds(script);
+    fails(Sizes::default(), PlantedBug::TermIdsIgnored, "node 2 notices", script);
+}
+
+#[test]
+fn a_term_with_two_leaders_is_noticed_after_many_elections() {
+    holds(|scene| two_leaders_share_a_term(scene, MANY));
 }
 
 /// Node 2 has the later term, so it would win an election by its log.

@@ -12,7 +12,7 @@ use ballast_block::{Feature, GroupId, NodeShard, ReplicaId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{Replica, SnapshotV1, TermHistory};
-use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote};
+use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote, term_of};
 use ballast_volume::acks::{Acks, Answer, NotesAcks};
 use ballast_volume::raft_snapshot::GroupSnapshot;
 use bytes::Bytes;
@@ -194,7 +194,11 @@ impl RaftClient {
                     self.acks.note_crowded(self.to, self.env.now());
                 }
                 let whole = remark != Remark::NotWhole;
+                let had_reached = self.has_reached(self.to, term);
                 self.acks.note(self.to, Answer { term, sent, matched, whole });
+                if !had_reached && self.has_reached(self.to, term) {
+                    self.forget_old_terms(term);
+                }
             }
             (&Err(AppendError::Conflict { log_id: missing, .. }), Some(entry))
                 if missing <= entry =>
@@ -211,6 +215,19 @@ impl RaftClient {
             _ => {}
         }
         Ok(result)
+    }
+
+    /// Whether `member` has acknowledged an entry of this leader's `term`.
+    fn has_reached(&self, member: ReplicaId, term: u64) -> bool {
+        self.acks.acknowledged(member, term).is_some_and(|it| term_of(&it) == term)
+    }
+
+    /// Shortens the history of terms, unless a member that is away may need its oldest ones.
+    fn forget_old_terms(&self, term: u64) {
+        let mut members = self.replica.members().into_keys();
+        if members.all(|it| it == self.replica.id() || self.has_reached(it, term)) {
+            self.replica.forget_terms_before(term);
+        }
     }
 
     /// If a request is empty because the next entry is damaged here, turns it into a probe for
