@@ -181,8 +181,8 @@ pub struct RecoverArguments {
     /// once. Not needed for what was abandoned already with `ballastctl pool replace --force`.
     #[arg(long, value_name = "NODE|POOL")]
     pub lost: Vec<String>,
-    /// A node that is left, by name; give it once for each. Needed if the file has `join`, to show
-    /// that this node knows them all.
+    /// A node that is left, by name; give it once for each, this node included. Needed to recover
+    /// the cluster group, to show that this node knows them all.
     #[arg(long, value_name = "NODE")]
     pub left: Vec<String>,
     /// Why, for the log.

@@ -41,14 +41,12 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     }
     let Some(reason) = arguments.reason.as_ref().filter(|_| arguments.yes) else {
         say(
-            "\nNothing was written. To do this, give the same command with --reason TEXT --yes, on each node \
-             that is left, while all are stopped.",
+            "\nNothing was written. To do this, give the same command with --reason TEXT --yes, and --left NAME \
+             for each node that is left, on each of them, while all are stopped.",
         );
         return Ok(());
     };
-    if !settings.first().lists_nodes() || !arguments.left.is_empty() {
-        check_survivors(&plan, &arguments.left)?;
-    }
+    check_survivors(&plan, &arguments.left)?;
     tracing::warn!(reason, lost = ?arguments.lost, "recovering the cluster from a minority");
     let done = LinuxShard::run(async |env| recover::execute(&env, shards, &plan).await);
     done.map_err(DaemonError::system("start a shard"))??;

@@ -78,6 +78,11 @@ fn a_cluster_is_recovered_from_its_last_disk() {
     let text = String::from_utf8_lossy(&unnamed.stderr);
     assert!(unnamed.status.code() == Some(2) && text.contains("node-1, node-2, node-3"), "{text}");
 
+    let lost = ["--lost", "node-1", "--lost", "node-2", "--reason", "fire", "--yes"];
+    let text = String::from_utf8(recover(&cluster, 3, &lost).stderr).expect("text");
+    assert!(text.contains("add --left"), "nodes may have joined while it was away: {text}");
+
+    shell.replace("--left node-c", "--left node-3");
     let act = Section::of("recover", "3. Recover").take();
     let (told, again) = (shell.run(&act), shell.run(&act));
     assert_eq!(replacement(&told, 1), replacement(&again, 1), "{again}");
