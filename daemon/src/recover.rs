@@ -98,13 +98,7 @@ fn tell(plan: &Plan) -> String {
         let last = format!("{index} of term {term}");
         let _ = writeln!(text, "{:width$}  {last:24}  {}", group.name, fate(plan, group));
     }
-    for (name, nodes) in &plan.elsewhere {
-        let nodes = nodes.join(", ");
-        let _ = writeln!(text, "{name:width$}  {:24}  is left on {nodes}: run this there", "-");
-    }
-    for (name, id) in &plan.gone {
-        let _ = writeln!(text, "{name:width$}  {:24}  LOST: no replica is left ({id})", "-");
-    }
+    text += &tell_of_absent(&plan.elsewhere, &plan.gone, width);
     for Group { name, .. } in plan.groups.iter().filter(|group| group.lacks_base) {
         let _ = writeln!(
             text,
@@ -118,10 +112,6 @@ fn tell(plan: &Plan) -> String {
         let _ =
             writeln!(text, "\nThe leases of {name} end: {hosts} must attach and mount it again.");
     }
-    if !plan.elsewhere.is_empty() {
-        text += "\nA volume for which each node that is left says \"run this there\" was made while they were away. \
-                 It has no data: delete it once the cluster runs.\n";
-    }
     if plan.does_something() {
         text += "\nWhat is recovered goes back to its last entry here, or on another node that is left. What was \
                  written after that, and was answered by lost nodes alone, is missing: check file systems and \
@@ -131,6 +121,29 @@ fn tell(plan: &Plan) -> String {
     }
     if plan.does_something() && plan.level < ballast_block::Level::OLDEST {
         text += "The pools are migrated, so the earlier release can't open them afterwards.\n";
+    }
+    text
+}
+
+/// The rows of the volumes without a replica here. This node can't tell what is left of them: it
+/// may have missed a move, and `recover` does not run on a node that has lost its first pool.
+fn tell_of_absent(
+    elsewhere: &[(String, Vec<String>)],
+    gone: &[(String, String)],
+    width: usize,
+) -> String {
+    let mut text = String::new();
+    for (name, nodes) in elsewhere {
+        let nodes = nodes.join(", ");
+        let _ = writeln!(text, "{name:width$}  {:24}  is left on {nodes}: run this there", "-");
+    }
+    for (name, id) in gone {
+        let _ = writeln!(text, "{name:width$}  {:24}  this node knows of no replica ({id})", "-");
+    }
+    if !text.is_empty() {
+        text += "\nKeep the volumes that have no entry here: another node may have their last copy, even one on \
+                 which this command can't run yet. Once the cluster runs, `ballastctl status` says what is left \
+                 of each.\n";
     }
     text
 }
@@ -161,4 +174,20 @@ fn new_disks(plan: &Plan) -> String {
         )
     };
     plan.replacements.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_calls_no_volume_lost_that_another_node_may_have() {
+        let elsewhere = [("db".to_owned(), vec!["node-d".to_owned()])];
+        let gone = [("mail".to_owned(), "6f1c".to_owned())];
+        for text in [tell_of_absent(&elsewhere, &[], 8), tell_of_absent(&[], &gone, 8)] {
+            assert!(text.contains("Keep the volumes") && text.contains("ballastctl status"));
+            assert!(!text.contains("delete") && !text.contains("LOST"), "{text}");
+        }
+        assert_eq!(tell_of_absent(&[], &[], 8), "");
+    }
 }
