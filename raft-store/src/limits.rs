@@ -304,7 +304,8 @@ const _: () = assert!(ENTRY_BLOCKS_MAX * BLOCK_SIZE <= APPEND_BYTES_MAX);
 /// Payloads that a cache remembers having turned away: a megabyte of memory.
 pub const CACHE_REFUSALS_MAX: usize = 1 << 16;
 
-/// Terms that a replica remembers, in under 2 KiB: more than a node misses in an outage.
+/// The latest terms that a replica remembers, in about 1 KiB. Its whole history has at most ten
+/// times as many (docs/decisions/0051-term-ids.md).
 pub const TERMS_KEPT_MAX: usize = 32;
 
 /// How long the times of writes are kept, in seconds: long enough that one stall does not show.

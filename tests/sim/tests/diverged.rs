@@ -171,7 +171,7 @@ fn a_replica_that_missed_many_elections_pulls_only_the_changes() {
 
 /// Node 5 holds the oldest terms in the history, so those in which node 4 left are forgotten.
 #[test]
-fn a_replica_whose_last_term_is_forgotten_is_not_trusted() {
+fn a_replica_whose_last_term_is_forgotten_gets_a_full_copy() {
     play(0, Sizes { nodes: 5, replicas: 5, ..Sizes::default() }, None, async |scene| {
         let writer = writer_at_2(&scene).await;
         write_blocks(&writer, 0..600).await;
@@ -183,7 +183,7 @@ fn a_replica_whose_last_term_is_forgotten_is_not_trusted() {
         elect_often(&scene, &writer, 40).await;
         purge_logs(&scene).await;
         assert_matches!(resync(&scene, N5).await, (true, ..100));
-        assert_matches!(resync(&scene, N4).await, (false, _));
+        assert_matches!(resync(&scene, N4).await, (false, 600..));
         scene.end().await;
     });
 }

@@ -68,6 +68,7 @@ impl Repair {
         if replica.lost().is_some() && sequence < replica.applied_sequence() {
             return Err(refused("the offer is older than the blocks that are lost here"));
         }
+        let is_continued = meta.last_log_id.is_none_or(|it| replica.is_continued_by(&history, it));
         let hidden = Hidden::decode(&offer.hidden);
         let Some(share) = self.share_for(&replica, offer.held_bytes) else {
             replica.note_no_space_for_resync();
@@ -88,6 +89,7 @@ impl Repair {
             hidden,
             excerpt: keys.as_ref().map(Keys::excerpt),
             share,
+            is_continued,
             bytes: &bytes,
         };
         let resync = pulling.complete(&replica).await?;
@@ -144,7 +146,12 @@ async fn commit_if_held(
     Ok(())
 }
 
-fn first_base(replica: &Replica, sequence: Sequence) -> ResyncBase {
+fn first_base(replica: &Replica, sequence: Sequence, is_continued: bool) -> ResyncBase {
+    if !is_continued {
+        tracing::warn!(replica = %replica.id(),
+            "the leader's history lacks this replica's last term: pulling a full copy");
+        return ResyncBase::Empty;
+    }
     // A resync that began in place must continue in place. A replica that has lost part of its map
     // has no consistent state to protect either.
     match replica.lost().is_some() || replica.is_partly_resynced() {
@@ -259,6 +266,8 @@ struct Pulling<'a> {
     /// The data keys of the pin's blocks.
     excerpt: Option<Bytes>,
     share: Share,
+    /// The pin is known to build on the blocks here (hazard **forked-log**).
+    is_continued: bool,
     /// Payload received, in bytes.
     bytes: &'a Cell<u64>,
 }
@@ -268,11 +277,12 @@ impl Pulling<'_> {
     /// full, and to a full copy when the sender no longer knows what changed.
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
         let (repair, from, sequence) = (self.repair, self.source.callee.place, self.sequence);
+        let anew = || first_base(replica, sequence, self.is_continued);
         let kept = go_on(repair, replica, sequence);
         let mut goes_on = kept.is_some();
         let mut incoming = match kept {
             Some(kept) => kept,
-            None => Incoming::begin(replica, first_base(replica, sequence), sequence).await?,
+            None => Incoming::begin(replica, anew(), sequence).await?,
         };
         loop {
             tracing::info!(replica = %replica.id(), %from, reach = ?incoming.reach, to = sequence.0,
@@ -285,7 +295,7 @@ impl Pulling<'_> {
                 (Stopped::NoDelta(reason), base) if goes_on => {
                     tracing::warn!(replica = %replica.id(), reason, ?base, "can't resume the resync: starting it again");
                     goes_on = false;
-                    first_base(replica, sequence)
+                    anew()
                 }
                 (Stopped::NoDelta(reason), ResyncBase::Applied | ResyncBase::InPlace(_)) => {
                     // The sender no longer tracks trims that old.
