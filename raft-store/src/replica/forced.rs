@@ -53,6 +53,21 @@ pub fn recoveries(term: u64) -> u64 {
 }
 
 impl Replica {
+    /// The last entry that is not among forced ones at the end of the log. A leader begins its term
+    /// with a blank entry, so a membership that begins a term is forced.
+    pub fn end_before_recovery(&self) -> Option<LogId> {
+        let (log, mut end) = (self.inner.log(), self.applied());
+        let mut before = end;
+        for entry in log.range(self.inner.progress(), u64::MAX).map(|slot| &slot.entry) {
+            let begins_term = before.is_some_and(|it| it.leader_id != entry.log_id.leader_id);
+            if !(begins_term && matches!(entry.payload, EntryPayload::Membership(_))) {
+                end = Some(entry.log_id);
+            }
+            before = Some(entry.log_id);
+        }
+        end
+    }
+
     /// Appends the entries that a recovery decided on, under a vote for this replica, and returns
     /// the last one once it is durable. Clears any suspicion, because promises to the lost members
     /// no longer count, and truncates entries in doubt. Call it only while the replica takes no

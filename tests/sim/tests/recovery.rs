@@ -14,6 +14,7 @@ use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, fails, play};
 use openraft::async_runtime::WatchReceiver;
 
+use crate::moves::move_replica;
 use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
@@ -166,6 +167,41 @@ async fn one_missed_a_replacement(scene: Scene) {
 #[test]
 fn a_survivor_that_missed_a_replacement_does_not_decide_the_recovery() {
     holds(Sizes { nodes: 5, replicas: 5, ..Sizes::default() }, one_missed_a_replacement);
+}
+
+/// Node 2 is down while a replica moves to node 4, so it takes its own for the only one left.
+async fn one_missed_a_move(scene: Scene) {
+    let writer = scene.host();
+    writer.attach(N1).await;
+    writer.must_write(BLOCKS).await;
+    scene.level().await;
+    scene.machine(N2).crash(Crash::PowerLoss);
+    move_replica(&scene, N3, N4).await;
+    writer.must_write(BLOCKS).await;
+    scene.world.sleep_ms(1_000).await;
+    power_loss(&scene);
+    let lost = [N1, N3, N5];
+    let behind = scene.recover(N2, &lost).await.expect("it is left");
+    let ahead = scene.recover(N4, &lost).await.expect("it is left");
+    assert_ne!(behind.groups[1].fate, ahead.groups[1].fate);
+    [N2, N4].into_iter().for_each(|id| scene.start_node(id));
+    let runs = || scene.ballast.member(N4, scene.volume()).is_some();
+    scene.until("the newer replica runs", runs).await;
+    let slow = scene.member(N4).group().hold_elections();
+    scene.world.sleep_ms(10_000).await;
+    assert!(scene.is_ready(N2));
+    assert_eq!(scene.leader(), None, "the older data has won");
+    drop(slow);
+    scene.read_back(N2).await;
+    lost.iter().for_each(|&id| scene.give_new_disks(id, &ahead));
+    start_in_turn(&scene, &lost).await;
+    scene.until("three replicas", || scene.voters().len() == 3).await;
+    scene.end().await;
+}
+
+#[test]
+fn a_survivor_that_missed_a_move_does_not_lead_with_its_older_data() {
+    holds(Sizes { nodes: 5, replicas: 3, ..Sizes::default() }, one_missed_a_move);
 }
 
 /// A volume's only replica loses the log entry of an attachment, and has no peer to catch up from.

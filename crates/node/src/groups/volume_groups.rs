@@ -13,6 +13,7 @@ use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, Volu
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 
+use super::doubt::survivors;
 use super::{Groups, changes, lost_everywhere};
 use crate::context::checkpoint_of;
 use crate::peers::raft_net::RaftNet;
@@ -130,6 +131,7 @@ impl Groups {
         match started.await {
             Ok(member) => {
                 tracing::info!(family = %group_id, volume = member.founding().name, "volume group started");
+                survivors::compare_before_campaigning(self, member.group());
                 let controlled = member.group().controlled();
                 self.env.spawn(feed_agendas(Rc::downgrade(self), group_id, controlled));
                 let woken = self.woken.clone();

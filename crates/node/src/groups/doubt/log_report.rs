@@ -1,4 +1,4 @@
-//! The call by which a replica in doubt learns where another member's log ends.
+//! The call by which a replica in doubt, or a recovered one, learns where another's log ends.
 
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::{LogId, log_id, term_of};
@@ -41,6 +41,12 @@ pub(crate) struct LogReportV1 {
     /// Its last header is damaged, and it knows that another member's log is longer.
     #[prost(bool, tag = "6")]
     pub(super) awaits_longer_log: bool,
+    /// The term of the last entry that no recovery has forced; 0 unless the member is a voter.
+    #[prost(uint64, tag = "7")]
+    pub(super) unforced_term: u64,
+    /// Its index.
+    #[prost(uint64, tag = "8")]
+    pub(super) unforced_index: u64,
 }
 
 impl LogReportV1 {
@@ -69,7 +75,10 @@ pub(crate) async fn answer_log_report(
     let member = groups.holder_addressed_by(frame).ok();
     let last = replica.certain_end();
     let last_term = last.map_or(0, |id| term_of(&id));
+    let unforced = replica.end_before_recovery().filter(|_| replica.is_voter());
     let report = LogReportV1 {
+        unforced_term: unforced.map_or(0, |id| term_of(&id)),
+        unforced_index: unforced.map_or(0, |id| id.index),
         last_term,
         last_index: last.map(|id| id.index),
         leads_in: member.and_then(|it| it.leading_term()).filter(|&term| term == last_term),

@@ -9,6 +9,7 @@
 //! runs as a suspect.
 
 mod log_report;
+pub(super) mod survivors;
 mod verdict;
 
 use std::cell::RefCell;

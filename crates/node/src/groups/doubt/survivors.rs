@@ -1,0 +1,150 @@
+//! Keeps a recovered replica from leading with older data than another survivor has.
+//!
+//! `ballastd recover` runs on each node alone. A node that was away while a volume moved gives its
+//! replica a membership without the new replicas, so an election would not ask them. The recovered
+//! cluster group has the latest state of any survivor, and that names them. If one has a later log,
+//! the replica drops its forced entries, whose high term would keep it from voting for that log.
+
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use ballast_block::{Feature, NodeShard, ReplicaId};
+use ballast_cluster::ReplicaState;
+use ballast_cluster::health::handle;
+use ballast_raft_store::replica::Replica;
+use ballast_raft_store::types::{log_id, term_of};
+use ballast_volume::group::Group;
+
+use super::log_report::LogReportAskV1;
+use crate::groups::Groups;
+use crate::groups::fetch::is_own_pool_of;
+use crate::peers::calls::Callee;
+use crate::peers::connection::PeerError;
+
+/// The pause between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Longest wait for a survivor's reply; the next round asks again.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// How long the survivors may take to start and elect a leader before the log names the wait.
+const QUIET_FOR: Duration = Duration::from_secs(10);
+
+/// Why a recovered replica does not campaign.
+#[derive(Clone, Copy, PartialEq)]
+enum Wait {
+    OldState,
+    NoAnswer(NodeShard),
+    LaterLog(NodeShard),
+}
+
+/// Holds the elections of a member that has just started, if its log ends in a recovery.
+pub(in crate::groups) fn compare_before_campaigning(groups: &Rc<Groups>, group: &Group) {
+    if ends_in_recovery(group.replica()) {
+        let hold = group.hold_elections();
+        let waiting = wait(Rc::downgrade(groups), group.replica().clone());
+        groups.env.spawn(async move {
+            waiting.await;
+            drop(hold);
+        });
+    }
+}
+
+fn ends_in_recovery(replica: &Replica) -> bool {
+    replica.last() > replica.end_before_recovery()
+}
+
+/// Until the replica may campaign, has followed a leader, or is stopped.
+async fn wait(groups: Weak<Groups>, replica: Replica) {
+    let mut logged = Wait::OldState;
+    while let Some(groups) = groups.upgrade()
+        && let Some(group) = groups.group(replica.group_id())
+        && group.replica().id() == replica.id()
+        && ends_in_recovery(&replica)
+        && let Some(reason) = reason_to_wait(&groups, &replica).await
+    {
+        if let Wait::LaterLog(_) = reason {
+            log(&groups, &replica, reason);
+            return give_way(&groups, &replica).await;
+        }
+        if reason != logged && group.uptime() >= QUIET_FOR {
+            log(&groups, &replica, reason);
+            logged = reason;
+        }
+        groups.env.sleep(PAUSE).await;
+    }
+}
+
+/// Stops the member and drops its forced entries. `reconcile` starts the member again.
+async fn give_way(groups: &Groups, replica: &Replica) {
+    let group_id = replica.group_id();
+    let is_running = groups.group(group_id).is_some_and(|it| it.replica().id() == replica.id());
+    if !is_running || !groups.changing.borrow_mut().insert(group_id) {
+        return;
+    }
+    let member = groups.volume_groups.borrow_mut().remove(&group_id);
+    if let Some(member) = member {
+        member.stop().await;
+    }
+    if let Some(end) = replica.end_before_recovery().filter(|_| ends_in_recovery(replica)) {
+        // A pool that fails reports that itself.
+        drop(replica.void_from(log_id(term_of(&end), end.index + 1)).await);
+    }
+    groups.changing.borrow_mut().remove(&group_id);
+}
+
+async fn reason_to_wait(groups: &Groups, replica: &Replica) -> Option<Wait> {
+    // An accepted pool has the state that the recovered cluster group has chosen.
+    let may_serve = groups.cluster.state().replica(replica.id()).map(|it| it.state.may_serve());
+    if !groups.is_accepted() || may_serve != Some(true) {
+        return Some(Wait::OldState);
+    }
+    if !groups.cluster.state().level().has(Feature::TailDoubt) {
+        return None;
+    }
+    for (id, place) in passed_over(groups, replica) {
+        let callee = Callee::replica(place, replica.group_id(), id);
+        match groups.links.ask(callee, &LogReportAskV1 {}, ANSWER_MAX).await {
+            Ok(report) => {
+                let end = log_id(report.unforced_term, report.unforced_index);
+                if Some(end) > replica.end_before_recovery() {
+                    return Some(Wait::LaterLog(place));
+                }
+            }
+            Err(PeerError::ReplicaNotHere) if is_own_pool_of(groups, place, id) => {}
+            Err(_) => return Some(Wait::NoAnswer(place)),
+        }
+    }
+    None
+}
+
+/// The other surviving replicas without whose votes `replica` could be elected.
+fn passed_over(groups: &Groups, replica: &Replica) -> Vec<(ReplicaId, NodeShard)> {
+    let voters = Vec::from_iter(replica.last_membership().voter_ids());
+    let is_needed =
+        |id: ReplicaId| id == replica.id() || voters.len() < 3 && voters.contains(&id.0);
+    let state = groups.cluster.state();
+    let left = state.members_of(replica.group_id()).filter(|it| it.state == ReplicaState::Ready);
+    left.filter(|it| !is_needed(it.id)).map(|it| (it.id, state.place_of(it))).collect()
+}
+
+fn log(groups: &Groups, replica: &Replica, reason: Wait) {
+    let state = groups.cluster.state();
+    let name = |place: NodeShard| state.node(place.node).map_or_default(|it| it.name.as_str());
+    let why = match reason {
+        Wait::OldState => return,
+        Wait::NoAnswer(place) => format!(
+            "{0} may have later data, and does not answer. Start it, or if its disk is lost, run \
+             `ballastctl pool replace --node {0} --force`",
+            name(place)
+        ),
+        Wait::LaterLog(place) => format!(
+            "{} has later data. If the volume has no leader, stop that node, and do what \
+             `ballastd recover` says there without --lost",
+            name(place)
+        ),
+    };
+    let volume = state.volume_of_group(replica.group_id()).map(handle).unwrap_or_default();
+    tracing::warn!(volume, replica = %replica.id(),
+        "a recovered replica waits: {why} (docs/guide/recover.md)");
+}
