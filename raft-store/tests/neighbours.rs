@@ -112,3 +112,41 @@ fn the_cleaner_moves_a_damaged_block_as_it_is() {
         assert_eq!(image.written_blocks().filter(|at| image.block(*at) == rotten).count(), 2);
     });
 }
+
+#[test]
+fn a_pool_without_free_segments_keeps_the_blocks_that_it_cannot_read() {
+    run(async {
+        let (mut node, mut failing) = (Node::new().await, Vec::new());
+        // Each segment is dead but for some single blocks, whose reads fail.
+        for nth in 0..500 {
+            let single = blocks(1, 1000 + nth);
+            let overwritten = write(2 * nth + 1, 1000, blocks(250, 1));
+            node.take(&[write(2 * nth, nth, single.clone()), overwritten]).await;
+            {
+                let mut disk = node.env.disk.borrow_mut();
+                let image = disk.images.get_mut(&path()).unwrap();
+                failing.push(image.place_of(&single));
+                image.make_unreadable(failing[nth as usize]);
+            }
+            node.pool.quiesce_maps().await.unwrap();
+            node.pool.checkpoint().await.unwrap();
+            node.replica().log().purge(node.replica().applied().unwrap()).await.unwrap();
+            if node.pool.segments().counts().free_normal == 0 {
+                break;
+            }
+            // The cleaner would move recent blocks from the log's cache.
+            if nth % 4 == 0 {
+                node = node.crash().await;
+            }
+        }
+        assert_eq!(node.pool.segments().counts().free_normal, 0);
+        node.env.sleep(Duration::from_mins(3)).await;
+        node.pool.checkpoint().await.unwrap();
+        let mut image = node.env.image(&path());
+        failing.iter().for_each(|at| image.make_readable(*at));
+        let node = Node::on(image).await;
+        for nth in 0..failing.len() as u64 {
+            assert!(read(node.replica(), nth, 1).await.unwrap() == blocks(1, 1000 + nth));
+        }
+    });
+}

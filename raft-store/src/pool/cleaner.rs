@@ -47,29 +47,15 @@ pub(crate) enum Cleaned {
     NoSpace,
 }
 
-/// What becomes of a live block that the disk can't read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unreadable {
-    /// It keeps its segment from being freed.
-    Stays,
-    /// Zeroes take its place. They fail its checksum, so it is still known to be damaged.
-    IsAbandoned,
-}
-
 impl Shared {
     /// Moves a segment's live data to the cold stream.
-    pub(crate) async fn clean(
-        &self,
-        victim: Victim,
-        unreadable: Unreadable,
-    ) -> Result<Cleaned, CheckpointError> {
+    pub(crate) async fn clean(&self, victim: Victim) -> Result<Cleaned, CheckpointError> {
         let (mut walk, mut read) = (Walk::new(self, victim.segment), Vec::new());
         while let Some((batch, header)) = walk.next_batch().await {
             for write in self.live_writes(&batch, header) {
                 let mut nth = 0;
                 while nth < write.crcs.len() as u32 {
-                    let (count, run) =
-                        write.replica.read_to_move(&mut walk, &write, nth, unreadable).await?;
+                    let (count, run) = write.replica.read_to_move(&mut walk, &write, nth).await?;
                     read.extend(run);
                     nth += count;
                 }
@@ -90,11 +76,11 @@ impl Shared {
     }
 
     /// Whether all live data in a segment can be found and read. Notes damaged blocks for repair.
-    pub(crate) async fn can_be_emptied(&self, victim: Victim, unreadable: Unreadable) -> bool {
+    pub(crate) async fn can_be_emptied(&self, victim: Victim) -> bool {
         let (mut walk, mut found) = (Walk::new(self, victim.segment), 0);
         while let Some((batch, header)) = walk.next_batch().await {
             for write in self.live_writes(&batch, header) {
-                match self.readable(&mut walk, write, unreadable).await {
+                match self.readable(&mut walk, write).await {
                     Some(live) => found += live,
                     None => return false,
                 }
@@ -136,12 +122,7 @@ impl Shared {
     }
 
     /// Counts the live blocks of a write; `None` if one of them can't be read.
-    async fn readable(
-        &self,
-        walk: &mut Walk<'_>,
-        write: StoredWrite,
-        unreadable: Unreadable,
-    ) -> Option<u32> {
+    async fn readable(&self, walk: &mut Walk<'_>, write: StoredWrite) -> Option<u32> {
         let StoredWrite { replica, start, place, crcs } = write;
         let segments = self.streams.segments();
         let is_live = |nth: usize| segments.is_live(place.plus(nth as u64));
@@ -158,24 +139,22 @@ impl Shared {
             }
         }
         for nth in bad {
-            self.read_damaged(place.plus(nth as u64), unreadable).await?;
+            self.read_damaged(place.plus(nth as u64)).await?;
         }
         Some(live)
     }
 
     /// The bytes to move for a block that has failed its checksum, so that it does not keep a whole
     /// segment from its neighbours. They stay as they are, and so does the checksum. Two reads must
-    /// agree, or the fault may be in the transfer.
-    async fn read_damaged(&self, place: Place, unreadable: Unreadable) -> Option<Bytes> {
+    /// agree, or the fault may be in the transfer. A block that can't be read keeps its segment,
+    /// also on a full pool: it may be the last copy, and the disk may recover.
+    async fn read_damaged(&self, place: Place) -> Option<Bytes> {
         let read = async || {
             let buffer = self.streams.buffers().get(BLOCK_SIZE);
             self.streams.read_blocks(place, 1, buffer).await.ok().map(AlignedBuf::freeze)
         };
         match (read().await, read().await) {
             (Some(first), Some(second)) if first == second => Some(first),
-            (None, None) if unreadable == Unreadable::IsAbandoned => {
-                Some(vec![0; BLOCK_SIZE].into())
-            }
             _ => None,
         }
     }
@@ -289,7 +268,6 @@ impl ReplicaInner {
         walk: &mut Walk<'_>,
         write: &StoredWrite,
         nth: u32,
-        unreadable: Unreadable,
     ) -> Result<(u32, Option<ReadRun>), CheckpointError> {
         let StoredWrite { start, ref crcs, place, .. } = *write;
         let found = self.run_to_move(start, crcs.len() as u32, place, nth).await?;
@@ -307,7 +285,7 @@ impl ReplicaInner {
             let mut run = self.shared.streams.buffers().get(crcs.len() * BLOCK_SIZE);
             run[..payload.len()].copy_from_slice(&payload);
             for nth in bad {
-                let read = self.shared.read_damaged(from.plus(nth as u64), unreadable).await;
+                let read = self.shared.read_damaged(from.plus(nth as u64)).await;
                 let Some(bytes) = read else { return Ok((blocks, None)) };
                 run[nth * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&bytes);
             }

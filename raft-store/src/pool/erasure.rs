@@ -21,12 +21,11 @@ use crate::limits::{
     ERASE_IDLE_ROUNDS, ERASE_RETRY_SECONDS_MAX, ERASE_TIME_ONE_IN, KEEPER_PERIOD_MS,
     PREWRITE_STEP_BYTES, PRUNE_PAUSE_MS,
 };
-use crate::pool::budget::Pressure;
 use crate::pool::keeper::Stuck;
 use crate::pool::shared::Shared;
 use crate::pool::{CheckpointError, Pool, PoolFailure};
-use crate::replica::Replica;
 use crate::replica::saved::ErasureV1;
+use crate::replica::{Replica, unloaded};
 use crate::stream::{SpaceClass, StreamId};
 
 const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
@@ -236,8 +235,8 @@ impl Shared {
         // Half of the free space stays for hosts.
         let spare = (segments.counts().free_normal / 2).max(1);
         let spare = u64::from(spare) * u64::from(segments.geometry().segment_blocks);
-        self.clean_victims(victims, self.space_to_move().min(spare), Pressure::None, stuck).await?;
-        self.eraser.has_stuck_victims.set(!stuck.is_empty());
+        self.clean_victims(victims, self.space_to_move().min(spare), stuck).await?;
+        self.eraser.has_stuck_victims.set(!stuck.is_empty() || unloaded::exist(self));
         self.move_pages(segments.unerased_meta_victims()).await?;
         self.checkpoint().await
     }

@@ -18,7 +18,7 @@ use crate::limits::{CLEANER_STUCK_SECONDS, KEEPER_PERIOD_MS, PRUNE_PAUSE_MS};
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
 use crate::pool::chores::{Chore, Situation, chores};
-use crate::pool::cleaner::{Cleaned, Unreadable, map_failed};
+use crate::pool::cleaner::{Cleaned, map_failed};
 use crate::pool::map_io::blocks_of;
 use crate::pool::shared::{Shared, count};
 use crate::replica::core::ReplicaInner;
@@ -156,7 +156,7 @@ impl Shared {
         if pressure >= Pressure::Pressed {
             self.purge.notify_one();
         }
-        let emptied = self.clean_some(pressure, stuck).await?;
+        let emptied = self.clean_some(stuck).await?;
         if emptied {
             self.checkpoint().await?;
         }
@@ -164,17 +164,13 @@ impl Shared {
     }
 
     /// Empties some segments; returns whether it did.
-    async fn clean_some(
-        &self,
-        pressure: Pressure,
-        stuck: &mut Stuck,
-    ) -> Result<bool, CheckpointError> {
+    async fn clean_some(&self, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
         let segments = self.streams.segments().clone();
         let geometry = segments.geometry();
         let percent = self.budget.victim_percent(segments.counts().free_normal);
         let live_max = geometry.segment_blocks / 100 * percent;
         let victims = segments.victims(self.budget.victims as usize + stuck.len(), live_max);
-        self.clean_victims(victims, self.space_to_move(), pressure, stuck).await
+        self.clean_victims(victims, self.space_to_move(), stuck).await
     }
 
     /// Empties victims in turn while their live blocks fit in `available`; returns whether it did.
@@ -182,7 +178,6 @@ impl Shared {
         &self,
         victims: Vec<Victim>,
         mut available: u64,
-        pressure: Pressure,
         stuck: &mut Stuck,
     ) -> Result<bool, CheckpointError> {
         let env = self.streams.env();
@@ -196,18 +191,13 @@ impl Shared {
             if seen.is_some_and(|seen| !is_old(seen) || !std::mem::take(&mut again)) {
                 continue;
             }
-            // A disk may only be resetting, and a peer may still supply the block.
-            let unreadable = match seen.is_some() && pressure == Pressure::Tight {
-                true => Unreadable::IsAbandoned,
-                false => Unreadable::Stays,
-            };
             // Damage comes in bursts, so check first: partly emptying a segment only wastes space.
-            if !stuck.is_empty() && !self.can_be_emptied(victim, unreadable).await {
+            if !stuck.is_empty() && !self.can_be_emptied(victim).await {
                 self.note_stuck(stuck, victim);
                 continue;
             }
             available = left;
-            match self.clean(victim, unreadable).await {
+            match self.clean(victim).await {
                 Ok(Cleaned::Empty) => {
                     emptied = true;
                     stuck.remove(&segment);

@@ -45,7 +45,6 @@ pub use types::{
 };
 
 use budget::Budget;
-use cleaner::Unreadable;
 
 pub use crate::format::create::{FormatOptions, FormatPoolError};
 pub use crate::format::superblock::Lineage;
@@ -413,7 +412,7 @@ impl Pool {
     /// [`CheckpointError`].
     pub async fn clean(&self) -> Result<(), CheckpointError> {
         for victim in self.segments().victims(usize::MAX, u32::MAX) {
-            self.shared().clean(victim, Unreadable::Stays).await?;
+            self.shared().clean(victim).await?;
         }
         Ok(())
     }
