@@ -19,7 +19,7 @@ use openraft::storage::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 use tokio::sync::watch;
 
-use crate::ciphers::Ciphers;
+use crate::ciphers::{Ciphers, Locked};
 use crate::keys::Keys;
 use crate::machine::{DecodeStateError, Machine, StateMachine};
 use crate::snapshots::Snapshots;
@@ -93,14 +93,21 @@ impl OfflineVolume {
         let (mut parts, mut start) = (Vec::new(), range.start);
         for part in stored {
             let count = u64::from(part.count);
-            self.decrypt(ciphers, start, part, &mut parts);
+            self.decrypt(replica, ciphers, start, part, &mut parts);
             start += count;
         }
         parts
     }
 
     /// Adds `part`, which begins at block `start`, to `plain`.
-    fn decrypt(&self, ciphers: &Ciphers, start: u64, part: Salvaged, plain: &mut Vec<Salvaged>) {
+    fn decrypt(
+        &self,
+        replica: &Replica,
+        ciphers: &Ciphers,
+        start: u64,
+        part: Salvaged,
+        plain: &mut Vec<Salvaged>,
+    ) {
         let (Some(ReadContent::Data(data)), Some(source)) = (&part.content, &part.source) else {
             return plain.push(part);
         };
@@ -109,6 +116,15 @@ impl OfflineVolume {
             Ok(Some(data)) => {
                 plain.push(Salvaged { content: Some(ReadContent::Data(data)), ..part })
             }
+            // Below feature level 7 a pool does not store the keys that a resync was offered.
+            Err(Locked::Unknown)
+                if self.keys.is_empty()
+                    && source.replica == replica.id()
+                    && replica.kept_excerpts().is_empty() =>
+            {
+                let problem = "it is noise if the volume was encrypted while this copy was away";
+                plain.push(Salvaged { problem: Some(problem.to_owned()), ..part });
+            }
             Err(locked) if part.count == 1 => plain.push(Salvaged::lost(1, &locked.to_string())),
             // Some of the blocks may be under a key that opens.
             Err(_) => {
@@ -116,7 +132,7 @@ impl OfflineVolume {
                     let data = data.slice(nth * BLOCK_SIZE..(nth + 1) * BLOCK_SIZE);
                     let (content, problem) = (Some(ReadContent::Data(data)), part.problem.clone());
                     let block = Salvaged { content, count: 1, problem, source: Some(source) };
-                    self.decrypt(ciphers, start + nth as u64, block, plain);
+                    self.decrypt(replica, ciphers, start + nth as u64, block, plain);
                 }
             }
         }
