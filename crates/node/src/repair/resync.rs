@@ -278,7 +278,8 @@ impl Pulling<'_> {
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
         let (repair, from, sequence) = (self.repair, self.source.callee.place, self.sequence);
         let anew = || first_base(replica, sequence, self.is_continued);
-        let kept = go_on(repair, replica, sequence);
+        let may_go_on = |it: &Incoming| self.is_continued || it.base == ResyncBase::Empty;
+        let kept = go_on(repair, replica, sequence).filter(may_go_on);
         let mut goes_on = kept.is_some();
         let mut incoming = match kept {
             Some(kept) => kept,

@@ -63,7 +63,10 @@ async fn wait(groups: Weak<Groups>, replica: Replica) {
         && ends_in_recovery(&replica)
         && let Some(reason) = reason_to_wait(&groups, &replica).await
     {
-        if let Wait::LaterLog(_) = reason {
+        // While another task starts or stops the member, the elections stay held.
+        if let Wait::LaterLog(_) = reason
+            && !groups.changing.borrow().contains(&replica.group_id())
+        {
             log(&groups, &replica, reason);
             return give_way(&groups, &replica).await;
         }

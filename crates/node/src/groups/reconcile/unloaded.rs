@@ -4,6 +4,7 @@
 //! It may be the last copy, so no timer decides: only a whole peer or an administrator does.
 
 use ballast_block::GroupId;
+use ballast_cluster::ReplicaState;
 use ballast_cluster::health::{ReplicaReportV1, handle};
 use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{Replica, UnloadedMap};
@@ -29,8 +30,16 @@ async fn has_whole_peer(groups: &Groups, replica: &Replica) -> bool {
     }
     let Ok(log) = replica.log().get_log_state().await else { return false };
     let purged = log.last_purged_log_id.map_or(0, |id| id.index);
+    let is_peer = |id: u64| {
+        let state = groups.cluster.state();
+        let mut ready = state.replicas_of(group_id).filter(|it| it.state == ReplicaState::Ready);
+        id != replica.id().0 && ready.any(|it| it.id.0 == id)
+    };
     let is_whole = |it: &ReplicaReportV1| {
-        it.group_id == group_id.0 && !it.suspect && it.last_index >= purged.max(1)
+        it.group_id == group_id.0
+            && is_peer(it.replica)
+            && !it.suspect
+            && it.last_index >= purged.max(1)
     };
     let reports = survey::all_reports(groups, cover, groups.report(cover)).await;
     reports.values().flat_map(|it| &it.replicas).any(is_whole)
