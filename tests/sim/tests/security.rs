@@ -418,3 +418,17 @@ fn a_removed_node_can_not_join_again_with_its_certificate() {
         scene.until("its certificate is void", || check().is_err()).await;
     });
 }
+
+#[test]
+fn a_node_is_not_removed_while_its_certificate_could_not_be_voided() {
+    play(0, Sizes { joins: true, ..sizes(true) }, None, async |scene: Scene| {
+        let added = scene.ballast.add_node(&scene.world, None);
+        crate::nodes::settle(&scene).await;
+        for nth in 0..ballast_cluster::limits::REVOCATIONS_MAX {
+            revoke(&scene, &format!("host/gone-{nth}")).await.unwrap();
+        }
+        let removed = scene.ballast.remove_node(&scene.world, FIRST, added, false).await;
+        let refusal = removed.expect("it answers").unwrap_err().to_string();
+        assert!(refusal.contains("revocations and takes no more"), "{refusal}");
+    });
+}

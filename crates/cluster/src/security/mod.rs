@@ -89,6 +89,11 @@ impl Rules {
         self.revoked.get(identity).is_some_and(|it| it.readmitted_from.is_none())
     }
 
+    /// Whether the identity has a record, or there is room for one.
+    pub fn can_revoke(&self, identity: &str) -> bool {
+        self.revoked.len() < REVOCATIONS_MAX || self.revoked.contains_key(identity)
+    }
+
     pub(crate) fn length_at_most(&self) -> usize {
         let records = self.revoked.len() + usize::from(*self != Self::default());
         records * RECORD_BYTES + self.revoked.keys().map(String::len).sum::<usize>()
@@ -182,7 +187,7 @@ fn revoke(
         Some(old) if old.readmitted_from.is_none() || old.at_ms == revocation.at_ms => {
             return Ok(false);
         }
-        None if rules.revoked.len() >= REVOCATIONS_MAX => return Err(SecurityRefusal::TooMany),
+        _ if !rules.can_revoke(&identity) => return Err(SecurityRefusal::TooMany),
         _ => {}
     }
     let voters = state.nodes().filter(|it| it.votes).map(|it| identity_of_node(&it.name));

@@ -8,8 +8,9 @@ use ballast_block::{NodeId, PoolId};
 use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::Observation;
 use ballast_cluster::roster::{self, RosterCommand};
+use ballast_cluster::security::{SecurityRefusal, identity_of_node};
 use ballast_cluster::stops::{self, StopCommand};
-use ballast_cluster::{Command, Reply};
+use ballast_cluster::{Command, Node, Refusal, Reply};
 
 use super::{Admin, AdminError};
 
@@ -95,6 +96,13 @@ impl Admin {
     ) -> Result<bool, AdminError> {
         if let Some(seen) = dead {
             seen.check_is_dead(node)?;
+        }
+        let can_be_voided =
+            |it: &Node| self.cluster.state().security().can_revoke(&identity_of_node(&it.name));
+        if self.config.security.certificates().is_some()
+            && !self.cluster.state().node(node).is_none_or(can_be_voided)
+        {
+            return Err(Refusal::from(SecurityRefusal::TooMany).into());
         }
         self.change_roster(RosterCommand::Leave { node, dead: dead.is_some() }).await?;
         let is_removed = self.cluster.until(&self.env, patience, |it| roster::is_removed(it, node));

@@ -147,7 +147,7 @@ async fn void_certificates(groups: &Groups, leading: &Leading<'_>, node: NodeId)
     let now = Revocation { at_ms: groups.env.wall_ms(), readmitted_from: None };
     let revocation = Revocation { readmitted_from: Some(now.next_second()), ..now };
     let command = Command::Security(RuleChange::Revoke { identity, revocation }).encode();
-    // If the leadership has ended, the removal fails as well. A full list does not hold it up.
+    // If the leadership has ended, the removal fails as well. A full list has refused its start.
     let _ = leading.group.propose(LogCommand::control(command.into()), Some(leading.term)).await;
 }
 
