@@ -169,7 +169,7 @@ fn new_disks(plan: &Plan) -> String {
     let line = |(node, number): &(String, ReplicaId)| {
         format!(
             "\n{node} gets a new disk: `ballastd format --config FILE --replacement {}` (with --create SIZE, too, \
-             where the pool is a file), then start it. With `join` and `format = true`, only start it.",
+             where the pool is a file, and `--shard N` for each further pool), then start it. With `join` and `format = true`, only start it.",
             number.0
         )
     };

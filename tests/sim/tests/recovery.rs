@@ -407,3 +407,19 @@ fn a_recovery_ends_the_leases_of_a_volume_that_may_have_lost_writes() {
     let planted = PlantedBug::LeasesOutliveRewind;
     fails(Sizes::default(), planted, "has outlived", a_host_has_written_what_is_lost);
 }
+
+#[test]
+fn a_plan_never_refers_to_its_own_node_for_a_replica_that_it_lacks() {
+    play(0, Sizes::default(), None, async |scene: Scene| {
+        scene.level().await;
+        let (member, id) = (scene.member(N3), scene.replica(N3));
+        let lose = async move |node: ballast_node::node::Node| {
+            member.stop().await;
+            node.pool().drop_replica(id).await.unwrap();
+        };
+        scene.ask(N3, lose).await;
+        power_loss(&scene);
+        let plan = scene.recover(N3, &[N1, N2]).await.expect("it is the one that is left");
+        assert_eq!((plan.elsewhere, plan.gone.len()), (Vec::new(), 1));
+    });
+}

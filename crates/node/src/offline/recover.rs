@@ -263,7 +263,7 @@ pub async fn plan(
     }
     let replaced = after.nodes().filter(|node| node.replacing);
     let replacements = replaced.map(|node| (node.name.clone(), node.cluster_member())).collect();
-    let (gone, elsewhere) = others(&facts, &groups);
+    let (gone, elsewhere) = others(&facts, &groups, first.node);
     let nodes = facts.state.nodes().map(|node| (node.id, node.name.clone())).collect();
     let revoked = revoked_nodes(&facts.state).map(|node| node.id).collect();
     let (members, has_roster) = (Members::of(first, &facts.state), facts.has_roster());
@@ -482,7 +482,11 @@ fn fit(replica: &Replica) -> Option<String> {
 /// The volumes without a majority that have no replica here. Returns those with no surviving
 /// replica, and the rest with the nodes that have one.
 #[expect(clippy::type_complexity, reason = "two lists, named where they are taken")]
-fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
+fn others(
+    facts: &Facts,
+    groups: &[Group],
+    own: NodeId,
+) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
     let (mut gone, mut elsewhere) = (Vec::new(), Vec::new());
     for volume in facts.state.volumes().filter(|it| it.phase != VolumePhase::Deleting) {
         if groups.iter().any(|group| group.group_id == volume.group_id) {
@@ -497,10 +501,11 @@ fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(Strin
         };
         let voters = facts.state.members_of(volume.group_id).filter(may_vote);
         let left: Vec<NodeId> = voters.filter(is_left).map(|it| it.node).collect();
-        let names = left.iter().filter_map(|&node| facts.state.node(node));
+        // This node may be on record for a replica that it never got.
+        let names = left.iter().filter(|&&it| it != own).filter_map(|&it| facts.state.node(it));
         let names: Vec<String> = names.map(|node| node.name.clone()).collect();
         match left.len() {
-            0 => gone.push((label(volume), volume.id.to_string())),
+            _ if names.is_empty() => gone.push((label(volume), volume.id.to_string())),
             left if left * 2 <= volume.replicas.len() => elsewhere.push((label(volume), names)),
             _ => {}
         }
