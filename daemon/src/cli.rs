@@ -28,8 +28,8 @@ pub enum Command {
     /// the other nodes. Changes nothing.
     #[command(after_help = CHECK_HELP)]
     Check(CheckArguments),
-    /// Takes away what makes a disk or file a pool, so that it can be used again. What lies on it
-    /// is lost.
+    /// Takes away what makes a disk or file a pool, so that it can be used again. Its volumes
+    /// are lost, but their bytes stay on the disk.
     #[command(after_help = WIPE_HELP)]
     Wipe(WipeArguments),
     /// Recovers the cluster from the disks that are left, when most are lost for good. Says what

@@ -54,7 +54,7 @@ pub fn run(arguments: &WipeArguments) -> Result<(), DaemonError> {
         )));
     }
     if !is_named {
-        return Err(problem(format!("holds {what}, without volumes. To erase it, add --id {id}")));
+        return Err(problem(format!("holds {what}, without volumes. To wipe it, add --id {id}")));
     }
     let wiped = LinuxShard::run(async |env| wipe::wipe(&env, path, holds).await);
     match wiped.map_err(DaemonError::system("start a shard"))? {

@@ -279,8 +279,8 @@ pub enum Refusal {
     StartedAnew { node: NodeId, pool: PoolId, to: Level },
     /// See the message.
     #[error(
-        "{node} starts pool {pool} at {known}, and the cluster is at {level}: install the program that \
-         the other nodes run"
+        "{node} starts pool {pool} at {known}, and the cluster is at {level}: unless the node raises \
+         its pool within seconds, install the program that the other nodes run"
     )]
     StartTooOld { node: NodeId, pool: PoolId, known: Level, level: Level },
     /// See [`SnapshotRefusal`].

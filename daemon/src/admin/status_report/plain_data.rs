@@ -39,7 +39,7 @@ fn on_pool(seen: &StatusReport, pool: &Pool, has_snapshots: bool) -> api::PlainP
         _ if has_snapshots => (Deferred, "snapshots still have plain blocks"),
         _ if !has_erasures(&seen.state) => (Deferred, "erasing needs feature level 7"),
         _ if report.is_none() => (Deferred, "the pool does not answer"),
-        None => (Waiting, "its replica has not finished the rekey, or is being copied"),
+        None => (Waiting, "its replica has yet to free the plain blocks"),
         Some(it) if it.obstacle.is_empty() => (Running, ""),
         Some(it) => (Waiting, &*it.obstacle),
     };

@@ -235,7 +235,7 @@ pub enum VolumeCommand {
     /// Print a PersistentVolume for a volume, and its claim
     Manifest(crate::manifest::Manifest),
     /// Delete a volume, for good unless the trash keeps it; its snapshots and clones stay, and one
-    /// that is gone is no failure
+    /// that is gone is no failure. Refused while it is leased or a client writes to it
     Delete {
         /// Name or id
         volume: String,

@@ -74,8 +74,8 @@ pub struct Rekey {
     /// Its wrapping key from now on [default: as it is, or `default` for a plain volume]
     #[arg(long, value_name = "NAME")]
     key: Option<String>,
-    /// Wait until all blocks are written and the pools that answer have erased the plain ones, or
-    /// that has made no progress for --timeout
+    /// Wait until all blocks are written and the pools that answer have erased the plain ones,
+    /// unless snapshots keep those. Here --timeout limits only the time without progress
     #[arg(long)]
     wait: bool,
 }
