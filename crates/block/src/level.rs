@@ -55,11 +55,12 @@ pub enum Feature {
     Backups,
     /// Groups of snapshots, and holds of writes.
     SnapshotGroups,
-    /// Replicas whose log may go on beyond a damaged last header.
+    /// Replicas whose log may go on beyond a damaged last header, and recovered replicas that
+    /// compare their logs.
     TailDoubt,
     /// The random id of a leader's term, and histories of terms in votes and append streams.
     TermIds,
-    /// The number of replicas that a pool can hold, and changes cancelled for a failed creation.
+    /// The number of replicas that a pool can hold, and what follows a failed creation.
     ReplicaLimits,
     /// An administrator's consent to move a replica without its unreadable blocks.
     SkipDamaged,
@@ -67,19 +68,21 @@ pub enum Feature {
     QueuedCuts,
     /// The id of the request that made a snapshot, a group, a clone or a restore.
     RequestIds,
-    /// The identity of the administrator who took a lease for a device of their own.
+    /// The identity of the administrator who took a lease for a device of their own, and leases of
+    /// replay copies that end with that of the source.
     LeaseOwners,
-    /// Series of backups that stay on record without their volume.
+    /// Series of backups that stay on record without their volume, or are found in a repository.
     OrphanSeries,
     /// A volume's key that its leader reports after a recovery, and clones that wait for that.
     RestoredKeys,
     /// A pool's shard number in its superblock.
     StoredShard,
-    /// Snapshots that a pool keeps for its clones after their deletion.
+    /// Snapshots that a pool keeps for its clones after their deletion, with their data keys.
     BaseHolds,
     /// The sequence that replaced each version in a map's history.
     ReplacedAt,
-    /// Unreadable map pages that a checkpoint lists, so that they are read again after a restart.
+    /// Unreadable map pages that a checkpoint lists, so that they are read again after a restart,
+    /// and maps that stay unloaded until their pages can be read.
     ShelvedPages,
     /// Pools that erase the plain data of volumes that were encrypted later.
     Erasures,

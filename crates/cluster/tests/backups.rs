@@ -341,7 +341,7 @@ fn a_series_from_a_repository_is_recorded_until_its_volume_continues_it() {
     let series = backups::Series { repository, id: id(1), ..Default::default() };
     let orphan = backups::orphans::Orphan { volume: id(1), name: "data".to_owned(), series };
     let adopt = Command::from(BackupCommand::Adopt(orphan));
-    assert_eq!(Command::decode(&adopt.encode()).as_ref(), Ok(&adopt));
+    compare_both(include_str!("golden/adopted-v12.txt"), vec![adopt.clone()], state.clone());
     assert!(state.check_level(&adopt).is_err());
     crate::common::snapshots::rise(&mut state, ballast_block::Level(7));
     let mut left_after = |command| {

@@ -60,3 +60,12 @@ fn a_replica_stays_if_it_has_no_other_place_or_the_group_may_have_formed() {
     checked(&mut state, report(2, PoolState::Lost, 1 << 30, 0));
     assert!(!fail(&mut state, ids[2], &[]), "the first may have entries");
 }
+
+#[test]
+fn the_report_of_a_failed_creation_keeps_its_bytes() {
+    let (mut state, ids) = begun(5);
+    let step = Step::NotCreated { replica: ids[1], absent: vec![NodeId(4)] };
+    let command = volume(&state, 1).change_command(step);
+    checked(&mut state, command.clone());
+    crate::golden::compare_both(include_str!("golden/not-created-v12.txt"), vec![command], state);
+}

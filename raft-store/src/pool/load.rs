@@ -59,7 +59,7 @@ pub(super) async fn load(shared: &Rc<Shared>, body: Bytes) -> Result<Recoveries,
 async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recovering, String> {
     let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
     let (descriptor, slot) = descriptor.ok_or("no descriptor")?;
-    // An install must be finished now, and a peer has just had all of the volume.
+    // An install can't wait. Its sender was whole a moment ago, and so can restore lost blocks.
     let waits = shared.streams.level().has(Feature::ShelvedPages)
         && !shared.salvages
         && !saved.resync.as_ref().is_some_and(|resync| resync.installed);

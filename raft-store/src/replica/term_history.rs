@@ -84,8 +84,8 @@ impl TermHistory {
         neighbours.chain([last]).all(|own| fit_one_log(own, entry))
     }
 
-    /// Whether the history shows that its log, which reaches `last`, has the place of `entry` in
-    /// the same term, or has not left that term yet.
+    /// Whether this history proves that its log, which ends at `last`, has an entry of the term of
+    /// `entry` at that index or later. Also true if the log has no later term than that.
     pub(crate) fn shows(&self, last: LogId, entry: LogId) -> bool {
         let term = term_of(&entry);
         term >= term_of(&last) || self.edges.range(entry.index..).any(|(_, &it)| it == term)

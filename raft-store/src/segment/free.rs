@@ -10,7 +10,7 @@ use std::ops::Range;
 use super::table::SegmentTable;
 use crate::format::SegmentNumber;
 
-/// How much of a segment has ever been written, as far as is known. The best comes first.
+/// The rank of a free segment, best first: how much of it is known to have been written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Written {
     All,

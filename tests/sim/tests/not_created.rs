@@ -22,7 +22,8 @@ const N1: NodeId = NodeId(1);
 const FIRST_STRAY: u64 = 1 << 40;
 
 fn sizes(nodes: u32) -> Sizes {
-    Sizes { nodes, replicas: 3, patience: Patience::default(), ..Sizes::default() }
+    let (pool_bytes, patience) = (160 << 20, Patience::default());
+    Sizes { nodes, replicas: 3, pool_bytes, patience, ..Sizes::default() }
 }
 
 /// Fills a pool's slots but for `left` with replicas that the cluster does not know. The node

@@ -61,7 +61,10 @@ pub(super) fn give_up(
     let (never_ran, others): (Vec<Replica>, Vec<Replica>) =
         all.iter().partition(|it| it.id == id || was_given_up(it));
     if is_majority(never_ran.len()) {
-        never_ran.iter().for_each(|old| renew(state, volume.id, old, Some(absent)));
+        for old in &never_ran {
+            let other = other_pool(state, &state.volumes[&volume.id], old, absent);
+            renew(state, volume.id, old, other);
+        }
         others.iter().for_each(|old| renew(state, volume.id, old, None));
     } else if is_majority(all.len() - count(ReplicaState::Lost) - 1) {
         state.replicas.set_state(id, ReplicaState::Lost);
@@ -71,10 +74,9 @@ pub(super) fn give_up(
     true
 }
 
-/// Puts a replica with a new id in the place of `old`. With `absent`, it goes to another pool,
-/// of none of those nodes, if there is one. On the same pool it is a successor, which frees `old`.
-fn renew(state: &mut ClusterState, id: VolumeId, old: &Replica, absent: Option<&[NodeId]>) {
-    let other = absent.and_then(|absent| other_pool(state, &state.volumes[&id], old, absent));
+/// Puts a replica with a new id in the place of `old`, on the `other` pool if one is given. On the
+/// same pool it is a successor, which frees `old`.
+fn renew(state: &mut ClusterState, id: VolumeId, old: &Replica, other: Option<PoolId>) {
     let new = state.add_replica(old.group_id, other.unwrap_or(old.pool));
     let node = state.replicas[&new].node;
     let volume = state.volumes.get_mut(&id).expect("the caller found it");

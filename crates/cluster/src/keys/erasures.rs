@@ -54,7 +54,8 @@ impl Erasures {
         due.pools.get(&pool).copied().or(self.due_everywhere_since(volume, pool))
     }
 
-    /// The same, only where a report that does not name `volume` would count for it.
+    /// The same, but only if `pool` owes the erasure because the volume had moved before its rekey.
+    /// Any report of the pool from that revision on ends this debt, whichever volumes it names.
     pub fn due_everywhere_since(&self, volume: VolumeId, pool: PoolId) -> Option<u64> {
         let due = self.volumes.get(&volume).filter(|it| !it.pools.contains_key(&pool))?;
         due.everywhere.filter(|since| self.oldest_due.get(&pool).is_some_and(|it| it <= since))

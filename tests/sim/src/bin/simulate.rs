@@ -174,6 +174,7 @@ const PLANTS: &[(&str, Plant)] = &[
     ("superseded-by-stranger", Plant::Bug(PlantedBug::SupersededByStranger)),
     ("written-plain", Plant::Bug(PlantedBug::WrittenPlain)),
     ("stale-key-taken", Plant::Bug(PlantedBug::StaleKeyTaken)),
+    ("erased-before-merge", Plant::Bug(PlantedBug::ErasedBeforeMerge)),
     ("hidden-moves", Plant::HiddenMoves),
     ("trusted-clock", Plant::TrustedClock),
 ];
