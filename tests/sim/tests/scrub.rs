@@ -480,3 +480,30 @@ fn damage_that_is_overwritten_during_a_scrub_is_not_called_lost() {
         play(seed, sizes, None, damage_is_overwritten_during_a_scrub);
     }
 }
+
+#[test]
+fn a_block_that_a_hosts_read_found_lost_is_still_reported_after_a_restart() {
+    play(0, Sizes { replicas: 1, ..Sizes::default() }, None, async |scene: Scene| {
+        let (writer, block) = (scene.host(), BlockRange::new(BLOCKS.start, 1));
+        let node = scene.leader().expect("it has one");
+        writer.attach(node).await;
+        writer.must_write(block).await;
+        scene.ask(node, async |node| node.pool().checkpoint().await.unwrap()).await;
+        for at in payload_on(&scene, node) {
+            assert!(scene.world.disk(node).rot(Path::new(POOL), at));
+        }
+        let restart = async || {
+            scene.machine(node).crash(Crash::PowerLoss);
+            scene.start_node(node);
+            scene.until("it leads", || scene.is_ready(node) && scene.leader().is_some()).await;
+        };
+        restart().await;
+        writer.attach(node).await;
+        let read =
+            ballast_sim::host::nbd::Command::Read { offset: block.start * 4096, length: 4096 };
+        assert!(writer.ask(read).await.is_err());
+        scene.world.sleep_ms(3_000).await;
+        restart().await;
+        assert_eq!(scene.node(node).admin().scrubbed().unrepaired, 1);
+    });
+}

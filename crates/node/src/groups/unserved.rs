@@ -18,8 +18,7 @@ pub(crate) struct Unserved {
 impl Unserved {
     pub(crate) fn add(&self, group_id: GroupId, block: u64) {
         let mut blocks = self.blocks.borrow_mut();
-        if blocks.len() < SCRUB_FINDINGS_MAX {
-            blocks.insert((group_id, block));
+        if blocks.len() < SCRUB_FINDINGS_MAX && blocks.insert((group_id, block)) {
             self.added.notify_one();
         }
     }
@@ -31,6 +30,11 @@ impl Unserved {
 
     pub(crate) fn count(&self, group_id: GroupId) -> u64 {
         self.blocks.borrow().range((group_id, 0)..=(group_id, u64::MAX)).count() as u64
+    }
+
+    /// Returns once a block has been added since the last wait.
+    pub(crate) async fn grown(&self) {
+        self.added.notified().await;
     }
 
     /// All of them, once there is one.

@@ -14,7 +14,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{GroupId, NodeId, NodeShard, Sequence};
 use ballast_cluster::health::Role;
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::replica::Written;
 use futures_util::future::join_all;
 
@@ -34,6 +34,8 @@ const DIFFERENCES_MAX: usize = 100;
 
 /// Pause before the blocks of failed reads are looked at again.
 const UNSERVED_PAUSE: Duration = Duration::from_secs(30);
+/// The same while more reads fail.
+const UNSERVED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Positions of one layer: a position is a layer's number times this, plus a block.
 const LAYER_BLOCKS: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
@@ -136,7 +138,6 @@ impl Repair {
     pub(crate) async fn run_unserved(self: Rc<Self>) {
         loop {
             let blocks = self.groups.unserved().some().await;
-            self.env.sleep(UNSERVED_PAUSE).await;
             for (group_id, block) in blocks {
                 let is_damaged = match self.groups.group(group_id) {
                     Some(group) => {
@@ -149,6 +150,9 @@ impl Repair {
                     self.groups.unserved().remove(group_id, block);
                 }
             }
+            // A look also stores the finding, so a new block does not wait for the pause.
+            timeout(&self.env, UNSERVED_PAUSE, self.groups.unserved().grown()).await;
+            self.env.sleep(UNSERVED_PAUSE_MIN).await;
         }
     }
 }
