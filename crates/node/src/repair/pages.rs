@@ -5,6 +5,7 @@
 
 use ballast_block::{ReplicaId, Sequence};
 use ballast_cluster::changes::{self, Motive};
+use ballast_cluster::health::handle;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
@@ -150,7 +151,7 @@ impl Repair {
                         if changes::waits_for_damaged(&self.cluster.state(), to) =>
                     {
                         self.groups.unserved().add(replica.group_id(), block.block);
-                        return Err(refused(waits_for_consent(block)));
+                        return Err(refused(self.waits_for_consent(replica, block)));
                     }
                     Err(NoCopy::Anywhere) if ask.history => hopeless.push(block),
                     Err(_) => {
@@ -183,14 +184,17 @@ impl Repair {
     }
 }
 
-/// The refusal of a page, which `ballastctl` shows as the reason why a change is blocked.
-fn waits_for_consent(damaged: DamagedBlock) -> String {
-    format!(
-        "no replica can read block {}, and the change would delete an original of it: save a copy \
-         (docs/guide/last-copy.md), then overwrite the block or run `ballastctl volume move \
-         --skip-damaged`",
-        damaged.block
-    )
+impl Repair {
+    /// The refusal of a page, which `ballastctl` shows as the reason why a change is blocked.
+    fn waits_for_consent(&self, replica: &Replica, damaged: DamagedBlock) -> String {
+        let name = self.cluster.state().volume_of_group(replica.group_id()).map_or_default(handle);
+        format!(
+            "no replica can read block {}, and the change would delete an original of it: save a \
+             copy (docs/guide/last-copy.md), then overwrite the block or run `ballastctl volume \
+             move {name} --skip-damaged`",
+            damaged.block
+        )
+    }
 }
 
 /// About how many bytes a round after this pin's would copy. A block may be written many times.
