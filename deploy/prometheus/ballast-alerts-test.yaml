@@ -249,6 +249,32 @@ tests:
               description: "Start n2. If that is impossible, `ballastctl pool accept-loss --node n1 --reason TEXT` goes on without the write, which may have been acknowledged."
               runbook: "docs/guide/trouble.md#write-in-doubt-ballastwriteindoubt"
               runbook_url: "https://git.example/ballast/docs/guide/trouble.md#write-in-doubt-ballastwriteindoubt"
+  - name: a recovered volume waits for a survivor, and a replica for a page of its map
+    interval: 1m
+    input_series:
+      - {series: 'ballast_survivor_awaited{job="a", instance="n1", shard="0", volume="db", peer="n2"}', values: '1x5 stale'}
+      - {series: 'ballast_map_unreadable{job="a", instance="n1", shard="0", volume="db", name="n1"}', values: '1x5 stale'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: BallastSurvivorAwaited}
+      - {eval_time: 7m, alertname: BallastMapUnreadable}
+      - eval_time: 2m
+        alertname: BallastSurvivorAwaited
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, instance: n1, shard: "0", volume: db, peer: n2}
+            exp_annotations:
+              summary: "db was recovered, and waits for n2, which may have later data"
+              description: "Start n2. If its disk is lost, `ballastctl pool replace --node n2 --force --reason TEXT` goes on without it."
+              runbook: "docs/guide/trouble.md#survivor-awaited-ballastsurvivorawaited"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#survivor-awaited-ballastsurvivorawaited"
+      - eval_time: 2m
+        alertname: BallastMapUnreadable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, instance: n1, shard: "0", volume: db, name: n1}
+            exp_annotations:
+              summary: "db waits on n1 for a page of its map that gives an I/O error"
+              description: "Check the disk and its cable, and start the nodes of any other replicas. If neither helps, `ballastctl pool accept-loss --node n1 --reason TEXT` goes on without the blocks of that page."
+              runbook: "docs/guide/trouble.md#map-unreadable-ballastmapunreadable"
+              runbook_url: "https://git.example/ballast/docs/guide/trouble.md#map-unreadable-ballastmapunreadable"
   - name: a replica stays suspect
     interval: 1m
     input_series:

@@ -27,6 +27,24 @@ groups:
           description: "Start {{ $labels.peer }}. If that is impossible, `ballastctl pool accept-loss --node {{ $labels.name }} --reason TEXT` goes on without the write, which may have been acknowledged."
           runbook: "docs/guide/trouble.md#write-in-doubt-ballastwriteindoubt"
           runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#write-in-doubt-ballastwriteindoubt{{ end }}'
+      - alert: BallastSurvivorAwaited
+        expr: ballast_survivor_awaited == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.volume }} was recovered, and waits for {{ $labels.peer }}, which may have later data"
+          description: "Start {{ $labels.peer }}. If its disk is lost, `ballastctl pool replace --node {{ $labels.peer }} --force --reason TEXT` goes on without it."
+          runbook: "docs/guide/trouble.md#survivor-awaited-ballastsurvivorawaited"
+          runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#survivor-awaited-ballastsurvivorawaited{{ end }}'
+      - alert: BallastMapUnreadable
+        expr: ballast_map_unreadable == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.volume }} waits on {{ $labels.name }} for a page of its map that gives an I/O error"
+          description: "Check the disk and its cable, and start the nodes of any other replicas. If neither helps, `ballastctl pool accept-loss --node {{ $labels.name }} --reason TEXT` goes on without the blocks of that page."
+          runbook: "docs/guide/trouble.md#map-unreadable-ballastmapunreadable"
+          runbook_url: '{{ with query "ballast:docs:info" }}{{ . | first | label "url" }}/guide/trouble.md#map-unreadable-ballastmapunreadable{{ end }}'
       - alert: BallastNodeDown
         # Two days, because maintenance may silence it for one.
         expr: |

@@ -326,7 +326,15 @@ fn waiting_for_node_2(test: &str) -> Cluster {
     wait::until_true("the status says what waits", 60, || {
         let status = output(&program.display().to_string(), &["--endpoint", &grpc, "status"]);
         let text = String::from_utf8_lossy_owned(status.stdout);
-        text.contains("waits for node-2") && text.contains("pool accept-loss --node node-1")
+        text.contains("volume demo waits for node-2")
+            && text.contains("pool accept-loss --node node-1")
+    });
+    let names_all = |line: &str| {
+        let parts = ["ballast_write_in_doubt{", "\"demo\"", "name=\"node-1\"", "peer=\"node-2\""];
+        parts.iter().all(|it| line.contains(it)) && line.ends_with(" 1")
+    };
+    wait::until_true("the alert's metric says so too", 60, || {
+        cluster.try_metrics(1).is_some_and(|it| it.lines().any(names_all))
     });
     cluster
 }

@@ -244,6 +244,11 @@ async fn one_volume_is_recovered(scene: &Scene) -> NodeId {
     writer.attach(N1).await;
     writer.must_write(BLOCKS).await;
     scene.level().await;
+    recover_from_last_replica(scene).await
+}
+
+/// Abandons the pools of all replicas but one, and returns the node that is left.
+async fn recover_from_last_replica(scene: &Scene) -> NodeId {
     let on = |id: &NodeId| scene.ballast.member(*id, scene.volume()).is_some();
     let with: Vec<NodeId> = scene.nodes().into_iter().filter(on).collect();
     let (&left, lost) = with.split_last().expect("it has three");
@@ -421,5 +426,76 @@ fn a_plan_never_refers_to_its_own_node_for_a_replica_that_it_lacks() {
         power_loss(&scene);
         let plan = scene.recover(N3, &[N1, N2]).await.expect("it is the one that is left");
         assert_eq!((plan.elsewhere, plan.gone.len()), (Vec::new(), 1));
+    });
+}
+
+#[test]
+fn a_recovered_replica_says_which_survivor_it_waits_for() {
+    play(0, Sizes { nodes: 6, replicas: 3, ..Sizes::default() }, None, async |scene: Scene| {
+        let (n6, lost) = (NodeId(6), [N1, N3, N5]);
+        let group_id = scene.member(N1).group().replica().group_id();
+        scene.machine(N2).crash(Crash::PowerLoss);
+        move_replica(&scene, N3, N4).await;
+        let writer = scene.host();
+        writer.attach(N1).await;
+        writer.must_write(BLOCKS).await;
+        scene.world.sleep_ms(1_000).await;
+        power_loss(&scene);
+        for id in [N2, N4, n6] {
+            scene.recover(id, &lost).await.expect("it is left");
+        }
+        [N2, N4, n6].into_iter().for_each(|id| scene.start_node(id));
+        let state = || scene.ballast.newest_state(&scene.world);
+        scene
+            .until("the cluster is recovered", || state().is_some_and(|it| it.generation() > 1))
+            .await;
+        scene.machine(N4).crash(Crash::PowerLoss);
+        let awaited = || scene.ballast.observation(&scene.world, N2)?.awaited_survivor(group_id);
+        scene.until("it names node 4", || awaited() == Some(N4)).await;
+        scene.start_node(N4);
+        scene.until("nothing waits", || awaited().is_none()).await;
+        scene.read_back(N2).await;
+    });
+}
+
+fn leases(scene: &Scene) -> usize {
+    crate::moves::volume(scene).leases.len()
+}
+
+#[test]
+fn the_recovery_of_one_volume_ends_the_leases_of_its_readers() {
+    play(0, Sizes { nodes: 5, replicas: 3, ..Sizes::default() }, None, async |scene: Scene| {
+        let writer = scene.host();
+        writer.attach(N1).await;
+        writer.must_write(BLOCKS).await;
+        scene.level().await;
+        for reader in [scene.host(), scene.host()] {
+            assert!(reader.take_lease(N1, LeaseMode::Readers, false, 10_000).await);
+        }
+        assert_eq!(leases(&scene), 2);
+        recover_from_last_replica(&scene).await;
+        scene.until("its leases have ended", || leases(&scene) == 0).await;
+    });
+}
+
+#[test]
+fn a_volume_that_has_kept_its_majority_keeps_its_lease() {
+    play(0, Sizes { nodes: 5, replicas: 3, ..Sizes::default() }, None, async |scene: Scene| {
+        let host = scene.host();
+        assert!(host.take_lease(N1, LeaseMode::SingleNodeWriter, false, 10_000).await);
+        host.attach(N1).await;
+        host.must_write(BLOCKS).await;
+        scene.level().await;
+        power_loss(&scene);
+        for id in [N1, N2] {
+            let plan = scene.recover(id, &[N3, N4, N5]).await.expect("it is left");
+            assert!(plan.groups[1].fate == Fate::HasMajority && plan.leased.is_empty(), "{plan:?}");
+        }
+        [N1, N2].into_iter().for_each(|id| scene.start_node(id));
+        scene.until("both serve", || scene.is_ready(N1) && scene.is_ready(N2)).await;
+        scene.world.sleep_ms(5_000).await;
+        host.attach(N2).await;
+        host.must_write(BLOCKS).await;
+        assert_eq!(leases(&scene), 1);
     });
 }

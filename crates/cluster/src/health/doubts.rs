@@ -1,5 +1,5 @@
-//! Which groups wait for absent nodes, because a replica's last write is damaged, and which wait
-//! for a disk that fails to read a replica's map.
+//! Which groups wait for absent nodes, after a damaged last write or a recovery, and which wait for
+//! a disk that fails to read a replica's map.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +32,12 @@ impl Observation {
     /// The shards that have such a replica.
     pub fn shards_in_doubt(&self) -> impl Iterator<Item = NodeShard> {
         self.with_doubts().map(|(place, _)| place)
+    }
+
+    /// A node that a recovered group waits for, because it may have later data.
+    pub fn awaited_survivor(&self, group_id: GroupId) -> Option<NodeId> {
+        self.by_place()
+            .find_map(|(_, it)| it.awaited_survivors.get(&group_id.0).copied().map(NodeId))
     }
 
     /// The replicas whose maps can't be loaded, by place and group.

@@ -361,6 +361,10 @@ pub struct NodeReportV1 {
     /// The groups whose replicas here do not run, because loading their maps gives an I/O error.
     #[prost(uint64, repeated, tag = "82")]
     pub unloaded: Vec<u64>,
+    /// The recovered groups whose replicas here do not campaign, each with the surviving node that
+    /// may have later data and does not answer.
+    #[prost(btree_map = "uint64, uint32", tag = "83")]
+    pub awaited_survivors: std::collections::BTreeMap<u64, u32>,
 }
 
 /// The progress of a pool's erasure.

@@ -15,6 +15,8 @@ use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gau
 use openraft::async_runtime::WatchReceiver;
 
 use super::Admin;
+use crate::groups::Cover;
+use crate::groups::doubt::{self, survivors};
 use crate::hosts::KINDS;
 use crate::peers::links::Lane;
 use crate::repair::Finding;
@@ -66,7 +68,9 @@ const COUNTERS: [(&str, &str); 30] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 70] = [
+const GAUGES: [(&str, &str); 72] = [
+    ("ballast_survivor_awaited", "A recovered replica waits for that node, which may have more."),
+    ("ballast_map_unreadable", "A replica waits for a page of its map that gives an I/O error."),
     ("ballast_write_in_doubt", "A replica's damaged last write waits for that absent node."),
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
@@ -367,7 +371,7 @@ fn volumes(admin: &Admin) {
 
 fn recovery(admin: &Admin) {
     gauge!("ballast_recovery_seconds").set(admin.opened_in.as_secs_f64());
-    for doubt in crate::groups::doubt::waiting(&admin.groups, crate::groups::Cover::All) {
+    for doubt in doubt::waiting(&admin.groups, Cover::All) {
         let volume = match GroupId(doubt.group_id) {
             GroupId::CLUSTER => CLUSTER_GROUP.to_owned(),
             group_id => volume_name(admin, group_id),
@@ -378,6 +382,15 @@ fn recovery(admin: &Admin) {
             let labels = [("volume", volume.clone()), ("name", own), ("peer", peer)];
             gauge!("ballast_write_in_doubt", &labels).set(1.0);
         }
+    }
+    for (group_id, node) in survivors::awaited(&admin.groups, Cover::All) {
+        let labels = [("volume", volume_name(admin, group_id)), ("peer", peer_name(admin, node))];
+        gauge!("ballast_survivor_awaited", &labels).set(1.0);
+    }
+    for group_id in admin.groups.unloaded(Cover::All).into_iter().map(GroupId) {
+        let own = peer_name(admin, admin.config.node);
+        let labels = [("volume", volume_name(admin, group_id)), ("name", own)];
+        gauge!("ballast_map_unreadable", &labels).set(1.0);
     }
     let found = &admin.recovery;
     for (name, value) in [

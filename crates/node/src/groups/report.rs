@@ -81,10 +81,15 @@ impl Groups {
             kept_keys: keys::kept(&stored),
             stray_clones: bases::stray_clones(self, &stored),
             unloaded: self.unloaded(cover),
+            awaited_survivors: doubt::survivors::awaited(self, cover)
+                .into_iter()
+                .map(|(id, node)| (id.0, node.0))
+                .collect(),
         }
     }
 
-    fn unloaded(&self, cover: Cover) -> Vec<u64> {
+    /// The groups whose replicas here wait for a page of their maps.
+    pub(crate) fn unloaded(&self, cover: Cover) -> Vec<u64> {
         let listed = match cover {
             Cover::All => self.pool.replicas(),
             Cover::Group(id) => {

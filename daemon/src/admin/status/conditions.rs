@@ -56,7 +56,7 @@ fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
         UNAVAILABLE if kept.next().is_none() => Effect::DataLoss,
         "blocks-damaged" if kept.all(|it| seen.report(it).is_some()) => Effect::DataLoss,
         "map-damaged" if all_maps_are_damaged(seen, volume) => Effect::DataLoss,
-        UNAVAILABLE | "write-in-doubt" | "writes-wait" => Effect::Inaccessible,
+        UNAVAILABLE | "write-in-doubt" | "survivor-awaited" | "writes-wait" => Effect::Inaccessible,
         _ => Effect::Degraded,
     }
 }

@@ -1,5 +1,5 @@
 //! Reports the groups that wait for an absent node, because only that node can tell whether a
-//! damaged last write was acknowledged.
+//! damaged last write was acknowledged, or whether it has later data than a recovered replica.
 
 use ballast_api::v1 as api;
 use ballast_block::GroupId;
@@ -29,4 +29,19 @@ pub fn of_group(
     );
     let severity = api::ClusterHealth::Unavailable;
     Some(reason(severity, "write-in-doubt", volume.unwrap_or_default(), message))
+}
+
+/// The reason for a recovered volume without a leader, if it waits for another survivor.
+pub fn of_survivor(
+    seen: &StatusReport,
+    group_id: GroupId,
+    volume: &str,
+) -> Option<api::HealthReason> {
+    let node = seen.name_of(seen.awaited_survivor(group_id)?);
+    let message = format!(
+        "volume {volume} was recovered, and waits for {node}, which may have later data. Start \
+         {node}. If its disk is lost, `ballastctl pool replace --node {node} --force --reason TEXT` \
+         goes on without it"
+    );
+    Some(reason(api::ClusterHealth::Unavailable, "survivor-awaited", volume, message))
 }

@@ -44,6 +44,7 @@ pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthR
     match status_report.redundancy(volume) {
         Redundancy::Unavailable => {
             reasons.extend(doubts::of_group(status_report, volume.group_id, Some(name)));
+            reasons.extend(doubts::of_survivor(status_report, volume.group_id, name));
             let message = unavailable(status_report, volume);
             reasons.push(reason(api::ClusterHealth::Unavailable, UNAVAILABLE, name, message));
         }
@@ -53,7 +54,11 @@ pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthR
             name,
             degraded(status_report, volume),
         )),
-        Redundancy::Ok | Redundancy::Unknown => {}
+        // Without a quorum, this node may not have learnt that a new volume became ready.
+        Redundancy::Unknown => {
+            reasons.extend(doubts::of_group(status_report, volume.group_id, Some(name)));
+        }
+        Redundancy::Ok => {}
     }
     for add in [stalled, map_unreadable, map_damaged, waiting, scrubbed] {
         add(status_report, volume, &mut reasons);
@@ -117,9 +122,9 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
         );
     }
     let in_doubt = status_report.doubt(volume.group_id).map(|_| "write-in-doubt");
-    if let Some(code) =
-        in_doubt.or(unloaded(status_report, volume).next().map(|_| "map-unreadable"))
-    {
+    let awaits = status_report.awaited_survivor(volume.group_id).map(|_| "survivor-awaited");
+    let is_unloaded = unloaded(status_report, volume).next().map(|_| "map-unreadable");
+    if let Some(code) = in_doubt.or(awaits).or(is_unloaded) {
         return format!("volume {name} has no leader, and hosts wait: do what `{code}` says");
     }
     if volume.is_switching() {

@@ -9,7 +9,7 @@
 //! runs as a suspect.
 
 mod log_report;
-pub(super) mod survivors;
+pub(crate) mod survivors;
 mod verdict;
 
 use std::cell::RefCell;
@@ -48,6 +48,8 @@ pub(super) struct Doubts {
     pub(super) resolved: Notify,
     /// Held for a round of questions.
     round: Mutex<()>,
+    /// The surviving node that each recovered replica waits for.
+    survivors: RefCell<BTreeMap<GroupId, NodeId>>,
 }
 
 impl Doubts {

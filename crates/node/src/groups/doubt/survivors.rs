@@ -8,7 +8,7 @@
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeShard, ReplicaId};
+use ballast_block::{Feature, GroupId, NodeId, NodeShard, ReplicaId};
 use ballast_cluster::ReplicaState;
 use ballast_cluster::health::handle;
 use ballast_raft_store::replica::Replica;
@@ -16,8 +16,8 @@ use ballast_raft_store::types::{log_id, term_of};
 use ballast_volume::group::Group;
 
 use super::log_report::LogReportAskV1;
-use crate::groups::Groups;
 use crate::groups::fetch::is_own_pool_of;
+use crate::groups::{Cover, Groups};
 use crate::peers::calls::Callee;
 use crate::peers::connection::PeerError;
 
@@ -42,12 +42,28 @@ enum Wait {
 pub(in crate::groups) fn compare_before_campaigning(groups: &Rc<Groups>, group: &Group) {
     if ends_in_recovery(group.replica()) {
         let hold = group.hold_elections();
-        let waiting = wait(Rc::downgrade(groups), group.replica().clone());
+        let (weak, replica) = (Rc::downgrade(groups), group.replica().clone());
         groups.env.spawn(async move {
-            waiting.await;
+            wait(&weak, &replica).await;
+            if let Some(groups) = weak.upgrade() {
+                groups.doubts.survivors.borrow_mut().remove(&replica.group_id());
+            }
             drop(hold);
         });
     }
+}
+
+/// The groups of this shard that wait for a survivor which does not answer, each with that node.
+pub(crate) fn awaited(groups: &Groups, cover: Cover) -> Vec<(GroupId, NodeId)> {
+    let is_covered = |&(id, _): &(GroupId, NodeId)| [Cover::All, Cover::Group(id)].contains(&cover);
+    groups
+        .doubts
+        .survivors
+        .borrow()
+        .iter()
+        .map(|(&id, &node)| (id, node))
+        .filter(is_covered)
+        .collect()
 }
 
 fn ends_in_recovery(replica: &Replica) -> bool {
@@ -55,23 +71,29 @@ fn ends_in_recovery(replica: &Replica) -> bool {
 }
 
 /// Until the replica may campaign, has followed a leader, or is stopped.
-async fn wait(groups: Weak<Groups>, replica: Replica) {
+async fn wait(groups: &Weak<Groups>, replica: &Replica) {
     let mut logged = Wait::OldState;
     while let Some(groups) = groups.upgrade()
         && let Some(group) = groups.group(replica.group_id())
         && group.replica().id() == replica.id()
-        && ends_in_recovery(&replica)
-        && let Some(reason) = reason_to_wait(&groups, &replica).await
+        && ends_in_recovery(replica)
+        && let Some(reason) = reason_to_wait(&groups, replica).await
     {
         // While another task starts or stops the member, the elections stay held.
         if let Wait::LaterLog(_) = reason
             && !groups.changing.borrow().contains(&replica.group_id())
         {
-            log(&groups, &replica, reason);
-            return give_way(&groups, &replica).await;
+            log(&groups, replica, reason);
+            return give_way(&groups, replica).await;
         }
+        match reason {
+            Wait::NoAnswer(place) => {
+                groups.doubts.survivors.borrow_mut().insert(replica.group_id(), place.node)
+            }
+            _ => groups.doubts.survivors.borrow_mut().remove(&replica.group_id()),
+        };
         if reason != logged && group.uptime() >= QUIET_FOR {
-            log(&groups, &replica, reason);
+            log(&groups, replica, reason);
             logged = reason;
         }
         groups.env.sleep(PAUSE).await;

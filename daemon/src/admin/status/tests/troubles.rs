@@ -401,6 +401,24 @@ fn a_replica_that_waits_for_a_page_of_its_map_is_named_with_the_way_out() {
 }
 
 #[test]
+fn a_recovered_volume_names_the_survivor_that_it_waits_for() {
+    let mut report = well(3);
+    for id in 1..=3 {
+        let waiting = node(&mut report, id);
+        waiting.awaited_survivors = [(waiting.replicas.remove(1).group_id, 3)].into();
+    }
+    assert_says(&report, &["db was recovered, and waits for n3", "replace --node n3 --force"], &[]);
+}
+
+#[test]
+fn a_disk_that_stalls_is_named() {
+    let mut report = well(3);
+    node(&mut report, 2).disk_stalls = true;
+    let reason = status(&report).reasons.into_iter().find(|it| it.code == "disk-stalled").unwrap();
+    assert!(reason.message.contains("of n2 has not answered"), "{}", reason.message);
+}
+
+#[test]
 fn a_diverged_replica_is_not_said_to_catch_up() {
     let mut report = well(3);
     let diverged = replica(&mut report, 3);
