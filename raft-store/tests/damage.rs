@@ -153,7 +153,7 @@ fn one_damaged_header_anywhere() {
                         });
                         assert_eq!(suspicious, lost.collect(), "batch {index}");
                     } else {
-                        // R4: the batch and all later ones count as never written.
+                        // R4 and R6: the batch and all later ones are dropped.
                         assert_eq!(
                             ids(&opened.replay),
                             sample.records(|batch| batch.sequence < hit.sequence)
@@ -239,7 +239,7 @@ fn damaged_payload_is_known_or_torn() {
                     let (disk, opened) = open_on_disk(&image).await;
                     assert!(suspicious(&opened).is_empty());
                     if !sample.is_proven(hit.sequence) {
-                        // R4.
+                        // R6.
                         let expected = sample.records(|batch| batch.sequence < hit.sequence);
                         assert_eq!(ids(&opened.replay), expected);
                         goes_on(&disk, opened).await;
@@ -284,6 +284,20 @@ fn a_seal_makes_the_last_batch_provable() {
             assert!(opened.replay.is_empty());
             assert_eq!(suspicious(&opened).len(), if is_sealed { 2 } else { 0 });
         }
+    });
+}
+
+#[test]
+fn a_last_header_whose_padding_alone_is_wrong_is_whole() {
+    run(async {
+        let env = MemoryEnv::default();
+        format(&env, &path()).await;
+        let streams = reopen(&env, &path()).await.unwrap().streams;
+        let last = append(&streams, 1, 1, 1);
+        streams.flush().await.unwrap();
+        let mut image = env.image(&path());
+        image.rot(last.header.0, 4000);
+        assert_eq!(ids(&open_image(&image).await.unwrap().replay), [(1, 1)]);
     });
 }
 

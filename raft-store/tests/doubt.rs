@@ -8,10 +8,12 @@ use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::crash::{IN_FLIGHT, Random, crash};
 use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
-use ballast_block::ReplicaId;
+use ballast_block::{Level, ReplicaId};
 use ballast_env::clock::Clock;
+use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::pool::Pool;
-use ballast_raft_store::types::{LogId, log_id};
+use ballast_raft_store::replica::Health;
+use ballast_raft_store::types::{EntryPayload, LogId, Vote, log_id};
 use futures_util::future::join_all;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
@@ -175,5 +177,29 @@ fn a_doubtful_entry_known_to_be_committed_counts_as_damaged() {
         assert_eq!(replica.doubtful_entry(), None);
         assert_eq!(replica.damaged_entries(), [log_id(1, LAST)]);
         assert_eq!(opened.last().await, Some(log_id(1, LAST)));
+    });
+}
+
+#[test]
+fn a_damaged_control_entry_in_the_last_write_puts_only_its_replica_in_doubt() {
+    run(async {
+        let env = MemoryEnv::default();
+        store::format(&env, &path()).await;
+        let (pool, _) = store::open(&env, &path()).await.unwrap();
+        pool.raise_level(Level::NEWEST).await.unwrap();
+        for id in [2, 1] {
+            let replica = pool.create_replica(store::descriptor(id)).await.unwrap();
+            replica.log().save_vote(&Vote::new(1, 3)).await.unwrap();
+            append(&replica, vec![write(0, 0, blocks(1, id))]).await.unwrap();
+        }
+        let body = Body::Control(vec![0xa5; 4096].into());
+        let control = EntryPayload::Normal(Command { origin: Origin::default(), body });
+        append(&pool.replica(ReplicaId(1)).unwrap(), vec![store::entry(1, control)]).await.unwrap();
+        let mut image = env.image(&path());
+        image.rot(image.place_of(&[0xa5; 4096]), 77);
+        let (pool, _) = store::open(&MemoryEnv::with_image(&path(), image), &path()).await.unwrap();
+        let [hit, other] = [1, 2].map(|id| pool.replica(ReplicaId(id)).unwrap());
+        assert_eq!(hit.last(), Some(log_id(1, 0)));
+        assert!(hit.tail_doubt() != Health::Good && other.tail_doubt() == Health::Good);
     });
 }

@@ -9,7 +9,7 @@ use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::guide::{Section, Shell};
 use ballast_e2e::plain::Plain;
 use ballast_e2e::process::{Running, output, run};
-use ballast_e2e::scratch::Scratch;
+use ballast_e2e::scratch::{Scratch, program};
 use ballast_e2e::verify::Verify;
 use ballast_e2e::wait::until_true;
 use ballast_secure::Certificates;
@@ -438,6 +438,26 @@ fn a_development_cluster_has_tls_on_request() {
     let line = |words| dev.log().lines().find(|it| it.contains(words)).unwrap().to_owned();
     assert!(shell.run(&line("nbdinfo")).contains("with TLS"));
     assert!(!shell.run(&line(" status")).contains("plain-text"));
+}
+
+/// The node has a network namespace of its own, where nobody else reaches its wildcard address.
+#[test]
+fn a_node_that_strangers_can_reach_is_open_and_passes_only_if_its_file_says_so() {
+    let plain = Plain::described("open", 1);
+    plain.edit(1, "nbd = [\"127.0.0.1", "nbd = [\"0.0.0.0");
+    plain.format(1, &[]);
+    let script = "ip link set lo up; $0 run --config $1 2>/dev/null & trap 'kill $!; wait' EXIT
+        ask=\"$2 --endpoint http://127.0.0.1:$3 status\"
+        for _ in $(seq 600); do $ask -o json | grep -q '\"health\": \"open\"' && break; sleep .1; done
+        $ask --exit-code; echo \"exit code $?\"";
+    let (ballastd, ctl) = (ballast_e2e::plain::ballastd(), program("ballastctl"));
+    let (file, port) = (plain.file(1), plain.ports(1).grpc.to_string());
+    let words = ["-n", "bash", "-c", script, &ballastd, &file, ctl.to_str().unwrap(), &port];
+    let said = run("unshare", &words);
+    assert!(said.contains("nodes-open") && said.contains("exit code 0"), "{said}");
+    plain.edit(1, "insecure = true\n", "");
+    let said = run("unshare", &words);
+    assert!(said.contains("nodes-open") && said.contains("exit code 3"), "{said}");
 }
 
 mod long {

@@ -91,6 +91,9 @@ fn the_previous_release_is_updated_node_by_node_and_put_back() {
     let before = cluster.scratch.file("copy.raw");
     run("nbdcopy", &[&cluster.uri_of(1, "copy"), &before]);
 
+    // The upgrade step for a cluster without TLS, on one node of three.
+    let file = std::fs::read_to_string(cluster.config(1)).unwrap();
+    std::fs::write(cluster.config(1), format!("insecure = true\n{file}")).unwrap();
     for program in [&new, &old, &new] {
         update(&mut cluster, &mut load, program);
     }

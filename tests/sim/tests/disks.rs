@@ -151,6 +151,36 @@ fn a_failing_disk_loses_its_leaders_and_then_its_replicas() {
     });
 }
 
+/// How long the copy of 8 MiB to a new replica takes while a host is active, in milliseconds.
+async fn time_of_copy(scene: &Scene, host: &ScriptHost) -> u64 {
+    let received = || [4, 5].map(|id| scene.node(NodeId(id)).admin().resyncs().received);
+    let (mut began, mut wrote_at) = (None, 0);
+    while received().iter().sum::<u64>() < 7 << 20 {
+        if scene.world.now_ms() >= wrote_at + 200 {
+            host.must_write(BlockRange::new(3000, 1)).await;
+            wrote_at = scene.world.now_ms();
+        }
+        began = began.or((received() != [0, 0]).then(|| scene.world.now_ms()));
+        scene.world.sleep_ms(10).await;
+    }
+    scene.world.now_ms() - began.expect("it takes time")
+}
+
+#[test]
+fn active_hosts_slow_the_drain_of_a_failing_disk_no_more_than_a_repair() {
+    holds(small_segments(3), async |scene, host| {
+        let ((), took) = tokio::join!(biased; fail_reads(scene, host), time_of_copy(scene, host));
+        assert!(took < 900, "{took} ms");
+    });
+    holds(small_segments(3), async |scene, host| {
+        write_blocks(host, 0..2048).await;
+        purge_logs(scene).await;
+        scene.ask(N2, async |it: Node| it.admin().drain(N2).await).await.unwrap();
+        let took = time_of_copy(scene, host).await;
+        assert!(took > 1_200, "an ordinary drain takes only {took} ms");
+    });
+}
+
 #[test]
 fn an_only_replica_leaves_a_failing_disk_if_all_of_it_can_be_read() {
     holds(small_segments(1), async |scene, host| {
