@@ -2,7 +2,7 @@
 # `directory` and `nodes`. Unknown values are rejected.
 
 # A pattern for each pool of a node, such as /dev/disk/by-id/nvme-*. A node that joins FORMATS the
-# one empty disk that matches, and leaves all others alone. The order never changes.
+# one empty disk that matches, and leaves all others alone.
 disks: []
 
 # Instead of `disks`: a folder on each node, and the size of the pool's file in it, such as 100GiB.

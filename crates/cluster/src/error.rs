@@ -182,8 +182,8 @@ pub enum Refusal {
     MemberOnOtherShard { node: NodeId, pool: PoolId, shard: ShardId, member: ReplicaId },
     /// See the message.
     #[error(
-        "pool {pool} belongs to {known} of its node and was started on {reported}: put the node's \
-         pools back in their order in the configuration"
+        "pool {pool} belongs to {known} of its node and was started on {reported}, because the \
+         pool has not recorded its shard yet: list the node's disks in the order of their shards"
     )]
     PoolShardDiffers { pool: PoolId, known: ShardId, reported: ShardId },
     /// See the message.

@@ -54,8 +54,8 @@ fn a_pool_keeps_its_shard() {
         assert_eq!(refusal.code(), RefusalCode::FailedPrecondition);
     }
     let text = refused(state.apply(start(0, 21, 2))).to_string();
-    let remedy = "belongs to shard-1 of its node and was started on shard-0: put the node's pools \
-                  back in their order in the configuration";
+    let remedy = "belongs to shard-1 of its node and was started on shard-0, because the pool has \
+                  not recorded its shard yet: list the node's disks in the order of their shards";
     assert!(text.ends_with(remedy), "{text}");
     assert_eq!(state, before);
     assert_eq!(state.apply(start(1, 21, 2)), Reply::Done);
