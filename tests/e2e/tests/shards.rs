@@ -31,6 +31,9 @@ fn start(test: &str, nodes: u32, pools: u32) -> (Cluster, BTreeMap<u64, String>)
     let more = more.iter().map(|word| word.to_string()).collect();
     let cluster =
         Cluster::with(test, &Options { nodes, volume_mib: 128, more, ..Options::default() });
+    // A node is ready with its first pool.
+    let has_all = |node| self::pools(&cluster, 1, node).len() as u32 == pools;
+    wait::until_true("the cluster has all pools", 60, || (1..=nodes).all(has_all));
     let replicas = nodes.to_string();
     for number in 0..2 * pools {
         if volumes(&cluster, 1).len() as u32 == pools {

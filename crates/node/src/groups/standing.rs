@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{PoolId, ShardId};
+use ballast_block::{Level, PoolId, ShardId};
 use ballast_cluster::{
     ClusterState, Command, NodeBooted, Past, Pool, PoolSpace, PoolState, Refusal, RegisterNode,
     Reply,
@@ -20,6 +20,8 @@ use crate::peers::admission::{OUTLIVED, is_outlived, superseded};
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a start that the cluster group refused is announced again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// How long a refused pool waits to hear of a rise of the feature level.
+const RISE_LAG_MAX: Duration = Duration::from_millis(500);
 /// Longest wait of an accepted start for [`is_vote_recorded`].
 const VOTE_RECORD_MAX: Duration = Duration::from_secs(2);
 
@@ -173,11 +175,20 @@ pub(super) async fn keep_registered(groups: &Groups) {
     }
 }
 
+/// Whether the cluster's level is above `level`. A new cluster rises while its nodes start, and
+/// refuses the starts that the rise has overtaken. Those are repeated once their pools are raised.
+async fn has_risen_above(groups: &Groups, level: Level) -> bool {
+    level < Level::NEWEST
+        && groups.cluster.until(&groups.env, RISE_LAG_MAX, |state| state.level() > level).await
+}
+
 /// Proposes one step of the announcement, and returns whether the cluster accepted it. Pauses first
 /// if the caller has to retry.
 async fn is_taken(groups: &Rc<Groups>, command: &Command) -> bool {
+    let level = groups.pool.level();
     let pause = match groups.cluster.propose(command).await {
         Ok(Reply::Done) => return true,
+        Ok(Reply::Refused(_)) if has_risen_above(groups, level).await => Duration::ZERO,
         Ok(Reply::PoolOlder { known }) => {
             // Retry with `known` attached. That proves that the report comes from a live process,
             // and is not a delayed one from an earlier start.
