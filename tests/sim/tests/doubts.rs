@@ -8,6 +8,7 @@ use ballast_cluster::LeaseMode;
 use ballast_cluster::health::Doubt;
 use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
+use ballast_raft_store::replica::Health;
 use ballast_sim::ballast::{Act, POOL, Sizes};
 use ballast_sim::env::disk::DiskImage;
 use ballast_sim::machine::Crash;
@@ -17,10 +18,13 @@ use crate::forgotten::holds;
 use crate::last_write::{
     BLOCK, LAST, image, lose_power, payload, rot, tear_a_write, tear_with, writer_at_2,
 };
+use crate::moves::{move_replica, watched};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
+const N4: NodeId = NodeId(4);
+const N5: NodeId = NodeId(5);
 
 const OTHER: BlockRange = BlockRange { start: 0, count: 4 };
 
@@ -132,6 +136,37 @@ fn a_node_that_starts_without_the_disk_proves_nothing() {
         scene.world.disk(N1).restore_file(Path::new(POOL), Some(&disk));
         scene.end().await;
     });
+}
+
+/// Node 3 returns with a damaged last header, and with a log and a cluster state that name only
+/// replicas which are gone. Their answers say nothing about the write.
+#[test]
+fn a_damaged_header_waits_for_the_members_that_joined_meanwhile() {
+    let script = async |scene: Scene| {
+        let writer = writer_at_2(&scene).await;
+        let (before, group_id) = (image(&scene, N3), group_of(&scene));
+        writer.must_write(LAST).await;
+        scene.world.sleep_ms(30).await;
+        lose_power(&scene, &[N3]);
+        damage(&scene, N3, &before, FIELDS);
+        let replica_on = |node| {
+            let replicas = scene.ballast.running(node)?.pool().replicas();
+            replicas.into_iter().find(|replica| replica.group_id() == group_id)
+        };
+        for (old, new) in [(N1, N4), (N2, N5)] {
+            move_replica(&scene, old, new).await;
+            scene.until("the old replica is freed", || replica_on(old).is_none()).await;
+        }
+        // Without a leader of the cluster group, node 3 keeps its old state.
+        lose_power(&scene, &[N4, N5]);
+        scene.set_cut(&[(1, 2)], true);
+        scene.world.sleep_ms(5_000).await;
+        scene.start_node(N3);
+        scene.world.sleep_ms(10_000).await;
+        assert_ne!(replica_on(N3).expect("it is kept").health(), Health::Good);
+        scene.end().await;
+    };
+    play(0, Sizes { nodes: 5, ..Sizes::default() }, None, move |scene| watched(scene, script));
 }
 
 async fn write_through(scene: &Scene, node: NodeId) -> ScriptHost {

@@ -1,23 +1,100 @@
 //! The call by which a replica in doubt, or a recovered one, learns where another's log ends.
 
-use ballast_raft_store::replica::Health;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, ShardId};
+use ballast_cluster::ReplicaState;
+use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{LogId, log_id, term_of};
 use prost::Message;
 
 use crate::groups::Groups;
-use crate::peers::calls::{Call, Tag, refused};
+use crate::groups::fetch::is_own_pool_of;
+use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 use crate::peers::wire::Frame;
 
-/// Asks for a [`LogReportV1`].
+/// Longest wait for a member's reply; the next round asks again.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Asks for a [`LogAnswerV1`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LogReportAskV1 {}
 
 impl Call for LogReportAskV1 {
     const TAG: Tag = Tag::LogReport;
     const LANE: Lane = Lane::Control;
-    type Reply = LogReportV1;
+    type Reply = LogAnswerV1;
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LogAnswerV1 {
+    /// `None` if the pool does not hold the replica.
+    #[prost(message, optional, tag = "1")]
+    log: Option<LogReportV1>,
+    /// The members that the answering node knows. The caller may have missed a change of members.
+    #[prost(message, repeated, tag = "2")]
+    members: Vec<MemberV1>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct MemberV1 {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(uint32, tag = "2")]
+    node: u32,
+    #[prost(uint32, tag = "3")]
+    shard: u32,
+    /// The member's acknowledgements may have counted.
+    #[prost(bool, tag = "4")]
+    pub(super) votes: bool,
+}
+
+impl MemberV1 {
+    fn new(id: ReplicaId, place: NodeShard, votes: bool) -> Self {
+        Self { id: id.0, node: place.node.0, shard: place.shard.0, votes }
+    }
+
+    pub(super) fn id(&self) -> ReplicaId {
+        ReplicaId(self.id)
+    }
+
+    pub(super) fn place(&self) -> NodeShard {
+        NodeId(self.node).at(ShardId(self.shard))
+    }
+}
+
+/// The members that the log of the local replica names, and those that the cluster records. The
+/// volume may have moved since the log ended, or a damaged write may have changed its voters.
+pub(super) fn known_members(
+    groups: &Groups,
+    group_id: GroupId,
+    local: Option<&Replica>,
+) -> BTreeMap<ReplicaId, MemberV1> {
+    let (state, home) = (groups.cluster.state(), groups.home_of(group_id));
+    let recorded = state.replicas_of(group_id).map(|replica| {
+        MemberV1::new(replica.id, state.place_of(replica), replica.state == ReplicaState::Ready)
+    });
+    let in_log = local.map_or_default(Replica::members).into_iter();
+    let in_log = in_log.map(|(id, (member, votes))| MemberV1::new(id, member.place(home), votes));
+    // Where both name a member, the log decides whether the member votes.
+    recorded.chain(in_log).map(|member| (member.id(), member)).collect()
+}
+
+/// Asks the member `id` at `place` for its report and for the members that its node knows. Returns
+/// `None` if the member does not answer from the pool that should hold it.
+pub(super) async fn ask_for_report(
+    groups: &Groups,
+    group_id: GroupId,
+    id: ReplicaId,
+    place: NodeShard,
+) -> Option<(LogReportV1, Vec<MemberV1>)> {
+    let callee = Callee::replica(place, group_id, id);
+    let answer = groups.links.ask(callee, &LogReportAskV1 {}, ANSWER_MAX).await.ok()?;
+    let without_log = || is_own_pool_of(groups, place, id).then(LogReportV1::default);
+    Some((answer.log.or_else(without_log)?, answer.members))
 }
 
 /// What a member's log holds. The default is that of a member without a log.
@@ -66,9 +143,28 @@ pub(crate) async fn answer_log_report(
     groups: &Groups,
     frame: &Frame,
     _ask: LogReportAskV1,
-) -> Result<LogReportV1, PeerError> {
+) -> Result<LogAnswerV1, PeerError> {
     let replica = groups.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
-    let replica = replica.ok_or(PeerError::ReplicaNotHere)?;
+    let members =
+        Vec::from_iter(known_members(groups, frame.group_id, replica.as_ref()).into_values());
+    let is_kept =
+        groups.cluster.state().replicas_of(frame.group_id).any(|one| one.state.may_serve());
+    let log = match &replica {
+        Some(replica) => Some(report_on(groups, frame, replica).await?),
+        // The caller stops asking when its copy of the cluster's state shows the deletion.
+        None if frame.group_id != GroupId::CLUSTER && !is_kept => {
+            return Err(refused("the volume is deleted, or not known here yet"));
+        }
+        None => None,
+    };
+    Ok(LogAnswerV1 { log, members })
+}
+
+async fn report_on(
+    groups: &Groups,
+    frame: &Frame,
+    replica: &Replica,
+) -> Result<LogReportV1, PeerError> {
     if replica.has_diverged() {
         return Ok(LogReportV1::default());
     }

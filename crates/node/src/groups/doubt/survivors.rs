@@ -15,17 +15,11 @@ use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::{log_id, term_of};
 use ballast_volume::group::Group;
 
-use super::log_report::LogReportAskV1;
-use crate::groups::fetch::is_own_pool_of;
+use super::log_report::ask_for_report;
 use crate::groups::{Cover, Groups};
-use crate::peers::calls::Callee;
-use crate::peers::connection::PeerError;
 
 /// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(250);
-
-/// Longest wait for a survivor's reply; the next round asks again.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// How long the survivors may take to start and elect a leader before the log names the wait.
 const QUIET_FOR: Duration = Duration::from_secs(10);
@@ -128,16 +122,12 @@ async fn reason_to_wait(groups: &Groups, replica: &Replica) -> Option<Wait> {
         return None;
     }
     for (id, place) in passed_over(groups, replica) {
-        let callee = Callee::replica(place, replica.group_id(), id);
-        match groups.links.ask(callee, &LogReportAskV1 {}, ANSWER_MAX).await {
-            Ok(report) => {
-                let end = log_id(report.unforced_term, report.unforced_index);
-                if Some(end) > replica.end_before_recovery() {
-                    return Some(Wait::LaterLog(place));
-                }
-            }
-            Err(PeerError::ReplicaNotHere) if is_own_pool_of(groups, place, id) => {}
-            Err(_) => return Some(Wait::NoAnswer(place)),
+        let Some((report, _)) = ask_for_report(groups, replica.group_id(), id, place).await else {
+            return Some(Wait::NoAnswer(place));
+        };
+        let end = log_id(report.unforced_term, report.unforced_index);
+        if Some(end) > replica.end_before_recovery() {
+            return Some(Wait::LaterLog(place));
         }
     }
     None

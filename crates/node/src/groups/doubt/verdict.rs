@@ -8,24 +8,21 @@
 //! | a member's log is [complete](LogReportV1::is_complete_for) | is dropped if that log lacks it | ended no later than that log |
 //! | every voter has answered from its own pool, or that pool was abandoned | is dropped | ended no later than the longest log |
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId};
-use ballast_cluster::{ClusterState, ReplicaState, roster};
+use ballast_block::{Feature, GroupId, NodeId, ReplicaId};
+use ballast_cluster::{ClusterState, roster};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::{Health, Remains, Replica};
 use ballast_raft_store::types::LogId;
 use bytes::Bytes;
 
-use super::log_report::{LogReportAskV1, LogReportV1};
-use crate::groups::fetch::{Told, is_own_pool_of};
-use crate::groups::{Groups, member_of};
-use crate::peers::calls::{Call, Callee};
-use crate::peers::connection::PeerError;
-
-/// Longest wait for a member's reply; the next round asks again.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+use super::log_report::{
+    ANSWER_MAX, LogReportAskV1, LogReportV1, MemberV1, ask_for_report, known_members,
+};
+use crate::groups::Groups;
+use crate::groups::fetch::Told;
+use crate::peers::calls::Call;
 
 /// What becomes of an entry in doubt.
 pub(super) enum OnEntry {
@@ -63,30 +60,47 @@ impl Absent {
     }
 }
 
-/// Another member of the group.
-struct Other {
-    id: ReplicaId,
-    place: NodeShard,
-    /// Its acknowledgement may have counted, and its pool is not abandoned.
-    is_awaited: bool,
+/// The other members of a group, asked one by one. Each answer can name further voters, because the
+/// local log and the local copy of the cluster's state may both be older than a change of members.
+struct Others<'a> {
+    groups: &'a Groups,
+    replica: &'a Replica,
+    members: BTreeMap<ReplicaId, MemberV1>,
+    asked: BTreeSet<ReplicaId>,
 }
 
-/// The members that the log names, and those that the cluster records. The volume may have moved
-/// since, or the damaged write may have changed its voters.
-fn others(groups: &Groups, replica: &Replica) -> Vec<Other> {
-    let (state, group_id) = (groups.cluster.state(), replica.group_id());
-    let mut members: BTreeMap<_, _> = replica.members();
-    for recorded in state.replicas_of(group_id) {
-        let is_made = recorded.state == ReplicaState::Ready;
-        members.entry(recorded.id).or_insert((member_of(&state, recorded), is_made));
+impl<'a> Others<'a> {
+    fn of(groups: &'a Groups, replica: &'a Replica) -> Self {
+        let mut members = known_members(groups, replica.group_id(), Some(replica));
+        members.remove(&replica.id());
+        Self { groups, replica, members, asked: BTreeSet::new() }
     }
-    members.remove(&replica.id());
-    let home = groups.home_of(group_id);
-    let other = |(id, (member, votes)): (ReplicaId, (ballast_raft_store::types::Member, bool))| {
-        let is_awaited = votes && !is_abandoned(&state, group_id, id, member.node);
-        Other { id, place: member.place(home), is_awaited }
-    };
-    members.into_iter().map(other).collect()
+
+    /// Asks the next member for its report. Returns `None` when all have been asked.
+    async fn ask_next(&mut self) -> Option<(MemberV1, Option<LogReportV1>)> {
+        let other = *self.members.values().find(|other| !self.asked.contains(&other.id()))?;
+        self.asked.insert(other.id());
+        if is_linked(self.groups, &other)
+            && let Some((report, named)) =
+                ask_for_report(self.groups, self.replica.group_id(), other.id(), other.place())
+                    .await
+        {
+            let voters = named.into_iter().filter(|named| named.votes);
+            for voter in voters.filter(|voter| voter.id() != self.replica.id()) {
+                self.members.entry(voter.id()).or_insert(voter).votes = true;
+            }
+            return Some((other, Some(report)));
+        }
+        Some((other, None))
+    }
+
+    /// Of the `silent` members, the voters whose pools are not abandoned.
+    fn awaited(&self, silent: &[ReplicaId]) -> Vec<(ReplicaId, NodeId)> {
+        let (state, group_id) = (self.groups.cluster.state(), self.replica.group_id());
+        let voters = silent.iter().map(|id| self.members[id]).filter(|other| other.votes);
+        let voters = voters.map(|other| (other.id(), other.place().node));
+        voters.filter(|&(id, node)| !is_abandoned(&state, group_id, id, node)).collect()
+    }
 }
 
 /// Whether the cluster has given a member up for good. An old copy of the state can't be wrong
@@ -100,42 +114,36 @@ fn is_abandoned(state: &ClusterState, group_id: GroupId, id: ReplicaId, node: No
 }
 
 /// Unlike a call, this does not wait for a link to come up.
-fn is_linked(groups: &Groups, other: &Other) -> bool {
-    groups.links.connection(other.place, LogReportAskV1::LANE).is_ok()
-}
-
-async fn report_of(groups: &Groups, replica: &Replica, other: &Other) -> Option<LogReportV1> {
-    is_linked(groups, other).then_some(())?;
-    let callee = Callee::replica(other.place, replica.group_id(), other.id);
-    match groups.links.ask(callee, &LogReportAskV1 {}, ANSWER_MAX).await {
-        Err(PeerError::ReplicaNotHere) if is_own_pool_of(groups, other.place, other.id) => {
-            Some(LogReportV1::default())
-        }
-        report => report.ok(),
-    }
+fn is_linked(groups: &Groups, other: &MemberV1) -> bool {
+    groups.links.connection(other.place(), LogReportAskV1::LANE).is_ok()
 }
 
 pub(super) async fn on_entry(groups: &Groups, replica: &Replica, id: LogId) -> OnEntry {
-    let (mut remains, mut absent) = (Remains::new(replica, id), Vec::new());
+    let (mut remains, mut silent) = (Remains::new(replica, id), Vec::new());
     let (mut heard, mut is_committed, mut is_void) = (0, false, false);
-    for other in others(groups, replica) {
-        // The report comes first: an entry that a complete log lacks later, it lacks for good.
-        let report = report_of(groups, replica, &other).await;
+    let mut others = Others::of(groups, replica);
+    // The report comes first: an entry that a complete log lacks later, it lacks for good.
+    while let Some((other, report)) = others.ask_next().await {
         let is_complete = report.is_some_and(|it| it.is_complete_for(replica.voted_term()));
-        let member = (other.place, other.id);
+        let member = (other.place(), other.id());
         let told = match is_linked(groups, &other) {
             true => groups.fetch_entry(replica, member, id, &mut remains, ANSWER_MAX).await.ok(),
             false => None,
         };
         heard += usize::from(told.is_some());
+        // Only a report names the voters that the member knows. Release 0.2.0 sends none.
+        let lacks_report =
+            report.is_none() && groups.cluster.state().level().has(Feature::TailDoubt);
         match told {
             Some(Told::Payload(payload)) => return OnEntry::Repair(payload),
             Some(Told::Committed) => is_committed = true,
+            Some(_) if lacks_report => silent.push(other.id()),
             Some(Told::Nothing) => is_void |= is_complete,
-            None if other.is_awaited => absent.push((other.id, other.place.node)),
-            Some(Told::Damaged) | None => {}
+            Some(Told::Damaged) => {}
+            None => silent.push(other.id()),
         }
     }
+    let absent = others.awaited(&silent);
     // A learner's acknowledgement has never counted.
     let is_spared = heard > 0 && !replica.is_voter()
         || heard >= absent.len() && groups.env.is_planted(PlantedBug::MajorityEndsDoubt);
@@ -154,19 +162,19 @@ pub(super) async fn on_entry(groups: &Groups, replica: &Replica, id: LogId) -> O
 }
 
 pub(super) async fn on_tail(groups: &Groups, replica: &Replica) -> OnTail {
-    let others = others(groups, replica);
-    if others.is_empty() && !replica.is_voter() {
+    let mut others = Others::of(groups, replica);
+    if others.members.is_empty() && !replica.is_voter() {
         // An empty log names nobody to ask. A leader will tell where its own log ends.
         return OnTail::Unchanged;
     }
-    let (mut reports, mut absent) = (Vec::new(), Vec::new());
-    for other in others {
-        match report_of(groups, replica, &other).await {
+    let (mut reports, mut silent) = (Vec::new(), Vec::new());
+    while let Some((other, report)) = others.ask_next().await {
+        match report {
             Some(report) => reports.push(report),
-            None if other.is_awaited => absent.push((other.id, other.place.node)),
-            None => {}
+            None => silent.push(other.id()),
         }
     }
+    let absent = others.awaited(&silent);
     let may_clear = replica.has_lost_records() && replica.may_be_cleared();
     judge_tail(&replica.tail_doubt(), may_clear.then(|| replica.durable()), &reports, absent)
 }
