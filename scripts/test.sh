@@ -48,7 +48,7 @@ make_plan() {
             changed)
                 (($# <= 2)) || refuse "\`changed\` takes one commit, and comes last"
                 called_for=$(slices_since "${2:-origin/main}") ||
-                    refuse "${2:-origin/main} is no ancestor here: name the commit to compare with, as in \`changed main\`"
+                    refuse "can't list the slices for the changes since ${2:-origin/main}: name an ancestor, as in \`changed main\`"
                 mapfile -t -O "${#plan[@]}" plan < <(printf %s "$called_for")
                 break
                 ;;

@@ -24,7 +24,6 @@ pub struct PublishContext {
     pub volume: String,
     /// The lease's epoch, which is its fencing token.
     pub epoch: u64,
-    /// The lease's mode.
     pub mode: LeaseMode,
     /// Whether the lease forbids writes.
     pub read_only: bool,

@@ -45,7 +45,6 @@ pub enum Refusal {
     ParameterInvalid {
         /// The parameter.
         name: &'static str,
-        /// Its value.
         value: String,
         /// What it may be.
         allowed: &'static str,
@@ -91,7 +90,6 @@ pub enum Refusal {
     /// The publish context has been superseded by a newer lease.
     #[error("volume {volume:?} was staged under a newer lease than {epoch}: publish it again")]
     LeaseOld {
-        /// The volume.
         volume: String,
         /// The older lease.
         epoch: u64,
@@ -105,7 +103,6 @@ pub enum Refusal {
          to it is on its way to its servers, or it is mounted elsewhere on this node; try again"
     )]
     DeviceHeld {
-        /// The volume.
         volume: String,
         /// The devices that are held.
         devices: String,
@@ -116,31 +113,19 @@ pub enum Refusal {
          vgchange, dmsetup), and install Ballast's udev rule so that the node leaves volumes alone"
     )]
     DeviceStacked {
-        /// The volume.
         volume: String,
         /// Each holder, with the device or partition that it holds.
         holders: String,
     },
     /// Unpublish comes before unstage.
     #[error("volume {volume:?} is still published at {target:?}: unpublish it first")]
-    PublishedStill {
-        /// The volume.
-        volume: String,
-        /// The target path.
-        target: PathBuf,
-    },
+    PublishedStill { volume: String, target: PathBuf },
     /// The volume is already published at this target with different settings.
     #[error("volume {volume:?} is published at {target:?} in another way: unpublish it first")]
-    PublishedDiffers {
-        /// The volume.
-        volume: String,
-        /// The target path.
-        target: PathBuf,
-    },
+    PublishedDiffers { volume: String, target: PathBuf },
     /// A ReadWriteOncePod volume is already published at another target.
     #[error("volume {volume:?} has a single publisher, and is published at {target:?}")]
     PublishedOnce {
-        /// The volume.
         volume: String,
         /// The existing target path.
         target: PathBuf,
@@ -151,7 +136,6 @@ pub enum Refusal {
          it at {target:?}: when that pod is deleted, the volume is checked and mounted again"
     )]
     FileSystemDead {
-        /// The volume.
         volume: String,
         /// The pod's target path.
         target: PathBuf,
@@ -159,7 +143,6 @@ pub enum Refusal {
     /// The volume is not at the path that the caller gave.
     #[error("volume {volume:?} is not at {path:?}")]
     NotAt {
-        /// The volume.
         volume: String,
         /// Where it was looked for.
         path: PathBuf,
@@ -167,7 +150,6 @@ pub enum Refusal {
     /// The content can't be mounted and must not be formatted over (never-format-data).
     #[error("volume {volume:?} can't be mounted: {problem}")]
     ContentUnusable {
-        /// The volume.
         volume: String,
         /// Why.
         problem: String,
@@ -177,7 +159,6 @@ pub enum Refusal {
         "volume {volume:?} can't be mounted for reading only: {why}. Mount it once for writing"
     )]
     WritesNeeded {
-        /// The volume.
         volume: String,
         /// What has to be written.
         why: &'static str,
@@ -185,7 +166,6 @@ pub enum Refusal {
     /// A reader's replay copy can't be made.
     #[error("volume {volume:?} is read from a clone, because {why}; making that failed: {seen}")]
     CopyFailed {
-        /// The volume.
         volume: String,
         /// What has to be written.
         why: &'static str,
@@ -198,7 +178,6 @@ pub enum Refusal {
          correct mountOptions in the PersistentVolume and in its StorageClass"
     )]
     OptionsUnknown {
-        /// The volume.
         volume: String,
         /// Its file system.
         fs_type: String,
@@ -211,7 +190,6 @@ pub enum Refusal {
          ({said}): run e2fsck on it"
     )]
     CheckFailed {
-        /// The volume.
         volume: String,
         /// How the check ended.
         said: String,
@@ -222,7 +200,6 @@ pub enum Refusal {
          have caused this: {seen}"
     )]
     SpaceLacks {
-        /// The volume.
         volume: String,
         /// The cluster's description of the pools.
         pools: String,
@@ -244,7 +221,6 @@ pub enum Refusal {
     /// The cluster may have recorded the snapshot, and then takes it as soon as it can.
     #[error("snapshot {name:?} may still be taken, so ask for it again: {seen}")]
     SnapshotUndecided {
-        /// Its name.
         name: String,
         /// Why there is no answer.
         seen: Box<Refusal>,
@@ -260,7 +236,6 @@ pub enum Refusal {
     NotInGroup {
         /// The snapshot's id.
         snapshot: String,
-        /// The group's.
         group: String,
     },
     /// The job of a backup has ended without one.
@@ -275,7 +250,6 @@ pub enum Refusal {
     /// A job is filling the volume.
     #[error("volume {name:?} is being restored, so ask for it again: {progress}")]
     Restoring {
-        /// Its name.
         name: String,
         /// How far the job has come, or what it waits for.
         progress: String,
@@ -297,7 +271,6 @@ pub enum Refusal {
     /// A volume of this name exists with different properties.
     #[error("volume {name:?} exists and is different: {difference}; use another name")]
     VolumeDiffers {
-        /// Its name.
         name: String,
         /// What differs.
         difference: String,

@@ -1,9 +1,10 @@
 //! The Identity service: who the driver is, what it can do, whether it is ready.
 
+use std::time::Duration;
+
 use ballast_attach::cluster::Cluster;
 use tonic::{Request, Response, Status};
 
-use crate::limits::PROBE_TIME;
 use crate::names::DRIVER_NAME;
 use crate::v1::identity_server::Identity;
 use crate::v1::plugin_capability::{Service, Type, VolumeExpansion, service, volume_expansion};
@@ -12,7 +13,9 @@ use crate::v1::{
     GetPluginInfoResponse, PluginCapability, ProbeRequest, ProbeResponse,
 };
 
-/// The service.
+/// How long Probe waits for a daemon: well within the second that liveness probes wait by default.
+const PROBE_TIME: Duration = Duration::from_millis(800);
+
 pub struct IdentityService {
     cluster: Cluster,
     with_controller: bool,

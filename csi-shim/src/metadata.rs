@@ -2,6 +2,8 @@
 //!
 //! Turns the cluster's pages into a stream. One that is not complete ends with an error.
 
+use std::time::Duration;
+
 use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::Cluster;
 use ballast_attach::names::is_volume_id;
@@ -10,7 +12,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::error::{Refusal, required};
-use crate::limits::{METADATA_PAGE_TIME, METADATA_RESULTS_MAX};
 use crate::size::to_wire;
 use crate::v1::snapshot_metadata_server::SnapshotMetadata;
 use crate::v1::{
@@ -20,12 +21,17 @@ use crate::v1::{
 
 const VARIABLE_LENGTH: i32 = BlockMetadataType::VariableLength as i32;
 
+/// Extents in one message of the SnapshotMetadata service. It stays far below gRPC's 4 MiB.
+const METADATA_RESULTS_MAX: usize = 4096;
+
+/// Longest wait for one page of changed blocks, whichever nodes must be asked.
+const METADATA_PAGE_TIME: Duration = Duration::from_mins(1);
+
 type Messages<M> = ReceiverStream<Result<M, Status>>;
 
 /// Takes the volume's size, and some extents.
 type MakeMessage<M> = fn(i64, Vec<BlockMetadata>) -> M;
 
-/// The service.
 pub struct MetadataService(pub Cluster);
 
 /// What is left of one call.

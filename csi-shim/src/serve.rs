@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_api::EndpointError;
 use ballast_attach::attacher::Reach;
@@ -25,7 +26,6 @@ use crate::cli::{Cli, HostRule, Mode, Nvme};
 use crate::controller::{ControllerService, Hosts};
 use crate::identity::IdentityService;
 use crate::kubernetes::Kubernetes;
-use crate::limits::{LAST_CALLS, LAST_WORK};
 use crate::metadata::MetadataService;
 use crate::node::no_nbd::NoNbd;
 use crate::node::{Host, NodeService};
@@ -34,6 +34,12 @@ use crate::v1::group_controller_server::GroupControllerServer;
 use crate::v1::identity_server::IdentityServer;
 use crate::v1::node_server::NodeServer;
 use crate::v1::snapshot_metadata_server::SnapshotMetadataServer;
+
+/// How long calls that run at SIGTERM may take to end.
+const LAST_CALLS: Duration = Duration::from_secs(15);
+
+/// Further time for work whose caller has gone. Work still running then ends as if killed.
+const LAST_WORK: Duration = Duration::from_secs(5);
 
 /// Why the process can't run.
 #[derive(Debug, Error)]

@@ -1,5 +1,5 @@
 //! `csi.v1`, as generated from `proto/csi.proto`.
 
-#![allow(missing_docs, clippy::all, clippy::disallowed_methods, clippy::disallowed_types)]
+#![allow(clippy::all, clippy::disallowed_methods, clippy::disallowed_types)]
 
 tonic::include_proto!("csi.v1");

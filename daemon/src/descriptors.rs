@@ -6,7 +6,7 @@ use ballast_node::limits::{
     NBD_CONNECTIONS_MAX, NVME_CONNECTIONS_MAX, NVME_PASSING_ONE_IN, PEER_STRANGERS_MAX,
 };
 
-use crate::limits::{ADMIN_CONNECTIONS_MAX, HTTP_CONNECTIONS_MAX};
+use crate::limits::HTTP_CONNECTIONS_MAX;
 use crate::settings::Settings;
 
 /// Descriptors of the process itself: standard streams, listeners, its runtime, name look-ups.
@@ -20,6 +20,10 @@ const OF_FURTHER_PEERS: usize = 4 * (CLUSTER_NODES_MAX - 5);
 
 /// Connections that a listener takes however few descriptors there are.
 const CONNECTIONS_MIN: usize = 16;
+
+/// Connections for administration at a time: the CSI driver keeps one on every host. Idle ones
+/// make room, and their clients connect again when they have a request.
+const ADMIN_CONNECTIONS_MAX: usize = 512;
 
 /// The most connections of each kind. Those of hosts count per shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -234,9 +234,6 @@ fn check_disk(config: &NodeConfig, making: Making<'_>) -> Result<(), DaemonError
 }
 
 /// Formats the pool of one shard.
-///
-/// # Errors
-/// [`DaemonError`].
 pub fn format(
     config: &NodeConfig,
     shard: ShardId,
@@ -284,9 +281,6 @@ fn erase_backup_gpt(path: &Path) -> io::Result<()> {
 
 /// Like [`format()`] for a new file. It gets its name only when it is whole, and never that of an
 /// existing one.
-///
-/// # Errors
-/// [`DaemonError`].
 pub fn format_new_file(
     config: &NodeConfig,
     shard: ShardId,

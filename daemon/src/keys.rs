@@ -16,7 +16,6 @@ use serde::Deserialize;
 use crate::process::forbid_core_dumps;
 use crate::vault::{Vault, VaultError};
 
-/// The table `[keys]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct KeysTable {

@@ -11,10 +11,19 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 use crate::admin::CHANGES;
-use crate::limits::{LOG_BURST_LINES, LOG_BURST_SKIPPED_BLOCKS, LOG_LINES_PER_MINUTE};
 
 /// The target of the lines that name the blocks which `--skip-damaged` replaces by zeroes.
 const SKIPPED_BLOCKS: &str = "ballast_volume::rewrite";
+
+/// Lines that one log statement may emit in a burst: one per volume on most nodes.
+const LOG_BURST_LINES: u32 = 200;
+
+/// The same for the blocks that `--skip-damaged` replaces by zeroes, a line each. They are the only
+/// record of that, and so many still fit the 10 MiB of log that Kubernetes keeps in one file.
+const LOG_BURST_SKIPPED_BLOCKS: u32 = 40_000;
+
+/// Lines per minute that a log statement may emit after its burst: under 2 MB a day.
+const LOG_LINES_PER_MINUTE: u32 = 4;
 
 /// A statement that logs: its target and its line.
 type Statement = (&'static str, Option<u32>);

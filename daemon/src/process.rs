@@ -22,7 +22,6 @@ pub struct Usage {
     pub start_seconds: f64,
     /// Open files and sockets.
     pub open_files: u64,
-    /// Threads.
     pub threads: u64,
 }
 

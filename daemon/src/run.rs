@@ -35,9 +35,6 @@ const FURTHER_STOP_MAX: Duration = Duration::from_secs(7);
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs a node until a signal ends it.
-///
-/// # Errors
-/// [`DaemonError`].
 pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
     let settings = joining::load(&arguments.config, &arguments.overrides)?;
     logging::start(&settings.log);
@@ -56,9 +53,6 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
 }
 
 /// Runs a node until a signal ends it. The caller has already started logging.
-///
-/// # Errors
-/// [`DaemonError`].
 pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     settings.check_machine(process::machine_memory())?;
     settings.name_nodes();

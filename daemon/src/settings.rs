@@ -24,7 +24,7 @@ use crate::config::{
     ConfigError, ConfigFile, Leases, Log, Moves, NodeEntry, RaftTimes, ReadPolicy, Volumes,
 };
 use crate::keys::KeysTable;
-use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS, SCRUB_DAYS_MAX};
+use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS};
 use crate::size::Size;
 use crate::tls::Tls;
 
@@ -39,6 +39,9 @@ const OVERCOMMIT_PERCENT_MAX: u64 = 1_000_000;
 /// The key that limits memory for client requests.
 const REQUESTS: &str = "memory.requests";
 const READ_CACHE: &str = "memory.read_cache";
+
+/// Longest configurable scrub period, in days.
+const SCRUB_DAYS_MAX: u64 = 365;
 
 /// Everything a process needs to know to run a node.
 #[derive(Clone, Debug)]
@@ -76,9 +79,6 @@ pub struct Settings {
 impl Settings {
     /// Reads `path`, puts the flags over it and checks everything that can be checked without
     /// touching a disk or a port.
-    ///
-    /// # Errors
-    /// [`ConfigError`].
     pub fn load(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
         let mut file = ConfigFile::read(path)?;
         place(&mut file, path);

@@ -18,8 +18,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::DaemonError;
 use crate::joining::Joining;
-use crate::limits::SHARD_JOBS_MAX;
 use crate::prometheus::ShardRecorder;
+
+/// Jobs in a shard's queue. Further callers wait for a slot.
+const SHARD_JOBS_MAX: usize = 64;
 
 type Job = Box<dyn FnOnce(Node) -> LocalBoxFuture<'static, ()> + Send>;
 

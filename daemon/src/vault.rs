@@ -9,7 +9,10 @@ use serde_json::json;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::limits::{VAULT_ANSWER_BYTES_MAX, VAULT_SECONDS_MAX};
+use crate::limits::VAULT_ANSWER_BYTES_MAX;
+
+/// Longest wait for Vault, in seconds. The node's other keys are not reread meanwhile.
+const VAULT_SECONDS_MAX: u64 = 10;
 
 /// The table `[keys.vault]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -71,9 +74,6 @@ impl Vault {
     }
 
     /// The plain text of `ciphertext`, in base64.
-    ///
-    /// # Errors
-    /// [`VaultError`].
     pub fn decrypt(&self, ciphertext: &str) -> Result<Zeroizing<String>, VaultError> {
         let token = std::fs::read_to_string(&self.token_file).map(Zeroizing::new);
         let token = token.map_err(|error| VaultError::NoToken(error.to_string()))?;

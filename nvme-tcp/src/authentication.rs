@@ -49,7 +49,6 @@ pub struct Challenge {
 /// Who signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The host.
     Host,
     /// The node.
     Controller,
@@ -103,7 +102,6 @@ pub enum Progress {
 
 /// Why a queue is not authenticated.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum AuthenticationError {
     #[error("the host has no secret: connect with the line that `ballastctl volume attach` prints")]
     NotTried,

@@ -116,7 +116,6 @@ impl Request {
         Self::new(admin::ASYNC_EVENT, 0, &[], 0)
     }
 
-    /// Keep Alive.
     pub fn keep_alive() -> Self {
         Self::new(admin::KEEP_ALIVE, 0, &[], 0)
     }
@@ -173,7 +172,6 @@ impl Request {
         Self::new(io::DATASET_MANAGEMENT, NAMESPACE, &dwords, 0).with_data(data.freeze())
     }
 
-    /// Flush.
     pub fn flush() -> Self {
         Self::new(io::FLUSH, NAMESPACE, &[], 0)
     }

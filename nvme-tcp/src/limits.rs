@@ -1,4 +1,5 @@
-//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+//! This crate's memory budgets, and the limits that several of its files share (guarantee
+//! **bounded**).
 
 /// Memory guaranteed to each NVMe I/O queue, in bytes: 256 MiB at the connection limit.
 pub const NVME_CONNECTION_OWN_BYTES: usize = 128 << 10;

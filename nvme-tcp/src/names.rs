@@ -27,7 +27,6 @@ const LEASE: &str = ":lease:";
 /// which may hold dirty pages, never comes back to life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subsystem {
-    /// The volume.
     pub volume: VolumeId,
     /// The lease; `None` only where leases are optional.
     pub lease: Option<Epoch>,

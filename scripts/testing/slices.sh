@@ -10,33 +10,48 @@ slices=(
 of_operator=(kubernetes-life kubernetes-turnover kubernetes-tls kubernetes-backups)
 of_kubernetes=(kubernetes kubernetes-faults "${of_operator[@]}" conformance conformance-multi conformance-groups)
 
+# crates_of SLICE: the crates whose binaries or tests the slice runs. The slice also tests all that those depend on.
+crates_of() {
+    case $1 in
+        # The long tests of the daemon's library are in `simulator`.
+        simulator) echo sim daemon ;;
+        seeds | long-run | scale) echo sim ;;
+        fuzz) echo node repository ;;
+        faults | volumes | page) echo daemon tools ;;
+        csi | guest | conformance*) echo daemon tools csi-shim ;;
+        processes | kubernetes* | release | packages | sources) echo daemon tools csi-shim operator ;;
+    esac
+}
+
+# slices_for_crate NAME: the slices that run the crate ballast-NAME, or a crate that depends on it.
+slices_for_crate() {
+    local users slice crate
+    users=$(cargo tree --locked --workspace --edges normal,build --prefix none --format '{p}' --invert "ballast-$1") || return
+    for slice in "${slices[@]}"; do
+        for crate in $(crates_of "$slice"); do
+            [[ $users != *"ballast-$crate "* ]] || echo "$slice"
+        done
+    done
+}
+
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
     case $1 in
         docs/guide/*) slices_for_page "$(basename "$1" .md)" ;;
         *.md) ;;
-        Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
-        crates/attach/* | crates/kubernetes/* | csi-shim/*) echo csi guest "${of_kubernetes[@]}" ;;
-        crates/operator/* | scripts/image.sh) echo kubernetes-faults "${of_operator[@]}" ;;
+        Cargo.toml | Cargo.lock | rust-toolchain.toml) echo "${slices[@]}" ;;
+        deny.toml) echo sources ;;
+        crates/* | tests/sim/*) slices_for_crate "$(cut -d / -f 2 <<<"$1")" ;;
+        daemon/* | csi-shim/* | raft-store/* | nvme-tcp/* | tools/*) slices_for_crate "${1%%/*}" ;;
+        scripts/image.sh) echo kubernetes-faults "${of_operator[@]}" ;;
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
         deploy/udev/*) echo guest ;;
         deploy/prometheus/*) echo simulator sources ;;
         deploy/grafana/*) echo sources ;;
         deploy/*) echo sources "${of_kubernetes[@]}" ;;
-        crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
-        crates/repository/* | crates/worker/*) echo simulator fuzz processes ;;
-        tools/src/bin/backup/* | tests/e2e/*backup*) echo processes ;;
-        crates/secure/*) echo simulator seeds fuzz processes guest ;;
-        crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;
-        raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes long-run ;;
-        crates/env/src/linux/*) echo faults processes release ;;
-        tools/src/bin/ballastctl/ui/* | benches/page.py) echo processes page ;;
+        benches/page.py) echo page ;;
+        tests/e2e/*backup*) echo processes kubernetes-backups ;;
         tests/e2e/tests/ui/*) echo processes ;;
-        tools/src/bin/ballastctl/map.rs) echo csi guest ;;
-        crates/api/* | crates/pattern/* | daemon/* | tools/*) echo processes faults ;;
-        crates/*) echo simulator seeds faults ;;
-        tests/sim/src/scale.rs) echo simulator scale ;;
-        tests/sim/*) echo simulator seeds ;;
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi conformance-groups ;;
         tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo "${of_kubernetes[@]}" ;;
@@ -62,10 +77,11 @@ slices_for_page() {
 
 # slices_since COMMIT: for all files that differ from it, committed or not; one a line, in the order of `slices`.
 slices_since() {
-    local base path wanted=' ' slice
+    local base path called wanted=' ' slice
     base=$(git merge-base "$1" HEAD 2>/dev/null) || return
     while IFS= read -r -d '' path; do
-        wanted+="$(slices_for "$path" | tr '\n' ' ')"
+        called=$(slices_for "$path") || return
+        wanted+="${called//$'\n'/ } "
     done < <(git diff -z --name-only --no-renames "$base" && git ls-files -z --others --exclude-standard)
     for slice in "${slices[@]}"; do [[ $wanted != *" $slice "* ]] || echo "$slice"; done
 }

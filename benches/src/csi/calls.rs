@@ -17,7 +17,6 @@ use crate::HOST;
 /// A step in a volume's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// CreateVolume.
     CreateVolume,
     /// ControllerPublishVolume.
     ControllerPublish,
@@ -37,7 +36,6 @@ pub enum Call {
     NodeUnstageAgain,
     /// ControllerUnpublishVolume.
     ControllerUnpublish,
-    /// DeleteVolume.
     DeleteVolume,
 }
 

@@ -12,7 +12,6 @@ pub const SAMPLE: Duration = Duration::from_millis(500);
 /// Which operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A read.
     Read,
     /// A write that is on stable storage when it completes.
     DurableWrite,

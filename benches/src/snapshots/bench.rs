@@ -119,7 +119,6 @@ impl Admin {
         });
     }
 
-    /// Deletes a volume.
     pub fn delete_volume(&self, name: &str) {
         let request = api::DeleteVolumeRequest { volume: name.to_owned() };
         self.runtime.block_on(self.client.delete_volume(request)).expect(name);
@@ -156,7 +155,6 @@ impl Admin {
         }
     }
 
-    /// Deletes a snapshot.
     pub fn delete_snapshot(&self, name: &str) {
         let request = api::DeleteSnapshotRequest { snapshot: name.to_owned(), force: false };
         self.runtime.block_on(self.client.delete_snapshot(request)).expect(name);

@@ -4,6 +4,8 @@
 //! Never converts to or from the types of other crates: `node` does, where it implements the
 //! service. Not on the write path. `docs/reference/api.md` is the page for users.
 
+#![warn(missing_docs)]
+
 mod calls;
 pub mod client;
 mod connector;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::address::Address;
-use crate::limits::{ANSWER_TIME, HANDSHAKE_TIME, OPTION_REPLY_BYTES_MAX};
+use crate::limits::{ANSWER_TIME, OPTION_REPLY_BYTES_MAX};
 
 const GREETING: u64 = 0x4e42_444d_4147_4943;
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
@@ -44,6 +44,10 @@ pub const REPLY_BYTES: usize = 16;
 pub const FLAG_READ_ONLY: u16 = 1 << 1;
 /// Several connections may share the export.
 pub const FLAG_MULTI_CONN: u16 = 1 << 8;
+
+/// How long one server may take to accept a connection and finish the handshake: longer than a
+/// leader election, but short enough to move on to the next server.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 
 /// Why there is no connection.
 #[derive(Debug, Error)]
@@ -128,9 +132,6 @@ pub struct Export<S = Stream> {
 
 /// Opens an export at one server. With a `volume_id`, the server must report that id. With its
 /// `own` certificate, a host uses TCP only with TLS. Flush after writing.
-///
-/// # Errors
-/// [`ConnectError`].
 pub async fn connect(
     own: Option<&Certificates>,
     address: &Address,
@@ -146,9 +147,6 @@ pub async fn connect(
 /// Like [`connect`], for a client that resends unanswered requests after losing a session. The
 /// server then withholds transient errors, such as a full pool, which a file system would mistake
 /// for a broken disk.
-///
-/// # Errors
-/// [`ConnectError`].
 pub async fn connect_holding(
     own: Option<&Certificates>,
     address: &Address,
@@ -160,9 +158,6 @@ pub async fn connect_holding(
 }
 
 /// Asks a server whether an export is the volume of this id, and opens nothing.
-///
-/// # Errors
-/// [`ConnectError`].
 pub async fn identify(
     own: Option<&Certificates>,
     address: &Address,
@@ -186,9 +181,6 @@ pub async fn lives(address: &Address) -> bool {
 }
 
 /// Waits up to `time` for a server's greeting, then aborts the handshake.
-///
-/// # Errors
-/// [`ConnectError`].
 pub async fn greet(address: &Address, time: Duration) -> Result<(), ConnectError> {
     let greeted = async {
         let (mut stream, flags) = greeting(address).await?;

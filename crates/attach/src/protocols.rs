@@ -16,9 +16,13 @@ use crate::attacher::{Attacher, DRIVER, Plan, Protocol, Reach};
 use crate::cluster::{Asking, Cluster, IsDeleted};
 use crate::error::AttachError;
 use crate::host::HostError;
-use crate::limits::{SERVER_LIST_ROUNDS, UPKEEP_TIME};
+use crate::limits::UPKEEP_TIME;
 use crate::server_list::ServerList;
 use crate::servers;
+
+/// Rounds of `UPKEEP_TIME` after which a host with NBD devices asks which nodes the cluster has: a
+/// minute.
+const SERVER_LIST_ROUNDS: u64 = 12;
 
 /// How volumes become block devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

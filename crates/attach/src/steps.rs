@@ -34,9 +34,7 @@ pub enum Call {
     ControllerExpand,
     /// NodeExpandVolume, of a volume that is published.
     NodeExpand,
-    /// CreateSnapshot.
     CreateSnapshot,
-    /// DeleteSnapshot.
     DeleteSnapshot,
     /// NodeUnpublishVolume.
     Unpublish,
@@ -68,7 +66,6 @@ steps! {
         /// The cluster has the volume.
         VolumeCreated,;
     ControllerPublish:
-        /// The lease is taken.
         LeaseTaken,;
     Stage:
         /// The record's temporary file is written but not yet renamed.
@@ -132,7 +129,6 @@ steps! {
         /// The cluster has the snapshot, and it is ready.
         SnapshotCreated,;
     DeleteSnapshot:
-        /// The snapshot is deleted.
         SnapshotDeleted,;
     Unpublish:
         /// The target shows the volume no longer.
@@ -160,7 +156,6 @@ steps! {
         /// The lease is given back.
         LeaseReleased,;
     Delete:
-        /// The volume is deleted.
         VolumeDeleted,;
 }
 

@@ -8,10 +8,7 @@ use std::ops::RangeInclusive;
 use thiserror::Error;
 
 use crate::DiskClass;
-use crate::limits::{
-    BURST_MAX, BURST_SECONDS_MAX, IOPS_MAX, IOPS_MIN, KEEP_DELETED_SECONDS_MAX, THROUGHPUT_MAX,
-    THROUGHPUT_MIN,
-};
+use crate::limits::KEEP_DELETED_SECONDS_MAX;
 use crate::show::UNITS;
 use crate::size::parse_size;
 
@@ -19,6 +16,25 @@ const MIB: u64 = 1 << 20;
 const UNLIMITED: &str = "unlimited";
 const BURST_SECONDS_DEFAULT: u64 = 60;
 const TIME_UNITS: [(&str, u64); 4] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
+
+/// The lowest limit of a volume's throughput, in bytes a second. Linux queues 128 NVMe commands of
+/// 1 MiB, and resets a path when one is 30 s old. This rate empties that queue in 8 s.
+const THROUGHPUT_MIN: u64 = 16 << 20;
+
+/// The highest, in bytes a second. A larger number of MiB was probably meant as bytes.
+const THROUGHPUT_MAX: u64 = 1 << 40;
+
+/// The lowest limit of a volume's commands a second: a few full queues within their time-out.
+const IOPS_MIN: u64 = 100;
+
+/// The highest, in commands a second: a command's cost is still a hundred whole nanoseconds.
+const IOPS_MAX: u64 = 10_000_000;
+
+/// How many times its limits a volume may reach in a burst. Beyond that they protect no neighbour.
+const BURST_MAX: u64 = 10;
+
+/// The longest burst, in seconds: a day's peak is earned back within days.
+const BURST_SECONDS_MAX: u64 = 86_400;
 
 /// Something about a volume that can change while it is in use, without moving data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

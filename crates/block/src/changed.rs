@@ -5,7 +5,6 @@ use std::ops::Range;
 /// Adjacent blocks that are all data, or all a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedRun {
-    /// The blocks.
     pub blocks: Range<u64>,
     /// Otherwise they read as zeroes.
     pub is_data: bool,

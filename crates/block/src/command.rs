@@ -25,7 +25,6 @@ pub enum IoCommand {
         /// The range to trim: partial blocks are zeroed, whole blocks unmapped.
         range: ByteRange,
     },
-    /// Write zeroes.
     WriteZeroes {
         /// The range to zero.
         range: ByteRange,
@@ -46,13 +45,11 @@ pub enum IoCommand {
 pub enum IoReply {
     /// Data of a read, in order; the parts add up to the length asked for.
     Data(Vec<ReadPart>),
-    /// Done.
     Done,
     /// Extents that cover the range asked for, from its start, in order.
     Status(Vec<StatusExtent>),
 }
 
-/// A part of a read.
 #[derive(Clone, Debug)]
 pub enum ReadPart {
     /// Bytes of the volume.

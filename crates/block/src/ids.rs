@@ -141,9 +141,7 @@ number_id!(
 /// One shard of one node: where a replica runs, and what a link leads to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeShard {
-    /// The node.
     pub node: NodeId,
-    /// Its shard.
     pub shard: ShardId,
 }
 

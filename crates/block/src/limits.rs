@@ -1,7 +1,6 @@
-//! The limits that several crates share, each with its unit and its reason. Every other crate has
-//! its own in its `limits` module.
+//! The limits that several crates share, each with its unit and its reason.
 //!
-//! A queue, cache or retention that is not bounded by such a constant (or by a setting whose
+//! A queue, cache or retention that is not bounded by a constant (or by a setting whose
 //! default is one) is a bug: guarantee **bounded**.
 
 use crate::geometry::BLOCK_SIZE;
@@ -103,25 +102,6 @@ const _: () = assert!(NBD_REQUEST_BYTES_MAX <= CONNECTION_INFLIGHT_BYTES_MAX);
 // An entry's block count is held in 16 bits on disk.
 const _: () = assert!(ENTRY_BLOCKS_MAX <= u16::MAX as usize);
 const _: () = assert!(VOLUME_BYTES_MAX / (BLOCK_SIZE as u64) <= 1 << 34);
-
-/// The lowest limit of a volume's throughput, in bytes a second. Linux queues 128 NVMe commands of
-/// 1 MiB, and resets a path when one is 30 s old. This rate empties that queue in 8 s.
-pub const THROUGHPUT_MIN: u64 = 16 << 20;
-
-/// The highest, in bytes a second. A larger number of MiB was probably meant as bytes.
-pub const THROUGHPUT_MAX: u64 = 1 << 40;
-
-/// The lowest limit of a volume's commands a second: a few full queues within their time-out.
-pub const IOPS_MIN: u64 = 100;
-
-/// The highest, in commands a second: a command's cost is still a hundred whole nanoseconds.
-pub const IOPS_MAX: u64 = 10_000_000;
-
-/// How many times its limits a volume may reach in a burst. Beyond that they protect no neighbour.
-pub const BURST_MAX: u64 = 10;
-
-/// The longest burst, in seconds: a day's peak is earned back within days.
-pub const BURST_SECONDS_MAX: u64 = 86_400;
 
 /// The longest stay in the trash, in seconds: a year. What must last longer should not be deleted.
 pub const KEEP_DELETED_SECONDS_MAX: u64 = 365 * 86_400;

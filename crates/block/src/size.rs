@@ -34,9 +34,6 @@ pub fn parse_size(text: &str) -> Result<u64, SizeError> {
 
 /// As [`parse_size`], with the short forms of `ballastd`'s configuration: a bare number counts
 /// bytes, and `K`, `M`, `G` and `T` are powers of 1024.
-///
-/// # Errors
-/// [`SizeError`].
 pub fn parse_configured_size(text: &str) -> Result<u64, SizeError> {
     parse(text, |number, unit| match unit {
         "" => Ok(1),

@@ -57,7 +57,6 @@ pub enum Command {
     },
     /// A pool's use or health changed.
     ReportPool {
-        /// The pool.
         pool: PoolId,
         /// Its size and use now.
         space: PoolSpace,
@@ -73,23 +72,16 @@ pub enum Command {
         replica: ReplicaId,
     },
     /// A volume's Raft group was initialised.
-    GroupFormed {
-        /// The group.
-        group_id: GroupId,
-    },
+    GroupFormed { group_id: GroupId },
     /// Grow a volume. A no-op if it has that size already.
     ResizeVolume {
-        /// The volume.
         volume: VolumeId,
         /// Its new size in bytes.
         size_bytes: u64,
     },
     /// Delete a volume that has no leases. It goes to the trash if it is to be kept; otherwise one
     /// with snapshots becomes headless. A no-op if it is deleted already.
-    DeleteVolume {
-        /// The volume.
-        volume: VolumeId,
-    },
+    DeleteVolume { volume: VolumeId },
     /// A pool holds nothing of a removed replica any more.
     ReplicaRemoved {
         /// The removed replica.
@@ -115,7 +107,6 @@ pub enum Command {
     /// `starts` has the latest start of every pool that is not lost, which proves that no node was
     /// downgraded after it reported support for the level. A no-op if the level is reached already.
     RaiseLevel {
-        /// The level.
         to: Level,
         /// The starts, each by a process that knows the level and has raised its pool to it.
         starts: BTreeMap<PoolId, PoolStart>,
@@ -143,7 +134,6 @@ pub enum Command {
     /// Delete a snapshot. Its name is free at once; its data stays while clones rest on it. A no-op
     /// if it is not listed.
     DeleteSnapshot {
-        /// The snapshot.
         snapshot: SnapshotId,
         /// End its readers' leases, which otherwise prevent this.
         force: bool,
@@ -152,13 +142,9 @@ pub enum Command {
     SnapshotsApplied(SnapshotsApplied),
     /// A volume's leader has found its group at an older snapshot revision than was reported: the
     /// group alone was recovered. Has it report all its snapshots. A no-op if that is due already.
-    DoubtSnapshots {
-        /// The volume.
-        volume: VolumeId,
-    },
+    DoubtSnapshots { volume: VolumeId },
     /// Let a host read a snapshot. Returns the existing lease if the host has one.
     AcquireSnapshotLease {
-        /// The snapshot.
         snapshot: SnapshotId,
         /// The host that will read it.
         host: String,
@@ -170,7 +156,6 @@ pub enum Command {
     },
     /// End a host's lease of a snapshot. Ends nothing if it has none, or one with another epoch.
     ReleaseSnapshotLease {
-        /// The snapshot.
         snapshot: SnapshotId,
         /// The lease's holder.
         host: String,
@@ -240,9 +225,7 @@ pub struct RegisterNode {
 /// marks do not: see [`crate::records::Pool::mark`] and `docs/internals/disk-format.md`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeBooted {
-    /// The node.
     pub node: NodeId,
-    /// Its pool.
     pub pool: PoolId,
     /// The node's shard that serves the pool.
     pub shard: ShardId,

@@ -47,7 +47,6 @@ pub enum RefusalCode {
 
 /// Why a command was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are what the messages name")]
 pub enum Refusal {
     /// See the message.
     #[error(
@@ -391,7 +390,6 @@ pub enum SizeProblem {
     /// It is 0.
     #[error("it is 0; the smallest volume has {}", exact(VOLUME_BYTES_MIN))]
     Zero,
-    /// It is not whole blocks.
     #[error("it is not a multiple of {BLOCK_SIZE}")]
     NotWholeBlocks,
     /// It is under the limit.

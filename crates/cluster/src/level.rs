@@ -25,7 +25,6 @@ pub struct NodeLevel {
     pub level_max: Level,
     /// How long its process has run, in milliseconds.
     pub running_ms: u64,
-    /// The starts of its pools.
     pub starts: BTreeMap<PoolId, PoolStart>,
 }
 

@@ -1,4 +1,5 @@
-//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+//! This crate's memory budgets, and the limits that several of its files share (guarantee
+//! **bounded**).
 
 pub use ballast_block::limits::BASES_MAX;
 
@@ -18,10 +19,6 @@ pub const REWRITE_POOL_PERCENT_MAX: u64 = 98;
 /// must not keep the pool's other volumes from taking snapshots.
 pub const MOVE_POOL_PERCENT_MAX: u64 = SNAPSHOT_POOL_PERCENT_MAX;
 
-/// Clones of one source that follow it at a time: enough to hide the pauses between the steps of
-/// small ones, and few enough to leave the new pool to its hosts.
-pub const CLONES_MOVING_MAX: usize = 4;
-
 /// Pools that a pool shares volumes with, before placement avoids new ones. That bounds its links.
 /// And when 3 of 100 nodes die at once, few volumes have all their replicas on exactly those.
 pub const POOL_PARTNERS_MAX: usize = 12;
@@ -37,9 +34,6 @@ pub const STATE_OF_POOL_ONE_IN: u64 = 128;
 /// Nodes of a cluster. Each has links to all others, and a member that the cluster group's leader
 /// sends to.
 pub const CLUSTER_NODES_MAX: usize = 100;
-
-/// Nodes of a cluster below feature level 6, where all of them vote.
-pub const VOTING_NODES_MAX: usize = 5;
 
 /// Nodes whose ids differ by a multiple of this would give out the same NVMe controller ids.
 pub const NODE_ID_PERIOD: u32 = 1000;
@@ -81,14 +75,8 @@ pub const EVENT_TEXT_BYTES_MAX: usize = 320;
 /// Length of an event's author and of a muted code, in bytes: an address and a program's name.
 pub const NOTICE_NAME_BYTES_MAX: usize = 96;
 
-/// Muted codes: more than there are. One more replaces the one that ends first.
-pub const MUTES_MAX: usize = 64;
-
 /// Revoked identities, with the names of removed nodes. Each change of the state compares them.
 pub const REVOCATIONS_MAX: usize = 1000;
-
-/// Names of wrapping keys. None is ever forgotten, and each change of the state compares them.
-pub const KEYS_MAX: usize = 256;
 
 /// The bytes of small moves that the planner has in flight into a pool, and out of it. A large move
 /// runs alone, and repairs may take twice as much.
@@ -104,18 +92,11 @@ pub const SMALL_MOVE_BYTES: u64 = 64 << 20;
 /// rotating disk.
 pub const SLOW_WRITE_MICROS: u64 = 20_000;
 
-/// How many times as long as its partners' a slow disk's writes take. Models of one class differ by
-/// less.
-pub const SLOW_DISK_FACTOR: u64 = 5;
-
 /// Repositories that the cluster knows. A volume's record may have a series in each.
 pub const REPOSITORIES_MAX: usize = 16;
 
 /// Open jobs of one series. Each backup among them holds a snapshot.
 pub const SERIES_JOBS_MAX: usize = 16;
-
-/// Jobs that stay listed after their end: enough for whoever waits for one to see how it ended.
-pub const ENDED_JOBS_MAX: usize = 128;
 
 /// Length of a job's problem and of its note, in bytes: a store's error with a remedy.
 pub const JOB_TEXT_BYTES_MAX: usize = 480;
@@ -132,9 +113,6 @@ pub const JOB_CALL_TRIM_BLOCKS_MAX: u64 = 1 << 18;
 
 /// Runs in one write of a worker: as many trims as writes.
 pub const JOB_CALL_RUNS_MAX: usize = 2 * JOB_CALL_BLOCKS_MAX as usize;
-
-/// Unfinished backups that a standby remembers. With as many, its next job writes everything.
-pub const STANDBY_BEGUN_MAX: usize = 16;
 
 /// Age of a standby's data, in seconds, from which it is behind unless its user says otherwise. A
 /// nightly backup has two hours to arrive.
@@ -160,7 +138,3 @@ pub const SCHEDULED_SNAPSHOTS_MAX: u32 = 512;
 
 /// Volumes in a group of snapshots. All their leaders must cut within one hold.
 pub const GROUP_VOLUMES_MAX: usize = 32;
-
-/// Spells of failed backups that a schedule of groups remembers, of 16 bytes each. The backups of
-/// an older one count as whole again.
-pub const SCHEDULE_GAPS_MAX: usize = 64;

@@ -5,7 +5,7 @@ use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use crate::changes::apply::{note_lost_pool, note_successor};
 use crate::command::RegisterNode;
 use crate::error::Refusal;
-use crate::limits::{CLUSTER_NODES_MAX, VOTING_NODES_MAX};
+use crate::limits::CLUSTER_NODES_MAX;
 use crate::records::{
     Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
@@ -14,6 +14,9 @@ use crate::roster::{Duty, RosterRefusal};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::stops::outdate_checks;
 use crate::validate::check_register_node;
+
+/// Nodes of a cluster below feature level 6, where all of them vote.
+const VOTING_NODES_MAX: usize = 5;
 
 impl ClusterState {
     pub(crate) fn register_node(&mut self, command: RegisterNode) -> Result<Outcome, Refusal> {

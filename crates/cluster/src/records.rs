@@ -71,7 +71,6 @@ pub enum NodeState {
     Active,
 }
 
-/// A pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pool {
     /// Its id, from its superblock.
@@ -137,7 +136,6 @@ pub enum PoolState {
     Lost,
 }
 
-/// A volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
     /// Its id; NVMe NQN and NGUID derive from it.
@@ -169,7 +167,6 @@ pub struct Volume {
     /// Raised by every change of `leases`, to tell which of two copies is newer, by every
     /// release that names the current revision, and by every approval of a switch of replicas.
     pub lease_revision: u64,
-    /// Its snapshots.
     pub snapshots: Snapshots,
     /// Raised by every snapshot that is asked for, deleted or no longer needed, by every
     /// rollback, flatten, rekey and rewrap, and when it becomes headless.

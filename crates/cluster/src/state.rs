@@ -79,14 +79,10 @@ pub enum Reply {
     /// The cluster knows a later start of the pool; nothing was changed. If the reporting process
     /// is still alive, its pool was rolled back. It confirms that by repeating its report with
     /// `known`.
-    PoolOlder {
-        /// The start that is known.
-        known: PoolStart,
-    },
+    PoolOlder { known: PoolStart },
     /// The pool's contents were rolled back: it and its replicas are lost. Its node must not use
     /// it; a new pool may be made on its disk.
     PoolRolledBack {
-        /// The pool.
         pool: PoolId,
         /// The newest start that the cluster knows.
         known: u64,
@@ -104,7 +100,6 @@ pub enum Reply {
     Abandoned,
     /// A machine may format its first pool with these ids.
     Joined {
-        /// Its node.
         node: NodeId,
         /// Its member of the cluster group.
         member: ReplicaId,
@@ -292,7 +287,6 @@ impl ClusterState {
         &self.backups
     }
 
-    /// Its groups of snapshots.
     pub fn snapshot_groups(&self) -> &SnapshotGroups {
         &self.snapshot_groups
     }
@@ -312,7 +306,6 @@ impl ClusterState {
         self.nodes.values()
     }
 
-    /// One node.
     pub fn node(&self, node: NodeId) -> Option<&Node> {
         self.nodes.get(&node)
     }
@@ -331,7 +324,6 @@ impl ClusterState {
         self.pools.values()
     }
 
-    /// One pool.
     pub fn pool(&self, pool: PoolId) -> Option<&Pool> {
         self.pools.get(&pool)
     }
@@ -378,7 +370,6 @@ impl ClusterState {
         self.replicas.len()
     }
 
-    /// One replica.
     pub fn replica(&self, replica: ReplicaId) -> Option<&Replica> {
         self.replicas.get(&replica)
     }

@@ -12,7 +12,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// Where to listen or connect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
-    /// TCP.
     Tcp(SocketAddr),
     /// TCP, by a host's name and a port. The name is looked up each time it is used.
     Host(String, u16),

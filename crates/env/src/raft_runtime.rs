@@ -25,7 +25,10 @@ use std::time::Duration;
 use openraft::async_runtime::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
 
-use crate::limits::TIMER_GRID_MS;
+/// Raft's timers wait for the next multiple of this, in milliseconds. The heartbeats and votes of a
+/// shard's groups then leave together, in one write to each peer. Small against the spread of
+/// election timeouts, or members would campaign at the same time.
+const TIMER_GRID_MS: i64 = 10;
 
 /// Tokio as the consensus library sees it: put this into the type configuration.
 ///

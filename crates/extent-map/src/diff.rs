@@ -66,9 +66,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Returns the versions of a pin that are newer than `since`, starting at `from`, up to about
     /// `max_blocks`. Applying all runs, in any order, to a map at `since` that knows the pin's
     /// snapshots yields what the pin shows, and those snapshots.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn diff(
         &self,
         pin: PinId,

@@ -16,7 +16,6 @@ use crate::page::{HEADER_BYTES, Page, PageHeader, PageKind, is_labelled};
 use crate::types::PageAddress;
 use crate::version::{check_branch, get, get32, put};
 
-/// Ranges of a leaf.
 pub(crate) const LEAF_RANGES: usize = 256;
 
 const RANGE_ENTRY: usize = 14;

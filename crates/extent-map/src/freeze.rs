@@ -10,13 +10,17 @@ use bytes::Bytes;
 
 use crate::delta::Delta;
 use crate::directory::{LEAF_RANGES, Range, encode_leaf, split};
-use crate::limits::{CHANGES_PAGE_BYTES, GENERATIONS_MAX, RUNS_MAX, RUNS_WASTE_BYTES};
+use crate::limits::{CHANGES_PAGE_BYTES, RUNS_MAX, RUNS_WASTE_BYTES};
 use crate::page::{Page, PageHeader, PageKind};
 use crate::root::{PageRef, Root, WideTrim};
 use crate::state::{ChangesRun, State};
 use crate::types::{FreedSink, MapError, PageAddress, PageIo};
 use crate::version::get32;
 use crate::{ExtentMap, turn};
+
+/// Runs are also rewritten when the oldest is this many generations old, because the low bytes of
+/// their generations must differ.
+const GENERATIONS_MAX: u32 = 200;
 
 /// A map as it stood when it was frozen. Its memory is shared with the map until either changes.
 pub struct FrozenMap {

@@ -140,9 +140,6 @@ pub(crate) fn runs_in(window: Window, mut versions: Vec<Version>) -> Vec<DiffRun
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Every version of the next blocks at or after `from` that have any, and the first block after
     /// those; `None` at the end of the map. Does not await between the look-up and its return.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn next_versions(&self, from: u64) -> Result<Option<(u64, Vec<DiffRun>)>, MapError> {
         self.with_pages(|state, loaded| {
             let Some(window) = state.next_window(from, 0, STEP_VERSIONS) else { return Ok(None) };
@@ -154,9 +151,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Like [`Self::next_versions`], but only the payload that a snapshot shows and the head does
     /// not.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn next_history(&self, from: u64) -> Result<Option<(u64, Vec<DiffRun>)>, MapError> {
         self.with_pages(|state, loaded| {
             let Some(window) = state.next_window(from, 0, STEP_VERSIONS) else { return Ok(None) };
@@ -174,9 +168,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// How much the map lacks of a write of `sequence` to `range`, which may be older than others.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn lacks(&self, sequence: Sequence, range: BlockRange) -> Result<Lacks, MapError> {
         self.with_pages(|state, loaded| {
             let (mut lacks, mut block) = (Lacks::Nothing, range.start);

@@ -154,9 +154,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// What `range` holds, now or at a pinned sequence: runs in order, without gaps.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn lookup(
         &self,
         at: Option<Sequence>,
@@ -167,9 +164,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Like [`Self::lookup`], for a clone whose base has `base_blocks`. Blocks of the base that
     /// were neither written nor trimmed here are [`RunContent::Inherited`].
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn lookup_over_base(
         &self,
         at: Option<Sequence>,
@@ -201,9 +195,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// Which version of `block` has its payload at `place`, if any.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn holds(&self, block: u64, place: Place) -> Result<Option<Sequence>, MapError> {
         let versions = self.with_pages(|state, loaded| state.versions_of(block, loaded)).await?;
         // In a stale map, an older version may name the same place.

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use crate::directory::{LEAF_RANGES, decode_leaf};
-use crate::limits::LOAD_DEPTH;
 use crate::loss::{Loss, LostBlocks};
 use crate::page::{HEADER_BYTES, PageHeader, PageKind};
 use crate::root::{PageRef, Root};
@@ -20,6 +19,9 @@ use crate::version::{RANGE_BLOCKS, get32};
 use crate::{ExtentMap, PageCache};
 
 const LEAF: u32 = LEAF_RANGES as u32;
+
+/// Leaves read at a time at load: enough to keep a disk busy.
+const LOAD_DEPTH: usize = 16;
 
 /// What a load could not read.
 #[derive(Debug, Default)]
@@ -32,9 +34,6 @@ pub struct Unread {
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Loads the map of a checkpoint, if all of it can be read.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn load(root: &[u8], io: Rc<I>, cache: &PageCache) -> Result<Self, MapError> {
         let (map, mut unread) = Self::load_partly(root, io, cache, Sequence(0)).await?;
         unread.errors.pop().map_or(Ok(map), Err)

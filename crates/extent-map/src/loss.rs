@@ -14,7 +14,7 @@ use crate::block_runs::BlockRuns;
 use crate::delta::ChangeKind;
 use crate::directory::{Slot, Slots};
 use crate::history::{Window, runs_in};
-use crate::limits::{LOST_RUNS_MAX, SHELVES_MAX};
+use crate::limits::SHELVES_MAX;
 use crate::lookup::{Best, HEAD, Loaded, page_of};
 use crate::merge::Prune;
 use crate::page::PageKind;
@@ -22,6 +22,9 @@ use crate::shelf::{Shelf, ShelvedPage};
 use crate::state::{State, range_of};
 use crate::types::{DiffRun, FreedSink, MapError, PageAddress, PageIo};
 use crate::version::{RANGE_BLOCKS, Version};
+
+/// Separate runs of lost blocks that a map keeps track of: some 20 KiB of a checkpoint.
+const LOST_RUNS_MAX: usize = 1024;
 
 /// Which versions of a block may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +81,7 @@ impl LostBlocks {
         self.runs().map(|(run, _)| run.end - run.start).sum()
     }
 
-    /// Adds blocks. Beyond [`LOST_RUNS_MAX`], those between the closest runs count as lost too.
+    /// Adds blocks. Beyond `LOST_RUNS_MAX`, those between the closest runs count as lost too.
     pub fn add(&mut self, blocks: Range<u64>, loss: Loss) {
         self.0.add(blocks, loss, Loss::and);
         let mut widest_gap = RANGE_BLOCKS;
@@ -212,9 +215,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// The sequence of the version that each block of `range` shows, now or at a pinned sequence;
     /// 0 for a block without one.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn sequences(
         &self,
         at: Option<Sequence>,
@@ -230,9 +230,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// For each block of `range`: whether the version that it shows at `at` was still the newest
     /// then, so that no lost page of history can have the right one.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn proven(&self, at: Sequence, range: BlockRange) -> Result<Vec<bool>, MapError> {
         self.with_pages(|state, loaded| {
             let mut shown = vec![Best::NONE; range.count as usize];

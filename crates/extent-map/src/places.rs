@@ -16,9 +16,6 @@ use crate::version::{RANGE_BLOCKS, TOMBSTONE};
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// For the next range at or after block `from` that has any: every place that the map refers to
     /// or has yet to free, and the first block after the range. `None` at the end of the map.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn next_places(&self, from: u64) -> Result<Option<(u64, Vec<Place>)>, MapError> {
         self.with_pages(|state, loaded| {
             let Some(range) = state.directory.next_present(range_of(from), u32::MAX) else {

@@ -48,9 +48,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Finds the next range at or after block `from` that may have data. Returns the first block
     /// after it and its data runs, by write and without holes; `None` at the end of the map.
-    ///
-    /// # Errors
-    /// [`MapError`].
     pub async fn next_range(&self, from: u64) -> Result<Option<(u64, Vec<DiffRun>)>, MapError> {
         let found =
             self.with_pages(|state, loaded| state.diff_step(HEAD, 0, from, usize::MAX, loaded));

@@ -11,7 +11,6 @@ use crate::page::PageKind;
 use crate::types::{Move, PageAddress};
 use crate::version::Version;
 
-/// One shelved page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShelvedPage {
     /// Where it is.
@@ -32,7 +31,6 @@ impl ShelvedPage {
 /// The shelved pages of one range. They have all that the range has lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shelf {
-    /// The pages.
     pub pages: Vec<ShelvedPage>,
     /// Moves that may be of their versions, oldest first. The new places stay live.
     pub moves: Vec<Move>,

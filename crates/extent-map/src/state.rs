@@ -9,7 +9,6 @@ use crate::diff::Pinned;
 use crate::directory::{Directory, split};
 use crate::holds::Holds;
 use crate::label::Label;
-use crate::limits::{RANGES_AT_ONCE_MAX, WAITING_WIDE_MAX, WIDE_RANGES};
 use crate::page::Page;
 use crate::prune::Unpruned;
 use crate::shelf::Shelves;
@@ -20,6 +19,16 @@ use crate::version::{RANGE_BLOCKS, SEQUENCE_MAX};
 /// Bytes that a wide trim counts for in the delta. More than its record, to get it merged sooner,
 /// because every look-up scans all wide trims.
 const WIDE_BYTES: usize = 256;
+
+/// A trim of more than this many ranges is a single wide record instead of one record per range.
+const WIDE_RANGES: u64 = 64;
+
+/// Wide trims that may wait in a map with snapshots, where they are merged in the background.
+/// Further ones take a record per range, and so hold their writer back.
+const WAITING_WIDE_MAX: usize = 64;
+
+/// Beyond this many ranges (16 GiB), a record for each would take apply too long.
+const RANGES_AT_ONCE_MAX: u64 = 1 << 14;
 
 /// A trim over many ranges. It stays until every range that it touches was merged.
 #[derive(Clone, Copy, Debug)]

@@ -103,7 +103,6 @@ pub struct BlockVersion {
 /// The cleaner moved the payload of one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// The block.
     pub block: u64,
     /// The version: its sequence.
     pub sequence: Sequence,

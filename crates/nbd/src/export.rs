@@ -166,7 +166,6 @@ fn parse_connection(digits: &str) -> Option<u16> {
 /// Asks the caller whether an export may be used, and for its properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenExport {
-    /// The export.
     pub name: ExportName,
     /// Whether to attach it or only describe it.
     pub purpose: Purpose,
@@ -296,10 +295,7 @@ pub enum OpenExportError {
     },
     /// The node holds too many connections.
     #[error("node is at its limit of {limit} connections; close some or use another node")]
-    TooManyConnections {
-        /// The limit.
-        limit: usize,
-    },
+    TooManyConnections { limit: usize },
     /// The node is shutting down.
     #[error("node is shutting down; use another node")]
     ShuttingDown,

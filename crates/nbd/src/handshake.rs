@@ -15,9 +15,7 @@ use crate::export::{
     Denied, ExportInfo, ExportName, ListExportsError, OpenExport, OpenExportError, Purpose,
 };
 use crate::io_command::Negotiated;
-use crate::limits::{
-    NBD_META_QUERIES_MAX, NBD_OPTION_BYTES_MAX, NBD_OPTION_SKIP_BYTES_MAX, NBD_OPTIONS_MAX,
-};
+use crate::limits::{NBD_OPTION_BYTES_MAX, NBD_OPTION_SKIP_BYTES_MAX, NBD_OPTIONS_MAX};
 use crate::reply::clipped;
 use crate::wire::{
     self, ALLOCATION_CONTEXT, ALLOCATION_CONTEXT_ID, Fields, OptionHeader, handshake_flag, info,
@@ -27,6 +25,9 @@ use crate::wire::{
 /// Minimum block size advertised, in bytes: the unit that kernels address. Any offset and length is
 /// still served.
 const BLOCK_BYTES_MIN: u32 = 512;
+
+/// Metadata queries in one NBD option: only one context exists.
+const NBD_META_QUERIES_MAX: usize = 64;
 
 /// The server's side of the handshake of one connection.
 #[derive(Debug)]

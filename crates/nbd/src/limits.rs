@@ -1,4 +1,5 @@
-//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+//! This crate's memory budgets, and the limits that several of its files share (guarantee
+//! **bounded**).
 
 /// Data of one NBD handshake option, in bytes: the longest export name that the protocol allows
 /// (4096) and as much again for queries. More is skipped, and refused as too big.
@@ -10,9 +11,6 @@ pub const NBD_OPTION_SKIP_BYTES_MAX: usize = 1 << 20;
 
 /// Options in one NBD handshake: real clients send under ten, and two per export when listing.
 pub const NBD_OPTIONS_MAX: usize = 4096;
-
-/// Metadata queries in one NBD option: only one context exists.
-pub const NBD_META_QUERIES_MAX: usize = 64;
 
 /// NBD handshake replies that the client has not read yet, in bytes. Above this, no further option
 /// is processed. One list of exports may exceed it once.

@@ -12,7 +12,6 @@ pub(crate) const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
 pub(crate) const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
 /// Magic of every request.
 pub(crate) const REQUEST_MAGIC: u32 = 0x2560_9513;
-/// Magic of a simple reply.
 pub(crate) const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
 /// Magic of one chunk of a structured reply.
 pub(crate) const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
@@ -140,7 +139,6 @@ pub(crate) enum Errno {
     Overflow = 75,
 }
 
-/// The header of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OptionHeader {
     pub(crate) option: u32,

@@ -30,7 +30,6 @@ pub const VOTER_PATIENCE: Duration = Duration::from_mins(5);
 /// A node, and where it is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
-    /// Its id.
     pub node: NodeId,
     /// Its human-readable name.
     pub name: String,
@@ -41,7 +40,6 @@ pub struct Contact {
 /// A file that is empty at each start of the process.
 #[derive(Clone, Debug)]
 pub struct Scratch {
-    /// Its path.
     pub path: PathBuf,
     /// The size to create it with, unless it exists.
     pub create: Option<u64>,
@@ -50,9 +48,7 @@ pub struct Scratch {
 /// Settings of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// This node.
     pub node: NodeId,
     /// The pool: a file, partition or disk, formatted before.
     pub pool: PathBuf,

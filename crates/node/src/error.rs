@@ -48,7 +48,6 @@ pub enum StartNodeError {
     /// The pool can't be opened.
     #[error("{path}: {problem}")]
     OpenPool {
-        /// Its path.
         path: String,
         /// Why.
         problem: OpenPoolError,
@@ -69,7 +68,6 @@ pub enum StartNodeError {
          only one first pool"
     )]
     ClusterReplicaUnexpected {
-        /// Its path.
         path: String,
         /// The shard that it is configured for.
         shard: ShardId,
@@ -83,7 +81,6 @@ pub enum StartNodeError {
     /// An address can't be listened on.
     #[error("can't listen on {address}: {problem}")]
     Listen {
-        /// The address.
         address: Address,
         /// The operating system's error.
         problem: io::Error,

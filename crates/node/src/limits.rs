@@ -1,22 +1,8 @@
-//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+//! This crate's memory budgets, and the limits that several of its files share (guarantee
+//! **bounded**).
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_raft_store::limits::APPEND_BYTES_MAX;
-
-/// Addresses and identities of each kind that a node names in its report: enough to begin with.
-pub const REPORTED_CALLERS_MAX: usize = 8;
-
-/// Leaderships that a shard hands over at a time: few enough that their elections don't delay each
-/// other (hazard **election-storm**).
-pub const HAND_OVERS_MAX: usize = 16;
-
-/// Segments with failed reads within a day that mark a disk as failing. One or two may be a single
-/// bad spot.
-pub const FAILING_SEGMENTS_MIN: usize = 3;
-
-/// How long a disk counts as slow after it last was, in seconds. Without its leaders it may look
-/// better than it is.
-pub const SLOW_DISK_SECONDS: u64 = 3600;
 
 /// Default for what moves copy into a pool and out of it, in bytes a second: a sixth of a 10 Gbit/s
 /// link.
@@ -25,10 +11,6 @@ pub const MOVE_RATE: u64 = 200 << 20;
 /// What moves copy however much hosts are slowed, in bytes a second: a TiB in twelve days. With
 /// more, a weak disk doubles the 99th percentile of reads.
 pub const MOVE_RATE_MIN: u64 = 1 << 20;
-
-/// Events a minute that a shard records of nodes, and as many of moves, so that a large drain does
-/// not push all others out at once. The log has the rest.
-pub const EVENTS_PER_MINUTE_MAX: u32 = 10;
 
 /// Default memory that a node's connections share on top of their own, in bytes: sixty clients with
 /// 32 writes of 128 KiB each, or a quarter of a second of a fast network. Two other nodes may each
@@ -58,27 +40,10 @@ pub const PEER_ORDERED_BYTES: usize = 128 << 10;
 /// A peer frame, in bytes: one largest entry, or one AppendEntries message, with headers.
 pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// Replicas of a shard that ask their peers about a damaged last write at one time. Each may hold
-/// the payload of one entry.
-pub const DOUBTS_ASKED_MAX: usize = 32;
-
-/// How long a write that fits queues behind larger ones that don't before it overtakes them, in
-/// milliseconds. Counts only while no write gets space in that pool. Several passes of the keeper.
-pub const SPACE_WAIT_MS_MAX: u64 = 3_000;
-
 /// How long a write waits by default for a pool that is full or frees nothing before it is refused,
 /// in seconds: time to trim or delete something. Also the configurable maximum: a node retries a
 /// request for at most 300 s, and after that could not report that nothing was written.
 pub const NO_SPACE_SECONDS_MAX: u64 = 240;
-
-/// How long one attempt of a write waits for space, in milliseconds, before the leader replies "not
-/// proposed, retry". Shorter than the client's timeout: an unanswered attempt may have been
-/// proposed, so the write could no longer be refused for lack of space.
-pub const SPACE_ATTEMPT_MS_MAX: u64 = 3_500;
-
-/// How long a write keeps its queue position between attempts, in milliseconds: a few round trips
-/// to its client.
-pub const SPACE_PLACE_MS: u64 = 1_000;
 
 /// How far writers may run ahead of the pace that free space allows, in milliseconds. Waits shorter
 /// than the timer's 1 ms resolution would throttle them far more than intended.
@@ -95,10 +60,6 @@ pub const STATE_PART_BYTES: usize = 1 << 20;
 /// The pool in memory that stands in for a node's first one, in bytes: the reserves of the smallest
 /// pool, and two checkpoints of the largest state.
 pub const STAND_IN_BYTES: u64 = 160 << 20;
-
-/// How long a pin is kept after a peer last pulled from it, in seconds: longer than a reconnect
-/// takes. The pin holds data that has been overwritten since.
-pub const PIN_KEPT_SECONDS: u64 = 60;
 
 /// Longest wait for one replica to apply entries that another has applied, in milliseconds.
 /// Replicas are milliseconds apart, unless one is cut off from the leader.
@@ -119,17 +80,9 @@ pub const SCRUB_BYTES_PER_SECOND_MAX: u64 = 64 << 20;
 /// Unrepaired scrub findings that a pool remembers and rechecks. All findings are logged.
 pub const SCRUB_FINDINGS_MAX: usize = 1000;
 
-/// Pages that a peer may refuse in one attempt to refill a map: enough to step over a whole volume
-/// twice, and few enough for a peer that refuses all.
-pub const REFILL_REFUSALS_MAX: usize = 64;
-
 /// Longest trim of a clone in one log entry, in blocks (256 MiB). At worst it leaves
 /// a record for each MiB in which the base has data, and apply must not take long.
 pub const CLONE_TRIM_BLOCKS_MAX: u64 = 1 << 16;
-
-/// Idle groups of a shard that stay awake for the usual time, and groups that elect a leader at the
-/// same time after a start. An idle group that is awake costs about a thousandth of a core.
-pub const GROUPS_AWAKE_MAX: usize = 64;
 
 /// NBD clients connected to one shard: well within the node's file descriptors and memory.
 pub const NBD_CONNECTIONS_MAX: usize = 1024;
@@ -146,15 +99,6 @@ pub const NVME_PASSING_ONE_IN: usize = 16;
 /// is closed. Four peers with 16 shards open 128, and each greets at once.
 pub const PEER_STRANGERS_MAX: usize = 128;
 
-/// NVMe controllers of one node in one subsystem: the 16-bit ids are divided among 1,000 nodes.
-pub const NVME_CONTROLLERS_MAX: u16 = 64;
-
-/// Ranges of one NVMe trim command that run at a time. Each takes 7 KiB while it runs.
-pub const NVME_TRIMS_AT_ONCE_MAX: usize = 4;
-
-/// Requests of one shard to open an NVMe path that run at a time: each may wake a volume.
-pub const NVME_PATHS_OPENING_MAX: usize = 32;
-
 /// Seconds that an NVMe host may take for each step until its queues stand. Linux takes a few ms.
 pub const NVME_HANDSHAKE_SECONDS_MAX: u64 = 10;
 
@@ -170,24 +114,6 @@ pub const NBD_OPEN_SECONDS_MAX: u64 = 10;
 
 /// The same wait, in elections of the longest configured duration: two fail and one succeeds.
 pub const NBD_OPEN_ELECTIONS: u32 = 3;
-
-/// Commands queued from a node's other shards to shard 0; further callers wait. Shard 0 proposes
-/// those it has dequeued concurrently, each for at most ten seconds. A shard has one command of its
-/// own at a time, plus one for each peer whose pool was rolled back.
-pub const SHARD_PROPOSALS_MAX: usize = 64;
-
-/// Connections queued for hand-over to one shard; a shard that does not accept them gets no more.
-/// Covers the burst when a peer or a host comes back.
-pub const SHARD_HAND_OVERS_MAX: usize = 256;
-
-/// Calls queued to one shard from the others of its node; further callers wait. It starts each at
-/// once.
-pub const SHARD_CALLS_MAX: usize = 64;
-
-/// The fraction of its time that a shard spends counting its volumes' used space, disk waits
-/// included. That covers thousands of MiB a second if the map is in memory, and a read or two on a
-/// spinning disk.
-pub const RECOUNT_TIME_ONE_IN: u32 = 50;
 
 // A frame holds the largest AppendEntries message, or a cluster state that is sent whole.
 const _: () = assert!(APPEND_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
@@ -210,20 +136,8 @@ pub const RESYNC_PAGE_BYTES_MAX: usize = 1 << 20;
 /// Bytes that a host's connection moves before other tasks of its shard run: 100 to 300 us of CPU.
 pub const CONNECTION_QUANTUM_BYTES: usize = 256 << 10;
 
-/// Volumes in the trash whose time one cluster command counts: about 32 KiB.
-pub const TRASH_COUNTS_MAX: usize = 1000;
-
 /// Users' questions that wait for a backup worker at one node. Each makes it read a repository.
 pub const QUESTIONS_MAX: usize = 64;
-
-/// Backup workers that one node remembers.
-pub const WORKERS_MAX: usize = 256;
-
-/// Old snapshots that one round of a second deletes, and idle series that it has checked.
-pub const BACKUP_UPKEEP_COMMANDS_MAX: usize = 32;
-
-/// Attempts to cut a group of snapshots. Each may keep its hosts waiting for a whole hold.
-pub const GROUP_ATTEMPTS_MAX: u32 = 5;
 
 /// Standbys that look for a newer backup at once. Each is a catalog in a worker's memory, and the
 /// rest of [`QUESTIONS_MAX`] stays for users.

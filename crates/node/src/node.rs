@@ -49,9 +49,6 @@ impl Clone for Node {
 
 impl Node {
     /// Starts a node with a single pool: see [`Node::start_at`].
-    ///
-    /// # Errors
-    /// [`StartNodeError`].
     pub async fn start(env: Env, config: NodeConfig) -> Result<Self, StartNodeError> {
         let only = shards::wirings(config.cluster, [ShardId(0)]).pop().expect("one was asked for");
         Self::start_at(env, config, only).await
@@ -60,9 +57,6 @@ impl Node {
     /// Opens one shard's pool and starts everything on it. Returns once the shard serves; its
     /// groups may not have leaders yet. Other shards wait for shard 0, which the caller must also
     /// start.
-    ///
-    /// # Errors
-    /// [`StartNodeError`].
     pub fn start_at(
         env: Env,
         config: NodeConfig,
@@ -239,7 +233,6 @@ impl Node {
         &self.modules.context.recovery
     }
 
-    /// The pool.
     pub fn pool(&self) -> &Pool {
         &self.modules.context.pool
     }

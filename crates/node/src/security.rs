@@ -24,10 +24,11 @@ use ipnet::IpNet;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::limits::REPORTED_CALLERS_MAX;
-
 /// How long a connection or a call may outlast its certificate, whose dates are whole seconds.
 pub const DATES_CHECKED_EVERY: Duration = Duration::from_secs(1);
+
+/// Addresses and identities of each kind that a node names in its report: enough to begin with.
+const REPORTED_CALLERS_MAX: usize = 8;
 
 /// The table `[tls]` of a node's file.
 #[derive(Clone, Debug)]
@@ -99,7 +100,6 @@ impl fmt::Display for Caller {
 
 /// Why a caller is kept out: what is missing, and the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum Denial {
     #[error("the called node requires TLS for {0}, and the connection has none: {remedy}", remedy = remedy(*.0))]
     TlsNeeded(Traffic),

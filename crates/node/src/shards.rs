@@ -19,7 +19,18 @@ use ballast_secure::Secured;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::limits::{SHARD_CALLS_MAX, SHARD_HAND_OVERS_MAX, SHARD_PROPOSALS_MAX};
+/// Commands queued from a node's other shards to shard 0; further callers wait. Shard 0 proposes
+/// those it has dequeued concurrently, each for at most ten seconds. A shard has one command of its
+/// own at a time, plus one for each peer whose pool was rolled back.
+const SHARD_PROPOSALS_MAX: usize = 64;
+
+/// Connections queued for hand-over to one shard; a shard that does not accept them gets no more.
+/// Covers the burst when a peer or a host comes back.
+const SHARD_HAND_OVERS_MAX: usize = 256;
+
+/// Calls queued to one shard from the others of its node; further callers wait. It starts each at
+/// once.
+const SHARD_CALLS_MAX: usize = 64;
 
 /// A connection being handed over to its shard.
 pub(crate) enum HandOver {
@@ -38,7 +49,6 @@ pub(crate) enum HandOver {
         stream: Secured<Detached>,
         /// The handshake so far.
         handshake: Box<SuspendedHandshake>,
-        /// The export.
         open: OpenExport,
         /// The remote address, for log messages.
         from: String,

@@ -14,7 +14,6 @@ use crate::trust::TRUST;
 
 /// Something that an administrator may have to mend. The next round tries again.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum Problem {
     #[error(transparent)]
     Kubernetes(#[from] KubernetesError),

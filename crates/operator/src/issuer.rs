@@ -9,7 +9,7 @@ use ballast_secure::{AUDIT, Authority, Certificates, Files, Identity, Key, Order
 use serde_json::{Value, json};
 
 use crate::error::Problem;
-use crate::limits::{ANSWERS_MAX, LIFETIME, PAGE_REQUESTS};
+use crate::limits::LIFETIME;
 use crate::nodes::StorageNode;
 use crate::now;
 use crate::requests::{self, Outcome, REQUESTS, Refusal, SIGNER, decoded, encoded};
@@ -24,6 +24,12 @@ const CONTROLLER: &str = "ballast-controller";
 
 /// The Secret with the folder of the worker for backups.
 const WORKER: &str = "ballast-worker";
+
+/// Requests in one answer. Any node can send some of 1.5 MiB, and they must fit the pod's memory.
+const PAGE_REQUESTS: usize = 20;
+
+/// Requests that one round answers: a few seconds of work, after which the guards have their turn.
+const ANSWERS_MAX: usize = 200;
 
 pub struct Issuer<'a> {
     pub api: &'a Kubernetes,

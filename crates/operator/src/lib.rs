@@ -27,7 +27,6 @@ pub use crate::error::Problem;
 use crate::guards::{BUDGET, GUARDS, Step};
 use crate::issuer::Issuer;
 use crate::keys::SECRET;
-use crate::limits::PAGE_OBJECTS;
 use crate::nodes::{STORAGE_KEY, StorageNode};
 use crate::record::{RECORD, Record, Stage};
 pub use crate::renewal::Renewal;
@@ -36,6 +35,9 @@ use crate::stored::Stored;
 
 /// The name of Ballast's CSI driver.
 const DRIVER: &str = "csi.ballast.storage";
+
+/// PersistentVolumes in one answer: a cluster may have more than fit the pod's memory.
+const PAGE_OBJECTS: usize = 500;
 
 /// The operator of one installation.
 pub struct Operator {

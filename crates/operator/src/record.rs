@@ -8,12 +8,15 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::error::Problem;
-use crate::limits::{JOIN_ADDRESSES_MAX, STORAGE_NODES_MAX};
+use crate::limits::STORAGE_NODES_MAX;
 use crate::nodes::StorageNode;
 use crate::settings::Settings;
 
 /// The ConfigMap's name.
 pub const RECORD: &str = "ballast-cluster";
+
+/// Addresses in `join`. One node that runs is enough, and every start asks all of them.
+const JOIN_ADDRESSES_MAX: usize = 8;
 
 /// What is known about the cluster of the record's id.
 #[derive(Clone, Debug, PartialEq, Eq)]

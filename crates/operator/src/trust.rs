@@ -6,12 +6,16 @@
 use ballast_secure::{Authority, Files};
 use serde_json::{Value, json};
 
-use crate::limits::{AUTHORITIES_MAX, SPREAD_SECONDS};
-
 /// The ConfigMap's name.
 pub const TRUST: &str = "ballast-trust";
 
 const BEGINNING: &str = "-----BEGIN CERTIFICATE-----";
+
+/// Seconds from a new CA to its first use. A kubelet takes up to 90 to show a changed ConfigMap.
+const SPREAD_SECONDS: u64 = 600;
+
+/// CAs that are trusted at a time. A further one takes the place of the oldest.
+const AUTHORITIES_MAX: usize = 8;
 
 /// Its data.
 #[derive(Debug, Default)]

@@ -20,7 +20,6 @@ pub enum Owner {
     /// Whoever imports an image under its name.
     #[default]
     Images,
-    /// A volume of a cluster.
     Volume(ClusterId, VolumeId),
 }
 

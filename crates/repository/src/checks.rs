@@ -31,9 +31,6 @@ fn share(amount: u64, part: u64, whole: u64) -> u64 {
 
 /// Reads the packs whose turn it is, and marks those that are damaged. `before` is told the bytes
 /// of each, and may delay it.
-///
-/// # Errors
-/// The store's.
 pub async fn read_packs(
     writer: &mut Writer,
     period_ms: u64,

@@ -5,9 +5,16 @@ use std::collections::BTreeMap;
 
 use crate::catalog::{Backup, Catalog, Pack};
 use crate::error::Error;
-use crate::limits::{DAILY_COPY_PERCENT, DAY_MS, RECOUNT_PERCENT, Shape};
+use crate::limits::{DAY_MS, Shape};
 use crate::merge::{Found, Merge};
 use crate::writer::Writer;
+
+/// Percent of the data that may change before all indexes are read to count what each pack shows.
+const RECOUNT_PERCENT: u64 = 5;
+
+/// Percent of the data that backups may copy in a day to free half-empty packs, however little has
+/// changed.
+const DAILY_COPY_PERCENT: u64 = 4;
 
 /// Marks packs of the newest backup as dropped by the next, which is `elapsed_ms` newer.
 pub(crate) fn choose(catalog: &mut Catalog, elapsed_ms: u64, shape: Shape) {

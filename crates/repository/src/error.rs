@@ -32,7 +32,6 @@ pub struct Damage {
 
 /// What is wrong with an object.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum Problem {
     #[error("is missing")]
     Missing,
@@ -64,7 +63,6 @@ impl Problem {
 
 /// Why an operation on a repository has ended.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum Error {
     #[error(transparent)]
     Store(#[from] StoreError),

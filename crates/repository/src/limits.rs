@@ -25,9 +25,6 @@ pub const BACKUPS_MAX: usize = 5_000;
 /// Packs of a series: 256 TiB if they are full. Each takes 64 bytes of a reader's memory.
 pub const PACKS_MAX: usize = 1 << 22;
 
-/// Backups in one frame of a catalog, which leaves 2 KiB for each record.
-pub const BACKUPS_PER_FRAME: usize = 500;
-
 /// Packs in one frame of a catalog. A record has under 100 bytes.
 pub const PACKS_PER_FRAME: usize = 4_096;
 
@@ -40,23 +37,11 @@ pub const SMALL_OBJECT_BYTES_MAX: u64 = 4_096;
 /// Bytes of a series' name: Kubernetes' longest namespace and claim fit.
 pub const NAME_BYTES_MAX: usize = 320;
 
-/// Catalogs that stay below a writer's own, for a reader that finds the newest damaged.
-pub const OLD_CATALOGS: usize = 7;
-
 /// Bytes of packs that a reader has asked for and not yet used, shared by all open packs.
 pub const READ_BYTES_MAX: u64 = 32 << 20;
 
 /// Bytes of one request for a part of a pack. Larger ones gain little, and delay the first byte.
 pub const RANGE_BYTES_MAX: u64 = 8 << 20;
-
-/// Indexes that a reader asks for before it needs them, so that it does not wait for each in turn.
-pub const INDEXES_AHEAD: usize = 8;
-
-/// Objects in one request to delete: the most that S3 takes.
-pub const DELETES_MAX: usize = 1_000;
-
-/// Requests that renew a lock, under way together: some hundred a second at a distant store.
-pub const RENEWALS_AT_ONCE: usize = 16;
 
 /// Milliseconds between a backup's catalogs: the work that a kill can cost.
 pub const COMMIT_EVERY_MS: u64 = 60_000;
@@ -73,13 +58,6 @@ pub const LIST_PAGE: usize = 1_000;
 /// Milliseconds between listings of all packs, which cost a request for each thousand. Less than
 /// a day, so that every nightly backup lists them.
 pub const SURVEY_EVERY_MS: u64 = DAY_MS / 24 * 20;
-
-/// Percent of the data that may change before all indexes are read to count what each pack shows.
-pub const RECOUNT_PERCENT: u64 = 5;
-
-/// Percent of the data that backups may copy in a day to free half-empty packs, however little has
-/// changed.
-pub const DAILY_COPY_PERCENT: u64 = 4;
 
 /// How a writer cuts its packs. Tests make it small, to have many packs of a small volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,11 +8,14 @@ use futures_util::stream::{FuturesUnordered, LocalBoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::error::{Error, StoreError};
-use crate::limits::{DAY_MS, RENEWALS_AT_ONCE};
+use crate::limits::DAY_MS;
 use crate::names::ObjectId;
 use crate::repository::Repository;
 use crate::store::Pending;
 use crate::writer::Writer;
+
+/// Requests that renew a lock, under way together: some hundred a second at a distant store.
+const RENEWALS_AT_ONCE: usize = 16;
 
 /// For how long nobody can destroy a new backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,11 +11,14 @@ use bytes::Bytes;
 use crate::catalog::Pack;
 use crate::error::{Damage, Error, split_damage};
 use crate::index::{Kind, Run, Runs};
-use crate::limits::{INDEXES_AHEAD, RANGE_BYTES_MAX, READ_BYTES_MAX};
+use crate::limits::{RANGE_BYTES_MAX, READ_BYTES_MAX};
 use crate::names::SeriesId;
 use crate::pack_reader::{Opening, PackReader};
 use crate::repository::Repository;
 use crate::waiting::Waiting;
+
+/// Indexes that a reader asks for before it needs them, so that it does not wait for each in turn.
+const INDEXES_AHEAD: usize = 8;
 
 /// What the blocks from some block up to `end` have in common.
 pub(crate) struct Shown {

@@ -109,9 +109,6 @@ impl Repository {
     }
 
     /// The damage of its label and its keys.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn check(&self) -> Result<Vec<Damage>, Error> {
         let mut found = Vec::new();
         match self.store.get(Self::LABEL, 0..SMALL_OBJECT_BYTES_MAX).await? {
@@ -131,9 +128,6 @@ impl Repository {
     }
 
     /// Writes its label and the copies for the key in use, which also mends them.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn put_basics(&self) -> Result<(), Error> {
         self.add_key(&self.key).await?;
         Ok(self.store.put(Self::LABEL, vec![label::encode(self.id()).into()]).await?)
@@ -145,17 +139,11 @@ impl Repository {
     }
 
     /// All keys that open it.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn keys(&self) -> Result<BTreeSet<Fingerprint>, Error> {
         keys::list(&*self.store).await
     }
 
     /// Lets another key open it.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn add_key(&self, key: &Secret) -> Result<(), Error> {
         self.master.put(&*self.store, &*self.system, key).await
     }
@@ -180,9 +168,6 @@ impl Repository {
     }
 
     /// All series, also those that have no catalog yet.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn series(&self) -> Result<BTreeSet<SeriesId>, Error> {
         let names = self.store.folders(SeriesId::FOLDER).await?;
         Ok(names.iter().filter_map(|name| SeriesId::parse(name)).collect())

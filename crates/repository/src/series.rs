@@ -60,9 +60,6 @@ impl Repository {
 
     /// A generation that has finished, or that a higher one has followed: that of a pack whose
     /// claim is gone. Only the same or a higher writer deletes a claim, at its end.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn committed_by_packs(&self, series: SeriesId) -> Result<Option<Generation>, Error> {
         let (mut listing, mut writers) = (self.store.list(&series.packs()), BTreeSet::new());
         while let Some(object) = listing.try_next().await? {

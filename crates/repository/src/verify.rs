@@ -28,9 +28,6 @@ pub struct Report {
 }
 
 /// Checks the packs of one backup, or all packs and catalogs.
-///
-/// # Errors
-/// The store's.
 pub async fn verify(
     repository: &Repository,
     series: SeriesId,

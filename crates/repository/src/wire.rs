@@ -9,8 +9,7 @@ use uuid::Uuid;
 use crate::catalog::{Backup, Catalog, Checks, Origin, Owner, Pack, Unfinished, Upkeep};
 use crate::error::Problem;
 use crate::limits::{
-    BACKUPS_MAX, BACKUPS_PER_FRAME, BLOCKS_MAX, NAME_BYTES_MAX, PACK_BLOCKS_MAX, PACKS_MAX,
-    PACKS_PER_FRAME,
+    BACKUPS_MAX, BLOCKS_MAX, NAME_BYTES_MAX, PACK_BLOCKS_MAX, PACKS_MAX, PACKS_PER_FRAME,
 };
 use crate::names::Generation;
 use crate::sealed::{HEADER_BYTES, SEALED_BYTES_MAX};
@@ -18,6 +17,9 @@ use crate::sealed::{HEADER_BYTES, SEALED_BYTES_MAX};
 /// Which fields this version knows. A version that adds one raises this, and in each catalog that
 /// has the field, the level that writers need, and if readers can't do without it, theirs.
 const LEVEL: u32 = 1;
+
+/// Backups in one frame of a catalog, which leaves 2 KiB for each record.
+const BACKUPS_PER_FRAME: usize = 500;
 
 #[derive(Clone, PartialEq, Message)]
 struct HeadV1 {

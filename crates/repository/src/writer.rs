@@ -15,12 +15,18 @@ use futures_util::TryStreamExt;
 
 use crate::catalog::{Catalog, Owner};
 use crate::error::Error;
-use crate::limits::{DELETES_MAX, LIST_PAGE, OLD_CATALOGS, SURVEY_EVERY_MS};
+use crate::limits::{LIST_PAGE, SURVEY_EVERY_MS};
 use crate::names::{Generation, ObjectId, SeriesId};
 use crate::repository::Repository;
 use crate::sealed::seal_all;
 use crate::series::{Newest, catalogs};
 use crate::store::random;
+
+/// Catalogs that stay below a writer's own, for a reader that finds the newest damaged.
+const OLD_CATALOGS: usize = 7;
+
+/// Objects in one request to delete: the most that S3 takes.
+const DELETES_MAX: usize = 1_000;
 
 /// On what terms a writer begins.
 #[derive(Clone, Copy, Debug, Default)]
@@ -252,9 +258,6 @@ impl Writer {
 
     /// Lists the packs. Those that are missing or have another length become damaged, and what
     /// killed writers left behind becomes garbage.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn survey(&mut self) -> Result<(), Error> {
         let packs = &mut self.catalog.packs;
         let mut by_id: Vec<u32> = (0..packs.len() as u32).collect();
@@ -282,9 +285,6 @@ impl Writer {
     /// Looks for the packs that were added after the backup `given_up`: without one of them, that
     /// backup may be whole and the newer ones not. It lists all packs if that takes fewer requests,
     /// or only one.
-    ///
-    /// # Errors
-    /// The store's.
     pub async fn find_missing_packs(&mut self, given_up: Option<u32>) -> Result<(), Error> {
         let packs = &mut self.catalog.packs;
         let first = packs.partition_point(|it| given_up.is_none_or(|number| it.added <= number));

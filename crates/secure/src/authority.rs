@@ -16,13 +16,15 @@ use zeroize::Zeroizing;
 use crate::certificates::{CertificateError, parse};
 use crate::files::{self, Files, TRUST};
 use crate::identity::{Identity, Role, cluster_uri, split_uri};
-use crate::limits::AUTHORITY_DAYS;
 use crate::request::PublicKey;
 
 const DAY: u64 = 24 * 3600;
 
 /// A common name has at most so many characters. Programs go by the URI.
 const COMMON_NAME_CHARS: usize = 64;
+
+/// Lifetime of a CA's own certificate, in days. Only other programs' TLS libraries check it.
+const AUTHORITY_DAYS: u64 = 30 * 365;
 
 fn not_made(error: rcgen::Error) -> CertificateError {
     CertificateError::NotMade(error.to_string())
@@ -98,9 +100,6 @@ impl Authority {
     }
 
     /// The one that [`Self::write`] has left in a folder.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn read(folder: &Path) -> Result<Self, CertificateError> {
         let (certificate, key) = files::read_authority(folder)?;
         parse(&certificate, TRUST)?;
@@ -131,9 +130,6 @@ impl Authority {
     }
 
     /// Writes it to a folder that has no CA.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn write(&self, folder: &Path) -> Result<(), CertificateError> {
         files::write_authority(folder, &self.certificate, &self.key.pem())
     }
@@ -160,9 +156,6 @@ impl Authority {
 
     /// Signs a certificate for the key in a signing request. The caller knows that it is the
     /// sender's.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn answer(&self, order: &Order, request: &[u8]) -> Result<Vec<u8>, CertificateError> {
         self.sign(order, &PublicKey::in_request(request).ok_or(CertificateError::NoRequest)?)
     }

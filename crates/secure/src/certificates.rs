@@ -24,7 +24,6 @@ use crate::verifier::{self, Verifier};
 
 /// Why certificates can't be used or made.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum CertificateError {
     #[error("can't {action} {}: {problem}; check the folder, and that this user owns it", path.display())]
     File { action: &'static str, path: PathBuf, problem: String },
@@ -87,9 +86,6 @@ impl fmt::Debug for Certificates {
 
 impl Certificates {
     /// Those in a folder, which [`Self::reread`] follows.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn open(folder: &Path) -> Result<Arc<Self>, CertificateError> {
         let read = Self::of(Files::read(folder)?)?;
         // Helpers that the program starts run in other working directories.
@@ -98,17 +94,11 @@ impl Certificates {
     }
 
     /// From their text.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn of(files: Files) -> Result<Self, CertificateError> {
         Self::new(files, aws_lc_rs::default_provider())
     }
 
     /// The same. The simulator has a `provider` whose randomness follows from its seed.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn new(files: Files, provider: CryptoProvider) -> Result<Self, CertificateError> {
         let loaded = Loaded::of(&files, &provider)?;
         let state = Mutex::new(State { files, loaded, problem: None });

@@ -48,9 +48,6 @@ impl Files {
     }
 
     /// What the certificate says, if the three fit together. Its dates do not matter.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn certified(&self) -> Result<Certified, CertificateError> {
         Ok(Certificates::of(self.clone())?.own())
     }

@@ -7,7 +7,8 @@ use ballast_block::ClusterId;
 use ballast_block::limits::HOST_NAME_BYTES_MAX;
 use thiserror::Error;
 
-use crate::limits::CLOCK_SKEW_SECONDS;
+/// How far a clock may be behind that of a new certificate's issuer, in seconds.
+const CLOCK_SKEW_SECONDS: u64 = 300;
 
 /// What a certificate's holder is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +98,6 @@ impl Identity {
         }
     }
 
-    /// Its role.
     pub fn role(&self) -> Role {
         self.role
     }

@@ -38,7 +38,6 @@ impl Secret {
     }
 }
 
-/// Those of one lease.
 pub struct LeaseSecrets {
     /// What its host signs with.
     pub host: Secret,

@@ -1,4 +1,5 @@
-//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+//! This crate's memory budgets, and the limits that several of its files share (guarantee
+//! **bounded**).
 
 /// One file of certificates or of a key, in bytes: room for a hundred CAs. A larger one is another
 /// file.
@@ -18,14 +19,5 @@ pub const UNSENT_BYTES_MAX: usize = 65 << 10;
 /// connection then ends, and the host makes a new one.
 pub const KEY_BYTES_MAX: u64 = 64 << 40;
 
-/// How far a clock may be behind that of a new certificate's issuer, in seconds.
-pub const CLOCK_SKEW_SECONDS: u64 = 300;
-
-/// Lifetime of a CA's own certificate, in days. Only other programs' TLS libraries check it.
-pub const AUTHORITY_DAYS: u64 = 30 * 365;
-
 /// Seconds between two looks of a running program at its files.
 pub const REREAD_SECONDS: u64 = 10;
-
-/// Files in a folder of wrapping keys: a few versions of a hundred keys. Reports list them all.
-pub const KEY_FILES_MAX: usize = 512;

@@ -88,7 +88,6 @@ impl From<rustls::Error> for TlsError {
 
 /// What a kernel needs to go on with one direction of a connection, by AES-128-GCM.
 pub struct RecordKey {
-    /// The key.
     pub key: Zeroizing<[u8; 16]>,
     /// The nonce of record 0.
     pub iv: [u8; 12],
@@ -165,9 +164,6 @@ impl<S> Secured<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Secured<S> {
     /// Waits for a new client's first byte, and tells whether it begins TLS. The byte stays unread.
-    ///
-    /// # Errors
-    /// The socket's.
     pub async fn is_offered_tls(&mut self) -> io::Result<bool> {
         let first = self.socket.read_u8().await?;
         self.first = Some(first);

@@ -1,4 +1,5 @@
-//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+//! This crate's memory budgets, and the limits that several of its files share (guarantee
+//! **bounded**).
 
 /// Shared memory that a connection may hold and still count as lightly loaded, in bytes: a few of
 /// the largest writes. A quarter of `REQUEST_MEMORY_BYTES` is reserved for such connections.

@@ -22,12 +22,27 @@ use ballast_raft_store::types::{ApplyReply, LogId};
 use tokio::sync::Notify;
 
 use crate::group::ProposeError;
-use crate::limits::{
-    BATCHING_FREE_WRITES_MAX, BATCHING_FREE_WRITES_MIN, BATCHING_PAUSE_US_MAX, BATCHING_US_MAX,
-    BATCHING_WRITES_ENOUGH,
-};
 use crate::proposal::Proposal;
 use crate::volume_group::Inner;
+
+/// A batch of this many writes waits for no more: each write's share of the overhead is then about
+/// what the write costs anyway (`benches/README.md`).
+const BATCHING_WRITES_ENOUGH: usize = 32;
+
+/// How long a batch waits for the next expected write, in microseconds: the time a host on a busy
+/// machine takes to see the previous batch's reply and send its next request.
+const BATCHING_PAUSE_US_MAX: u64 = 1_000;
+
+/// How long a batch waits for expected writes in total, in microseconds: that of one or two
+/// batches.
+const BATCHING_US_MAX: u64 = 3_000;
+
+/// Writes that bypass batching after the first batch that times out.
+const BATCHING_FREE_WRITES_MIN: u32 = 32;
+
+/// Writes that bypass batching after many timeouts. Waiting then costs far less than a thousandth
+/// of their time.
+const BATCHING_FREE_WRITES_MAX: u32 = 4096;
 
 /// Batches the small writes of one volume.
 #[derive(Default)]

@@ -7,7 +7,8 @@
 use ballast_block::{Sequence, SnapshotId};
 use prost::Message;
 
-use crate::limits::BOOKMARKS_MAX;
+/// Bookmarks of snapshots that users have deleted. A backup program needs only its last one.
+const BOOKMARKS_MAX: usize = 32;
 
 /// What a change of snapshots does to the bookmarks.
 #[derive(Clone, PartialEq, Message)]

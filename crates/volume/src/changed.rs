@@ -24,9 +24,6 @@ pub enum NotListed {
 }
 
 /// The first changes of `snapshot` from the block `from` on. Without `since`, all its data.
-///
-/// # Errors
-/// [`NotListed`].
 pub async fn page(
     member: &VolumeGroup,
     snapshot: SnapshotId,

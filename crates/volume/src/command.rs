@@ -125,10 +125,8 @@ pub struct AttachV1 {
 /// Ends an attachment.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct DetachV1 {
-    /// The attachment.
     #[prost(uint64, tag = "1")]
     pub attachment: u64,
-    /// Its generation.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
 }
@@ -257,7 +255,6 @@ impl VolumeCommand {
 /// A writer of the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
-    /// Its attachment.
     pub attachment: AttachmentId,
     /// The attachment's generation.
     pub generation: Generation,

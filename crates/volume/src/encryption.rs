@@ -49,9 +49,6 @@ impl VolumeGroup {
 
     /// Decrypts what was read from this member's replica, from block `start` on. A decrypted part
     /// has no checksums: only one that goes to a peer or into an entry needs new ones.
-    ///
-    /// # Errors
-    /// [`Locked`].
     pub fn decrypt(&self, start: u64, parts: &mut [ReadPart]) -> Result<(), Locked> {
         let (state, replica) = (self.state(), self.inner.group.replica());
         let is_ahead =

@@ -109,7 +109,6 @@ pub enum StartGroupError {
     /// Its state can't be read.
     #[error("can't start {group_id}: {problem}")]
     StateUnreadable {
-        /// The group.
         group_id: GroupId,
         /// What is wrong with it.
         problem: DecodeStateError,
@@ -117,7 +116,6 @@ pub enum StartGroupError {
     /// openraft refused its storage.
     #[error("can't start {group_id}: {problem}")]
     RaftRefused {
-        /// The group.
         group_id: GroupId,
         /// openraft's error message.
         problem: String,
@@ -177,9 +175,6 @@ pub(crate) struct Inner {
 
 impl Group {
     /// Starts the member `replica` of its group.
-    ///
-    /// # Errors
-    /// [`StartGroupError`].
     pub async fn start<M, N>(
         env: Env,
         replica: Replica,
@@ -249,7 +244,6 @@ impl Group {
         &self.inner.raft
     }
 
-    /// The replica.
     pub fn replica(&self) -> &Replica {
         &self.inner.replica
     }
@@ -345,9 +339,6 @@ impl Group {
 
     /// Checks that this replica still has `acknowledged`, which it acknowledged to the leader of
     /// `term`. If not, durably marks the replica as suspect and returns true.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn has_forgotten(&self, term: u64, acknowledged: LogId) -> Result<bool, PoolFailure> {
         let replica = &self.inner.replica;
         if !replica.lacks(acknowledged) {
@@ -464,9 +455,6 @@ impl Group {
 
     /// Proposes `command` and waits until it is applied here. With `term`, only if this replica
     /// still leads in exactly that term when the entry is made.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
     pub async fn propose(
         &self,
         command: Command,
@@ -479,9 +467,6 @@ impl Group {
     }
 
     /// Hands leadership to another member. Shuts the read gate for the rest of the term first.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
     pub async fn transfer(&self, to: ReplicaId) -> Result<(), ProposeError> {
         let term = self.leading_term().ok_or(ProposeError::NotLeader { hint: None })?;
         self.inner.gate.shut(term);
@@ -491,9 +476,6 @@ impl Group {
     /// Resigns because the log can't be sent from here from `index` on. The other members elect a
     /// new leader once this one falls silent, including on the streams that wait for that entry.
     /// None of them needs to have this leader's whole log.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
     pub async fn resign(&self, index: u64) -> Result<(), ProposeError> {
         let heir = {
             let metrics = self.inner.raft.metrics();

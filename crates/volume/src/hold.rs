@@ -40,7 +40,6 @@ struct Hold {
 /// A cut that has no write which arrived after its hold began.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldCut {
-    /// The cut.
     pub cut: Cut,
     /// How long the hold has lasted.
     pub held: Duration,

@@ -13,13 +13,17 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BLOCKS_MAX;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::limits::{GROUP_INFLIGHT_BYTES_MAX, INTAKE_MS_MAX};
+use crate::limits::GROUP_INFLIGHT_BYTES_MAX;
 
 /// The highest limit on payload in flight, in blocks.
 const MOST: usize = GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE;
 
 /// The lowest limit, however slow the pool: one largest write in flight, and one to follow it.
 const LEAST: usize = 2 * TRANSFER_BLOCKS_MAX;
+
+/// Latency from proposal to apply above which a volume admits fewer writes at a time, in
+/// milliseconds. Hosts may abandon a write that takes much longer, yet the log still carries it.
+const INTAKE_MS_MAX: u64 = 1_500;
 
 /// Permits for payload that is proposed but not yet applied, one per block.
 pub(crate) struct Intake {

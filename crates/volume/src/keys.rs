@@ -46,7 +46,6 @@ impl From<KeyId> for WrapperV1 {
     }
 }
 
-/// One data key.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct DataKeyV1 {
     /// From 1.

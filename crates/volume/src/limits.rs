@@ -1,4 +1,5 @@
-//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+//! This crate's memory budgets, and the limits that several of its files share (guarantee
+//! **bounded**).
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
@@ -12,43 +13,13 @@ pub const APPLIED_AHEAD_MAX: usize = 128 << 10;
 /// Payload that a volume's leader has proposed but not applied, in bytes. Above it, callers wait.
 pub const GROUP_INFLIGHT_BYTES_MAX: usize = 32 << 20;
 
-/// Latency from proposal to apply above which a volume admits fewer writes at a time, in
-/// milliseconds. Hosts may abandon a write that takes much longer, yet the log still carries it.
-pub const INTAKE_MS_MAX: u64 = 1_500;
-
 /// Payload that may be ahead of a follower on a crowded pool, in bytes: all that a stream has
 /// unanswered.
 pub const OUTRUN_BYTES_MAX: usize = 8 << 20;
 
-/// The same in entries: three quarters of what a replica that is in sync may lack.
-pub const OUTRUN_ENTRIES_MAX: u64 = 192;
-
-/// Leader leases, of 0.7 s each, for which a write that has had its turn waits for a majority's
-/// heartbeats: longer than the slowest flush of a disk that still works.
-pub const TURN_LEASES_MAX: usize = 8;
-
 /// Largest write that is batched, in bytes. For larger ones the per-batch overhead is negligible,
 /// so they are proposed while others are in flight.
 pub const BATCHING_BYTES_MAX: usize = 16 << 10;
-
-/// A batch of this many writes waits for no more: each write's share of the overhead is then about
-/// what the write costs anyway (`benches/README.md`).
-pub const BATCHING_WRITES_ENOUGH: usize = 32;
-
-/// How long a batch waits for the next expected write, in microseconds: the time a host on a busy
-/// machine takes to see the previous batch's reply and send its next request.
-pub const BATCHING_PAUSE_US_MAX: u64 = 1_000;
-
-/// How long a batch waits for expected writes in total, in microseconds: that of one or two
-/// batches.
-pub const BATCHING_US_MAX: u64 = 3_000;
-
-/// Writes that bypass batching after the first batch that times out.
-pub const BATCHING_FREE_WRITES_MIN: u32 = 32;
-
-/// Writes that bypass batching after many timeouts. Waiting then costs far less than a thousandth
-/// of their time.
-pub const BATCHING_FREE_WRITES_MAX: u32 = 4096;
 
 /// Writes and trims of hosts that a volume's state remembers during a flatten, at most 16 bytes
 /// each. A copy that more of them have overtaken is refused and made again. More than a host has in
@@ -59,12 +30,6 @@ pub const FLATTEN_RECENT_WRITES_MAX: usize = 1024;
 /// busy host does; [`GROUP_INFLIGHT_BYTES_MAX`] bounds its payload.
 pub const ROLLBACK_WINDOWS_MAX: usize = 64;
 
-/// The same for a flatten or a rekey, which leave most of the pool's speed to the hosts.
-pub const FLATTEN_WINDOWS_MAX: usize = 4;
-
-/// Writes in flight for one of those MiB, whose changed blocks may be scattered.
-pub const WINDOW_WRITES_MAX: usize = 8;
-
 /// Data keys of one volume. Its snapshots keep old ones, and each rewrap logs them all.
 pub const DATA_KEYS_MAX: usize = 64;
 
@@ -72,9 +37,6 @@ pub const DATA_KEYS_MAX: usize = 64;
 const _: () = assert!(
     (APPLIED_AHEAD_MAX + GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE) * 6 <= TRANSFER_BYTES_MAX * 7 / 8
 );
-
-/// Bookmarks of snapshots that users have deleted. A backup program needs only its last one.
-pub const BOOKMARKS_MAX: usize = 32;
 
 /// How long a leader holds writes for a group of snapshots, in milliseconds: many times what a cut
 /// takes, and far below any host's time-out.

@@ -104,9 +104,6 @@ pub struct StateMachine {
 
 impl StateMachine {
     /// Creates the state machine of `replica`, restoring `machine` to what the replica has applied.
-    ///
-    /// # Errors
-    /// [`DecodeStateError`].
     pub fn new<M: Machine>(
         replica: Replica,
         machine: Rc<RefCell<M>>,

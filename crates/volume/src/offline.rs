@@ -28,11 +28,9 @@ use crate::state::VolumeState;
 /// A volume as one replica has it.
 #[derive(Clone, Debug)]
 pub struct OfflineVolume {
-    /// Its name.
     pub name: String,
     /// Its size in bytes.
     pub size: u64,
-    /// Its snapshots.
     pub snapshots: Snapshots,
     /// Its data keys.
     pub keys: Keys,

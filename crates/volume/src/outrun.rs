@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 
 use crate::acks::LEVEL_WITHIN;
 use crate::group::Group;
-use crate::limits::{BATCHING_BYTES_MAX, OUTRUN_BYTES_MAX, OUTRUN_ENTRIES_MAX};
+use crate::limits::{BATCHING_BYTES_MAX, OUTRUN_BYTES_MAX};
 
 /// How often a held write looks whether the follower has fallen silent.
 const RECHECK: Duration = Duration::from_millis(100);
@@ -23,6 +23,10 @@ const RECHECK: Duration = Duration::from_millis(100);
 /// A follower's pace is measured over this time, and it may lack twice as much: half of what a
 /// replica that is in sync may lack.
 const PACE_TIME: Duration = LEVEL_WITHIN.checked_div(4).expect("not 0");
+
+/// Entries that the leader may be ahead of a follower on a congested pool: three quarters of what a
+/// replica that is in sync may lack.
+const OUTRUN_ENTRIES_MAX: u64 = 192;
 
 /// How fast a crowded follower takes entries.
 #[derive(Clone, Copy)]

@@ -48,9 +48,6 @@ impl Sleep {
 
 impl Group {
     /// Wakes the group if it sleeps, then passes the read gate. Returns the leader's term.
-    ///
-    /// # Errors
-    /// [`GateShut`].
     pub async fn wake_and_pass_gate(&self) -> Result<u64, GateShut> {
         self.inner.used.set(self.inner.env.now());
         self.wake();
@@ -59,9 +56,6 @@ impl Group {
 
     /// Like [`Self::wake_and_pass_gate`], but also confirms leadership as the read mode requires.
     /// Call it before reporting the volume's state to a host.
-    ///
-    /// # Errors
-    /// [`GateShut`].
     pub async fn confirm_leadership(&self) -> Result<(), GateShut> {
         let term = self.wake_and_pass_gate().await?;
         self.gate().confirm(term).await

@@ -17,9 +17,7 @@ use ballast_raft_store::types::ApplyReply;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::command::{EndRewriteV1, VolumeCommand};
-use crate::limits::{
-    BATCHING_BYTES_MAX, FLATTEN_WINDOWS_MAX, ROLLBACK_WINDOWS_MAX, WINDOW_WRITES_MAX,
-};
+use crate::limits::{BATCHING_BYTES_MAX, ROLLBACK_WINDOWS_MAX};
 use crate::rewrites::Rewrite;
 use crate::volume_group::{ExecuteError, VolumeGroup};
 
@@ -32,6 +30,13 @@ const DAMAGED_PAUSE: Duration = Duration::from_secs(5);
 /// Windows that are looked at before the shard's other tasks get a turn. Cached pages cause no
 /// wait.
 const WINDOWS_PER_TURN: u64 = 256;
+
+/// MiB of a volume that a flatten or a rekey works on at a time. Both leave most of the pool's
+/// speed to the hosts.
+const FLATTEN_WINDOWS_MAX: usize = 4;
+
+/// Writes in flight for one MiB of a rewrite, whose changed blocks may be scattered.
+const WINDOW_WRITES_MAX: usize = 8;
 
 /// How far this leader has come with a rewrite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -17,13 +17,11 @@ use bytes::Bytes;
 /// An operation on a volume, small enough for one entry or one answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Read bytes.
     Read(ByteRange),
     /// Write bytes; partial blocks are merged with their current contents.
     Write {
         /// First byte.
         offset: u64,
-        /// The bytes.
         data: Bytes,
         /// Their checksums, computed by [`crcs_at`] on the node that received them from the host.
         crcs: Rc<[u32]>,

@@ -110,9 +110,6 @@ impl VolumeState {
     }
 
     /// The founding in a replica's descriptor, and the state at creation.
-    ///
-    /// # Errors
-    /// [`DecodeStateError`].
     pub fn of(descriptor: &ReplicaDescriptor) -> Result<(FoundingV1, Self), DecodeStateError> {
         let founding = FoundingV1::decode(descriptor.bytes.clone())
             .map_err(|error| DecodeStateError(error.to_string()))?;

@@ -210,9 +210,6 @@ impl Clone for VolumeGroup {
 
 impl VolumeGroup {
     /// Starts `replica` as a member of its group.
-    ///
-    /// # Errors
-    /// [`StartGroupError`].
     pub async fn start<N>(
         env: Env,
         replica: Replica,
@@ -282,9 +279,6 @@ impl VolumeGroup {
 
     /// Does one operation, if this replica leads. Reads are linearizable; a write is durable on a
     /// majority and applied here when it is answered.
-    ///
-    /// # Errors
-    /// [`ExecuteError`].
     pub async fn execute(
         &self,
         origin: Origin,
@@ -307,9 +301,6 @@ impl VolumeGroup {
     }
 
     /// Proposes a control command, and returns the state after it.
-    ///
-    /// # Errors
-    /// [`ExecuteError`].
     pub async fn control(&self, command: VolumeCommand) -> Result<ControlReply, ExecuteError> {
         let command = Command::control(command.to_log());
         match self.inner.group.propose(command, None).await? {

@@ -14,10 +14,14 @@ use ballast_raft_store::types::{ApplyReply, Rejection};
 use bytes::Bytes;
 
 use crate::admission::Patch;
-use crate::limits::{BATCHING_BYTES_MAX, TURN_LEASES_MAX};
+use crate::limits::BATCHING_BYTES_MAX;
 use crate::proposal::Proposal;
 use crate::stages;
 use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup, Waits};
+
+/// Leader leases, of 0.7 s each, for which a write that has had its turn waits for a majority's
+/// heartbeats: longer than the slowest flush of a disk that still works.
+const TURN_LEASES_MAX: usize = 8;
 
 impl VolumeGroup {
     pub(crate) async fn trim(

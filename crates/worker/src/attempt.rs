@@ -13,9 +13,12 @@ use ballast_repository::{
 };
 
 use crate::error::Stop;
-use crate::limits::{PAUSE, UNANSWERED_MAX};
+use crate::limits::PAUSE;
 use crate::worker::Worker;
 use crate::world::{Machine, Place, Purpose, Settings};
+
+/// How long a job repeats a call before it gives up: longer than an election and a restart.
+const UNANSWERED_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct Attempt<'a> {
     worker: &'a Worker,

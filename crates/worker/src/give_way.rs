@@ -13,12 +13,24 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::attempt::Attempt;
 use crate::error::Stop;
-use crate::limits::{
-    ASK_RATE_EVERY, GIVE_WAY_DIVISOR, LEAST_RATE, LEAST_RATE_DOUBLINGS, READ_TIME,
-};
+use crate::limits::LEAST_RATE_DOUBLINGS;
 
 /// What stands for the nodes' answer until the first one: only the least rate.
 const UNKNOWN: Option<u64> = Some(0);
+
+/// What a backup reads at first, however much that slows hosts, in bytes a second. With twice as
+/// much, nodes that share two cores with the worker add half to the 99th percentile.
+const LEAST_RATE: u64 = 2 << 20;
+
+/// A backup gives way for at most the time since the last one, divided by this. That leaves most of
+/// a schedule's period for copying at full speed.
+const GIVE_WAY_DIVISOR: u32 = 4;
+
+/// Time between a backup's questions for its rate. A node takes a second without one for its end.
+const ASK_RATE_EVERY: Duration = Duration::from_millis(200);
+
+/// A read of a backup that gives way has what its rate allows in this time.
+const READ_TIME: Duration = Duration::from_millis(8);
 
 /// The age of its job up to which a backup gives way. So neither a queue of jobs nor a new attempt
 /// adds to that time.

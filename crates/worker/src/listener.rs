@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::time::Duration;
 
 use ballast_cluster::backups::Content;
 use ballast_cluster::backups::protocol::{
@@ -15,10 +16,19 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
 
 use crate::attempt::id_of;
-use crate::limits::{CATALOGS_AT_ONCE, LOOK_EVERY, PAGE_BACKUPS_MAX, PAGE_SERIES_MAX, PAUSE};
+use crate::limits::{CATALOGS_AT_ONCE, PAUSE};
 use crate::select::{self as names, SelectError, Selector, Which, Words};
 use crate::worker::Worker;
 use crate::world::{self, Place};
+
+/// Time between looks at which nodes there are, and whether the cluster knows the repositories.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// Series in one page of a list: a few seconds of a distant store.
+const PAGE_SERIES_MAX: usize = 200;
+
+/// Backups after which such a page ends. With one more series it stays under 2 MiB.
+const PAGE_BACKUPS_MAX: usize = 5_000;
 
 pub(crate) async fn run(worker: &Worker) {
     let registrations =

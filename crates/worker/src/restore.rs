@@ -16,9 +16,11 @@ use futures_util::future::try_join;
 
 use crate::attempt::{Attempt, find};
 use crate::error::Stop;
-use crate::limits::LOSSES_NOTED_MAX;
 use crate::source::{DataMap, garbled};
 use crate::world::Purpose;
+
+/// Lost ranges that a restore names in its note. The worker's log has them all.
+const LOSSES_NOTED_MAX: usize = 8;
 
 /// What one call writes, and what is lost between it.
 #[derive(Default)]

@@ -78,9 +78,6 @@ pub fn name_of(series: SeriesId, catalog: &Catalog) -> String {
 }
 
 /// The series with this id, or all with this name. At least one.
-///
-/// # Errors
-/// [`SelectError`].
 pub async fn all_series(
     repository: &Repository,
     name: &str,
@@ -130,9 +127,6 @@ pub async fn all_series(
 }
 
 /// The one series with this name or id.
-///
-/// # Errors
-/// [`SelectError`].
 pub async fn one_series(
     repository: &Repository,
     name: &str,

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_cluster::backups::protocol::{Assignment, Call, Offer};
 use ballast_cluster::backups::{Finish, Job, Outcome, Work};
@@ -13,9 +14,12 @@ use uuid::Uuid;
 
 use crate::attempt::Attempt;
 use crate::error::Stop;
-use crate::limits::{PAUSE, REPORT_EVERY};
+use crate::limits::PAUSE;
 use crate::world::{Link, Machine, Place, Purpose};
 use crate::{backup, edit, listener, restore, standby};
+
+/// Time between a job's reports. Each is an entry of the cluster's log.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Does one job at a time. A program runs several, and one more that only listens.
 pub struct Worker {

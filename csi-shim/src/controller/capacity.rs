@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use std::time::Instant;
 
 use ballast_api::{Client, v1 as api};
@@ -18,11 +19,17 @@ use ballast_block::limits::{VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
 
 use super::ControllerService;
 use crate::error::Refusal;
-use crate::limits::{CAPACITY_BITS, CAPACITY_REUSE_TIME};
 use crate::modes::{self, Use};
 use crate::parameters::Parameters;
 use crate::size::to_wire;
 use crate::v1::{GetCapacityRequest, GetCapacityResponse};
+
+/// Leading bits of a capacity that are reported, so it is less than 1/64 too low.
+const CAPACITY_BITS: u32 = 7;
+
+/// The longest time for which one answer about the pools serves further calls: what two requests
+/// take that each wait for a silent node.
+const CAPACITY_REUSE_TIME: Duration = Duration::from_secs(2);
 
 /// The cluster's pools and nodes at one time.
 struct Survey {

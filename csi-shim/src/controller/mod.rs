@@ -61,7 +61,6 @@ pub enum Hosts {
     Any,
 }
 
-/// The service.
 #[derive(Clone)]
 pub struct ControllerService {
     cluster: Cluster,

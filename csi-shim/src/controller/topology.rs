@@ -10,10 +10,13 @@ use ballast_attach::cluster::Asking;
 use super::ControllerService;
 use crate::error::Refusal;
 use crate::kubernetes::{KubernetesError, allowed_nodes, class_of};
-use crate::limits::KUBERNETES_CALLS_MAX;
 use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::parameters::{CLAIM_NAME, CLAIM_NAMESPACE, Placement};
 use crate::v1::{CreateVolumeRequest, Topology};
+
+/// Calls that ask Kubernetes at a time. Each runs a process of several MiB in a container of
+/// 128 MiB, and the provisioner makes up to 100 calls at once.
+const KUBERNETES_CALLS_MAX: usize = 4;
 
 static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(KUBERNETES_CALLS_MAX);
 

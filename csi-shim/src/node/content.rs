@@ -6,6 +6,7 @@
 //! its successor is formatting.
 
 use std::path::Path;
+use std::time::Duration;
 
 use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::Asking;
@@ -16,8 +17,13 @@ use tokio::runtime::Handle;
 use super::journal;
 use super::record::Record;
 use crate::error::Refusal;
-use crate::limits::{CHECK_TIME, MAKE_TIME};
 use crate::modes::FILE_SYSTEMS;
+
+/// How long making a file system may take: little is written to a blank volume.
+const MAKE_TIME: Duration = Duration::from_mins(2);
+
+/// How long a check may take: it replays a journal, and walks everything only after errors.
+const CHECK_TIME: Duration = Duration::from_mins(15);
 
 /// Ensures that the device holds a file system that can be mounted, and returns its type: the
 /// record's, or any supported one that a clone has from its source.

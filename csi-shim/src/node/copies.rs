@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Weak;
+use std::time::Duration;
 
 use ballast_attach::cluster::{Asking, Cluster};
 use tokio::runtime::Handle;
@@ -12,8 +13,11 @@ use tokio::runtime::Handle;
 use super::Worker;
 use super::record::Record;
 use crate::error::Refusal;
-use crate::limits::COPY_CHECK_TIME;
 use crate::replay;
+
+/// How often the leases behind replay copies are checked, and the time for each check: a reader
+/// whose lease was ended by hand reads its copy for that long.
+const COPY_CHECK_TIME: Duration = Duration::from_secs(5);
 
 /// Starts a thread that runs until the worker is dropped. Call it inside the runtime.
 pub(super) fn start_upkeep(cluster: Cluster, worker: Weak<Worker>) {

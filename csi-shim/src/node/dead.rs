@@ -5,6 +5,7 @@
 //! get the same dead mount. The driver mounts it afresh once no pod uses it.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use ballast_attach::cluster::Asking;
 use ballast_attach::host::mounts::Mount;
@@ -14,11 +15,14 @@ use nix::errno::Errno;
 use super::Worker;
 use super::record::Record;
 use crate::error::Refusal;
-use crate::limits::{ROOT_READ_TIME, SILENCE};
+use crate::limits::SILENCE;
 
 /// Superblock options of a file system that has stopped accepting writes. Newer kernels use the
 /// last two.
 const SHUT: [&str; 3] = ["ro", "emergency_ro", "shutdown"];
+
+/// Timeout for reading the root directory. A silent server does not prove the file system dead.
+const ROOT_READ_TIME: Duration = Duration::from_secs(5);
 
 impl Worker {
     /// Stages the volume afresh if it is unusable and no pod uses it. `target` is the path about

@@ -7,6 +7,7 @@
 //! keeps its size.
 
 use std::path::Path;
+use std::time::Duration;
 
 use ballast_attach::host::{HostError, disks, mounts, superblock, tools};
 
@@ -14,7 +15,14 @@ use super::content::unusable;
 use super::options;
 use super::record::Record;
 use crate::error::Refusal;
-use crate::limits::{GROW_TIME, UNFILLED_BYTES, WHOLE_CHECK_TIME};
+use crate::limits::UNFILLED_BYTES;
+
+/// Time limit for the full check that an offline resize needs, since a pod is waiting. A file
+/// system that takes longer keeps its size.
+const WHOLE_CHECK_TIME: Duration = Duration::from_mins(1);
+
+/// How long growing a file system may take: it writes a little metadata per group.
+const GROW_TIME: Duration = Duration::from_mins(5);
 
 /// Grows the staged file system if necessary.
 ///

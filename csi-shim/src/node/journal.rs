@@ -4,10 +4,12 @@
 //! A read-only device can't replay the journal, so the mount would lack those writes.
 
 use std::path::Path;
+use std::time::Duration;
 
 use ballast_attach::host::{HostError, disks, tools};
 
-use crate::limits::JOURNAL_TIME;
+/// Timeout for inspecting the journal, which includes listing its transactions.
+const JOURNAL_TIME: Duration = Duration::from_mins(1);
 
 /// Whether the journal of an unmounted file system holds unapplied changes.
 ///

@@ -87,7 +87,6 @@ impl Host {
     }
 }
 
-/// The service.
 pub struct NodeService {
     cluster: Cluster,
     worker: Arc<Worker>,

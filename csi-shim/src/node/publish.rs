@@ -1,6 +1,7 @@
 //! NodePublishVolume and NodeUnpublishVolume: a staged volume where a pod sees it.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use ballast_attach::cluster::Asking;
 use ballast_attach::host::mounts::Mount;
@@ -11,12 +12,14 @@ use ballast_attach::steps::{self, Step};
 use super::record::{Published, Record};
 use super::{Worker, known_id, path};
 use crate::error::{Refusal, required};
-use crate::limits::UNMOUNT_TIME;
 use crate::modes::{self, Use};
 use crate::v1::{
     NodePublishVolumeRequest, NodePublishVolumeResponse, NodeUnpublishVolumeRequest,
     NodeUnpublishVolumeResponse,
 };
+
+/// How long removing a bind mount may take: nothing is written.
+const UNMOUNT_TIME: Duration = Duration::from_secs(20);
 
 impl Worker {
     /// Binds the staged volume to the target path.

@@ -50,7 +50,6 @@ pub struct Record {
     /// How it is attached.
     #[serde(rename = "version", with = "version")]
     pub protocol: Protocol,
-    /// The volume's id.
     pub volume_id: String,
     /// The NBD export or NVMe subsystem of what is attached, which names the lease.
     pub export: String,
@@ -68,7 +67,6 @@ pub struct Record {
     pub fs_type: String,
     /// Options of its mount.
     pub flags: Vec<String>,
-    /// The staging path.
     pub staging: PathBuf,
     /// Where it is published, or may be: written before the mount is made.
     pub published: Vec<Published>,
@@ -90,7 +88,6 @@ pub struct Published {
 /// What a new record is made of.
 #[derive(Debug)]
 pub struct Staging<'a> {
-    /// The volume's id.
     pub volume_id: &'a str,
     /// The controller's publish context.
     pub context: &'a context::PublishContext,
@@ -100,7 +97,6 @@ pub struct Staging<'a> {
     pub access: &'a Access,
     /// The chosen file system type.
     pub fs_type: String,
-    /// The staging path.
     pub staging: &'a Path,
 }
 

@@ -1,13 +1,18 @@
 //! Names the full pool when a tool fails on a volume that is out of space, since the tool itself
 //! sees only I/O errors or a hang. Extends the message and never changes the refusal's code.
 
+use std::time::Duration;
+
 use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::Asking;
 use ballast_attach::host::HostError;
 use tokio::runtime::Handle;
 
 use crate::error::Refusal;
-use crate::limits::SPACE_QUERY_TIME;
+
+/// Timeout for asking which pool is full: a tool that waited for space has used up the call's
+/// deadline.
+const SPACE_QUERY_TIME: Duration = Duration::from_secs(3);
 
 /// Adds the cluster's explanation to `refusal` if the volume is known to be out of space.
 pub fn explain(asking: &Asking, id: &str, refusal: Refusal) -> Refusal {

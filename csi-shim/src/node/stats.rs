@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use ballast_attach::host::{HostError, disks, mounts, read_only, within};
 use nix::sys::statvfs::{Statvfs, statvfs};
@@ -10,10 +11,12 @@ use super::record::Record;
 use super::{Worker, health, known_id, place};
 use crate::error::{Refusal, required};
 use crate::health::condition;
-use crate::limits::STATS_TIME;
 use crate::size::to_wire;
 use crate::v1::volume_usage::Unit;
 use crate::v1::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, VolumeUsage};
+
+/// Timeout for statvfs: a file system whose server is gone must not hold up the kubelet.
+const STATS_TIME: Duration = Duration::from_secs(5);
 
 impl Worker {
     /// Bytes and inodes of a file system, or the size of a device; and its condition.

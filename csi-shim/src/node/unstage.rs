@@ -1,6 +1,7 @@
 //! NodeUnstageVolume: unmount and detach, also when no server answers any more.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ballast_attach::host::release::{self, Patience, Release};
 use ballast_attach::host::{HostError, mounts, read_only};
@@ -10,8 +11,12 @@ use ballast_attach::steps::{self, Step};
 use super::record::Record;
 use super::{Worker, known_id, path};
 use crate::error::{Refusal, required};
-use crate::limits::{SILENCE, UNUSED_TIME, WRITE_BACK_TIME};
+use crate::limits::{SILENCE, UNUSED_TIME};
 use crate::v1::{NodeUnstageVolumeRequest, NodeUnstageVolumeResponse};
+
+/// How long one call waits for write-back to responsive servers: less than the kubelet's two-minute
+/// call timeout. The next call continues waiting.
+const WRITE_BACK_TIME: Duration = Duration::from_mins(1);
 
 impl Worker {
     /// Undoes NodeStageVolume. Succeeds if there is nothing to undo.

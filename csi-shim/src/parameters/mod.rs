@@ -89,7 +89,6 @@ pub struct Parameters {
 
 /// The parameters that can change later. What a class does not name stays as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are those of `Parameters`")]
 pub struct Mutable {
     pub replicas: Option<u32>,
     pub disks: Option<Option<DiskClass>>,

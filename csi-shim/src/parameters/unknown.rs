@@ -2,7 +2,6 @@
 //! Kubernetes lets nobody edit a class, so each further refusal would cost a new one.
 
 use crate::error::Refusal;
-use crate::limits::{UNKNOWN_NAME_CHARS_MAX, UNKNOWN_PARAMETERS_MAX};
 
 /// Ours, how to use it, and what the drivers of AWS, Google, Azure and of other storage call it.
 const COUNTERPARTS: [(&str, &str, &[&str]); 10] = [
@@ -34,6 +33,13 @@ const OTHERWISE: [(&str, &[&str]); 5] = [
     ("remove it, a limit that is too low is always raised", &["allowAutoIOPS"]),
     ("remove it, every write is on the disks when it is answered", &["cachingMode"]),
 ];
+
+/// How many unknown parameters one refusal names. It travels in a header, which clients bound at
+/// 8 KiB or more.
+const UNKNOWN_PARAMETERS_MAX: usize = 24;
+
+/// How many characters of each name it shows, for the same reason.
+const UNKNOWN_NAME_CHARS_MAX: usize = 64;
 
 /// Drivers differ in case and in dashes.
 fn plain(name: &str) -> String {

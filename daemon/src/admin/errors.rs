@@ -14,7 +14,9 @@ use tonic::codegen::http::Response;
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 
-use crate::limits::ERROR_CHARS_MAX;
+/// Length of an error's text in a gRPC answer, in characters. It travels in a header, of which
+/// clients take 16 KiB, and a character may be escaped to 12 bytes.
+const ERROR_CHARS_MAX: usize = 1200;
 
 /// No node of that name or number.
 pub fn node_unknown(node: &str) -> Status {

@@ -14,9 +14,6 @@ use super::status_report::api_lease;
 use crate::limits::FS_TYPE_BYTES_MAX;
 
 /// Lets a host use a volume, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn acquire(
     node: Node,
     volume: Volume,
@@ -34,9 +31,6 @@ pub async fn acquire(
 }
 
 /// Ends a host's lease, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn release(
     node: Node,
     volume: Volume,
@@ -69,9 +63,6 @@ pub async fn list(
 }
 
 /// Queries or sets a volume's content, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn set_content(
     node: Node,
     volume: Volume,

@@ -44,9 +44,7 @@ pub use in_sync::check_in_sync;
 use service::Service;
 
 use crate::gate::Gate;
-use crate::limits::{
-    ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX, SILENCE_SECONDS_MAX, WORKER_REQUEST_BYTES_MAX,
-};
+use crate::limits::{ADMIN_REQUEST_BYTES_MAX, SILENCE_SECONDS_MAX, WORKER_REQUEST_BYTES_MAX};
 
 /// The request timeout: longer than any of the node's own timeouts.
 const REQUEST_MAX: Duration = Duration::from_secs(45);
@@ -54,6 +52,9 @@ const REQUEST_MAX: Duration = Duration::from_secs(45);
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// Each so many volumes add one interval to the time between two polls.
 const VOLUMES_PER_INTERVAL: u32 = 1000;
+
+/// Requests of one administration connection that are worked on at a time. Further ones wait.
+const ADMIN_REQUESTS_MAX: usize = 32;
 
 /// Polls the status in the background, to record when each problem began.
 async fn watch_status(service: Arc<Service>) {

@@ -37,7 +37,6 @@ pub fn list(
 /// A pool that may be replaced, judging by the nodes that answered.
 pub struct Asked {
     node: NodeId,
-    /// The pool's id.
     pub pool: PoolId,
     shard: ShardId,
     force: bool,

@@ -39,9 +39,6 @@ pub fn cover_of(volume: &Volume) -> Cover {
 }
 
 /// Begins or cancels a change, on shard 0.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn change(
     node: Node,
     volume: Volume,

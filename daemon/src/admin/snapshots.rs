@@ -42,9 +42,6 @@ fn shown(state: &ClusterState, snapshot: &Snapshot) -> Result<api::Snapshot, Sta
 }
 
 /// Takes a snapshot and waits until it is ready. Quickest on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn create(
     node: Node,
     request: api::CreateSnapshotRequest,
@@ -61,9 +58,6 @@ pub async fn create(
 }
 
 /// One snapshot, without its space.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn get(
     node: Node,
     request: api::GetSnapshotRequest,
@@ -80,9 +74,6 @@ pub async fn get(
 }
 
 /// One page of the list of snapshots, without their space.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn list(
     node: Node,
     request: api::ListSnapshotsRequest,
@@ -195,9 +186,6 @@ pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Sn
 }
 
 /// Deletes a snapshot. Quickest on its volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn delete(
     node: Node,
     request: api::DeleteSnapshotRequest,
@@ -215,9 +203,6 @@ pub async fn delete(
 }
 
 /// One page of a snapshot's changes. Quickest on its volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn changed(
     node: Node,
     request: api::ListChangedBlocksRequest,
@@ -247,9 +232,6 @@ pub async fn changed(
 }
 
 /// Lets a host read a snapshot.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn acquire(
     node: Node,
     request: api::AcquireSnapshotLeaseRequest,
@@ -261,9 +243,6 @@ pub async fn acquire(
 }
 
 /// Ends a host's lease of a snapshot.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn release(
     node: Node,
     request: api::ReleaseSnapshotLeaseRequest,

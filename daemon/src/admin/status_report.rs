@@ -228,7 +228,6 @@ impl StatusReport {
         self.with_joining(volume).map(|replica| self.replica(replica)).collect()
     }
 
-    /// A replica.
     pub fn replica(&self, replica: &Replica) -> api::Replica {
         let volume = self.state.volume_of_group(replica.group_id);
         let state = match replica.state {
@@ -288,7 +287,6 @@ impl StatusReport {
         self.state.is_emptied(pool) && self.pool_state(pool) != PoolState::Ok
     }
 
-    /// A node.
     pub fn node(&self, node: &Node) -> api::Node {
         let state = match node.state {
             NodeState::Registered => api::NodeState::Registered,
@@ -338,7 +336,6 @@ impl StatusReport {
         }
     }
 
-    /// A pool.
     pub fn pool(&self, pool: &Pool) -> api::Pool {
         let state = match self.pool_state(pool) {
             PoolState::Ok => api::PoolState::Ok,

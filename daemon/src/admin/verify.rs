@@ -13,9 +13,6 @@ use super::status::all_maps_are_damaged;
 use super::status_report::StatusReport;
 
 /// Reads and compares a piece, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn of_volume(
     node: Node,
     volume: Volume,
@@ -27,9 +24,6 @@ pub async fn of_volume(
 }
 
 /// The same for a snapshot.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn of_snapshot(
     node: Node,
     snapshot: Snapshot,

@@ -38,9 +38,6 @@ pub fn ready_max(timeout: Option<Duration>) -> Duration {
 }
 
 /// Creates a volume or a clone, and waits until it is ready.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn create(
     node: Node,
     request: api::CreateVolumeRequest,
@@ -167,9 +164,6 @@ fn preferred(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId>, Stat
 }
 
 /// Deletes a volume, on shard 0.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn delete(
     node: Node,
     request: api::DeleteVolumeRequest,
@@ -202,9 +196,6 @@ pub fn remains(state: &ClusterState, id: VolumeId) -> api::DeleteVolumeResponse 
 }
 
 /// Grows a volume, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn resize(
     node: Node,
     request: api::ResizeVolumeRequest,
@@ -219,9 +210,6 @@ pub async fn resize(
 }
 
 /// Begins a rollback, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn roll_back(
     node: Node,
     volume: VolumeId,
@@ -236,9 +224,6 @@ pub async fn roll_back(
 }
 
 /// Begins a flatten, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn flatten(
     node: Node,
     volume: VolumeId,
@@ -249,9 +234,6 @@ pub async fn flatten(
 }
 
 /// Moves a volume's leader, on the volume's shard.
-///
-/// # Errors
-/// As `admin.proto` says.
 pub async fn move_leader(
     node: Node,
     request: api::MoveLeaderRequest,

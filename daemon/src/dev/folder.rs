@@ -28,7 +28,6 @@ const SOCKET_PATH_MAX: usize = 107;
 /// `dev.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Description {
-    /// The cluster's id.
     #[serde(with = "crate::config::cluster_id")]
     pub cluster: ClusterId,
     /// Pools of each node; left out where it is 1.
@@ -62,7 +61,6 @@ pub struct NodeDescription {
     pub nvme: Option<SocketAddr>,
     /// Administration.
     pub grpc: String,
-    /// Metrics.
     pub metrics: String,
     /// Where the other nodes connect.
     pub peer: SocketAddr,
@@ -100,9 +98,7 @@ fn is_one(number: &u32) -> bool {
 /// A volume in `dev.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VolumeDescription {
-    /// Its name.
     pub name: String,
-    /// Its size.
     pub size_bytes: u64,
     /// Where the first node serves it.
     pub nbd: String,
@@ -111,7 +107,6 @@ pub struct VolumeDescription {
 /// A lock that is held until it is dropped.
 pub type Held = Flock<File>;
 
-/// The folder.
 #[derive(Clone, Debug)]
 pub struct Folder {
     path: PathBuf,
@@ -161,9 +156,6 @@ impl Folder {
     }
 
     /// Begins a new cluster. [`Folder::complete`] does the rest.
-    ///
-    /// # Errors
-    /// [`DaemonError`].
     pub fn create(path: &Path, nodes: u32, pools: u32, tls: bool) -> Result<Self, DaemonError> {
         let cluster = ClusterId::from_random(random_bytes()?);
         fs::create_dir_all(path).map_err(DaemonError::file("make folder", path))?;
@@ -200,9 +192,6 @@ impl Folder {
 
     /// Makes whatever of a new cluster is not there yet: configurations, then pools. A pool that
     /// was made once is never made again.
-    ///
-    /// # Errors
-    /// [`DaemonError`].
     pub fn complete(&self, pool_size: Size) -> Result<(), DaemonError> {
         let description = self.read()?;
         super::certificates::issue(self, &description)
@@ -276,9 +265,6 @@ impl Folder {
     }
 
     /// What `dev.json` says.
-    ///
-    /// # Errors
-    /// [`DaemonError`].
     pub fn read(&self) -> Result<Description, DaemonError> {
         let path = self.json();
         let text = fs::read_to_string(&path).map_err(DaemonError::file("read", &path))?;
@@ -288,9 +274,6 @@ impl Folder {
     }
 
     /// Changes `dev.json`.
-    ///
-    /// # Errors
-    /// [`DaemonError`].
     pub fn change(&self, change: impl FnOnce(&mut Description)) -> Result<(), DaemonError> {
         let _lock = self.lock_json()?;
         let mut description = self.read()?;

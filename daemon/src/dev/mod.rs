@@ -36,12 +36,9 @@ fn replicas_among(nodes: usize) -> u32 {
     if nodes < 3 { 1 } else { 3 }
 }
 
-/// A volume that is wanted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedVolume {
-    /// Its name.
     pub name: String,
-    /// Its size.
     pub size: Size,
 }
 

@@ -11,9 +11,6 @@ use crate::error::DaemonError;
 use crate::{logging, numbering, run};
 
 /// Runs the node until a signal ends it.
-///
-/// # Errors
-/// [`DaemonError`].
 pub fn run(arguments: &DevNodeArguments) -> Result<(), DaemonError> {
     if let Some(supervisor) = arguments.supervisor {
         end_with(supervisor)?;

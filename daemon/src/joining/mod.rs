@@ -100,9 +100,6 @@ impl Joining {
 }
 
 /// A node's settings, with the disks that its patterns lead to on this machine, and their shards.
-///
-/// # Errors
-/// [`ConfigError`].
 pub fn load(path: &Path, overrides: &Overrides) -> Result<Settings, ConfigError> {
     let mut settings = Settings::load(path, overrides)?;
     matching::choose_disks(&mut settings);

@@ -111,7 +111,6 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts it.
     pub fn start(log: &Path, arguments: &[&str]) -> Self {
         Self::start_by(log, &[], arguments)
     }

@@ -34,7 +34,6 @@ pub struct Command {
 pub struct Origin {
     /// The attachment; 0 for commands of Ballast itself.
     pub attachment: AttachmentId,
-    /// Its generation.
     pub generation: Generation,
     /// Number of the request within the attachment; Ballast's retries reuse it. 0 = not a request.
     pub request: u64,
@@ -85,7 +84,6 @@ pub enum Targets {
 pub struct JoinedWrite {
     /// Takes the place of [`Origin::request`].
     pub request: u64,
-    /// Which blocks.
     pub range: BlockRange,
 }
 

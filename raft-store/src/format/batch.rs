@@ -38,7 +38,6 @@ const _: () = assert!(
 /// The fixed fields of a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchFields {
-    /// The stream.
     pub stream: StreamId,
     /// First bytes of the pool's id.
     pub pool_tag: u64,
@@ -67,17 +66,14 @@ pub struct BatchFields {
 /// A record of a decoded batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRecord {
-    /// The kind of record.
     pub kind: RecordKind,
     /// The owning replica.
     pub replica: ReplicaId,
     /// The replica's operation number.
     pub op: u64,
-    /// Its body.
     pub body: Bytes,
     /// First payload block, counted from the block after the header.
     pub payload_first: u32,
-    /// Blocks of payload.
     pub payload_blocks: u32,
     /// CRC-32 over the list of the CRC-32s of the payload's blocks.
     pub digest: u32,
@@ -239,9 +235,6 @@ pub fn zero_padding(block: &mut [u8]) {
 
 impl Batch {
     /// Decodes a header block. The record bodies are slices of it.
-    ///
-    /// # Errors
-    /// [`DecodeBatchError`].
     pub fn decode(block: &Bytes) -> Result<Self, DecodeBatchError> {
         let crc = check_block(block, MAGIC, CRC_AT).map_err(|problem| match problem {
             BlockProblem::Magic => DecodeBatchError::NotABatch,

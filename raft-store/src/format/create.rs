@@ -54,7 +54,6 @@ pub enum FormatPoolError {
         /// The file or device.
         path: String,
     },
-    /// Too small.
     #[error("{} are too few for a pool; the minimum is {}", show_size(*size), show_size(*least))]
     TooSmall {
         /// Its size in bytes.
@@ -65,9 +64,6 @@ pub enum FormatPoolError {
 }
 
 /// Makes a pool; returns its id. Durable when it returns.
-///
-/// # Errors
-/// [`FormatPoolError`].
 pub async fn create(
     env: &Env,
     path: &Path,
@@ -110,9 +106,6 @@ async fn clear_vote_slots<F: File>(file: &F) -> std::io::Result<()> {
 }
 
 /// Runs the checks of [`create`], except whether a file to be created exists. Writes nothing.
-///
-/// # Errors
-/// [`FormatPoolError`].
 pub async fn check(env: &Env, path: &Path, options: &FormatOptions) -> Result<(), FormatPoolError> {
     match options.create {
         Some(size) => geometry_for(size).map(drop),

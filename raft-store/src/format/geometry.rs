@@ -6,9 +6,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{POOL_REPLICAS_MAX, POOL_SEGMENTS_MIN, SEGMENT_BYTES_MIN};
 use ballast_extent_map::{PLACE_BITS, Place};
 
-use crate::limits::{
-    GROWTH_SEGMENTS_MIN, POOL_SEGMENTS_WANTED, SEGMENT_BYTES_MAX, SMALL_SEGMENTS_MAX,
-};
+use crate::limits::{GROWTH_SEGMENTS_MIN, SEGMENT_BYTES_MAX, SMALL_SEGMENTS_MAX};
 
 /// Where the two superblocks start, in bytes.
 pub const SUPERBLOCK_OFFSETS: [u64; 2] = [0, 64 << 10];
@@ -21,6 +19,9 @@ pub const SEGMENTS_OFFSET: u64 = 32 << 20;
 
 const _: () =
     assert!(VOTE_SLOTS_OFFSET + POOL_REPLICAS_MAX as u64 * BLOCK_SIZE_U64 <= SEGMENTS_OFFSET);
+
+/// Segments that a pool should have at least: cleaning works on a fine enough grain.
+const POOL_SEGMENTS_WANTED: u64 = 500;
 // Some code holds block counts within a segment in 16 bits.
 const _: () = assert!(SEGMENT_BYTES_MAX / BLOCK_SIZE_U64 <= u16::MAX as u64);
 

@@ -88,7 +88,6 @@ impl RecordKind {
 /// A record to append, without its payload.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordHead<'a> {
-    /// The kind of record.
     pub kind: RecordKind,
     /// The owning replica; 0 for records that have none (map pages).
     pub replica: ReplicaId,

@@ -41,10 +41,8 @@ impl SegmentUse {
     }
 }
 
-/// A segment's header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// The pool.
     pub pool: PoolId,
     /// What the segment is used for.
     pub used_for: SegmentUse,
@@ -59,7 +57,6 @@ pub struct SegmentHeader {
     /// Number of the segment's first batch, or of the checkpoint that it holds. All earlier batches
     /// were durable or abandoned when this block was written.
     pub first_sequence: u64,
-    /// Blocks of a segment.
     pub segment_blocks: u32,
     /// Last operation of each replica in the batch before the first one.
     pub previous: Vec<(ReplicaId, u64)>,

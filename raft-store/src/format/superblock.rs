@@ -75,7 +75,6 @@ pub struct StreamStart {
     pub next: Option<SegmentNumber>,
 }
 
-/// The body of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointBody {
     /// Its segments, in order.
@@ -103,18 +102,14 @@ pub struct Lineage {
     pub renewed: u64,
 }
 
-/// A superblock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Superblock {
     /// The cluster that the pool belongs to.
     pub cluster: ClusterId,
-    /// The pool.
     pub pool: PoolId,
     /// The node that the pool belongs to.
     pub node: NodeId,
-    /// The pool's geometry.
     pub geometry: PoolGeometry,
-    /// Its features.
     pub features: Features,
     /// Number of this superblock: the higher of two copies is the newer.
     pub generation: u64,

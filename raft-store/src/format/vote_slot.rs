@@ -53,7 +53,6 @@ pub struct VoteSlot {
 pub enum SlotState {
     /// Never written by this pool.
     Empty,
-    /// A vote.
     Vote(VoteSlot),
     /// Something that was a vote and is damaged, or can't be read.
     Damaged,
@@ -90,9 +89,6 @@ impl VoteSlot {
     }
 
     /// Decodes one block.
-    ///
-    /// # Errors
-    /// [`DecodeVoteSlotError`].
     pub fn decode(block: &[u8]) -> Result<Self, DecodeVoteSlotError> {
         check_block(block, MAGIC, CRC_AT).map_err(|problem| match problem {
             BlockProblem::Magic => DecodeVoteSlotError::NotASlot,

@@ -19,13 +19,9 @@ pub enum Holds {
     Foreign,
     /// A damaged pool, or one of a newer version. Its identity can't be read.
     Remains,
-    /// A pool.
     Pool {
-        /// Its id.
         pool: PoolId,
-        /// Its cluster.
         cluster: ClusterId,
-        /// Its node.
         node: NodeId,
         /// Its shard, if it has recorded that.
         shard: Option<ShardId>,

@@ -8,7 +8,8 @@ use ballast_block::Payload;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_extent_map::Place;
 
-use crate::limits::CACHE_REFUSALS_MAX;
+/// Payloads that a cache remembers having turned away: a megabyte of memory.
+const CACHE_REFUSALS_MAX: usize = 1 << 16;
 
 /// A place in one use of its segment. Its bytes never change, so no entry is ever stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,15 +8,70 @@ use ballast_block::limits::{POOL_REPLICAS_MAX, POOL_RETENTION_BYTES_MAX};
 
 use crate::format::PoolGeometry;
 use crate::limits::{
-    ASIDE_UNTIL_ONE_IN, CAPACITY_PERCENT, CHECKPOINT_LOG_BYTES, CHECKPOINT_LOG_ONE_IN,
-    CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_LATE,
-    CLEANER_VICTIM_LIVE_PERCENT_MAX, CLEANER_VICTIMS_BYTES_MAX, CLEANER_VICTIMS_MIN,
-    CLEANER_VICTIMS_ONE_IN, MAP_DELTA_BYTES_MAX, MAP_DIRTY_BYTES_MAX, META_ONE_IN, OPEN_SEGMENTS,
-    REPLICAS_PER_SEGMENT_MAX, RESERVE_ADMITTED_ONE_IN, RETENTION_ONE_IN, RETENTION_PRESSED_ONE_IN,
-    UNMERGED_ONE_IN, WORKING_ONE_IN, WORKING_SEGMENTS_MIN,
+    CHECKPOINT_LOG_BYTES, CLEANER_VICTIMS_BYTES_MAX, MAP_DELTA_BYTES_MAX, MAP_DIRTY_BYTES_MAX,
+    UNMERGED_ONE_IN,
 };
 use crate::segment::Reserves;
 use crate::stream::SpaceClass;
+
+/// Log kept on one pool, as a fraction of its segments. A lagging follower is no reason to refuse
+/// writes: it can be resynced.
+const RETENTION_ONE_IN: u32 = 16;
+
+/// The fraction of that log that is still kept while free segments are scarce. A pool's capacity
+/// allows for only this much.
+const RETENTION_PRESSED_ONE_IN: u64 = 4;
+
+/// Free segments beyond the reserves that admit no new write, as a fraction of all segments. They
+/// absorb writes in flight that were admitted on a space report up to one interval old.
+const RESERVE_ADMITTED_ONE_IN: u32 = 64;
+
+/// Segments open at any time: hot, its reserved successor, cold, meta, and the last checkpoint.
+const OPEN_SEGMENTS: u32 = 5;
+
+/// Free segments that the keeper strives to have ready, as a fraction of all segments. Writers use
+/// them during the keeper's next pass.
+const WORKING_ONE_IN: u32 = 32;
+
+/// Minimum number of free segments that the keeper strives to have ready.
+const WORKING_SEGMENTS_MIN: u32 = 2;
+
+/// Segments that may hold mostly dead map pages before compaction, as a fraction of all segments.
+const META_ONE_IN: u32 = 64;
+
+/// A pool is full when this percentage of its cleanable space is live. At 85 the cleaner gains a
+/// segment from the seven emptiest at worst, and from four when overwrites are random.
+const CAPACITY_PERCENT: u64 = 85;
+
+/// A resync is staged beside the data it replaces only while this fraction of a pool's capacity
+/// stays free. Otherwise writes would be refused because of data that is live only until the resync
+/// is installed.
+const ASIDE_UNTIL_ONE_IN: u64 = 8;
+
+/// Replicas on a pool for each of its segments: their records, some kilobytes each, must fit the
+/// body of a checkpoint.
+const REPLICAS_PER_SEGMENT_MAX: usize = 8;
+
+/// While free segments are scarce, the cleaner skips segments with more than this percentage live.
+/// At 90% it writes nine blocks to gain one.
+const CLEANER_VICTIM_LIVE_PERCENT_MAX: u32 = 90;
+
+/// The same threshold shortly before that: each block moved must gain at least one.
+const CLEANER_VICTIM_LIVE_PERCENT_LATE: u32 = 50;
+
+/// The same while there is no hurry. A fuller segment can wait, and more of it dies meanwhile.
+const CLEANER_VICTIM_LIVE_PERCENT_EARLY: u32 = 10;
+
+/// Segments emptied between two checkpoints, as a fraction of all segments. They become free only
+/// after the second checkpoint.
+const CLEANER_VICTIMS_ONE_IN: u32 = 32;
+
+/// The lower bound of that number of segments.
+const CLEANER_VICTIMS_MIN: u32 = 4;
+
+/// On small pools, the log that triggers a checkpoint, as a fraction of all segments. Log written
+/// since the last checkpoint can't be freed or cleaned.
+const CHECKPOINT_LOG_ONE_IN: u32 = 32;
 
 /// The budget of one pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

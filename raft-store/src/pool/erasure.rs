@@ -17,10 +17,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::format::SegmentNumber;
-use crate::limits::{
-    ERASE_IDLE_ROUNDS, ERASE_RETRY_SECONDS_MAX, ERASE_TIME_ONE_IN, KEEPER_PERIOD_MS,
-    PREWRITE_STEP_BYTES, PRUNE_PAUSE_MS,
-};
+use crate::limits::{KEEPER_PERIOD_MS, PREWRITE_STEP_BYTES, PRUNE_PAUSE_MS};
 use crate::pool::keeper::Stuck;
 use crate::pool::shared::Shared;
 use crate::pool::{CheckpointError, Pool, PoolFailure};
@@ -29,6 +26,16 @@ use crate::replica::{Replica, unloaded};
 use crate::stream::{SpaceClass, StreamId};
 
 const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
+
+/// While hosts use a pool, an erasure takes one part in this many of the time.
+const ERASE_TIME_ONE_IN: u32 = 4;
+
+/// Rounds without an erased segment after which an erasure reports its obstacle. The pauses between
+/// them add up to seven seconds, which is enough for a purge.
+const ERASE_IDLE_ROUNDS: u32 = 7;
+
+/// The longest pause between two such rounds, in seconds. Each costs a checkpoint.
+const ERASE_RETRY_SECONDS_MAX: u64 = 30;
 
 /// How far a pool's erasure has come.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -51,7 +51,7 @@ pub use crate::format::superblock::Lineage;
 pub use crate::stream::PoolExpectation;
 
 use crate::format::vote_slot::SlotNumber;
-use crate::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_ONE_IN};
+use crate::limits::READ_AHEAD_BYTES_MIN;
 use crate::log::cache::PayloadCache;
 use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
@@ -60,6 +60,9 @@ use crate::segment::SegmentTable;
 use crate::stream::{PoolFailed, RecordKind, SpaceClass, StreamId, Symptoms};
 use shared::Shared;
 use unused_maps::Owns;
+
+/// The part of the read cache for read-ahead: by default, two windows each of eight readers.
+const READ_AHEAD_ONE_IN: usize = 4;
 
 /// An open pool. A cheap handle: clones share everything and stay on one thread. Dropping the last
 /// handle stops the pool as if by a crash, so call [`Pool::close`] first.
@@ -102,9 +105,6 @@ impl Pool {
 
     /// Runs the checks of [`Pool::format`], except whether a file to be created exists. Writes
     /// nothing.
-    ///
-    /// # Errors
-    /// [`FormatPoolError`].
     pub async fn check_format(
         env: &Env,
         path: &Path,
@@ -157,17 +157,11 @@ impl Pool {
     }
 
     /// Notes durably that the cluster has accepted this start with the mark that it offered.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn settle_lineage(&self) -> Result<(), PoolFailed> {
         self.shared().streams.settle_lineage().await
     }
 
     /// Offers the cluster a new mark, as a new start would; returns the counter that goes with it.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn offer_mark(&self) -> Result<u64, PoolFailed> {
         self.shared().streams.offer_mark().await
     }
@@ -179,17 +173,11 @@ impl Pool {
 
     /// Durably raises the feature level. Call it before writing any format of that level. Versions
     /// that do not know the level then refuse the pool.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn raise_level(&self, to: Level) -> Result<(), PoolFailed> {
         self.shared().streams.raise_level(to).await
     }
 
     /// Durably records which shard of its node runs the pool. Only the next start reads that.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn record_shard(&self, shard: ShardId) -> Result<(), PoolFailed> {
         self.shared().streams.record_shard(shard).await
     }
@@ -261,9 +249,6 @@ impl Pool {
 
     /// Drops a replica: its data is freed, its id stays known. Durable when it returns. Handles to
     /// it that are still around return errors.
-    ///
-    /// # Errors
-    /// [`DropReplicaError`].
     pub async fn drop_replica(&self, id: ReplicaId) -> Result<(), DropReplicaError> {
         let shared = self.shared();
         let known = shared.replicas.borrow().get(&id).cloned();
@@ -326,9 +311,6 @@ impl Pool {
 
     /// Makes a checkpoint now; returns when it is durable. What was applied and durable when it was
     /// called is covered by it.
-    ///
-    /// # Errors
-    /// [`CheckpointError`].
     pub async fn checkpoint(&self) -> Result<(), CheckpointError> {
         self.shared().checkpoint().await
     }
@@ -345,9 +327,6 @@ impl Pool {
 
     /// Merges and prunes every map: all accounting of space is exact afterwards, until the next
     /// apply.
-    ///
-    /// # Errors
-    /// [`CheckpointError`].
     pub async fn quiesce_maps(&self) -> Result<(), CheckpointError> {
         let shared = self.shared();
         shared.merge_all(0).await?;
@@ -365,9 +344,6 @@ impl Pool {
     /// The payload blocks that maps and logs refer to, and those that the segments count as live.
     /// They are equal unless space has leaked. `None` if the pool is not quiet: anything is being
     /// applied, resynced or freed. Reads every map page, so it is for tests.
-    ///
-    /// # Errors
-    /// [`CheckpointError`].
     pub async fn count_live(&self) -> Result<Option<(u64, u64)>, CheckpointError> {
         self.quiesce_maps().await?;
         let shared = self.shared();
@@ -396,9 +372,6 @@ impl Pool {
 
     /// Frees leaked blocks now, and returns their number. That includes the payload of damaged
     /// pages, which otherwise stays while the pool has space. That of shelved pages always stays.
-    ///
-    /// # Errors
-    /// [`CheckpointError`].
     pub async fn reclaim(&self) -> Result<u64, CheckpointError> {
         // Only a merge drops the versions that a refill has replaced.
         self.shared().merge_all(0).await?;
@@ -407,9 +380,6 @@ impl Pool {
 
     /// Cleans every segment that may be cleaned, however little that gains. For tests of behaviour
     /// that must not depend on data placement.
-    ///
-    /// # Errors
-    /// [`CheckpointError`].
     pub async fn clean(&self) -> Result<(), CheckpointError> {
         for victim in self.segments().victims(usize::MAX, u32::MAX) {
             self.shared().clean(victim).await?;

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::limits::{KEEPER_PERIOD_MS, PRUNE_RANGES};
+use crate::limits::KEEPER_PERIOD_MS;
 use crate::pool::CheckpointError;
 use crate::pool::cleaner::map_failed;
 use crate::pool::shared::Shared;
@@ -14,6 +14,9 @@ use crate::replica::core::ReplicaInner;
 
 /// A step stops once it has dirtied this part of what a checkpoint may have to write.
 const STEP_DIRTY_ONE_IN: usize = 4;
+
+/// Ranges (MiB) of a map that one step of pruning works on. Merges and checkpoints wait for a step.
+const PRUNE_RANGES: usize = 256;
 
 impl Shared {
     /// Whether so many map pages are dirty that a checkpoint must come before more work.

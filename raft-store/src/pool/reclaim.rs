@@ -22,7 +22,7 @@ use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{MapError, Place, RANGE_BLOCKS};
 use tokio::sync::{Mutex, Notify};
 
-use crate::limits::{KEEPER_PERIOD_MS, RECLAIM_TIME_ONE_IN};
+use crate::limits::KEEPER_PERIOD_MS;
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
 use crate::pool::cleaner::writes_of;
@@ -35,6 +35,10 @@ use crate::replica::unloaded;
 use crate::segment::LiveSet;
 
 const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
+
+/// The collector of leaked blocks rests this many times as long as its last pass took, because a
+/// pass reads every page of every map.
+const RECLAIM_TIME_ONE_IN: u32 = 10;
 
 /// Ranges with shelved pages, each by its replica and its first block.
 type Shelves = BTreeSet<(ReplicaId, u64)>;

@@ -12,10 +12,7 @@ use ballast_env::knobs::Knob;
 use ballast_extent_map::{PageCache, Place};
 use tokio::sync::{Mutex, Notify, watch};
 
-use crate::limits::{
-    FULL_UNTIL_ONE_IN, KEEPER_PERIOD_MS, LOG_CACHE_BYTES_MAX, MAP_CACHE_BYTES_MAX,
-    SHARED_REST_ONE_IN,
-};
+use crate::limits::{KEEPER_PERIOD_MS, LOG_CACHE_BYTES_MAX, MAP_CACHE_BYTES_MAX};
 use crate::log::cache::{PayloadCache, PayloadKey};
 use crate::pool::budget::{Budget, Pressure};
 use crate::pool::dropped::DroppedIds;
@@ -29,6 +26,14 @@ use crate::pool::{PoolFailure, Space, SpaceReport};
 use crate::replica::core::ReplicaInner;
 use crate::segment::SegmentCounts;
 use crate::stream::{PoolFailed, StreamSet};
+
+/// A full pool accepts writes again once this fraction of its capacity is free, to avoid flapping.
+const FULL_UNTIL_ONE_IN: u64 = 64;
+
+/// The last fraction of a pool's capacity is rationed: no volume may take more of it than it leaves
+/// free. So the volume that fills the pool stalls, while journals and databases on other volumes
+/// keep working.
+const SHARED_REST_ONE_IN: u64 = 16;
 
 /// Shared by the pool's handles and its replicas. No borrow is ever held across an await.
 pub(crate) struct Shared {

@@ -21,11 +21,21 @@ use ballast_env::knobs::Knob;
 use ballast_env::planted::PlantedBug;
 
 use crate::entry::{Body, Command};
-use crate::limits::{
-    TURNS_DEPTH_BYTES_MIN, TURNS_DEPTH_FLUSHES, TURNS_DEPTH_US_MIN, TURNS_LIGHT_BYTES,
-    TURNS_REQUEST_BYTES, TURNS_SHARED_SECONDS, TURNS_WINDOW_MS,
-};
+use crate::limits::{TURNS_DEPTH_BYTES_MIN, TURNS_LIGHT_BYTES, TURNS_REQUEST_BYTES};
 use crate::types::{Entry, EntryPayload};
+
+/// Busy replicas may have in flight what the pool completes in this many of its shortest flushes.
+/// That keeps a slow disk busy, and bounds by what factor they delay a light replica on any disk.
+const TURNS_DEPTH_FLUSHES: u32 = 4;
+
+/// Or in this time, in microseconds. A fast disk needs that much to cover the shard's own delays.
+const TURNS_DEPTH_US_MIN: u64 = 2_000;
+
+/// Over how long the pool's rate is measured, in milliseconds: many flushes, even on a hard disk.
+const TURNS_WINDOW_MS: u64 = 100;
+
+/// After this long without requests of another replica, one has the pool to itself, in seconds.
+const TURNS_SHARED_SECONDS: u64 = 10;
 
 /// Reads or writes that take one turn together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

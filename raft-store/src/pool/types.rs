@@ -63,7 +63,6 @@ impl ReplicaDescriptor {
 pub struct Base {
     /// The volume that has the snapshot.
     pub volume: VolumeId,
-    /// The snapshot.
     pub snapshot: SnapshotId,
     /// Its size, in blocks.
     pub blocks: u64,
@@ -201,11 +200,9 @@ impl From<CommitCheckpointError> for CheckpointError {
 /// Counters and gauges of a pool, for metrics. Counters count since the pool was opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PoolStats {
-    /// Space.
     pub space: Space,
     /// All segments.
     pub segments: u64,
-    /// Free segments.
     pub segments_free: u64,
     /// Bytes written for log entries, payload and headers.
     pub log_bytes_written: u64,
@@ -213,7 +210,6 @@ pub struct PoolStats {
     pub log_writes: u64,
     /// Bytes written for the maps' pages.
     pub map_bytes_written: u64,
-    /// Bytes that the cleaner moved.
     pub cleaner_bytes_moved: u64,
     /// Segments that the cleaner emptied.
     pub cleaner_segments: u64,
@@ -255,7 +251,6 @@ pub struct PoolStats {
     pub damaged_superblocks: u64,
     /// Vote slots that recovery found damaged.
     pub damaged_votes: u64,
-    /// Blocks repaired.
     pub repaired_blocks: u64,
     /// Writes that were applied with damaged payload.
     pub torn_applied: u64,

@@ -13,16 +13,22 @@ use ballast_block::{BlockRange, Sequence, SnapshotId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{RANGE_BLOCKS, Run, RunContent};
 
-use crate::limits::{CHANGED_PAGE_TIME, CHANGED_RANGES_MAX, CHANGED_SEARCH_BLOCKS};
+use crate::limits::CHANGED_PAGE_TIME;
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::ReadTarget;
 use crate::replica::rewrite::next_in_base;
 use crate::replica::{ReadError, Replica};
 
+/// MiB with changes in one page of changed blocks. At 128 runs each, it fits a peer frame.
+const CHANGED_RANGES_MAX: u32 = 256;
+
+/// Blocks (16 GiB) that are searched for changes before the shard's other tasks run. That takes
+/// under a millisecond.
+const CHANGED_SEARCH_BLOCKS: u64 = 1 << 22;
+
 /// A question about a snapshot's blocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Changed {
-    /// The snapshot.
     pub snapshot: SnapshotId,
     /// `None` asks for all its data, a base's included. A clone must not have been flattened
     /// between this sequence and the snapshot: trims of its base may have left no trace then.

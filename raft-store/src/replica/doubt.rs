@@ -140,18 +140,12 @@ impl Replica {
 
     /// Durably votes for `candidate` in `term`. Call it only while the replica takes no part in
     /// its group.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn vote_for(&self, term: u64, candidate: ReplicaId) -> Result<(), PoolFailure> {
         self.inner.save_vote(&Vote::new(term, candidate.0)).await
     }
 
     /// Truncates the log before entry `id`: no replica has its payload, so it was never
     /// acknowledged. Call it only while the replica takes no part in its group.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn void_from(&self, id: LogId) -> Result<(), PoolFailure> {
         self.inner.truncate_after(self.entry_before(id)).await
     }

@@ -11,8 +11,11 @@ use ballast_block::Sequence;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::limits::OFFERED_EXCERPTS_MAX;
 use crate::replica::core::ReplicaInner;
+
+/// Different excerpts of offered states that a partly resynced replica keeps, of about a KiB each.
+/// It takes a change of keys between two interrupted resyncs to add one. The oldest goes first.
+const OFFERED_EXCERPTS_MAX: usize = 16;
 
 /// An excerpt that a replica keeps.
 pub struct Excerpt {

@@ -12,11 +12,9 @@ use crate::replica::{ReadError, Replica};
 /// A block that one replica's own map has lost.
 #[derive(Clone)]
 pub struct LostBlock {
-    /// The replica.
     pub replica: Replica,
     /// Its snapshot that lacks the block; `None` is the head.
     pub snapshot: Option<SnapshotId>,
-    /// The block.
     pub block: u64,
 }
 

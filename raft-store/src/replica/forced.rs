@@ -73,9 +73,6 @@ impl Replica {
     /// no longer count, and truncates entries in doubt. Call it only while the replica takes no
     /// part in its group. `decision` is a checksum of the decision, the same on every surviving
     /// node.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn force(
         &self,
         decision: u32,

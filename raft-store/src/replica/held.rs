@@ -20,7 +20,6 @@ use crate::replica::{Replica, Snapshots};
 pub struct HeldBase {
     /// The replica that has it.
     pub holder: Replica,
-    /// The snapshot.
     pub snapshot: SnapshotId,
     /// The replicas that read through to it, also by way of another clone.
     pub clones: Vec<Replica>,

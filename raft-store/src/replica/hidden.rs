@@ -11,7 +11,13 @@ use ballast_block::Sequence;
 use ballast_extent_map::{BlockRuns, RANGE_BLOCKS, Run, RunContent};
 use prost::Message;
 
-use crate::limits::{HIDDEN_ALWAYS_BLOCKS, HIDDEN_RUNS_MAX};
+/// Runs of a clone's base that its list of long trims holds: some 20 KiB of a checkpoint. Further
+/// trims leave tombstones.
+const HIDDEN_RUNS_MAX: usize = 1024;
+
+/// A trim of this many blocks (256 MiB) goes into that list even if it is full. The volume's size
+/// bounds their number.
+const HIDDEN_ALWAYS_BLOCKS: u64 = 1 << 16;
 
 /// Blocks that no longer show the base, each with a sequence from which on that holds. No snapshot
 /// lies between the trim and that sequence.

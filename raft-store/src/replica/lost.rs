@@ -23,7 +23,6 @@ use ballast_extent_map::{
     ExtentMap, Loss, LostBlocks, MapError, PageSubject, RANGE_BLOCKS, snapshots_in,
 };
 
-use crate::limits::LOST_TRIM_BLOCKS_MAX;
 use crate::pool::shared::{Shared, count};
 use crate::pool::unused_maps::Owns;
 use crate::replica::core::{Map, ReplicaInner};
@@ -34,6 +33,10 @@ use crate::stream::PoolFailed;
 
 /// Every block of any volume.
 const ALL: Range<u64> = 0..u64::MAX;
+
+/// Lost blocks that one trim leaves tombstones for (256 MiB): apply must not take long. If it meets
+/// more, they stay lost.
+const LOST_TRIM_BLOCKS_MAX: u64 = 1 << 16;
 
 /// What a replica's map has lost.
 #[derive(Default)]

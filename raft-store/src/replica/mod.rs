@@ -97,7 +97,6 @@ impl Clone for Replica {
 }
 
 impl Replica {
-    /// Its id.
     pub fn id(&self) -> ReplicaId {
         self.inner.descriptor.replica
     }
@@ -215,18 +214,12 @@ impl Replica {
 
     /// Waits until the current log is durable. Returns whether the log has any entry, purged or
     /// not.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn settle_log(&self) -> Result<bool, PoolFailure> {
         self.inner.settle_log().await
     }
 
     /// Durably writes the group's first entry, unless the log has already begun. Call it only while
     /// the replica takes no part in its group.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn begin_log(&self, members: Membership) -> Result<(), PoolFailure> {
         if self.last().max(self.applied()).is_none() {
             let first = Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(members) };
@@ -376,9 +369,6 @@ impl Replica {
     /// Replaces the bytes of a damaged block by `payload` (one block), wherever its record is by
     /// now; nothing happens if it was overwritten meanwhile. Returns when it is readable; it is
     /// durable with the next checkpoint, which the keeper makes within seconds.
-    ///
-    /// # Errors
-    /// [`RepairError`].
     pub async fn repair(&self, damaged: DamagedBlock, payload: Payload) -> Result<(), RepairError> {
         self.inner.repair(damaged, payload).await
     }
@@ -471,9 +461,6 @@ impl Replica {
     }
 
     /// Gives a damaged retained entry its payload back. Durable when it returns.
-    ///
-    /// # Errors
-    /// [`RepairError`].
     pub async fn repair_entry(&self, id: LogId, payload: Payload) -> Result<(), RepairError> {
         self.inner.repair_entry(id, payload).await
     }

@@ -8,11 +8,14 @@ use std::time::Duration;
 use ballast_block::{Sequence, SnapshotId};
 use ballast_env::clock::Instant;
 
-use crate::limits::{FOUND_BLOCKS_MAX, TORN_BLOCKS_MAX};
+use crate::limits::TORN_BLOCKS_MAX;
 use crate::replica::core::ReplicaInner;
 use crate::replica::staged::ResyncState;
 use crate::replica::{DamagedBlock, Hidden, Snapshots};
 use crate::types::{LogId, StoredMembership};
+
+/// Damaged blocks that the cleaner remembers for repair, per replica. The scrub finds the rest.
+const FOUND_BLOCKS_MAX: usize = 64;
 
 /// How far the replica's records have got on their way to the disk.
 #[derive(Default)]

@@ -14,13 +14,18 @@ use ballast_extent_map::{Run, RunContent};
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
-use crate::limits::{READ_AHEAD_BLOCKS_MAX, READ_AHEAD_RUNS_MAX};
 use crate::pool::shared::{Counted, count};
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::ReadTarget;
 
 /// Reads that must have followed each other before any is read ahead.
 const STREAK_MIN: u32 = 3;
+
+/// Blocks of one window of read-ahead (1 MiB): the largest pooled buffer.
+const READ_AHEAD_BLOCKS_MAX: u32 = 256;
+
+/// Disk reads of one window of read-ahead: a quarter of the ring, so that writes find space there.
+const READ_AHEAD_RUNS_MAX: usize = 64;
 
 /// A replica's reads, as far as read-ahead needs to know them.
 #[derive(Default)]

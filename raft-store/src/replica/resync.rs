@@ -130,9 +130,6 @@ impl Resync {
 
     /// Verifies and stores some changes. Returns when the pool can take more (back-pressure).
     /// Changes may come in any order.
-    ///
-    /// # Errors
-    /// [`ResyncError`].
     pub async fn put(&self, records: Vec<DiffRecord>) -> Result<(), ResyncError> {
         let inner = &self.replica.inner;
         if !inner.resync.is(&self.state) || self.state.is_damaged() {
@@ -356,9 +353,6 @@ impl Drop for Resync {
 
 impl Replica {
     /// Starts to bring the replica to a peer's state. Until [`Resync::install`] it stays as it is.
-    ///
-    /// # Errors
-    /// [`ResyncError`].
     pub async fn resync(&self, base: ResyncBase) -> Result<Resync, ResyncError> {
         let inner = &self.inner;
         inner.alive()?;

@@ -16,7 +16,6 @@ use crate::replica::{ReadError, Replica};
 pub enum Goal {
     /// The same as one of its snapshots.
     Rollback {
-        /// The snapshot.
         to: SnapshotId,
         /// The volume's sequence when the rollback began. Newer blocks are done.
         upto: Sequence,
@@ -45,7 +44,6 @@ pub enum Work {
 /// Adjacent blocks of one MiB that need the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The blocks.
     pub range: BlockRange,
     /// What they need.
     pub work: Work,

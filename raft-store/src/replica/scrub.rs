@@ -13,7 +13,7 @@ use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_extent_map::{DiffRun, Place};
 use futures_util::future::join_all;
 
-use crate::limits::{SCRUB_READ_BYTES, SCRUB_READS_MAX};
+use crate::limits::SCRUB_READ_BYTES;
 use crate::pool::shared::{Shared, count};
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::bad_blocks;
@@ -27,6 +27,10 @@ const GIVE_WAY: Duration = Duration::from_millis(5);
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 const READ_BLOCKS: usize = SCRUB_READ_BYTES / BLOCK_SIZE;
+
+/// Disk reads in flight for one step of a scrub whose blocks are scattered: a sixteenth of the
+/// ring.
+const SCRUB_READS_MAX: usize = 16;
 
 /// Blocks that one write made and nothing has replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,9 +12,13 @@ use ballast_env::clock::Instant;
 use ballast_extent_map::{Move, PageAddress, Place, RANGE_BLOCKS, Shelf, ShelvedPage};
 use prost::Message;
 
-use crate::limits::{KEEPER_PERIOD_MS, REREAD_PAUSE_SECONDS_MAX};
+use crate::limits::KEEPER_PERIOD_MS;
 use crate::pool::shared::Shared;
 use crate::replica::core::{Map, ReplicaInner};
+
+/// Longest pause between two attempts to read abandoned map pages again. A read of a bad sector can
+/// stall a disk for seconds.
+const REREAD_PAUSE_SECONDS_MAX: u64 = 60;
 
 /// A [`Shelf`] in a checkpoint.
 #[derive(Clone, PartialEq, Message)]

@@ -108,9 +108,6 @@ impl Replica {
 
     /// Makes a checkpoint, unless the last one has that snapshot or the replica does not. After a
     /// crash the snapshot is then there before any entry is applied (hazard **missing-base**).
-    ///
-    /// # Errors
-    /// [`CheckpointError`].
     pub async fn save_snapshot(&self, id: SnapshotId) -> Result<(), CheckpointError> {
         let is_saved = self.inner.checkpointed.has_snapshot(id);
         match is_saved || !self.has_snapshot(id) {

@@ -90,9 +90,6 @@ impl Replica {
     /// Marks the replica as suspect because it lacks entries that it acknowledged to the leader of
     /// `term`, up to `acknowledged` as far as that leader knows. Takes effect at once, and is
     /// durable on return.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn suspect_of_forgetting(
         &self,
         term: u64,
@@ -204,9 +201,6 @@ impl Replica {
     }
 
     /// Makes the mark of [`Self::diverges_from`] durable.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn keep_divergence(&self) -> Result<(), PoolFailure> {
         self.inner.keep_suspicion().await
     }
@@ -215,9 +209,6 @@ impl Replica {
     /// own end adopts this one, unless it followed a later leader: the leader's log holds every
     /// acknowledged entry that still matters. Returns whether the replica can vote at all; the
     /// state behind that result is durable on return.
-    ///
-    /// # Errors
-    /// [`PoolFailure`].
     pub async fn learn_end(&self, term: u64, last: LogId) -> Result<bool, PoolFailure> {
         let inner = &self.inner;
         let vote = inner.log().term();

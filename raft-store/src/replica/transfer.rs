@@ -8,7 +8,7 @@ use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{DiffData, DiffRun, MapError, PinId};
 use futures_util::future::join_all;
 
-use crate::limits::{HOLE_RECORD_BYTES, PIN_GROWTH_ONE_IN};
+use crate::limits::HOLE_RECORD_BYTES;
 use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{
@@ -16,6 +16,10 @@ use crate::replica::{
     Replica, Snapshots,
 };
 use crate::types::LogId;
+
+/// How much a full pool may grow after a pin is taken, as a fraction of its capacity, before the
+/// pin is dropped and the peer continues from a newer one. Less than the cleaner's working space.
+const PIN_GROWTH_ONE_IN: u64 = 64;
 
 /// The map as of one entry: what it shows is not freed until it is dropped.
 pub struct Pin {
@@ -40,7 +44,6 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// The replica.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }

@@ -80,7 +80,6 @@ pub enum ReadContent {
 /// Identifies a block that fails its checksum on this disk, so that a peer can supply it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DamagedBlock {
-    /// The block.
     pub block: u64,
     /// The write that made it.
     pub sequence: Sequence,
@@ -103,7 +102,6 @@ pub enum ReadError {
     /// The disk returned an error that is not tied to a block.
     #[error("can't read {replica}: {problem}")]
     Disk {
-        /// The replica.
         replica: ReplicaId,
         /// The disk's error.
         problem: String,
@@ -119,12 +117,7 @@ pub enum ReadError {
     PartlyResynced(ReplicaId),
     /// The replica has not applied the cut yet, or the snapshot is deleted.
     #[error("{replica} does not have snapshot {snapshot}")]
-    NoSnapshot {
-        /// The replica.
-        replica: ReplicaId,
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
+    NoSnapshot { replica: ReplicaId, snapshot: SnapshotId },
     /// The snapshot that a clone reads through to is not on this pool, or not whole.
     #[error("the base of {0} is not on its pool now: its source's replica must catch up first")]
     BaseMissing(ReplicaId),
@@ -148,16 +141,10 @@ pub enum ReadError {
 pub enum RepairError {
     /// The bytes given are not what was written.
     #[error("bytes given to repair block {block} do not have its checksum")]
-    WrongBytes {
-        /// The block.
-        block: u64,
-    },
+    WrongBytes { block: u64 },
     /// The bytes given are not those of the entry.
     #[error("bytes given to repair log entry {index} do not have its checksums")]
-    WrongEntry {
-        /// Its index.
-        index: u64,
-    },
+    WrongEntry { index: u64 },
     /// Reading the map failed.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -292,10 +279,7 @@ pub enum ResyncError {
     Running(ReplicaId),
     /// The bytes of a record do not have its checksum.
     #[error("resync record at block {block} is damaged in transfer")]
-    WrongBytes {
-        /// The block.
-        block: u64,
-    },
+    WrongBytes { block: u64 },
     /// The pool has no space for the changes. A staged resync may still fit if retried in place.
     #[error("the pool has no space for the blocks that {0} lacks")]
     Full(ReplicaId),
@@ -310,7 +294,6 @@ pub enum ResyncError {
         "resync record at block {block} has {sequence}, which is newer than the announced {upto}"
     )]
     TooLate {
-        /// The block.
         block: u64,
         /// The change's sequence.
         sequence: Sequence,

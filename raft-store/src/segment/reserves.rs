@@ -1,10 +1,20 @@
 //! Free segments that are kept back, so that a full pool can always vote, checkpoint, clean and
 //! trim (hazard **full-follower**).
 
-use crate::limits::{
-    RESERVE_CHECKPOINT_ONE_IN, RESERVE_CHECKPOINT_SEGMENTS_MIN, RESERVE_CLEANER_SEGMENTS,
-    RESERVE_CONTROL_SEGMENTS, RESERVE_TRIM_SEGMENTS,
-};
+/// Free segments kept for votes, epochs and other control records.
+const RESERVE_CONTROL_SEGMENTS: u32 = 2;
+
+/// Free segments kept for a checkpoint (pages and body), as a fraction of all segments.
+const RESERVE_CHECKPOINT_ONE_IN: u32 = 32;
+
+/// Minimum number of free segments kept for a checkpoint.
+const RESERVE_CHECKPOINT_SEGMENTS_MIN: u32 = 4;
+
+/// Free segments kept for the cleaner: it fills one while it empties several.
+const RESERVE_CLEANER_SEGMENTS: u32 = 2;
+
+/// Free segments kept for trim and delete records.
+const RESERVE_TRIM_SEGMENTS: u32 = 2;
 
 /// Which reserve of free segments an append may dip into. Each class may use what is free beyond
 /// the reserves of the classes above it.

@@ -42,7 +42,6 @@ impl SegmentState {
     }
 }
 
-/// One segment.
 #[derive(Clone, Debug)]
 pub(super) struct Segment {
     pub(super) state: SegmentState,
@@ -95,7 +94,6 @@ impl Segment {
 pub struct SegmentCounts {
     /// All segments.
     pub total: u32,
-    /// Free ones.
     pub free: u32,
     /// Free ones that [`SpaceClass::Normal`] may use.
     pub free_normal: u32,
@@ -106,9 +104,7 @@ pub struct SegmentCounts {
 /// A segment worth cleaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Victim {
-    /// The segment.
     pub segment: SegmentNumber,
-    /// Its live blocks.
     pub live_blocks: u32,
 }
 

@@ -4,7 +4,11 @@ use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use ballast_env::disk::File;
 
 use crate::format::{PoolGeometry, SegmentNumber};
-use crate::limits::{RECOVERY_READ_ATTEMPTS, RECOVERY_READ_BYTES};
+use crate::limits::RECOVERY_READ_BYTES;
+
+/// Attempts to read a block that determines the end of the log, before it counts as damaged. If a
+/// disk fails every third read, fewer than one block in ten million is misjudged.
+const RECOVERY_READ_ATTEMPTS: u32 = 16;
 
 /// Reads single blocks through a large window.
 pub(super) struct BlockReader<'a, F: File> {

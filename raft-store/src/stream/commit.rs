@@ -49,7 +49,6 @@ pub enum CommitCheckpointError {
         /// Its length in bytes.
         bytes: u64,
     },
-    /// The pool failed.
     #[error(transparent)]
     PoolFailed(#[from] PoolFailed),
 }
@@ -77,9 +76,6 @@ impl StreamSet {
 
     /// Waits until everything appended before a freeze is durable: nothing that a checkpoint
     /// covers may be less durable than it (hazard **apply-before-flush**).
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn frozen_durable(&self, frozen: &FrozenSegments) -> Result<(), PoolFailed> {
         if self.env().is_planted(PlantedBug::EarlyCheckpoint) {
             return Ok(());
@@ -236,9 +232,6 @@ impl StreamSet {
     }
 
     /// Notes durably that the cluster has accepted this start with the mark that it offered.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn settle_lineage(&self) -> Result<(), PoolFailed> {
         let settle = |superblock: &mut Superblock| {
             superblock.lineage.settled = superblock.lineage.offered;
@@ -249,9 +242,6 @@ impl StreamSet {
 
     /// Durably offers a new mark, and returns its boot counter, which is raised as if the pool had
     /// been reopened. If an offer is already pending, keeps that one.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn offer_mark(&self) -> Result<u64, PoolFailed> {
         let random = self.env().random_u64();
         let offer = move |superblock: &mut Superblock| {
@@ -273,9 +263,6 @@ impl StreamSet {
 
     /// Raises the level in both superblocks, so that versions that do not know it refuse the pool.
     /// Never lowers it.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn raise_level(&self, to: Level) -> Result<(), PoolFailed> {
         if to <= self.level() {
             return Ok(());
@@ -288,9 +275,6 @@ impl StreamSet {
     }
 
     /// Records the pool's shard in both superblocks, unless they have it.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn record_shard(&self, shard: ShardId) -> Result<(), PoolFailed> {
         if self.shared().superblock.borrow().shard == Some(shard) {
             return Ok(());

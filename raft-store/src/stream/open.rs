@@ -33,22 +33,18 @@ use crate::segment::{DecodeTableError, SegmentState, SegmentTable};
 pub struct PoolInfo {
     /// The cluster that it belongs to.
     pub cluster: ClusterId,
-    /// The pool.
     pub pool: PoolId,
     /// The node that it belongs to.
     pub node: NodeId,
     /// Raised at every open and with every new mark. If it is not above the value that peers know,
     /// the disk was rolled back (hazard **amnesia**).
     pub boot_counter: u64,
-    /// The pool's geometry.
     pub geometry: PoolGeometry,
-    /// Its features.
     pub features: Features,
 }
 
 /// An open pool, and all that recovery found.
 pub struct Opened {
-    /// Its streams.
     pub streams: StreamSet,
     /// The body of the last checkpoint, as it was committed; `None` when there was none yet.
     pub checkpoint_body: Option<Bytes>,
@@ -98,30 +94,15 @@ pub enum OpenStoreError {
     TwoPools(PoolId, PoolId),
     /// The pool belongs to another cluster.
     #[error("pool belongs to cluster {found}, not to {expected}")]
-    WrongCluster {
-        /// Its cluster.
-        found: ClusterId,
-        /// The cluster expected.
-        expected: ClusterId,
-    },
+    WrongCluster { found: ClusterId, expected: ClusterId },
     /// The pool belongs to another node.
     #[error(
         "pool belongs to {found}, not to {expected}: a disk can only move together with its node's number"
     )]
-    WrongNode {
-        /// Its node.
-        found: NodeId,
-        /// The node expected.
-        expected: NodeId,
-    },
+    WrongNode { found: NodeId, expected: NodeId },
     /// Another pool.
     #[error("this is pool {found}, not {expected}")]
-    WrongPool {
-        /// Its id.
-        found: PoolId,
-        /// The id expected.
-        expected: PoolId,
-    },
+    WrongPool { found: PoolId, expected: PoolId },
     /// The file or device is smaller than it was.
     #[error(
         "pool has {size} bytes, and its superblock says {needs}: part of the disk is missing. Give \
@@ -150,10 +131,7 @@ pub enum OpenStoreError {
     #[error(
         "{segment} is claimed by the hot stream and by the checkpoint: report this as a bug, and leave the pool unchanged"
     )]
-    SegmentInUse {
-        /// The segment.
-        segment: SegmentNumber,
-    },
+    SegmentInUse { segment: SegmentNumber },
     /// Recovery can't interpret the hot stream.
     #[error("hot stream: {0}")]
     Stream(#[from] ScanError),
@@ -197,9 +175,6 @@ pub async fn open(
 }
 
 /// Reads a pool's identity, so that the caller can open it without knowing that beforehand.
-///
-/// # Errors
-/// [`OpenStoreError`].
 pub async fn identify(env: &Env, path: &Path) -> Result<PoolExpectation, OpenStoreError> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     let (copies, _) = read_superblocks(&file).await?;
@@ -208,9 +183,6 @@ pub async fn identify(env: &Env, path: &Path) -> Result<PoolExpectation, OpenSto
 }
 
 /// Reads a pool's feature level without opening the pool, which would raise a low one.
-///
-/// # Errors
-/// [`OpenStoreError`].
 pub async fn stored_level(env: &Env, path: &Path) -> Result<Level, OpenStoreError> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     Ok(newest(&read_superblocks(&file).await?.0).level)
@@ -222,7 +194,6 @@ pub struct Inspected {
     pub info: PoolInfo,
     /// Number of the last checkpoint; 0 = none yet.
     pub checkpoint: u64,
-    /// Its body.
     pub checkpoint_body: Option<Bytes>,
     /// Its segments, in order.
     pub checkpoint_segments: Vec<SegmentNumber>,
@@ -237,9 +208,6 @@ pub struct Inspected {
 }
 
 /// Reads a pool for tools: any cluster's, any node's; not locked, nothing is written.
-///
-/// # Errors
-/// [`OpenStoreError`].
 pub async fn inspect(env: &Env, path: &Path) -> Result<Inspected, OpenStoreError> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     let (copies, findings) = read_superblocks(&file).await?;

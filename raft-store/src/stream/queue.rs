@@ -21,10 +21,11 @@ use crate::format::record::{RecordHead, StreamId};
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
 use crate::format::{SegmentNumber, pool_tag};
-use crate::limits::{
-    BATCH_REPLICAS_MAX, BATCH_WRITE_BYTES_MAX, BATCH_WRITE_PARTS_MAX, RECORD_BODY_BYTES_MAX,
-};
+use crate::limits::{BATCH_REPLICAS_MAX, BATCH_WRITE_BYTES_MAX, RECORD_BODY_BYTES_MAX};
 use crate::segment::{SegmentState, SegmentTable, SpaceClass};
+
+/// Parts of one disk write of a stream: IOV_MAX of Linux.
+const BATCH_WRITE_PARTS_MAX: usize = 1024;
 
 /// Called once, when its batch is durable or the pool has failed.
 pub type DurableCallback = Box<dyn FnOnce(Result<(), PoolFailed>)>;
@@ -139,9 +140,7 @@ pub struct StreamStats {
     pub writes: u64,
     /// Bytes of them.
     pub bytes: u64,
-    /// Batches.
     pub batches: u64,
-    /// Records.
     pub records: u64,
 }
 

@@ -82,7 +82,6 @@ pub enum PayloadState {
 /// A record read back from a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Replayed {
-    /// The kind of record.
     pub kind: RecordKind,
     /// The owning replica.
     pub replica: ReplicaId,

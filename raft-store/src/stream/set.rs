@@ -202,9 +202,6 @@ impl StreamSet {
     }
 
     /// Returns when everything up to and including batch `at` is durable.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn durable(&self, stream: StreamId, at: StreamPosition) -> Result<(), PoolFailed> {
         let (send, receive) = oneshot::channel();
         let callback = move |result| {
@@ -246,9 +243,6 @@ impl StreamSet {
 
     /// Fills `buffer` with `count` blocks from `place`: from the disk, and above the durable
     /// watermark from memory. Checks no checksum. Pins the segment meanwhile.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     ///
     /// # Panics
     /// When the buffer is smaller than `count` blocks.
@@ -353,9 +347,6 @@ impl StreamSet {
     }
 
     /// Returns when everything appended so far is durable, in all streams.
-    ///
-    /// # Errors
-    /// [`PoolFailed`].
     pub async fn flush(&self) -> Result<(), PoolFailed> {
         for stream in StreamId::ALL {
             self.durable(stream, self.position(stream)).await?;

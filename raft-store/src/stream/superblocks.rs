@@ -19,9 +19,7 @@ use crate::format::superblock::{
 /// What the opener expects to find: anything else is refused (hazard **amnesia**).
 #[derive(Clone, Debug)]
 pub struct PoolExpectation {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The node.
     pub node: NodeId,
     /// The pool, where it is known.
     pub pool: Option<PoolId>,

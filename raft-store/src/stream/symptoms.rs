@@ -6,10 +6,19 @@ use std::time::Duration;
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
-use crate::limits::{
-    READ_ERRORS_KEPT_MAX, READ_ERRORS_KEPT_SECONDS, WRITE_TIMES_BUSY_SECONDS_MIN,
-    WRITE_TIMES_KEPT_SECONDS,
-};
+
+/// How long the times of writes are kept, in seconds: long enough that one stall does not show.
+const WRITE_TIMES_KEPT_SECONDS: u64 = 60;
+
+/// The fewest of those seconds that must have had a write, for their times to say anything.
+const WRITE_TIMES_BUSY_SECONDS_MIN: usize = 10;
+
+/// How long a failed read is held against its disk, in seconds. A sound disk loses a sector now and
+/// then.
+const READ_ERRORS_KEPT_SECONDS: u64 = 86_400;
+
+/// Segments with failed reads that are remembered: more than it takes to call a disk failing.
+const READ_ERRORS_KEPT_MAX: usize = 64;
 
 /// The state of a disk, as far as its pool has seen it since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -47,10 +47,7 @@ pub enum Finding {
         last_ops: Option<Vec<(ReplicaId, u64)>>,
     },
     /// A segment's header is damaged; its contents were derived from the segment's batches.
-    SegmentHeaderDamaged {
-        /// The segment.
-        segment: SegmentNumber,
-    },
+    SegmentHeaderDamaged { segment: SegmentNumber },
     /// One of the two superblocks is damaged; it was written anew.
     SuperblockDamaged {
         /// Its number, 0 or 1.

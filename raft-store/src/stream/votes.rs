@@ -44,9 +44,6 @@ impl VoteWriter {
 impl StreamSet {
     /// Writes a vote to its slot; durable when it returns. Completes even if the future is dropped.
     ///
-    /// # Errors
-    /// [`PoolFailed`].
-    ///
     /// # Panics
     /// When the body is longer than [`crate::limits::VOTE_SLOT_BODY_BYTES_MAX`], or there
     /// is no such slot.

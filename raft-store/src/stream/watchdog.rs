@@ -15,13 +15,16 @@ use tokio::sync::Notify;
 use super::record::PoolFailed;
 use super::set::Shared;
 use crate::format::geometry::SUPERBLOCK_OFFSETS;
-use crate::limits::{DISK_OVERDUE_MS, DISK_STALLED_MS, DISK_WAIT_STEP_MS};
+use crate::limits::{DISK_OVERDUE_MS, DISK_WAIT_STEP_MS};
 
 /// Ages are counted in steps that this process has slept, not by the clock: the process may have
 /// been stopped (SIGSTOP, a paused machine) while the disk completed the operation.
 const STEP: Duration = Duration::from_millis(DISK_WAIT_STEP_MS);
 const STALLED_STEPS: u64 = DISK_STALLED_MS / DISK_WAIT_STEP_MS;
 const OVERDUE_STEPS: u64 = DISK_OVERDUE_MS / DISK_WAIT_STEP_MS;
+
+/// A disk counts as stalled once an operation has waited for this many milliseconds.
+const DISK_STALLED_MS: u64 = 5_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Operation {

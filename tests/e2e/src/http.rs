@@ -26,7 +26,6 @@ pub fn get(url: &str) -> io::Result<(u16, String)> {
 }
 
 /// An answer to [`send`].
-#[allow(missing_docs, reason = "they are HTTP's")]
 pub struct Answer {
     pub status: u16,
     head: String,

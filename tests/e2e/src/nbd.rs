@@ -11,15 +11,11 @@ const OPTION_MAGIC: &[u8; 8] = b"IHAVEOPT";
 /// Read timeout; longer than any operation should take.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// `READ`.
 pub const READ: u16 = 0;
-/// `WRITE`.
 pub const WRITE: u16 = 1;
 /// `DISC`.
 pub const DISCONNECT: u16 = 2;
-/// `FLUSH`.
 pub const FLUSH: u16 = 3;
-/// `TRIM`.
 pub const TRIM: u16 = 4;
 
 /// The export can be used over several connections.

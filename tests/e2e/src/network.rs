@@ -23,7 +23,6 @@ pub enum Cut {
     Outgoing,
     /// Nothing reaches it.
     Incoming,
-    /// Both.
     Both,
 }
 

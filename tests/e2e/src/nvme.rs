@@ -47,9 +47,6 @@ pub struct Queue {
 
 impl Queue {
     /// Opens a connection, and returns it with the answer to `connect`.
-    ///
-    /// # Errors
-    /// The socket's.
     pub fn connect(
         address: &str,
         connect: &Connect,
@@ -93,7 +90,6 @@ impl Queue {
 
 /// An association.
 pub struct Path {
-    /// Its admin queue.
     pub admin: Queue,
     /// Its I/O queue.
     pub io: Queue,

@@ -11,7 +11,6 @@ use crate::wait;
 pub struct Peer {
     /// Where it serves.
     pub uri: String,
-    /// The process.
     pub process: Running,
 }
 

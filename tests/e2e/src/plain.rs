@@ -19,7 +19,6 @@ const NODES_MAX: usize = 12;
 
 /// Where a node listens.
 #[derive(Clone, Copy)]
-#[allow(missing_docs, reason = "they are the keys of `[listen]`")]
 pub struct Ports {
     pub peer: u16,
     pub nbd: u16,

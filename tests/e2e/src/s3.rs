@@ -21,7 +21,6 @@ pub struct S3 {
 impl S3 {
     /// Where it listens, in its namespace.
     pub const ENDPOINT: &str = "http://127.0.0.1:8333";
-    /// Its bucket.
     pub const BUCKET: &str = "acme-backups";
     /// A file of credentials that it accepts.
     pub const CREDENTIALS: &str =

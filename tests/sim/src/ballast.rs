@@ -238,9 +238,6 @@ impl Ballast {
 
     /// Runs the equivalent of `ballastd recover` on a machine whose node is stopped: recovers the
     /// cluster without the `lost` nodes.
-    ///
-    /// # Errors
-    /// [`RecoverError`].
     pub async fn recover(&self, env: &SimEnv, lost: &[NodeId]) -> Result<Plan, RecoverError> {
         let id = env.node();
         let shards: Vec<_> = self.shards().map(|shard| (shard, self.config(id, shard))).collect();

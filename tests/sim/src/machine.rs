@@ -127,7 +127,6 @@ impl Machine {
         ip_of(self.0.id)
     }
 
-    /// Its disk.
     pub fn disk(&self) -> Rc<DiskState> {
         self.0.disk.clone()
     }

@@ -207,7 +207,6 @@ impl Scene {
         self.machine(id).is_running() && self.ballast.shard(id, shard).is_some_and(refused)
     }
 
-    /// The machine.
     pub fn machine(&self, id: NodeId) -> Machine {
         self.world.machine(id).expect("a machine of the scene")
     }
@@ -329,9 +328,6 @@ impl Scene {
     }
 
     /// Runs offline recovery without the `lost` nodes on a node that is down, and leaves it down.
-    ///
-    /// # Errors
-    /// [`RecoverError`].
     pub async fn recover(&self, id: NodeId, lost: &[NodeId]) -> Result<Plan, RecoverError> {
         let answer = Asked::new(&self.world);
         let (state, ballast, lost) = (answer.state.clone(), self.ballast.clone(), lost.to_vec());

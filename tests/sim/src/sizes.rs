@@ -30,7 +30,6 @@ pub struct Sizes {
     pub replicas: u32,
     /// Log retained per volume, in bytes.
     pub retention_bytes: u64,
-    /// Volumes.
     pub volumes: usize,
     /// Blocks of each volume.
     pub volume_blocks: u64,

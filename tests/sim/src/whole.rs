@@ -11,7 +11,6 @@ const UNFILLED_POOL_BYTES: u64 = 256 << 20;
 
 /// How to run a seed.
 pub struct Order<'a> {
-    /// The seed.
     pub seed: u64,
     /// Requests answered before the faults end, in place of the seed's own number.
     pub steps: Option<u64>,

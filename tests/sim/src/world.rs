@@ -159,7 +159,6 @@ impl World {
         Rng::named(self.0.seed, name, number)
     }
 
-    /// The trace.
     pub fn trace(&self) -> &Trace {
         &self.0.trace
     }

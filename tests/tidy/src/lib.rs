@@ -82,6 +82,8 @@ pub struct Function {
     pub first_line: usize,
     /// Lines from there to the closing brace, both counted.
     pub lines: usize,
+    /// The body is one `match`, and no arm has statements.
+    pub only_dispatches: bool,
 }
 
 /// The functions with a body in masked Rust source (see [`mask()`]), in order of their start.
@@ -98,6 +100,9 @@ pub fn functions(masked: &str) -> Vec<Function> {
                 name,
                 first_line: masked[..offset].matches('\n').count() + 1,
                 lines: masked[offset..end].matches('\n').count() + 1,
+                only_dispatches: masked[offset..end].split_once('{').is_some_and(|(_, body)| {
+                    body.trim_start().starts_with("match ") && !body.contains(";\n")
+                }),
             });
         }
     }
@@ -148,9 +153,16 @@ mod tests {
         let text = "trait T {\n    fn declared(&self, a: [u8; 4]);\n    fn short() {}\n}\n\
                     async fn long(f: fn(u8) -> u8) -> u8 {\n    if true {\n        1\n    }\n}\n";
         let found = functions(&mask(text));
-        let short = Function { name: "short".into(), first_line: 3, lines: 1 };
-        let long = Function { name: "long".into(), first_line: 5, lines: 5 };
-        assert_eq!(found, [short, long]);
+        let extents = found.iter().map(|found| (&*found.name, found.first_line, found.lines));
+        assert_eq!(Vec::from_iter(extents), [("short", 3, 1), ("long", 5, 5)]);
+    }
+
+    #[test]
+    fn only_a_match_without_statements_dispatches() {
+        let dispatches = |body| functions(&format!("fn f() {{\n{body}\n}}"))[0].only_dispatches;
+        assert!(dispatches("match a { A => b(), B => { c() } }"));
+        assert!(!dispatches("match a { A => { b();\n c() } }"));
+        assert!(!dispatches("if a { match b { B => c() } }"));
     }
 
     #[test]

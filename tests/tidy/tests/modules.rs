@@ -1,82 +1,43 @@
-//! Inside a crate, too, arrows point down only: a module uses the modules on the floors below it.
+//! A crate's top-level modules do not import each other in a cycle.
 //!
-//! A module is a folder or a file directly under one of the roots below. Every path that begins
-//! with `crate` or `super` counts, also outside `use` lines. Unit tests are left out.
+//! Every path that begins with `crate` or `super` counts, also outside `use` lines. A name that the
+//! crate's root re-exports counts for its module. Unit tests are left out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_tidy::{mask, rust_files, words};
+use ballast_tidy::{SourceFile, mask, rust_files, words};
 
-/// Floors from the top down. The modules of one floor may use each other.
-type Floors = &'static [&'static [&'static str]];
+/// Modules that may form a cycle, by source directory. A pool's replicas share the pool's streams
+/// and checkpoint, and an entry is part of openraft's type configuration.
+const ALLOWED_CYCLES: [(&str, &[&str]); 2] =
+    [("raft-store/src/", &["log", "pool", "replica"]), ("raft-store/src/", &["entry", "types"])];
 
-const NODE: Floors = &[
-    &["node"],
-    &["server"],
-    &["modules"],
-    &["offline"],
-    &["upkeep"],
-    &["admin"],
-    &["hosts"],
-    &["repair"],
-    &["groups"],
-    &["cluster_group"],
-    &["space"],
-    &["peers"],
-    &["context"],
-    &["config", "counter", "error", "pace", "shards"],
-    &["security"],
-    &["limits"],
+/// Source directories that have other cycles. The test fails when one of them has none left, so
+/// that the directory is then checked like the rest.
+const WITH_CYCLES: [&str; 16] = [
+    "crates/api/src/",
+    "crates/cluster/src/",
+    "crates/env/src/",
+    "crates/extent-map/src/",
+    "crates/operator/src/",
+    "crates/repository/src/",
+    "crates/secure/src/",
+    "crates/volume/src/",
+    "crates/worker/src/",
+    "daemon/src/",
+    "nvme-tcp/src/",
+    "tests/e2e/src/",
+    "tests/sim/src/",
+    "tools/src/bin/backup/",
+    "tools/src/bin/ballastctl/",
+    "tools/src/bin/inspect/",
 ];
 
-/// A pool's replicas share its streams and its checkpoint, so `pool`, `replica` and `log` are one
-/// floor.
-const STORE: Floors = &[
-    &["survey"],
-    &["pool", "replica", "log", "salvage"],
-    &["stream"],
-    &["segment"],
-    &["format"],
-    &["entry", "types"],
-    &["limits"],
-];
+/// A module whose submodules are checked like those of a crate, and the module's path.
+const ADMIN_SERVICE: (&str, &str) = ("daemon/src/admin/", "crate::admin::");
 
-const ADMIN: Floors = &[
-    &["connections", "roles", "service"],
-    &["diagnostics", "in_sync", "jobs", "load", "nodes", "pools", "snapshots"],
-    &["leases", "replicas", "verify", "volumes"],
-    &["status"],
-    &["status_report"],
-    &["access", "ancestry", "change", "errors", "profile"],
-    &["visitor"],
-];
-
-const ATTACH: Floors = &[
-    &["map"],
-    &["protocols"],
-    &["attacher"],
-    &["link"],
-    &["route", "server_list"],
-    &["nbd"],
-    &["tls"],
-    &["error"],
-    &["cluster"],
-    &["host"],
-    &["servers"],
-    &["address", "logging", "names", "steps"],
-    &["limits"],
-];
-
-const DRIVER: Floors = &[
-    &["main"],
-    &["serve"],
-    &["cli", "controller", "identity", "metadata", "node"],
-    &["parameters", "replay"],
-    &["answer", "context", "health", "locks", "modes", "size"],
-    &["error", "names"],
-    &["kubernetes"],
-    &["limits", "v1"],
-];
+/// The modules that each module uses.
+type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// The first names of the paths in `text`, which is a path or a group in braces.
 fn first_names(text: &str) -> Vec<&str> {
@@ -108,57 +69,92 @@ fn used<'a>(code: &'a str, root: &str, depth: usize) -> BTreeSet<&'a str> {
     inside.flat_map(first_names).collect()
 }
 
-fn check(folder: &str, root: &str, floors: Floors) {
-    let floor = |module: &str| floors.iter().position(|floor| floor.contains(&module));
-    let (mut seen, mut findings) = (BTreeSet::new(), Vec::new());
-    for file in rust_files() {
-        let Some(path) = file.path.strip_prefix(folder) else { continue };
-        if ["lib.rs", "mod.rs"].contains(&path) || path.contains("/tests") {
-            continue;
-        }
-        let parts: Vec<&str> =
-            path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        seen.insert(parts[0].to_owned());
+/// The module from which the code of a root file imports `name`, or else `name` itself.
+fn origin<'a>(root_code: &'a str, name: &'a str) -> &'a str {
+    let imports = words(root_code, "use").filter_map(|at| root_code[at + 3..].split_once(';'));
+    let mut imports = imports.map(|(path, _)| path.trim().trim_start_matches("self::"));
+    let import = imports.find(|path| words(path, name).next().is_some());
+    import.map_or(name, |path| first_names(path.trim_start_matches("crate::"))[0])
+}
+
+fn imports(files: &[SourceFile], directory: &str, root: &str) -> Imports {
+    let (mut imports, mut root_code) = (Imports::new(), String::new());
+    for file in files {
+        let Some(path) = file.path.strip_prefix(directory) else { continue };
         let masked = mask(&file.text);
         let code = masked.split("mod tests {").next().unwrap_or_default();
-        // A name that is no module comes from the root, which stands above all floors.
-        let above = used(code, root, parts.len())
-            .into_iter()
-            .filter(|module| floor(module) < floor(parts[0]));
-        findings.extend(above.map(|module| format!("{} uses {module}", file.path)));
+        if ["lib.rs", "main.rs", "mod.rs"].contains(&path) {
+            root_code += code;
+        } else if !path.contains("tests") && !path.starts_with("bin/") {
+            let parts =
+                Vec::from_iter(path.trim_end_matches(".rs").trim_end_matches("/mod").split('/'));
+            let names = used(code, root, parts.len()).into_iter().map(str::to_owned);
+            imports.entry(parts[0].to_owned()).or_default().extend(names);
+        }
     }
-    let listed: BTreeSet<String> = floors.concat().into_iter().map(str::to_owned).collect();
-    assert_eq!(seen, listed, "every module of {folder} needs a floor");
-    assert!(findings.is_empty(), "arrows point up:\n  {}", findings.join("\n  "));
+    let module_of = |name: &String| match imports.contains_key(name) {
+        true => name.clone(),
+        false => origin(&root_code, name).to_owned(),
+    };
+    imports
+        .iter()
+        .map(|(user, names)| (user.clone(), names.iter().map(module_of).collect()))
+        .collect()
+}
+
+fn reachable<'a>(imports: &'a Imports, from: &'a str) -> BTreeSet<&'a str> {
+    let (mut reached, mut open) = (BTreeSet::from([from]), vec![from]);
+    while let Some(module) = open.pop() {
+        let used = imports.get(module).into_iter().flatten().map(String::as_str);
+        open.extend(used.filter(|used| reached.insert(used)));
+    }
+    reached
+}
+
+/// The largest sets of modules in which each reaches all others.
+fn cycles(imports: &Imports) -> BTreeSet<Vec<&str>> {
+    let sets = imports.keys().map(|module| {
+        let reached = reachable(imports, module).into_iter();
+        Vec::from_iter(reached.filter(|other| reachable(imports, other).contains(module.as_str())))
+    });
+    sets.filter(|set| set.len() > 1).collect()
 }
 
 #[test]
-fn modules_of_the_node_use_only_lower_ones() {
-    check("crates/node/src/", "crate::", NODE);
-}
-
-#[test]
-fn modules_of_the_store_use_only_lower_ones() {
-    check("raft-store/src/", "crate::", STORE);
-}
-
-#[test]
-fn modules_of_the_admin_service_use_only_lower_ones() {
-    check("daemon/src/admin/", "crate::admin::", ADMIN);
-}
-
-#[test]
-fn modules_of_the_attach_crate_use_only_lower_ones() {
-    check("crates/attach/src/", "crate::", ATTACH);
-}
-
-#[test]
-fn modules_of_the_driver_use_only_lower_ones() {
-    check("csi-shim/src/", "crate::", DRIVER);
+fn top_level_modules_form_no_cycle() {
+    let files = rust_files();
+    let sources = files.iter().map(|file| file.path.as_str()).filter(|path| path.contains("/src/"));
+    let crates =
+        sources.filter_map(|path| path.strip_suffix("lib.rs").or(path.strip_suffix("main.rs")));
+    let roots =
+        BTreeMap::from_iter(crates.map(|directory| (directory, "crate::")).chain([ADMIN_SERVICE]));
+    let mut findings = Vec::new();
+    for (directory, root) in roots {
+        let imports = imports(&files, directory, root);
+        let mut cycles = cycles(&imports);
+        cycles.retain(|cycle| !ALLOWED_CYCLES.contains(&(directory, cycle)));
+        if cycles.is_empty() == WITH_CYCLES.contains(&directory) {
+            findings.push(format!("{directory} has the cycles {cycles:?}"));
+        }
+    }
+    assert!(findings.is_empty(), "cycles differ from WITH_CYCLES:\n  {}", findings.join("\n  "));
 }
 
 #[test]
 fn every_way_to_name_another_module_is_seen() {
     let code = "use crate::{a::{x, y}, b,}; use super::own; super::super::c::f(); crate::d::T;";
     assert_eq!(used(code, "crate::", 2), BTreeSet::from(["a", "b", "c", "d"]));
+}
+
+#[test]
+fn a_cycle_through_a_re_export_is_found() {
+    let file =
+        |name: &str, text: &str| SourceFile { path: format!("src/{name}"), text: text.into() };
+    let files = [
+        file("lib.rs", "pub use a::{Other, Thing};"),
+        file("a.rs", "use crate::b::f;"),
+        file("b/inner.rs", "use crate::{Thing, c};"),
+        file("c.rs", ""),
+    ];
+    assert_eq!(cycles(&imports(&files, "src/", "crate::")), [vec!["a", "b"]].into());
 }

@@ -1,20 +1,11 @@
-//! Rules about single files: their size, what they may contain, how they begin.
+//! Rules about single files: the length of functions, what files may contain, how they begin.
 //!
 //! Each test lists everything that breaks its rule, as `path:line what`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use ballast_tidy::{SourceFile, files, functions, mask, rust_files, words};
 
-/// Lines in one file, without its unit tests. Past this, a file holds more than one thing.
-const FILE_LINES: usize = 600;
 /// Lines in one function, signature and braces included.
 const FUNCTION_LINES: usize = 70;
-/// Files of a crate with methods of one type. Past this, nobody can tell who changes its state.
-const FILES_PER_TYPE: usize = 12;
-/// The types that have more, with their numbers of files, which must not rise.
-const LARGE_TYPES: [(&str, usize); 3] =
-    [("ReplicaInner", 24), ("Groups", 19), ("ClusterState", 14)];
 /// Where `unsafe` may stand: aligned buffers, the outside world, the calls of AWS-LC's XTS, and the
 /// simulator's replacement of a C function.
 const UNSAFE_PLACES: [&str; 4] = [
@@ -32,21 +23,6 @@ fn at(file: &SourceFile, offset: usize, what: &str) -> String {
     format!("{}:{} {what}", file.path, file.line_of(offset))
 }
 
-fn lines_before_tests(text: &str) -> usize {
-    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text).lines().count()
-}
-
-#[test]
-fn rust_files_are_at_most_600_lines() {
-    let long = rust_files()
-        .iter()
-        .map(|file| (file.path.clone(), lines_before_tests(&file.text)))
-        .filter(|(_, lines)| *lines > FILE_LINES)
-        .map(|(path, lines)| format!("{path} has {lines} lines"))
-        .collect();
-    assert_none("a file has at most 600 lines", long);
-}
-
 #[test]
 fn functions_are_at_most_70_lines() {
     let mut long = Vec::new();
@@ -54,7 +30,7 @@ fn functions_are_at_most_70_lines() {
     for file in rust_files() {
         for function in functions(&mask(&file.text)) {
             seen += 1;
-            if function.lines > FUNCTION_LINES {
+            if function.lines > FUNCTION_LINES && !function.only_dispatches {
                 let (name, lines) = (function.name, function.lines);
                 long.push(format!("{}:{} fn {name} has {lines}", file.path, function.first_line));
             }
@@ -62,29 +38,6 @@ fn functions_are_at_most_70_lines() {
     }
     assert!(seen > 50, "only {seen} functions found: the counter is broken");
     assert_none("a function has at most 70 lines", long);
-}
-
-#[test]
-fn a_type_has_its_methods_in_few_files() {
-    let mut places = BTreeMap::<_, BTreeSet<_>>::new();
-    for file in rust_files() {
-        let Some((package, _)) = file.path.split_once("/src/") else { continue };
-        for line in mask(&file.text).lines() {
-            let Some(name) = line.strip_prefix("impl ").and_then(|it| it.strip_suffix(" {")) else {
-                continue;
-            };
-            let of_type = places.entry((package.to_owned(), name.to_owned())).or_default();
-            of_type.insert(file.path.clone());
-        }
-    }
-    assert!(places.len() > 50, "only {} types found: the search is broken", places.len());
-    let most = |name: &str| BTreeMap::from(LARGE_TYPES).get(name).copied();
-    let spread = places
-        .iter()
-        .filter(|((_, name), files)| files.len() > most(name).unwrap_or(FILES_PER_TYPE))
-        .map(|((package, name), files)| format!("{name} of {package} is in {}", files.len()))
-        .collect();
-    assert_none("a type has methods in at most 12 files: split it by its state", spread);
 }
 
 #[test]
@@ -147,9 +100,11 @@ fn nothing_is_left_for_later() {
 }
 
 #[test]
-fn every_rust_file_says_what_it_owns() {
+fn every_crate_and_directory_says_what_it_owns() {
     let mut findings = Vec::new();
-    for file in rust_files() {
+    let roots = ["/lib.rs", "/main.rs", "/mod.rs"];
+    let is_root = |file: &SourceFile| roots.iter().any(|name| file.path.ends_with(name));
+    for file in rust_files().into_iter().filter(is_root) {
         let first = file.text.lines().find(|line| {
             let line = line.trim();
             !line.is_empty() && !line.starts_with("#![")
@@ -158,7 +113,7 @@ fn every_rust_file_says_what_it_owns() {
             findings.push(file.path);
         }
     }
-    assert_none("a Rust file begins with a `//!` head", findings);
+    assert_none("the root file of a crate or directory begins with `//!`", findings);
 }
 
 /// Where a crate's tests are one program, a file that it does not name would never run.

@@ -2,12 +2,13 @@
 //!
 //! Runs a copy of the scripts in a small repository whose `cargo` is a few lines of shell.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ballast_tidy::{root, rust_files, table};
+use ballast_tidy::{files, root, rust_files, table};
 
 struct Copy(PathBuf);
 
@@ -141,15 +142,59 @@ fn changed_paths_call_for_their_slices() {
     let copy = Copy::new("changed", "true");
     copy.write("README.md", "");
     assert_eq!(copy.list(&["changed", "HEAD"]), [""; 0]);
-    copy.write("csi-shim/src/lib.rs", "");
-    let of_driver = copy.list(&["changed", "HEAD"]);
-    assert!(["guest", "kubernetes"].iter().all(|it| of_driver.contains(&it.to_string())));
-    assert!(!of_driver.contains(&"simulator".to_owned()));
+    copy.write("deploy/udev/new.rules", "");
+    assert_eq!(copy.list(&["changed", "HEAD"]), ["guest"]);
     copy.commit();
-    assert_eq!(copy.list(&["changed", "HEAD~"]), of_driver);
-    copy.write("raft-store/src/lib.rs", "");
-    assert!(copy.list(&["changed", "HEAD"]).contains(&"simulator".to_owned()));
+    assert_eq!(copy.list(&["changed", "HEAD~"]), ["guest"]);
+    copy.write("deploy/package/new", "");
+    assert_eq!(copy.list(&["changed", "HEAD~"]), ["guest", "packages"]);
     assert!(!copy.run("bash", &["scripts/test.sh", "changed", "nowhere"]).0);
+}
+
+#[test]
+fn a_failure_of_cargo_does_not_pass_for_a_change_without_slices() {
+    let copy = Copy::new("no-cargo", "false");
+    copy.write("crates/new/Cargo.toml", "name = \"ballast-new\"\n");
+    assert!(!copy.run("bash", &["scripts/test.sh", "--list", "changed", "HEAD"]).0);
+}
+
+/// The words that `script` prints in this repository, with the functions of `slices.sh`.
+fn with_slices(script: &str) -> BTreeSet<String> {
+    let script = format!("set -eo pipefail; source scripts/testing/slices.sh; {script}");
+    let output = Command::new("bash").args(["-c", &script]).current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect()
+}
+
+#[test]
+fn a_change_of_a_crate_calls_for_every_slice_that_is_built_from_it() {
+    let cases: [(&str, &[&str], &[&str]); 6] = [
+        ("crates/api/proto/ballast/v1/admin.proto", &["csi", "kubernetes"], &["seeds", "fuzz"]),
+        ("crates/cluster/src/lib.rs", &["processes", "seeds", "scale", "volumes"], &[]),
+        ("crates/volume/src/removed.rs", &["processes", "fuzz", "long-run"], &[]),
+        ("csi-shim/src/lib.rs", &["guest", "conformance"], &["simulator", "faults"]),
+        ("crates/operator/src/lib.rs", &["kubernetes-life"], &["conformance", "csi"]),
+        ("tests/sim/src/lib.rs", &["simulator", "scale"], &["processes"]),
+    ];
+    for (path, called, spared) in cases {
+        let slices = with_slices(&format!("slices_for {path}"));
+        assert!(called.iter().all(|&slice| slices.contains(slice)), "{path}: {slices:?}");
+        assert!(!spared.iter().any(|&slice| slices.contains(slice)), "{path}: {slices:?}");
+    }
+}
+
+#[test]
+fn every_product_crate_has_a_slice_and_every_slice_a_product_crate() {
+    let is_product = |path: &&str| !path.starts_with("tests/") && !path.starts_with("benches/");
+    let files = files();
+    let paths = files.iter().map(|file| file.path.as_str()).filter(is_product);
+    let mut called = BTreeSet::new();
+    for manifest in paths.filter(|path| path.ends_with("/Cargo.toml")) {
+        let slices = with_slices(&format!("slices_for {manifest}"));
+        assert!(slices.iter().any(|slice| slice != "sources"), "no slice runs {manifest}");
+        called.extend(slices);
+    }
+    assert_eq!(called, with_slices(r#"echo "${slices[@]}""#));
 }
 
 #[test]

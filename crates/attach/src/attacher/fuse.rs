@@ -17,10 +17,18 @@ use nix::unistd::Pid;
 use super::{Attacher, Attachment, Condition, Reach, State};
 use crate::address::Address;
 use crate::host::{HostError, disks, files, mounts, poll, processes, within};
-use crate::limits::{LINK_SIGNAL_TIME, LINK_START_TIME, LINK_TIME};
 use crate::link::{self, fuse};
 use crate::server_list::ServerList;
 use crate::steps::{self, Step};
+
+/// How long to wait for a new link to find a server; longer than the link's own timeout.
+const LINK_START_TIME: Duration = Duration::from_secs(30);
+
+/// How long a link may take to end, or to learn a new size.
+const LINK_TIME: Duration = Duration::from_secs(15);
+
+/// How often to signal a link again until it has grown; longer than finding a server takes.
+const LINK_SIGNAL_TIME: Duration = Duration::from_secs(3);
 
 /// Attaches volumes through link processes and loop devices.
 #[derive(Debug)]

@@ -30,10 +30,7 @@ use crate::address::Address;
 use crate::cluster::IsDeleted;
 use crate::host::netlink::{self, Family, attribute};
 use crate::host::{HostError, disks, files, poll, tools, within};
-use crate::limits::{
-    ANSWER_TIME, ASK_AGAIN_TIME, CONNECTIONS_BEFORE, DEAD_CONNECTION_SECONDS, DEVICE_TIME,
-    NOTICE_TIME, OPEN_TIME, QUIET_TIME, REQUEST_SECONDS,
-};
+use crate::limits::{ANSWER_TIME, DEVICE_TIME, NOTICE_TIME, OPEN_TIME, REQUEST_SECONDS};
 use crate::route::Route;
 use crate::server_list::ServerList;
 use crate::steps::{self, Step};
@@ -41,6 +38,22 @@ use abandoned::{Abandoned, disconnect_of};
 use record::{Ends, Record, Records};
 use sockets::{NotOpen, Opened};
 use sysfs::{backend, devices, path_of};
+
+/// Seconds without a connection after which requests fail: longer than any repair that a pod should
+/// survive, short enough that a host which lost its cluster for good can be emptied.
+const DEAD_CONNECTION_SECONDS: u64 = 600;
+
+/// Connections of a device on kernels before 5.10, where a lost connection can be an I/O error
+/// unless there are others.
+const CONNECTIONS_BEFORE: u16 = 4;
+
+/// How often the kernel tries to resend a lost connection's requests on a new one, and so the delay
+/// that this may add to a failover. With a slow server, each check logs one kernel message per
+/// request.
+const ASK_AGAIN_TIME: Duration = Duration::from_secs(5);
+
+/// How long to wait for an idle moment in which to resize a device. The caller retries on failure.
+const QUIET_TIME: Duration = Duration::from_secs(10);
 
 // From <linux/nbd-netlink.h>.
 const FAMILY: &str = "nbd"; // NBD_GENL_FAMILY_NAME

@@ -29,7 +29,6 @@ pub struct Attachment {
     /// The attachment's owner: [`DRIVER`], or a mapping. Kernel devices are host-wide, and each
     /// owner touches only its own.
     pub owner: String,
-    /// The volume's id.
     pub volume_id: String,
     /// The NBD export or the NVMe subsystem, which names the lease.
     pub export: String,

@@ -27,7 +27,10 @@ use crate::cluster::{Asking, Cluster};
 use crate::error::AttachError;
 use crate::host::disks::{self, Pin};
 use crate::host::{HostError, poll, within};
-use crate::limits::{DEVICE_TIME, NVME_RESCAN_TIME, OPEN_TIME};
+use crate::limits::{DEVICE_TIME, OPEN_TIME};
+
+/// How long an NVMe device may take to show a new size or its disk before it is scanned again.
+const NVME_RESCAN_TIME: Duration = Duration::from_secs(2);
 
 /// Attaches volumes as NVMe namespaces.
 pub struct NvmeAttacher {

@@ -12,7 +12,6 @@ pub enum ClusterError {
     /// The volume is still being created.
     #[error("volume {name:?} is still being created: {waits_for}")]
     VolumeNotReady {
-        /// Its name.
         name: String,
         /// What has to happen first.
         waits_for: String,

@@ -16,11 +16,27 @@ use ballast_secure::Certificates;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
-use crate::limits::{
-    DAEMON_LAG, DAEMON_PAUSE, DEADLINE_MARGIN, DEFAULT_DEADLINE, DELETED_TIME, VOLUME_POLL_TIME,
-};
 use crate::names;
 pub use error::ClusterError;
+
+/// How long to wait for the cluster to confirm that a volume unknown to a server is deleted: a
+/// little longer than an election. Without an answer the device keeps waiting.
+const DELETED_TIME: Duration = Duration::from_secs(5);
+
+/// The deadline of a CSI call that has none: longer than any sidecar's own by default.
+const DEFAULT_DEADLINE: Duration = Duration::from_mins(1);
+
+/// Reserved from a deadline, so that the caller gets our reply and not just a timeout.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
+
+/// Pause before retrying the daemons: about as long as an election.
+const DAEMON_PAUSE: Duration = Duration::from_millis(250);
+
+/// Polling interval for a volume that is being created or grown.
+const VOLUME_POLL_TIME: Duration = Duration::from_millis(100);
+
+/// How far one daemon's copy of the cluster state may lag behind another's.
+const DAEMON_LAG: Duration = Duration::from_secs(2);
 
 /// Asks the cluster whether the volume with this id is deleted; `false` if unknown. A server that
 /// does not know a volume is no proof: it may have just started.

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{HostError, poll, tools, within};
-use crate::limits::{RELEASE_TIME, TOOL_TIME};
+use crate::limits::TOOL_TIME;
+
+/// How long the kernel may take to release a device.
+const RELEASE_TIME: Duration = Duration::from_secs(10);
 
 /// The loop devices backed by a file.
 ///

@@ -19,7 +19,8 @@ use std::time::Duration;
 use nix::errno::Errno;
 use thiserror::Error;
 
-use crate::limits::POLL_PAUSE_MAX;
+/// The longest pause between two attempts of `host::poll`.
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Why an operation on the host failed.
 #[derive(Debug, Error)]
@@ -31,7 +32,6 @@ pub enum HostError {
         program: String,
         /// How it ended.
         status: String,
-        /// Its output.
         output: String,
     },
     /// A program can't be started.

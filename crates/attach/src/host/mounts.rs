@@ -9,7 +9,12 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::{HostError, poll, tools, within};
-use crate::limits::{MOUNT_TIME, SYMLINKS_MAX};
+
+/// How long mount(8) may take, including journal replay.
+const MOUNT_TIME: Duration = Duration::from_mins(2);
+
+/// The kernel's limit on symlinks in a path.
+const SYMLINKS_MAX: u32 = 40;
 
 /// One line of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,8 @@ use nix::sys::socket::{
 };
 use nix::sys::time::TimeVal;
 
-use crate::limits::NETLINK_TIME;
+/// Netlink's receive timeout. The kernel replies at once, but a notification may never come.
+const NETLINK_TIME: Duration = Duration::from_secs(20);
 
 // From <linux/genetlink.h> and <linux/netlink.h>.
 const CONTROL: u16 = 0x10; // GENL_ID_CTRL

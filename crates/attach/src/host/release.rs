@@ -14,7 +14,12 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 
 use super::{HostError, within};
-use crate::limits::{CLAIM_TIME, RELEASE_POLL_TIME};
+
+/// How often a device is polled until the kernel has released it.
+const RELEASE_POLL_TIME: Duration = Duration::from_millis(20);
+
+/// How long an exclusive open may take. A kernel that reads partitions first waits for a server.
+const CLAIM_TIME: Duration = Duration::from_secs(20);
 
 /// How waiting ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,12 @@
 //! [the kernel's description of ext4](https://docs.kernel.org/filesystems/ext4/super.html).
 
 use std::path::Path;
+use std::time::Duration;
 
 use super::{HostError, disks};
-use crate::limits::SUPERBLOCK_TIME;
+
+/// How long reading a superblock may take: a leader may have to be elected first.
+const SUPERBLOCK_TIME: Duration = Duration::from_secs(20);
 
 /// The superblock fields that the driver needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

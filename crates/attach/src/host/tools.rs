@@ -8,8 +8,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::{HostError, poll};
-use crate::limits::{KILL_TIME, OUTPUT_BYTES_MAX};
+use crate::limits::OUTPUT_BYTES_MAX;
 use crate::steps;
+
+/// How long a killed program may take to end.
+const KILL_TIME: Duration = Duration::from_secs(2);
 
 /// A program's output and exit status.
 #[derive(Debug)]

@@ -29,7 +29,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::address::{Address, parse_address, parse_socket};
-use crate::limits::LINK_REQUESTS_MAX;
 use crate::logging;
 use crate::nbd::{self, Command, ConnectError, Meaning};
 use crate::route::Route;
@@ -47,6 +46,9 @@ pub const LEASE_OVER_EXIT: u8 = 3;
 pub const LOST_MARK: &str = "lost";
 /// The same, once its lease has ended.
 pub const REFUSED_MARK: &str = "refused";
+
+/// The most requests that a link has in flight. At this limit it stops reading from the kernel.
+const LINK_REQUESTS_MAX: usize = 128;
 
 /// The link's command line.
 #[derive(Clone, Debug, Parser)]

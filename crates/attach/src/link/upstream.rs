@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_secure::Certificates;
 use bytes::Bytes;
@@ -11,10 +12,16 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::address::Address;
-use crate::limits::{GREETING_TIME, LINK_OPEN_TIME, LINK_PAUSE};
+use crate::limits::GREETING_TIME;
 use crate::nbd::{self, ConnectError, Export, Meaning, REPLY_BYTES, Stream};
 use crate::route::Route;
 use crate::server_list::ServerList;
+
+/// A link's pause between two rounds over all servers.
+const LINK_PAUSE: Duration = Duration::from_millis(300);
+
+/// How long a link's first connection may take: the caller waits for it.
+const LINK_OPEN_TIME: Duration = Duration::from_secs(20);
 
 /// What happened.
 pub enum Event {

@@ -15,8 +15,12 @@ use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::{self, KernelAttacher};
 use crate::attacher::{Attacher, State};
 use crate::host::{HostError, disks, mounts, poll, processes, release, tools, within};
-use crate::limits::{DEVICE_TIME, GLANCE_TIME};
+use crate::limits::DEVICE_TIME;
 use crate::protocols::Nbd;
+
+/// How long a mapped device may be open before it counts as in use: udev opens it after each
+/// change.
+const GLANCE_TIME: Duration = Duration::from_secs(3);
 
 /// Whether a new device should use the kernel's NBD client. Loads the module if necessary.
 pub(super) fn is_by_kernel(nbd: Nbd) -> Result<bool, MapError> {

@@ -11,7 +11,6 @@ use crate::host::HostError;
 
 /// Why a mapping command failed.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum MapError {
     #[error("mapped volumes are block devices of the host, and need root: run it with sudo")]
     NotRoot,

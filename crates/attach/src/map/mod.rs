@@ -24,11 +24,13 @@ use ballast_secure::{Certificates, Role};
 use crate::address::Address;
 use crate::cluster::{Asking, Cluster, ClusterError};
 use crate::host::{HostError, mounts, poll};
-use crate::limits::ASIDE_TIME;
 use crate::protocols::Nbd;
 use crate::{link, names};
 pub use error::MapError;
 use record::{Locked, Record};
+
+/// Timeout for queries that a command can do without. A node waits a second for a silent peer.
+const ASIDE_TIME: Duration = Duration::from_secs(4);
 
 /// Runs this process as a supervisor or a link, if it was started as one. A program that maps calls
 /// this before all else.
@@ -80,7 +82,6 @@ pub enum Condition {
 pub struct Mapping {
     /// Its name.
     pub volume: String,
-    /// Its id.
     pub volume_id: String,
     /// Its device, working or broken.
     pub device: Option<PathBuf>,
@@ -103,7 +104,6 @@ pub struct Mapping {
 /// The result of [`Mappings::map`].
 #[derive(Debug)]
 pub struct Made {
-    /// The mapping.
     pub mapping: Mapping,
     /// The volume could survive a node failure, but this host reaches no second node.
     pub lacks_spare: bool,

@@ -43,7 +43,6 @@ pub struct Goal {
 /// See [`crate::Command::ModifyVolume`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModifyVolume {
-    /// The volume.
     pub volume: VolumeId,
     /// The state's revision that the sender saw, so that a late command undoes no later one.
     pub seen_revision: u64,
@@ -64,7 +63,6 @@ pub struct Modification {
 
 /// Why a volume does not get the attributes that were asked for.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum AttributeRefusal {
     #[error("volume {0:?} was changed since the request was made: ask again")]
     MovedOn(String),

@@ -14,7 +14,6 @@ use crate::wire::AttributeNumber;
 
 /// What it takes to make a volume's PersistentVolume and claim again. Nothing here acts on it.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[allow(missing_docs, reason = "the fields are Kubernetes'")]
 pub struct Claim {
     #[prost(string, tag = "1")]
     pub namespace: String,

@@ -43,9 +43,6 @@ pub enum Due {
 
 impl Calendar {
     /// From the five fields of a crontab, and a name such as Europe/Rome.
-    ///
-    /// # Errors
-    /// [`BackupRefusal`].
     pub fn new(cron: &str, zone: &str) -> Result<Self, BackupRefusal> {
         let invalid =
             |problem: String| BackupRefusal::CronInvalid { cron: shortened(cron), problem };

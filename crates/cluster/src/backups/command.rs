@@ -1,5 +1,4 @@
 //! The commands about repositories, jobs and schedules. Protobuf, frozen like `crate::wire`.
-#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
 
 use prost::{Message, Oneof};
 

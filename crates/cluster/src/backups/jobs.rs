@@ -11,10 +11,13 @@ use super::{
     Report, Series, Take, Work, named, orphans, restores, shortened, standby,
 };
 use crate::error::Refusal;
-use crate::limits::{ENDED_JOBS_MAX, JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
+use crate::limits::{JOB_POOL_PERCENT_MAX, SERIES_JOBS_MAX};
 use crate::records::{Pool, PoolState, Volume};
 use crate::snapshots::Snapshot;
 use crate::state::ClusterState;
+
+/// Jobs that stay listed after their end: enough for whoever waits for one to see how it ended.
+const ENDED_JOBS_MAX: usize = 128;
 
 pub(super) fn nodes(numbers: &[u32]) -> Vec<NodeId> {
     numbers.iter().copied().map(NodeId).collect()

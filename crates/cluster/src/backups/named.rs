@@ -2,7 +2,6 @@
 //!
 //! Such a caller asks again by name, and keeps the first handle. So the outcome stays until the
 //! backup is deleted: a second cut would be shown as ready under a handle that names nothing.
-#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
 
 use std::fmt;
 

@@ -1,7 +1,6 @@
 //! What a worker asks of a node, and the answers. Protobuf; fields are only ever added.
 //!
 //! A worker opens every connection, and needs no port. Each call may be repeated, at any node.
-#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
 
 use std::ops::Range;
 

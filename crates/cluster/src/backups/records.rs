@@ -1,5 +1,4 @@
 //! What the state knows of backups. Protobuf, frozen like `crate::wire`.
-#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
 
 use ballast_block::{ClusterId, SnapshotId, VolumeId};
 use prost::{Enumeration, Message, Oneof};

@@ -15,7 +15,6 @@ use crate::limits::{
 
 /// The thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum BackupRefusal {
     #[error(
         "repository name {0:?} is not valid: use 1 to {NAME_BYTES_MAX} of a-z, 0-9 and '-', with a \

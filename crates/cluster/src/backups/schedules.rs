@@ -33,9 +33,6 @@ pub fn check_name(name: &str) -> Result<(), BackupRefusal> {
 }
 
 /// Checks the schedules that a volume is to have. They need not exist yet.
-///
-/// # Errors
-/// [`BackupRefusal`].
 pub fn check_names(volume: &str, names: &BTreeSet<String>) -> Result<(), BackupRefusal> {
     if names.len() > VOLUME_SCHEDULES_MAX {
         return Err(BackupRefusal::TooManyOfVolume(volume.to_owned()));
@@ -252,9 +249,7 @@ pub fn expired(state: &ClusterState, volume: &Volume) -> Vec<SnapshotId> {
 /// A volume that lacks a backup which a schedule should have made by now.
 #[derive(Clone, Copy, Debug)]
 pub struct Overdue<'a> {
-    /// The volume.
     pub volume: &'a Volume,
-    /// The schedule.
     pub schedule: &'a Schedule,
     /// Its newest good backup in that repository.
     pub good_ms: Option<u64>,

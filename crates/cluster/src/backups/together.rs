@@ -7,11 +7,15 @@ use prost::Message;
 
 use super::{BackupWork, Id, Job, Outcome, Schedule, Seen, Work, jobs, schedules};
 use crate::error::Refusal;
-use crate::limits::{GROUP_VOLUMES_MAX, SCHEDULE_GAPS_MAX};
+use crate::limits::GROUP_VOLUMES_MAX;
 use crate::records::Volume;
 use crate::snapshot_groups::SnapshotGroup;
 use crate::snapshots::{Snapshot, SnapshotPhase};
 use crate::state::ClusterState;
+
+/// Spells of failed backups that a schedule of groups remembers, of 16 bytes each. The backups of
+/// an older one count as whole again.
+const SCHEDULE_GAPS_MAX: usize = 64;
 
 /// What such a schedule remembers of its runs. Protobuf, frozen like `crate::wire`.
 #[derive(Clone, PartialEq, Eq, Message)]

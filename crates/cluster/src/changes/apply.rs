@@ -103,9 +103,6 @@ fn begin(
 }
 
 /// Whether the volume's open change, if it has one, can be cancelled now.
-///
-/// # Errors
-/// [`ChangeRefusal`].
 pub fn check_cancel(state: &ClusterState, volume: &Volume) -> Result<(), ChangeRefusal> {
     let name = || volume.name.clone();
     if volume.is_switching() {

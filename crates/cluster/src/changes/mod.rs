@@ -149,7 +149,6 @@ impl std::fmt::Display for Cause {
 /// See [`Command::ChangeReplicas`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeReplicas {
-    /// The volume.
     pub volume: VolumeId,
     /// The [`Changes::revision`] that the sender saw.
     pub seen_revision: u64,
@@ -197,7 +196,6 @@ pub enum Step {
         term: u64,
         /// The index of the membership in its log.
         index: u64,
-        /// The voters.
         voters: BTreeSet<ReplicaId>,
         /// The other members.
         learners: BTreeSet<ReplicaId>,

@@ -12,12 +12,16 @@ use crate::command::{Command, CreateVolume};
 use crate::error::Refusal;
 use crate::health::Observation;
 use crate::health::handle;
-use crate::limits::{CLONES_MOVING_MAX, MOVE_POOL_PERCENT_MAX};
+use crate::limits::MOVE_POOL_PERCENT_MAX;
 use crate::placement;
 use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::roster::Duty;
 use crate::state::ClusterState;
 use crate::stops::in_maintenance;
+
+/// Clones of one source that follow it at a time: enough to hide the pauses between the steps of
+/// small ones, and few enough to leave the new pool to its hosts.
+const CLONES_MOVING_MAX: usize = 4;
 
 /// What an administrator wants of a volume's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,9 +88,6 @@ impl Observed {
 }
 
 /// The command that begins the change. `None` if the wish is fulfilled, or on its way.
-///
-/// # Errors
-/// [`Refusal`].
 pub fn plan(
     state: &ClusterState,
     volume: &Volume,

@@ -9,7 +9,6 @@ use crate::limits::MOVE_POOL_PERCENT_MAX;
 
 /// Why a change of replicas was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum ChangeRefusal {
     #[error("the replicas of volume {volume:?} have changed since the request was made: ask again")]
     MovedOn { volume: String },
@@ -86,7 +85,6 @@ pub enum ChangeRefusal {
 
 /// Why a node can't take a new replica of a volume.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum Obstacle {
     #[error("has a replica of it already (`--to-pool` moves one within its node)")]
     HasReplica,

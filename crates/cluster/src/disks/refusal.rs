@@ -8,7 +8,6 @@ use crate::error::RefusalCode;
 
 /// Why a command was refused because of disks: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum DiskRefusal {
     #[error(
         "volume {volume:?} needs {wanted} of the nodes to have {} that are not retired, and \

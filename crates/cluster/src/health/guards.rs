@@ -34,12 +34,7 @@ pub enum Objection {
         "pool {pool} of {node} serves: stop the node first, if it is to be abandoned (see \
          `ballastctl pool list` for the pool that you mean)"
     )]
-    Serves {
-        /// The pool.
-        pool: PoolId,
-        /// Its node.
-        node: NodeId,
-    },
+    Serves { pool: PoolId, node: NodeId },
     /// Its node was called dead, and answers.
     #[error("{0} is not dead, it answers: move its replicas away, and remove it without --dead")]
     Alive(NodeId),
@@ -56,7 +51,6 @@ pub enum Objection {
          its data: stop its node before you abandon it"
     )]
     LastCopy {
-        /// The pool.
         pool: PoolId,
         /// Its node's name.
         node: String,
@@ -69,7 +63,6 @@ pub enum Objection {
          until they follow a leader; try again in a moment, and see `ballastctl status`"
     )]
     NotKnown {
-        /// The pool.
         pool: PoolId,
         /// The group, in words.
         group: String,
@@ -81,7 +74,6 @@ pub enum Objection {
          (`ballastctl volume show {volume}`), or take its loss with --force and --reason"
     )]
     VolumeNeedsIt {
-        /// The pool.
         pool: PoolId,
         /// The volume's [`handle`].
         volume: String,
@@ -97,7 +89,6 @@ pub enum Objection {
          --force and --reason"
     )]
     ClusterNeedsIt {
-        /// The pool.
         pool: PoolId,
         /// How many are in sync without the pool.
         left: usize,
@@ -114,9 +105,6 @@ pub fn handle(volume: &Volume) -> String {
 impl Observation {
     /// Checks that a pool may be abandoned, and returns its record. `force` accepts the loss of a
     /// majority. A pool that is lost already passes.
-    ///
-    /// # Errors
-    /// [`Objection`].
     pub fn check_abandon(&self, id: PoolId, force: bool) -> Result<&Pool, Objection> {
         let pool = self.state.pool(id).ok_or(Objection::PoolUnknown(id))?;
         if pool.state == PoolState::Lost {
@@ -138,9 +126,6 @@ impl Observation {
     }
 
     /// Checks that all pools of a node may be abandoned, and that it does not answer.
-    ///
-    /// # Errors
-    /// [`Objection`].
     pub fn check_is_dead(&self, node: NodeId) -> Result<(), Objection> {
         // The observing node may be the one with the bad cable.
         let mut reports = self.reports.values().flatten();

@@ -55,9 +55,6 @@ fn times(bytes: u64, replicas: u32) -> u64 {
 }
 
 /// Checks that a new volume fits the limit. An existing name passes, since nothing is created.
-///
-/// # Errors
-/// [`Overcommitted`].
 pub fn check_new(
     state: &ClusterState,
     percent: Option<u64>,
@@ -71,9 +68,6 @@ pub fn check_new(
 }
 
 /// Whether a volume may grow to that size.
-///
-/// # Errors
-/// [`Overcommitted`].
 pub fn check_growth(
     state: &ClusterState,
     percent: Option<u64>,
@@ -88,9 +82,6 @@ pub fn check_growth(
 }
 
 /// Whether a volume may have that many replicas. A clone needs its sources to have as many.
-///
-/// # Errors
-/// [`Overcommitted`].
 pub fn check_replicas(
     state: &ClusterState,
     percent: Option<u64>,

@@ -42,13 +42,11 @@ pub struct ReplicaReportV1 {
     /// The Raft group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
-    /// The replica.
     #[prost(uint64, tag = "2")]
     pub replica: u64,
     /// A [`Role::name`]. [`Self::role`] decodes it.
     #[prost(string, tag = "3")]
     pub role_name: String,
-    /// Its term.
     #[prost(uint64, tag = "4")]
     pub term: u64,
     /// Last log index.
@@ -171,7 +169,6 @@ pub struct KeptKeyV1 {
     /// The Raft group of the volume that has the blocks. It may be deleted.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
-    /// The key.
     #[prost(message, required, tag = "2")]
     pub key: KeyV1,
 }
@@ -229,7 +226,6 @@ pub struct RewriteReportV1 {
 /// The progress of one replica's resync.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RebuildV1 {
-    /// The replica.
     #[prost(uint64, tag = "1")]
     pub replica: u64,
     /// Payload that it has pulled.
@@ -246,7 +242,6 @@ pub struct RebuildV1 {
 /// A resync that gets nowhere.
 #[derive(Clone, PartialEq, Message)]
 pub struct StallV1 {
-    /// The replica.
     #[prost(uint64, tag = "1")]
     pub replica: u64,
     /// Seconds since an attempt got further than all before it.
@@ -263,7 +258,6 @@ pub struct StallV1 {
 /// What a node knows of itself.
 #[derive(Clone, PartialEq, Message)]
 pub struct NodeReportV1 {
-    /// Its replicas.
     #[prost(message, repeated, tag = "1")]
     pub replicas: Vec<ReplicaReportV1>,
     /// Pool size in bytes.

@@ -2,7 +2,11 @@
 
 use super::Observation;
 use crate::Pool;
-use crate::limits::{SLOW_DISK_FACTOR, SLOW_WRITE_MICROS};
+use crate::limits::SLOW_WRITE_MICROS;
+
+/// How many times as long as its partners' a slow disk's writes take. Models of one class differ by
+/// less.
+const SLOW_DISK_FACTOR: u64 = 5;
 
 impl Observation {
     /// Whether a pool's writes take long, and several times as long as the median of the pools that

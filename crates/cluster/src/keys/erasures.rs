@@ -34,7 +34,6 @@ struct Due {
 /// A pool's report that it has erased its dead data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Erased {
-    /// The pool.
     pub pool: PoolId,
     /// It has carried out nothing that a later revision of the state has asked for.
     pub revision: u64,

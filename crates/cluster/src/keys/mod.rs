@@ -15,9 +15,11 @@ use thiserror::Error;
 use self::erasures::Erased;
 pub use self::wire::KeyV1;
 use crate::error::{Refusal, RefusalCode};
-use crate::limits::KEYS_MAX;
 use crate::records::{Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
+
+/// Names of wrapping keys. None is ever forgotten, and each change of the state compares them.
+const KEYS_MAX: usize = 256;
 
 /// The wrapping keys, by name.
 pub type Keys = BTreeMap<String, Key>;
@@ -25,7 +27,6 @@ pub type Keys = BTreeMap<String, Key>;
 /// The version of a wrapping key that wraps data keys from now on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key {
-    /// Which one.
     pub id: KeyId,
     /// An administrator has shown a copy of it.
     pub is_saved: bool,
@@ -62,7 +63,6 @@ pub enum KeyCommand {
 /// See [`KeyCommand::Restore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    /// The volume.
     pub volume: VolumeId,
     /// What wraps its data keys.
     pub key: KeyId,
@@ -85,7 +85,6 @@ pub struct Rekey {
 
 /// Why a command about keys is refused.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum KeyRefusal {
     #[error("{0:?} is no name for a key: use 1 to 63 of a-z, 0-9 and '-'")]
     NameInvalid(String),

@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
 
-use crate::limits::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX, MUTES_MAX, NOTICE_NAME_BYTES_MAX};
+use crate::limits::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX, NOTICE_NAME_BYTES_MAX};
 use crate::shared_map::SharedMap;
 
 /// Upper bound of the encoded length of an event or a mute without its strings, in bytes.
 const RECORD_BYTES: usize = 40;
+
+/// Muted codes: more than there are. One more replaces the one that ends first.
+const MUTES_MAX: usize = 64;
 
 /// Something that a person would want to know later.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +46,6 @@ pub enum Notice {
     Record(Event),
     /// Mutes the reasons of one code.
     Mute {
-        /// The code.
         code: String,
         /// Until when, in milliseconds since 1970. A past time ends a mute.
         until_ms: u64,

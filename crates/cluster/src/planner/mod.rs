@@ -56,7 +56,6 @@ impl Patience {
 /// A change that is open or planned. The volume's clones on `from` are part of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// The volume.
     pub volume: VolumeId,
     /// The shard that loses a replica.
     pub from: Option<NodeShard>,
@@ -109,7 +108,6 @@ impl Turn {
 
 /// Why a move does not begin.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum Hold {
     #[error("begins in {}, if it is still needed then", show_seconds(.0.as_secs()))]
     Early(Duration),

@@ -51,7 +51,6 @@ pub enum RosterCommand {
     StandIn(NodeId),
     /// Cordons a node, or ends that. Either ends a drain.
     Cordon {
-        /// The node.
         node: NodeId,
         /// Whether it is to be cordoned.
         on: bool,
@@ -62,7 +61,6 @@ pub enum RosterCommand {
     PausePlanner(bool),
     /// Begins the removal of a node.
     Leave {
-        /// The node.
         node: NodeId,
         /// Abandon its pools, instead of refusing while they have replicas.
         dead: bool,

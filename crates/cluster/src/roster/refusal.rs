@@ -7,7 +7,6 @@ use crate::error::RefusalCode;
 
 /// Why a change of the roster was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum RosterRefusal {
     #[error(
         "the cluster has a node {name} with a pool, which this machine lacks. If it is that node, \

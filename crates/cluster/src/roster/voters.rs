@@ -10,9 +10,7 @@ pub const ZONE_LABEL: &str = "zone";
 /// A member of the cluster group, as its leader sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
-    /// Its id.
     pub member: ReplicaId,
-    /// Its node.
     pub node: NodeId,
     /// Its node's zone, or empty.
     pub zone: &'a str,

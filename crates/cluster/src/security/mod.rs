@@ -110,7 +110,6 @@ pub fn revoked_nodes(state: &ClusterState) -> impl Iterator<Item = &crate::Node>
     state.nodes().filter(|node| state.security().bars(&identity_of_node(&node.name)))
 }
 
-/// A change of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RuleChange {
     /// Requires TLS for some traffic, or ends that.

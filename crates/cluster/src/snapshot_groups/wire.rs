@@ -1,5 +1,4 @@
 //! Groups of snapshots, and the commands about them. Protobuf, frozen like `crate::wire`.
-#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
 
 use prost::{Message, Oneof};
 

@@ -9,7 +9,6 @@ use crate::backups::Id;
 /// See [`crate::Command::CreateSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateSnapshot {
-    /// The volume.
     pub volume: VolumeId,
     /// A DNS label.
     pub name: String,
@@ -59,9 +58,7 @@ pub struct CloneVolume {
 /// See [`crate::Command::RollbackVolume`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RollbackVolume {
-    /// The volume.
     pub volume: VolumeId,
-    /// One of its snapshots.
     pub snapshot: SnapshotId,
     /// The [`crate::Rewrites::rollbacks`] that the caller saw. With it, a late repetition of the
     /// command undoes no newer write.
@@ -90,7 +87,6 @@ pub struct FlattenVolume {
 /// See [`crate::Command::SnapshotsApplied`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotsApplied {
-    /// The volume.
     pub volume: VolumeId,
     /// The snapshot revision that its group has applied.
     pub revision: u64,
@@ -118,7 +114,6 @@ pub struct RewritesApplied {
 /// A snapshot as its volume's group has cut it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutReport {
-    /// The snapshot.
     pub snapshot: SnapshotId,
     /// The volume's sequence at the cut.
     pub sequence: Sequence,

@@ -300,9 +300,6 @@ impl Snapshot {
     }
 
     /// Refuses unless it is cut, and not lost.
-    ///
-    /// # Errors
-    /// [`SnapshotRefusal`].
     pub fn check_ready(&self) -> Result<(), SnapshotRefusal> {
         let name = self.name.clone();
         match self.phase {

@@ -121,7 +121,6 @@ pub enum SnapshotContent {
 /// A host's right to read a snapshot. It keeps the snapshot from being deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotLease {
-    /// The host.
     pub host: String,
     /// Unique in the cluster for ever, also among the leases of volumes.
     pub epoch: Epoch,
@@ -246,7 +245,6 @@ impl Start {
 pub struct Base {
     /// The snapshot's volume. It has a replica on every pool that has one of the clone.
     pub volume: VolumeId,
-    /// The snapshot.
     pub snapshot: SnapshotId,
     /// The snapshot's size, in bytes.
     pub size_bytes: u64,

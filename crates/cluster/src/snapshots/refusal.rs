@@ -10,7 +10,6 @@ use crate::limits::{BASES_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 
 /// Why a command about a snapshot or a clone was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are what the messages name")]
 pub enum SnapshotRefusal {
     /// See the message.
     #[error(

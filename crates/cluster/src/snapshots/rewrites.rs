@@ -24,7 +24,6 @@ pub struct Rewrites {
     pub flattened: Option<Sequence>,
 }
 
-/// A rollback.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rollback {
     /// How many rollbacks of the volume were asked for, this one included.

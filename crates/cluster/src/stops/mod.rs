@@ -44,25 +44,18 @@ pub enum StopCommand {
     },
     /// Ends the maintenance that was granted until then, and no later one.
     End {
-        /// The node.
         node: NodeId,
         /// See [`Maintenance::until_ms`].
         until_ms: u64,
     },
     /// From a shard: all its replicas have been in sync since it started.
     Returned {
-        /// Its pool.
         pool: PoolId,
         /// Its process.
         incarnation: u64,
     },
     /// Sets or clears [`Volume::chosen_leader`].
-    ChooseLeader {
-        /// The volume.
-        volume: VolumeId,
-        /// The node.
-        node: Option<NodeId>,
-    },
+    ChooseLeader { volume: VolumeId, node: Option<NodeId> },
 }
 
 /// Whether the node may stop at any moment.
@@ -91,9 +84,6 @@ pub fn preferred_leader(state: &ClusterState, volume: &Volume) -> Option<NodeId>
 }
 
 /// Checks that `nodes` and all that are in maintenance are of one failure domain.
-///
-/// # Errors
-/// [`Refusal`].
 pub fn check_domain(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
     let find = |&node: &NodeId| state.node(node).ok_or(Refusal::UnknownNode { node });
     let asked: Vec<&Node> = nodes.iter().map(find).collect::<Result<_, _>>()?;

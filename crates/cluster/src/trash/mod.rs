@@ -19,7 +19,6 @@ use crate::validate::check_volume_name;
 
 /// A command about the trash. One that names a [`Trashed::deleted_at`] is for that deletion only.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are those of `Volume` and `Trashed`")]
 pub enum TrashCommand {
     /// Keeps every volume that is deleted from now on for at least so many seconds.
     KeepAll(u64),
@@ -34,7 +33,6 @@ pub enum TrashCommand {
 /// Time that a volume has spent in the trash since it was last counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed {
-    /// The volume.
     pub volume: VolumeId,
     /// The [`Trashed::counted_at`] that the sender has seen all that time, so none counts twice.
     pub counted_at: u64,
@@ -44,7 +42,6 @@ pub struct Elapsed {
 
 /// Why a volume is not brought back or purged.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum TrashRefusal {
     #[error("the trash has no volume {0:?}: see `ballastctl trash list`")]
     Unknown(String),
@@ -70,9 +67,6 @@ pub fn contents(state: &ClusterState) -> impl Iterator<Item = (&Volume, Trashed)
 }
 
 /// The one volume in the trash that has that id, or had that name.
-///
-/// # Errors
-/// [`TrashRefusal`].
 pub fn find<'a>(
     state: &'a ClusterState,
     name_or_id: &str,

@@ -37,8 +37,11 @@ pub(crate) use clock::sleep;
 use ring::Ring;
 
 use crate::Env;
-use crate::limits::TASKS_BETWEEN_POLLS_MAX;
 use crate::planted::Planted;
+
+/// Turns of tasks after which a busy shard polls its sockets and its ring. A merge takes a turn of
+/// some 30 us for each range, so tokio's 61 would hold a waiting write up for 2 ms at every hop.
+const TASKS_BETWEEN_POLLS_MAX: u32 = 16;
 
 /// The real clock, disks and network, seen from one shard.
 #[derive(Clone)]

@@ -102,7 +102,6 @@ async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
 /// A connection.
 #[derive(Debug)]
 pub enum LinuxStream {
-    /// TCP.
     Tcp(TcpStream),
     /// A Unix socket.
     Unix(UnixStream),
@@ -128,7 +127,6 @@ impl LinuxStream {
 /// A connection outside of any runtime: the socket with its options, still non-blocking.
 #[derive(Debug)]
 pub enum LinuxDetached {
-    /// TCP.
     Tcp(std::net::TcpStream),
     /// A Unix socket.
     Unix(std::os::unix::net::UnixStream),
@@ -224,7 +222,6 @@ impl AsyncWrite for LinuxStream {
 /// A listening socket.
 #[derive(Debug)]
 pub enum LinuxListener {
-    /// TCP.
     Tcp(TcpListener),
     /// A Unix socket and its path.
     Unix(UnixListener, PathBuf),

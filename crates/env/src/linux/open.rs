@@ -61,7 +61,6 @@ pub enum OpenError {
         path: PathBuf,
         /// The system call.
         call: &'static str,
-        /// Its error.
         source: io::Error,
     },
 }

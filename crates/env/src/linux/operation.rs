@@ -65,7 +65,6 @@ impl Operation {
         Self { file, offset, done: 0, put_off: 0, work: Work::Punch(length) }
     }
 
-    /// Its file.
     pub(super) fn file(&self) -> &Arc<Handle> {
         &self.file
     }

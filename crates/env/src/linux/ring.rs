@@ -23,11 +23,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::flush::{self, Flushed, Flushes};
 use super::operation::{Operation, Step};
-use crate::limits::RING_OPERATIONS_MAX;
 
 /// How long a stopping shard waits for the disk before it leaks the memory of operations still in
 /// flight. A hung disk must not keep the process from exiting.
 const DRAIN: Duration = Duration::from_secs(10);
+
+/// Disk operations of one shard in flight at the kernel: more wait their turn. Deep enough for any
+/// one device queue, and it keeps the completion queue (twice as long) from ever overflowing.
+const RING_OPERATIONS_MAX: u32 = 256;
 
 /// The ring of a shard.
 pub(super) struct Ring {

@@ -7,9 +7,6 @@ use ballast_cluster::{Command, Volume};
 use super::{Admin, AdminError};
 
 /// Stores a modification, all or nothing, and returns the volume. The planner does the copying.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn modify(
     admin: &Admin,
     volume: VolumeId,

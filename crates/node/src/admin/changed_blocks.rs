@@ -20,9 +20,6 @@ pub struct Listed {
 
 /// The first changes of the snapshot of that name or id, from the block `from` on. `since` may
 /// also be the id of a deleted snapshot. For any shard.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn list(
     admin: &Admin,
     name_or_id: &str,

@@ -30,7 +30,6 @@ pub enum AdminError {
     /// A node has not confirmed that it goes on without its damaged last writes.
     #[error("{node} may still wait ({why}): see `ballastctl status`, and ask again")]
     LossNotAccepted {
-        /// The node.
         node: NodeId,
         /// What has happened.
         why: String,
@@ -54,7 +53,6 @@ pub enum AdminError {
          see `ballastctl status`, and ask again"
     )]
     NotHeld {
-        /// The group.
         group: String,
         /// The first volume that failed the last attempt.
         volume: String,
@@ -67,7 +65,6 @@ pub enum AdminError {
          volume's, was deleted too long ago, or was taken around a recovery; copy everything"
     )]
     BookmarkUnknown {
-        /// The volume.
         volume: String,
         /// The older snapshot.
         since: SnapshotId,
@@ -87,7 +84,6 @@ pub enum AdminError {
          session with `--force`"
     )]
     InUse {
-        /// The volume.
         volume: String,
         /// The host and the node that serves it, in words.
         connection: String,
@@ -98,7 +94,6 @@ pub enum AdminError {
          with `ballastctl volume attach` and `volume detach`"
     )]
     DeletedInUse {
-        /// The volume.
         volume: String,
         /// The host and the node that serves it, in words.
         connection: String,
@@ -106,7 +101,6 @@ pub enum AdminError {
     /// There is no such node.
     #[error("there is no {0}: see the list of nodes")]
     NodeUnknown(NodeId),
-    /// No quorum.
     #[error(transparent)]
     NoQuorum(#[from] crate::cluster_group::ProposeClusterError),
     /// The cluster can't hold more volumes or snapshots.
@@ -123,7 +117,6 @@ pub enum AdminError {
         snapshots: usize,
         /// Length of the state.
         bytes: usize,
-        /// Its limit.
         limit: usize,
     },
     /// The volume was created, but is not usable yet.
@@ -145,7 +138,6 @@ pub enum AdminError {
              volume's leases"
     )]
     LeaseGone {
-        /// The volume.
         volume: String,
         /// The host that asked for the lease.
         host: String,
@@ -153,7 +145,6 @@ pub enum AdminError {
     /// A node would not understand what the others write, or its administrator holds it back.
     #[error("the cluster can't rise to feature {to}: {}", list(in_the_way))]
     LevelHeld {
-        /// The level.
         to: Level,
         /// Each node in the way, and why.
         in_the_way: Vec<InTheWay>,
@@ -178,7 +169,6 @@ pub enum AdminError {
         .nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     KeyMissing {
-        /// The key.
         key: KeyId,
         /// Those that lack it.
         nodes: Vec<NodeId>,
@@ -211,7 +201,6 @@ pub enum AdminError {
     /// The leader can't be moved there.
     #[error("leader of {volume:?} can't move to {node}: {reason}")]
     CantMove {
-        /// The volume.
         volume: String,
         /// Where to.
         node: NodeId,

@@ -63,9 +63,6 @@ fn choose(name: &str, used: Option<&KeyId>, held: &Held) -> Result<KeyId, AdminE
 }
 
 /// The key in use whose file has this fingerprint. Adopts a key that has no version in use yet.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn copied(admin: &Admin, file_fingerprint: u64) -> Result<KeyId, AdminError> {
     let mut own = admin.config.keys.keys().into_iter();
     let copied = own.rfind(|it| it.file_fingerprint() == file_fingerprint);
@@ -90,17 +87,11 @@ pub async fn copied(admin: &Admin, file_fingerprint: u64) -> Result<KeyId, Admin
 }
 
 /// Notes that a copy of that key is kept.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn confirm(admin: &Admin, key: KeyId) -> Result<(), AdminError> {
     admin.decide(Command::Key(KeyCommand::Confirm(key))).await.map(drop)
 }
 
 /// Has these volumes wrap their data keys with the version in use, and waits briefly for that.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn rewrap(admin: &Admin, volumes: Vec<VolumeId>) -> Result<(), AdminError> {
     let until_idle = async || {
         // An older copy of the state would show every volume as idle.
@@ -121,9 +112,6 @@ fn has_reported(state: &ClusterState, id: VolumeId) -> bool {
 
 /// Begins to write a volume anew under a new data key, which `key` wraps, or else its present key.
 /// A clone is flattened too.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn rekey(admin: &Admin, volume: &str, key: Option<&str>) -> Result<Volume, AdminError> {
     let _turn = admin.rekey_turn.lock().await;
     admin.hear_all().await?;

@@ -49,7 +49,6 @@ pub struct VolumeLoadV1 {
     /// The volume's group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
-    /// The shard.
     #[prost(uint32, tag = "2")]
     pub shard: u32,
     /// `None`, like `writes`, unless the volume is attached through this shard.

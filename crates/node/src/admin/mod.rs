@@ -229,9 +229,6 @@ impl Admin {
 
     /// Abandons a node's pool for good, so that a fresh one can replace it. Without `force`,
     /// refuses if a volume or the cluster group would be left without a majority in sync.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn replace_pool(
         &self,
         seen: &Observation,

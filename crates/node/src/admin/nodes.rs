@@ -16,44 +16,29 @@ use super::{Admin, AdminError};
 
 impl Admin {
     /// Keeps new replicas off a node, or allows them again.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn cordon(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
         self.change_roster(RosterCommand::Cordon { node, on }).await
     }
 
     /// Has the planner move all replicas off a node. [`Self::cordon`] ends that.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn drain(&self, node: NodeId) -> Result<(), AdminError> {
         self.change_roster(RosterCommand::Drain(node)).await
     }
 
     /// Has the planner move all replicas off a pool. Without `on`, ends that, also for a disk that
     /// is failing.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn retire_pool(&self, pool: PoolId, on: bool) -> Result<(), AdminError> {
         self.decide(Command::Disk(pool, if on { DiskChange::Retire } else { DiskChange::Keep }))
             .await
     }
 
     /// Keeps the planner from beginning moves, or lets it again.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn pause_planner(&self, on: bool) -> Result<(), AdminError> {
         self.change_roster(RosterCommand::PausePlanner(on)).await
     }
 
     /// Lets nodes stop, for `lasts` at most. Without `force`, every group must keep a majority in
     /// sync by `seen`, which has the reports of all shards.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn begin_maintenance(
         &self,
         seen: &Observation,
@@ -74,9 +59,6 @@ impl Admin {
     }
 
     /// Ends a node's maintenance, if this node knows of one.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn end_maintenance(&self, node: NodeId) -> Result<(), AdminError> {
         let granted = self.cluster_state().node(node).and_then(|it| it.maintenance.clone());
         let Some(until_ms) = granted.map(|it| it.until_ms) else { return Ok(()) };
@@ -85,9 +67,6 @@ impl Admin {
 
     /// Begins to remove a node, and returns whether that has ended within `patience`. It must have
     /// no replicas, unless it is `dead` by that observation: then its pools are abandoned.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn remove_node(
         &self,
         node: NodeId,

@@ -15,9 +15,6 @@ impl Admin {
     }
 
     /// Mutes the reasons of a code for that long; zero ends a mute.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn mute(&self, code: String, lasts: Duration) -> Result<(), AdminError> {
         let until_ms =
             if lasts.is_zero() { 0 } else { self.env.wall_ms() + lasts.as_millis() as u64 };

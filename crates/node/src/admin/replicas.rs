@@ -23,9 +23,6 @@ impl Admin {
     /// Begins to give a volume the replicas of `wish`, unless it has them or is getting them, and
     /// returns it. If a clone lacks its base for that, `with_source` changes the nearest source
     /// that can be changed, and returns that one. Call it on shard 0.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn change_replicas(
         &self,
         volume: VolumeId,
@@ -51,9 +48,6 @@ impl Admin {
     }
 
     /// Cancels the change of a volume's replicas, or its goal for their number. Returns the volume.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn cancel_change(&self, volume: VolumeId) -> Result<Volume, AdminError> {
         let plan = async |volume: Volume| {
             let cancel = volume.change().map(|_| volume.change_command(Step::Cancel(Cause::Asked)));
@@ -66,9 +60,6 @@ impl Admin {
 
     /// Lets the volume's open change, if it has one, go on without the blocks that no replica can
     /// read. Returns the volume.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn skip_damaged(&self, volume: VolumeId) -> Result<Volume, AdminError> {
         self.need(Step::SkipDamaged.feature(), "--skip-damaged").await?;
         let plan = async |volume: Volume| {

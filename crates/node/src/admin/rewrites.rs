@@ -86,9 +86,6 @@ impl Admin {
 
     /// Begins to flatten a clone, and returns its record. Changes nothing if it is being flattened,
     /// or reads no base.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn flatten(
         &self,
         volume: VolumeId,

@@ -41,18 +41,12 @@ async fn change(admin: &Admin, change: RuleChange) -> Result<(), AdminError> {
 }
 
 /// Requires TLS for some traffic, which closes its plain connections; or ends that.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn require(admin: &Admin, traffic: Traffic, on: bool) -> Result<(), AdminError> {
     change(admin, RuleChange::Require(traffic, on)).await
 }
 
 /// Bars an identity, and closes its connections. Certificates count in seconds, so it returns only
 /// once a new one can be told from those before.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn revoke(admin: &Admin, identity: &Identity) -> Result<(), AdminError> {
     let revocation = Revocation { at_ms: admin.env.wall_ms(), readmitted_from: None };
     change(admin, RuleChange::Revoke { identity: identity.to_string(), revocation }).await?;
@@ -63,9 +57,6 @@ pub async fn revoke(admin: &Admin, identity: &Identity) -> Result<(), AdminError
 
 /// Lets the certificates of a revoked identity count that were issued from the second `since` on,
 /// by default those after the revocation. Returns whether it was revoked.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn readmit(
     admin: &Admin,
     identity: &Identity,

@@ -30,7 +30,6 @@ const ASK_AGAIN_MAX: Duration = Duration::from_secs(1);
 /// What a clone is to be a copy of, by name or id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloneSource {
-    /// A snapshot.
     Snapshot(String),
     /// A volume, at a moment between the request and its answer.
     Volume(String),
@@ -122,9 +121,6 @@ impl Admin {
 
     /// Like [`Admin::find_snapshot`], but catches up with the cluster group before it reports the
     /// snapshot as unknown. For any shard.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn find_snapshot_surely(&self, name_or_id: &str) -> Result<Snapshot, AdminError> {
         self.surely(|state| find_snapshot(state, name_or_id).cloned()).await
     }
@@ -149,9 +145,6 @@ impl Admin {
     }
 
     /// Lets a host read a ready snapshot, or returns the lease that it has. For any shard.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn acquire_snapshot_lease(
         &self,
         name_or_id: &str,
@@ -182,9 +175,6 @@ impl Admin {
 
     /// Ends a host's lease of a snapshot; with `epoch`, only if the lease has that epoch. Returns
     /// whether it ended a lease that this node knew of. For any shard.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn release_snapshot_lease(
         &self,
         name_or_id: &str,

@@ -7,17 +7,11 @@ use ballast_cluster::{Command, Refusal, Volume};
 use super::{Admin, AdminError};
 
 /// Keeps every volume that is deleted from now on for at least so many seconds.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn keep_all(admin: &Admin, seconds: u64) -> Result<(), AdminError> {
     admin.decide(Command::Trash(TrashCommand::KeepAll(seconds))).await
 }
 
 /// Brings a volume back under `name`, or under its old one. A repeat by its id returns it again.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn restore(
     admin: &Admin,
     name_or_id: &str,
@@ -42,9 +36,6 @@ pub async fn restore(
 }
 
 /// Deletes a volume in the trash for good. Returns its id, if there was one and it is gone.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn purge(admin: &Admin, name_or_id: &str) -> Result<Option<VolumeId>, AdminError> {
     admin.hear_all().await?;
     let (volume, deleted_at) = match trash::find(&admin.cluster_state(), name_or_id) {

@@ -32,9 +32,6 @@ impl Admin {
     }
 
     /// A listed snapshot by name or id, and its volume.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn snapshot_and_volume(
         &self,
         name_or_id: &str,

@@ -46,9 +46,6 @@ pub struct Placing {
 
 impl Admin {
     /// Creates a volume and waits until it can be used.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn create_volume(
         &self,
         name: &str,
@@ -60,9 +57,6 @@ impl Admin {
 
     /// Like [`Admin::create_volume`], but with a say in where the replicas go. Returns
     /// [`AdminError::NotReady`] if the volume is not usable within `ready_max`.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn create_volume_near(
         &self,
         name: &str,
@@ -129,9 +123,6 @@ impl Admin {
 
     /// Finds a volume by name or id. Catches up with the cluster group before it reports the volume
     /// as unknown, because the local state may predate the volume.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn find_volume_surely(&self, name_or_id: &str) -> Result<Volume, AdminError> {
         if let Ok(known) = self.find_volume(name_or_id) {
             return Ok(known);
@@ -142,9 +133,6 @@ impl Admin {
 
     /// Like [`Self::find_volume_surely`]; by its id, also a deleted volume that stays for its
     /// snapshots. That one is still repaired, so administrators must be able to look after it.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn find_any_volume(&self, name_or_id: &str) -> Result<Volume, AdminError> {
         let unknown = || AdminError::VolumeUnknown(name_or_id.to_owned());
         self.surely(|state| state.find_any_volume(name_or_id).cloned().ok_or_else(unknown)).await
@@ -184,9 +172,6 @@ impl Admin {
 
     /// Deletes a volume, and returns whether it existed. Deleting a missing volume succeeds. Its
     /// snapshots and clones stay usable.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn delete_volume(&self, name_or_id: &str) -> Result<bool, AdminError> {
         let volume = match self.find_volume_surely(name_or_id).await {
             Ok(volume) => volume,
@@ -233,9 +218,6 @@ impl Admin {
     }
 
     /// Hands a volume's lead to a node and waits until it leads.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn move_leader(&self, name_or_id: &str, node: NodeId) -> Result<(), AdminError> {
         let volume = self.find_any_volume(name_or_id).await?;
         let has_one =
@@ -298,9 +280,6 @@ impl Admin {
     }
 
     /// Sets or clears the node that a volume's lead returns to, wherever its writer is.
-    ///
-    /// # Errors
-    /// [`AdminError`].
     pub async fn choose_leader(
         &self,
         name_or_id: &str,

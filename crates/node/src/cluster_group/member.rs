@@ -129,9 +129,6 @@ impl ClusterMember {
     }
 
     /// Forms the group from all founders. Only the founder with the lowest id calls this.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
     pub async fn form(&self) -> Result<(), ProposeError> {
         let member = |node| (cluster_replica(node).0, Member::on(node));
         let members: BTreeMap<u64, Member> =
@@ -140,9 +137,6 @@ impl ClusterMember {
     }
 
     /// Gets `command` applied by the group, and waits until it is known here.
-    ///
-    /// # Errors
-    /// [`ProposeClusterError`].
     pub async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
         let precedes_first_rise = matches!(
             command,

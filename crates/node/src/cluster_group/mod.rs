@@ -136,9 +136,6 @@ impl ClusterGroup {
 
     /// Gets `command` applied by the group, whichever node leads, and waits until it is known here
     /// too. Commands are idempotent: a retry does no harm.
-    ///
-    /// # Errors
-    /// [`ProposeClusterError`].
     pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
         match self {
             Self::Member(member) => member.propose(command).await,

@@ -57,7 +57,6 @@ impl Call for AttachV1 {
 /// Names an attachment.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachmentV1 {
-    /// The attachment.
     #[prost(uint64, tag = "1")]
     pub attachment: u64,
     /// Its generation (0 where it does not matter).
@@ -74,7 +73,6 @@ impl Call for AttachmentV1 {
 /// Asks whether an attachment is alive on the node that serves it.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct AliveAskV1 {
-    /// The attachment.
     #[prost(uint64, tag = "1")]
     pub attachment: u64,
     /// Its generation (0 where it does not matter).

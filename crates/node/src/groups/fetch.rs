@@ -31,7 +31,6 @@ pub struct BlockV1 {
     /// Always [`ONLY_BRANCH`].
     #[prost(uint32, tag = "1")]
     pub branch: u32,
-    /// The block.
     #[prost(uint64, tag = "2")]
     pub block: u64,
     /// The write that made it.
@@ -51,10 +50,8 @@ impl Call for BlockV1 {
 /// Names a log entry.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct EntryV1 {
-    /// Its term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// Its index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
     /// Asks for the member's copy even though it is damaged.

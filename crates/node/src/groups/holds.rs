@@ -37,7 +37,6 @@ pub(crate) struct PrepareHoldV1 {
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct HoldV1 {}
 
-/// Ends a hold.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct EndHoldV1 {
     #[prost(fixed64, tag = "1")]

@@ -12,7 +12,6 @@ use futures_util::StreamExt;
 use prost::Message;
 
 use super::Groups;
-use crate::limits::GROUPS_AWAKE_MAX;
 use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::links::Lane;
 
@@ -21,6 +20,10 @@ const ROUNDS: u32 = 5;
 
 /// Idle time after which a group sleeps while many are awake. Waking costs its host a round trip.
 const CROWDED_SLEEP_AFTER: Duration = Duration::from_secs(1);
+
+/// Idle groups of a shard that stay awake for the usual time, and groups that elect a leader at the
+/// same time after a start. An idle group that is awake costs about a thousandth of a core.
+const GROUPS_AWAKE_MAX: usize = 64;
 
 /// Asks a member to sleep.
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -15,7 +15,6 @@ use crate::peers::links::Lane;
 pub enum Cover {
     /// All of them. The time grows with their number.
     All,
-    /// That of one group.
     Group(GroupId),
 }
 

@@ -109,9 +109,6 @@ impl VolumeClient {
     /// Opens the volume `name` under the lease `epoch`, as a writer unless `read_only`. Retries
     /// until a leader replies, so the caller sets the deadline and may drop the future at any time.
     /// If an attachment is committed anyway, no client holds it and the next one takes over.
-    ///
-    /// # Errors
-    /// [`AttachError`].
     pub(crate) async fn open(
         hosts: Rc<Hosts>,
         name: &str,

@@ -62,10 +62,8 @@ pub struct OperateV1 {
     /// Bytes, or blocks for trim and status.
     #[prost(uint64, tag = "3")]
     pub length: u64,
-    /// The attachment.
     #[prost(uint64, tag = "4")]
     pub attachment: u64,
-    /// Its generation.
     #[prost(uint64, tag = "5")]
     pub generation: u64,
     /// The request's number.
@@ -100,7 +98,6 @@ impl Call for OperateV1 {
 /// What a host asks of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotQuery {
-    /// Read bytes.
     Read(ByteRange),
     /// Which parts hold data.
     Status(BlockRange),
@@ -136,7 +133,6 @@ pub struct OperateReplyV1 {
 /// A run of bytes (read) or blocks (status).
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RunV1 {
-    /// Its length.
     #[prost(uint64, tag = "1")]
     pub length: u64,
     /// Whether it holds data.

@@ -87,9 +87,6 @@ pub async fn format_further(
 
 /// Records the shard in a pool that was just formatted. The cluster must have
 /// `Feature::StoredShard`.
-///
-/// # Errors
-/// [`StartNodeError`].
 pub async fn record_shard(
     env: &Env,
     config: &NodeConfig,
@@ -106,9 +103,6 @@ pub async fn record_shard(
 
 /// Runs the checks of [`format()`] and [`format_further`] without writing, so that a caller can
 /// format several pools or none. Does not check whether a file to be created already exists.
-///
-/// # Errors
-/// [`StartNodeError`].
 pub async fn check_format(
     env: &Env,
     config: &NodeConfig,

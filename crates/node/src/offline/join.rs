@@ -17,7 +17,6 @@ use crate::security::Security;
 /// What a first pool is formatted with. It must be used for one pool only.
 #[derive(Clone, Debug)]
 pub struct Grant {
-    /// The node's id.
     pub node: NodeId,
     pub(super) member: ReplicaId,
     pub(super) creation: u64,
@@ -115,9 +114,6 @@ pub(super) async fn ask(
 }
 
 /// Makes this machine the first node of a new cluster.
-///
-/// # Errors
-/// [`JoinError`].
 pub async fn create(env: &Env, config: &NodeConfig) -> Result<Grant, JoinError> {
     let own = &config.own().expect("a node is in its configuration").peer_address;
     let (addresses, mut is_in_join) = (resolve(env, own).await.unwrap_or_default(), false);

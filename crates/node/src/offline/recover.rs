@@ -48,7 +48,6 @@ pub enum Fate {
 /// A group with a replica on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// The group's id.
     pub group_id: GroupId,
     /// The volume's name, or `cluster` for the cluster group.
     pub name: String,
@@ -221,9 +220,6 @@ impl Facts {
 
 /// Plans the recovery on this node, and writes nothing. `shards` are the configurations of the
 /// node's shards, in order; `lost` names nodes (by name or number) and pools.
-///
-/// # Errors
-/// [`RecoverError`].
 pub async fn plan(
     env: &Env,
     shards: &[(ShardId, NodeConfig)],
@@ -514,9 +510,6 @@ fn others(
 }
 
 /// Carries out a plan on this node. A rerun after a crash resumes where it stopped.
-///
-/// # Errors
-/// [`RecoverError`].
 pub async fn execute(
     env: &Env,
     shards: &[(ShardId, NodeConfig)],

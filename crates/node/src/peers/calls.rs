@@ -148,7 +148,6 @@ pub enum Tag {
 }
 
 impl Tag {
-    /// From its byte.
     pub fn from_byte(byte: u8) -> Option<Self> {
         use Tag::*;
         [

@@ -22,7 +22,6 @@ pub struct ForgottenV1 {
     /// The term of the last entry that the member acknowledged to this leader.
     #[prost(uint64, tag = "2")]
     pub entry_term: u64,
-    /// The index of that entry.
     #[prost(uint64, tag = "3")]
     pub entry_index: u64,
 }

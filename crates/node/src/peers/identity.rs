@@ -10,15 +10,11 @@ use super::connection::PeerError;
 /// The identity that a process presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
     pub cluster: ClusterId,
     /// Which creation of that cluster: see `crates/node/src/cluster_group/member.rs`.
     pub creation: u64,
-    /// The node.
     pub node: NodeId,
-    /// The shard.
     pub shard: ShardId,
-    /// Its pool.
     pub pool: PoolId,
     /// The pool's boot counter, which rises with each start and each new mark.
     pub boot: u64,

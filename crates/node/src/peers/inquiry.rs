@@ -71,7 +71,6 @@ pub struct JoinV1 {
     pub has_pools_of: Option<u32>,
 }
 
-/// The answer.
 #[derive(Clone, PartialEq, Message)]
 pub struct AnswerV1 {
     /// Where the answering node reaches each node, itself included.

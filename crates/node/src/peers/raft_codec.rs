@@ -123,9 +123,6 @@ pub fn encode_append(
 
 /// The reverse of [`encode_append`]; checks the checksum of every block (guarantee **checked**:
 /// what a follower makes durable is what the leader took from its host).
-///
-/// # Errors
-/// [`DecodeMessageError`].
 pub fn decode_append(mut body: &[u8], payload: &[Bytes]) -> Decoded<Append> {
     let input = &mut body;
     let vote = get_vote(input)?;
@@ -202,9 +199,6 @@ pub fn encode_append_reply(reply: &AppendResult<TypeConfig>, remark: Remark) -> 
 }
 
 /// The reverse of [`encode_append_reply`].
-///
-/// # Errors
-/// [`DecodeMessageError`].
 pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(AppendResult<TypeConfig>, Remark)> {
     let input = &mut body;
     need(input, 1)?;
@@ -237,9 +231,6 @@ pub fn encode_vote(request: &VoteRequest<TypeConfig>, history: &TermHistory) -> 
 
 /// Decodes a vote request, whether a leader has handed over to the candidate, and the history. That
 /// leader's vote is not on the wire: see `Group::handover_vote`.
-///
-/// # Errors
-/// [`DecodeMessageError`].
 pub fn decode_vote(mut body: &[u8]) -> Decoded<(VoteRequest<TypeConfig>, bool, TermHistory)> {
     let input = &mut body;
     let (vote, last_log_id) = (get_vote(input)?, get_log_id(input)?);
@@ -256,9 +247,6 @@ pub fn encode_vote_reply(reply: &VoteResponse<TypeConfig>) -> Vec<u8> {
 }
 
 /// The reverse of [`encode_vote_reply`].
-///
-/// # Errors
-/// [`DecodeMessageError`].
 pub fn decode_vote_reply(mut body: &[u8]) -> Decoded<VoteResponse<TypeConfig>> {
     let input = &mut body;
     let (vote, last_log_id) = (get_vote(input)?, get_log_id(input)?);
@@ -275,9 +263,6 @@ pub fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
 }
 
 /// The reverse of [`encode_transfer`].
-///
-/// # Errors
-/// [`DecodeMessageError`].
 pub fn decode_transfer(mut body: &[u8]) -> Decoded<TransferLeaderRequest<TypeConfig>> {
     let input = &mut body;
     let vote = get_vote(input)?;
@@ -300,9 +285,6 @@ pub fn encode_offer(vote: &Vote, meta: &Meta) -> Vec<u8> {
 }
 
 /// The reverse of [`encode_offer`].
-///
-/// # Errors
-/// [`DecodeMessageError`].
 pub fn decode_offer(mut body: &[u8]) -> Decoded<(Vote, Meta)> {
     let input = &mut body;
     let vote = get_vote(input)?;

@@ -61,7 +61,6 @@ impl Kind {
     }
 }
 
-/// A frame.
 #[derive(Clone, Debug)]
 pub struct Frame {
     /// What it is.
@@ -88,7 +87,6 @@ impl Frame {
         Self { kind, id, group_id: GroupId(0), from: none, to: none, body, payload: Vec::new() }
     }
 
-    /// Bytes on the wire.
     pub fn wire_bytes(&self) -> usize {
         HEADER_BYTES + self.body.len() + self.payload.iter().map(Bytes::len).sum::<usize>()
     }

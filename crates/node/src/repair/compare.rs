@@ -293,7 +293,6 @@ pub(crate) async fn with(
 pub struct Side {
     /// Where it is.
     pub node: NodeId,
-    /// The replica.
     pub replica: ReplicaId,
     /// The sequence of the write that made the block, and its checksum. `None` for a hole; `Err`
     /// with the reason if the replica could not report it.
@@ -315,7 +314,6 @@ impl fmt::Display for Side {
 /// faulty memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The block.
     pub block: u64,
     /// Each replica's version of the block.
     pub sides: Vec<Side>,

@@ -21,7 +21,6 @@ pub struct ResyncPageAskV1 {
     /// Changes with a greater sequence are wanted.
     #[prost(uint64, tag = "2")]
     pub since: u64,
-    /// From this block on.
     #[prost(uint64, tag = "3")]
     pub from_block: u64,
     /// Asks only for trimmed ranges.
@@ -61,7 +60,6 @@ impl ResyncPageAskV1 {
 /// One page of a resync; the blocks travel as the frame's payload, in order.
 #[derive(Clone, PartialEq, Message)]
 pub struct ResyncPageV1 {
-    /// The changes.
     #[prost(message, repeated, tag = "1")]
     pub records: Vec<ChangeV1>,
     /// The block at which the next page starts.
@@ -72,7 +70,6 @@ pub struct ResyncPageV1 {
     pub partly: Option<u64>,
 }
 
-/// A change.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangeV1 {
     /// Always [`ONLY_BRANCH`].

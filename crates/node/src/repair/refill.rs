@@ -27,7 +27,7 @@ use super::messages::{ResyncPageAskV1, decode_snapshots};
 use super::pages::PIN_DROPPED;
 use super::resync::Source;
 use crate::groups::catch_up;
-use crate::limits::{PIN_KEPT_SECONDS, PIN_WAIT_MS_MAX, REFILL_REFUSALS_MAX};
+use crate::limits::PIN_WAIT_MS_MAX;
 use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -46,6 +46,14 @@ const BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 
 /// The first id of lent pins. The ids of offered pins start at 1.
 const NAMES: u64 = 1 << 63;
+
+/// How long a pin is kept after a peer last pulled from it, in seconds: longer than a reconnect
+/// takes. The pin holds data that has been overwritten since.
+const PIN_KEPT_SECONDS: u64 = 60;
+
+/// Pages that a peer may refuse in one attempt to refill a map: enough to step over a whole volume
+/// twice, and few enough for a peer that refuses all.
+const REFILL_REFUSALS_MAX: usize = 64;
 
 /// Asks for a pin of a group's volume.
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -24,7 +24,6 @@ use ballast_volume::volume_group::{Reservation, Waits};
 use tokio::sync::Notify;
 
 use crate::context::ShardContext;
-use crate::limits::SPACE_ATTEMPT_MS_MAX;
 use crate::peers::calls::{Call, Callee};
 use crate::peers::links::Links;
 
@@ -40,6 +39,11 @@ const TELL_INTERVAL_IDLE: Duration = Duration::from_millis(600);
 /// How often a waiting write rescans the queue: a report may have arrived, or pacing may admit the
 /// next write.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
+
+/// How long one attempt of a write waits for space, in milliseconds, before the leader replies "not
+/// proposed, retry". Shorter than the client's timeout: an unanswered attempt may have been
+/// proposed, so the write could no longer be refused for lack of space.
+const SPACE_ATTEMPT_MS_MAX: u64 = 3_500;
 
 /// The space reservations of one shard.
 pub(crate) struct Space {

@@ -14,7 +14,9 @@ use ballast_env::clock::Instant;
 use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use tokio::sync::Notify;
 
-use crate::limits::SPACE_PLACE_MS;
+/// How long a write keeps its queue position between attempts, in milliseconds: a few round trips
+/// to its client.
+const SPACE_PLACE_MS: u64 = 1_000;
 
 /// A write that waits.
 #[derive(Clone, Copy, Debug)]

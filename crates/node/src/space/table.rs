@@ -28,7 +28,7 @@ use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use super::pace::Paces;
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
 use super::report::SpaceReportV1;
-use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_WAIT_MS_MAX};
+use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS};
 
 /// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
@@ -38,6 +38,10 @@ const SERVE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Credit that a write leaves if it overtakes others, in bytes: more than any of them needs.
 const LEFT_FOR_QUEUE: u64 = 2 * TRANSFER_BYTES_MAX as u64;
+
+/// How long a write that fits queues behind larger ones that don't before it overtakes them, in
+/// milliseconds. Counts only while no write gets space in that pool. Several passes of the keeper.
+const SPACE_WAIT_MS_MAX: u64 = 3_000;
 
 /// A node's last space report, and the reservations against it.
 struct NodeSpace {

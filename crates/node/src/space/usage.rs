@@ -7,7 +7,6 @@ use std::time::Duration;
 use ballast_raft_store::replica::Replica;
 
 use super::Space;
-use crate::limits::RECOUNT_TIME_ONE_IN;
 
 /// How often the replicas are checked for a pending recount.
 const ROUND: Duration = Duration::from_secs(1);
@@ -15,6 +14,11 @@ const ROUND: Duration = Duration::from_secs(1);
 /// A real sleep, not a yield: only a sleep lets the runtime poll sockets and disk before the next
 /// step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// The fraction of its time that a shard spends counting its volumes' used space, disk waits
+/// included. That covers thousands of MiB a second if the map is in memory, and a read or two on a
+/// spinning disk.
+const RECOUNT_TIME_ONE_IN: u32 = 50;
 
 impl Space {
     /// `due` gives the replicas of a round.

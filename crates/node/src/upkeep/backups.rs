@@ -20,7 +20,6 @@ use ballast_env::planted::PlantedBug;
 use super::Upkeep;
 use crate::admin::backups;
 use crate::groups::restored;
-use crate::limits::BACKUP_UPKEEP_COMMANDS_MAX;
 
 /// A series without a job for so long gets one, which checks it and frees deleted backups. It is
 /// over a day, so that a nightly backup comes first.
@@ -31,6 +30,9 @@ const IDLE_ROUNDS: u64 = 60;
 
 /// Longest wait for a volume's leader. The next round asks again.
 const LEADER_MAX: Duration = Duration::from_secs(2);
+
+/// Old snapshots that one round of a second deletes, and idle series that it has checked.
+const BACKUP_UPKEEP_COMMANDS_MAX: usize = 32;
 
 /// What one round leaves for the next.
 #[derive(Default)]

@@ -11,12 +11,19 @@ use ballast_cluster::{Command, Pool};
 
 use super::Upkeep;
 use crate::groups::{Cover, not_created};
-use crate::limits::{FAILING_SEGMENTS_MIN, SLOW_DISK_SECONDS};
 
 const ROUND: Duration = Duration::from_secs(1);
 
 /// Rounds between two comparisons with the partners. Each asks all nodes for a short report.
 const COMPARISON_ROUNDS: u64 = 5;
+
+/// Segments with failed reads within a day that mark a disk as failing. One or two may be a single
+/// bad spot.
+const FAILING_SEGMENTS_MIN: usize = 3;
+
+/// How long a disk counts as slow after it last was, in seconds. Without its leaders it may look
+/// better than it is.
+const SLOW_DISK_SECONDS: u64 = 3600;
 
 impl Upkeep {
     pub(crate) async fn run_disk(self: Rc<Self>) {

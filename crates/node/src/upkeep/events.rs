@@ -10,10 +10,13 @@ use ballast_cluster::{Node, NodeState, PoolState};
 use ballast_env::clock::Instant;
 
 use super::Upkeep;
-use crate::limits::EVENTS_PER_MINUTE_MAX;
 
 /// A change is recorded when two looks this far apart agree, so a quick restart is none.
 const ROUND: Duration = Duration::from_secs(5);
+
+/// Events a minute that a shard records of nodes, and as many of moves, so that a large drain does
+/// not push all others out at once. The log has the rest.
+const EVENTS_PER_MINUTE_MAX: u32 = 10;
 
 /// The end of a sentence about each subject.
 type Conditions = BTreeMap<String, &'static str>;

@@ -18,7 +18,6 @@ use futures_util::StreamExt;
 use super::Upkeep;
 use super::returns::{Presence, Returns};
 use crate::groups::hand_over;
-use crate::limits::HAND_OVERS_MAX;
 
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -31,6 +30,10 @@ const PASS_MAX: Duration = Duration::from_secs(10);
 /// How long a lead stays with a slow or failing disk if it comes back there. It may have come for a
 /// reason that weighs more, such as a bad link.
 const SHED_PAUSE: Duration = Duration::from_mins(1);
+
+/// Leaderships that a shard hands over at a time: few enough that their elections don't delay each
+/// other (hazard **election-storm**).
+const HAND_OVERS_MAX: usize = 16;
 
 impl Upkeep {
     /// Gives each leadership to a member that is in sync, so that no host waits for an election

@@ -25,7 +25,6 @@ const PATHS_MAX: Duration = Duration::from_secs(10);
 
 /// What a shard still waits for.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum NotInSync {
     #[error("the cluster has not accepted the pool of {0} yet: see `ballastctl status`")]
     Pool(ShardId),
@@ -48,9 +47,6 @@ pub(super) struct Readiness {
 
 impl Upkeep {
     /// Checks that each replica here that counts has been in sync since the start. Wakes none.
-    ///
-    /// # Errors
-    /// [`NotInSync`].
     pub async fn check_caught_up(&self) -> Result<(), NotInSync> {
         if self.readiness.is_reached.get() {
             return Ok(());

@@ -12,10 +12,12 @@ use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;
 use super::events::Recorder;
-use crate::limits::TRASH_COUNTS_MAX;
 
 /// The most seconds that pass before they are committed. A restart or a new leader loses them.
 const COUNT_SECONDS: u64 = 600;
+
+/// Volumes in the trash whose time one cluster command counts: about 32 KiB.
+const TRASH_COUNTS_MAX: usize = 1000;
 
 /// The time that this node has counted.
 #[derive(Default)]

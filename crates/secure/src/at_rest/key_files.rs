@@ -20,13 +20,15 @@ use zeroize::Zeroizing;
 
 use super::keyring::{WRAPPING_KEY_BYTES, WrappingKey, fingerprint};
 use crate::files::read_secret;
-use crate::limits::{FILE_BYTES_MAX, KEY_FILES_MAX};
+use crate::limits::FILE_BYTES_MAX;
+
+/// Files in a folder of wrapping keys: a few versions of a hundred keys. Reports list them all.
+const KEY_FILES_MAX: usize = 512;
 
 type KeyBytes = Zeroizing<[u8; WRAPPING_KEY_BYTES]>;
 
 /// Why a file or a folder gives no key, or takes none.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it")]
 pub enum KeyFileError {
     #[error("can't {action} {path:?}: {problem}")]
     File { action: &'static str, path: PathBuf, problem: String },
@@ -58,18 +60,12 @@ pub enum KeyText {
 
 impl KeyText {
     /// Reads a file of any name.
-    ///
-    /// # Errors
-    /// [`KeyFileError`].
     pub fn read(path: &Path) -> Result<Self, KeyFileError> {
         let bytes = read_secret(path).map_err(failed("read", path))?;
         Self::parse(&bytes).ok_or_else(|| KeyFileError::NoKey(path.to_owned()))
     }
 
     /// Reads standard input.
-    ///
-    /// # Errors
-    /// [`KeyFileError`].
     pub fn read_input() -> Result<Self, KeyFileError> {
         let (path, mut bytes) = (Path::new("-"), Zeroizing::new(Vec::new()));
         io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(failed("read", path))?;
@@ -174,9 +170,6 @@ pub fn read_key_folder(folder: &Path) -> Result<Vec<Result<KeyFile, KeyFileError
 }
 
 /// Draws the next version of a key, and writes it for its owner only. Never replaces a file.
-///
-/// # Errors
-/// [`KeyFileError`].
 pub fn write_new_key(folder: &Path, name: &str) -> Result<(KeyId, PathBuf), KeyFileError> {
     if !is_key_name(name) {
         return Err(KeyFileError::NameInvalid(name.to_owned()));

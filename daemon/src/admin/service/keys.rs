@@ -14,10 +14,12 @@ use super::Service;
 use crate::admin::ancestry::handle;
 use crate::admin::status::keys::wrapped_before;
 use crate::admin::{errors, status};
-use crate::limits::REWRAPS_MAX;
 
 /// After this long, a call for a rewrap asks no further volumes and tells where to go on.
 const REWRAP_CALL: Duration = Duration::from_secs(5);
+
+/// Volumes that are asked to rewrap their keys at a time. Each wakes its group.
+const REWRAPS_MAX: usize = 32;
 
 /// Its old versions are removed when no host needs them, whatever a volume would.
 fn check_is_for_volumes(name: &str) -> Result<(), Status> {

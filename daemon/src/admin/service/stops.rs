@@ -11,7 +11,9 @@ use tonic::{Request, Status};
 use super::Service;
 use crate::admin::errors;
 use crate::admin::status_report::{StatusReport, count, find_node};
-use crate::limits::MAINTENANCE_SECONDS_MAX;
+
+/// Longest maintenance, in seconds. Nothing of the node is repaired meanwhile, and no alert fires.
+const MAINTENANCE_SECONDS_MAX: u32 = 24 * 3600;
 
 pub(super) async fn check(
     service: &Service,

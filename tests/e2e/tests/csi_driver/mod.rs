@@ -29,7 +29,6 @@ pub const MIB: i64 = 1 << 20;
 /// A cluster and a driver.
 pub struct Csi {
     driver: Driver,
-    /// The cluster.
     pub cluster: Cluster,
 }
 
@@ -203,7 +202,6 @@ impl Driver {
         process::with_argument_below(&self.folder.join("state/attach"))
     }
 
-    /// Its process.
     pub fn process(&mut self) -> &mut Running {
         self.process.as_mut().expect("the driver was started")
     }
@@ -303,7 +301,6 @@ impl Driver {
         answer.map(|answer| answer.publish_context)
     }
 
-    /// Stages.
     pub fn stage(&self, used: &Used) -> Result<(), Status> {
         let request = stage_request(used);
         self.node(async |mut it| it.node_stage_volume(request).await).map(drop)
@@ -351,7 +348,6 @@ impl Driver {
         self.node(async |mut it| it.node_unpublish_volume(request).await).map(drop)
     }
 
-    /// Unstages.
     pub fn unstage(&self, used: &Used) -> Result<(), Status> {
         let request = NodeUnstageVolumeRequest {
             volume_id: used.volume.volume_id.clone(),
@@ -375,7 +371,6 @@ impl Driver {
         self.controller(async |mut it| it.controller_unpublish_volume(request).await).map(drop)
     }
 
-    /// Deletes.
     pub fn delete(&self, used: &Used) -> Result<(), Status> {
         let volume_id = used.volume.volume_id.clone();
         let request = DeleteVolumeRequest { volume_id, ..Default::default() };

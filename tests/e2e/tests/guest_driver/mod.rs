@@ -25,9 +25,7 @@ pub const SOCKET: &str = "/run/nbd.sock";
 /// A cluster, and a driver whose Node service runs in a guest. Paths are the same on both sides.
 pub struct InGuest {
     driver: Driver,
-    /// The cluster.
     pub cluster: Cluster,
-    /// The guest.
     pub guest: Held,
     /// Storage nodes, and where the guest finds their NBD servers.
     servers: Vec<(u32, String)>,

@@ -11,7 +11,6 @@ use crate::csi_driver::{Csi, HOST, MIB, Used};
 /// Seconds to keep retrying a call that another call blocks.
 const TURN: u64 = 60;
 
-/// A call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// CreateVolume.

@@ -33,9 +33,6 @@ impl Ballast {
     /// Waits up to `limit_ms` until every replica has exactly the snapshots of the cluster's state,
     /// then compares their contents. The `rotten` node, whose disk may have damage that is never
     /// repaired, is compared only as far as it can be read.
-    ///
-    /// # Errors
-    /// What is wrong.
     pub async fn audit(
         &self,
         world: &World,

@@ -49,7 +49,6 @@ pub struct Export {
     pub name: String,
     /// The index of the last entry that the copy has.
     pub applied: u64,
-    /// Its blocks.
     pub blocks: Vec<Exported>,
 }
 

@@ -105,7 +105,6 @@ impl Claim {
         self.index
     }
 
-    /// Its name.
     pub fn name(&self) -> String {
         volume_name(self.index)
     }

@@ -28,7 +28,6 @@ pub enum Failure {
     /// A node found damage on a disk that no fault had damaged.
     #[error("{node} has damage although no disk was harmed: {what}")]
     Damaged {
-        /// The node.
         node: NodeId,
         /// What it counted.
         what: String,
@@ -54,7 +53,6 @@ pub enum Failure {
     /// Guarantee **bounded**.
     #[error("{node} is over a limit: {what}")]
     OverLimit {
-        /// The node.
         node: NodeId,
         /// Which limit was exceeded, and by how much.
         what: String,
@@ -66,7 +64,6 @@ pub enum Failure {
         volume: usize,
         /// The log position.
         applied: u64,
-        /// One node.
         a: NodeId,
         /// The other.
         b: NodeId,
@@ -76,7 +73,6 @@ pub enum Failure {
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The seed.
     pub seed: u64,
     /// Hash of everything that happened.
     pub hash: u64,

@@ -114,9 +114,6 @@ impl History {
     }
 
     /// Begins to flatten a clone.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn flatten(&self, clone: &Source) -> Result<(), AdminError> {
         self.world.note(format!("{} is flattened", volume_name(clone.index)));
         let id = clone.id;
@@ -125,9 +122,6 @@ impl History {
     }
 
     /// Begins to write a volume anew under a new data key.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn rekey(&self, source: &Source) -> Result<(), AdminError> {
         self.world.note(format!("{} gets a new data key", volume_name(source.index)));
         let id = source.id.to_string();
@@ -136,9 +130,6 @@ impl History {
     }
 
     /// Takes the newest version of the default key into use, and asks all volumes to rewrap.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn rewrap(&self) -> Result<(), AdminError> {
         self.world.note("the data keys are wrapped anew");
         let call = |node: Node| async move {
@@ -164,9 +155,6 @@ impl History {
     }
 
     /// Takes a reader's lease of the snapshot, or returns the one that was taken before.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn lease(&self, taken: &Taken) -> Result<Epoch, AdminError> {
         let id = taken.id;
         let call = |node: Node| async move {
@@ -176,9 +164,6 @@ impl History {
     }
 
     /// Ends that lease, and returns whether there was one.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn release(&self, taken: &Taken) -> Result<bool, AdminError> {
         let id = taken.id;
         let call = |node: Node| async move {

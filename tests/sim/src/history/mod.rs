@@ -52,7 +52,6 @@ pub struct History {
 pub struct Source {
     /// Gives its name, and is its number in the oracle.
     pub index: usize,
-    /// Its id.
     pub id: VolumeId,
     shard: ShardId,
     bytes: u64,
@@ -64,9 +63,7 @@ pub struct Source {
 /// A snapshot.
 #[derive(Debug)]
 pub struct Taken {
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub id: SnapshotId,
     /// Its volume.
     pub source: Rc<Source>,
@@ -129,9 +126,6 @@ impl History {
     }
 
     /// See [`Ballast::audit`].
-    ///
-    /// # Errors
-    /// What is wrong.
     pub async fn audit(&self, rotten: Option<NodeId>, limit_ms: u64) -> Result<(), String> {
         self.ballast.audit(&self.world, rotten, limit_ms).await
     }
@@ -142,9 +136,6 @@ impl History {
     }
 
     /// Takes a snapshot. Like all requests here, it is repeated until the answer is definite.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn snapshot(&self, source: &Rc<Source>) -> Result<Rc<Taken>, AdminError> {
         let name = format!("snap-{}", self.next_name());
         self.world.note(format!("{name} of {} begins", volume_name(source.index)));
@@ -162,9 +153,6 @@ impl History {
     }
 
     /// Makes a clone of a snapshot, `more` bytes larger than it.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn clone_snapshot(
         self: &Rc<Self>,
         taken: &Rc<Taken>,
@@ -174,9 +162,6 @@ impl History {
     }
 
     /// Makes a clone of a snapshot with that many replicas.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn restore(
         self: &Rc<Self>,
         taken: &Rc<Taken>,
@@ -198,9 +183,6 @@ impl History {
     }
 
     /// Makes a clone of a volume as it is now, `more` bytes larger than it.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn clone_volume(
         self: &Rc<Self>,
         source: &Rc<Source>,
@@ -225,9 +207,6 @@ impl History {
     }
 
     /// Begins to roll a volume back, by force. No host may write it to new places meanwhile.
-    ///
-    /// # Errors
-    /// The refusal.
     pub async fn roll_back(self: &Rc<Self>, taken: &Rc<Taken>) -> Result<(), AdminError> {
         self.read_whole(taken, None).await;
         self.world.note(format!("a rollback to {} begins", taken.name));

@@ -94,7 +94,6 @@ pub enum Command {
         /// Bytes.
         length: u32,
     },
-    /// Flush.
     Flush,
     /// Which parts hold data, after [`NbdClient::connect_for_status`]. Returns the descriptors as
     /// they were sent.
@@ -192,18 +191,12 @@ impl NbdClient {
     }
 
     /// Runs one command and returns the bytes read, if it reads.
-    ///
-    /// # Errors
-    /// [`NbdError`].
     pub async fn run(&self, command: Command) -> Result<Vec<u8>, NbdError> {
         let handle = self.shared.next.replace(self.shared.next.get() + 1);
         self.run_as(handle, command).await
     }
 
     /// Runs one command under `cookie`, which no other command in flight may have.
-    ///
-    /// # Errors
-    /// [`NbdError`].
     pub async fn run_as(&self, cookie: u64, command: Command) -> Result<Vec<u8>, NbdError> {
         let (code, offset, length, payload) = match command {
             Command::Read { offset, length } => (0, offset, length, Vec::new()),

@@ -78,7 +78,6 @@ impl Scene {
         begun.expect("nothing stands against a flatten");
     }
 
-    /// Deletes a snapshot.
     pub async fn delete_snapshot(&self, taken: &Taken) {
         self.in_time("a snapshot is deleted", self.history().delete_snapshot(taken)).await;
     }

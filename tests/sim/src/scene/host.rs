@@ -233,9 +233,6 @@ impl ScriptHost {
     }
 
     /// Runs a command that the oracle is not told of.
-    ///
-    /// # Errors
-    /// [`NbdError`].
     pub async fn ask(&self, command: Command) -> Result<Vec<u8>, NbdError> {
         let asked = Asked::new(&self.world);
         let state = asked.state.clone();

@@ -13,9 +13,7 @@ use crate::snapshots::SnapshotCommand;
 /// What a command expects a name to be.
 #[derive(Clone, Copy)]
 pub enum Named<'a> {
-    /// A volume.
     Volume(&'a str),
-    /// A snapshot.
     Snapshot(&'a str),
 }
 

@@ -182,7 +182,6 @@ fn confirm_force(it: &AcquireLease, holders: &[v1::Lease]) -> Result<(), Failure
     }
 }
 
-/// A lease.
 #[derive(Debug, Serialize)]
 pub struct Lease {
     pub volume: String,

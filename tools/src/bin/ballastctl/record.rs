@@ -12,7 +12,6 @@ use crate::leases::Lease;
 use crate::replicas::Change;
 use crate::rewrites::{LastRollback, Progress};
 
-/// A volume.
 #[derive(Debug, Serialize)]
 pub struct Volume {
     pub id: String,
@@ -34,7 +33,6 @@ pub struct Volume {
     pub shared_bytes: Option<u64>,
     /// `null` unless it is a clone.
     pub source: Option<Source>,
-    /// Its last rollback.
     pub rollback: Option<LastRollback>,
     pub flattening: bool,
     /// Of the rollback that is running, or else of the flatten or the rekey.
@@ -108,7 +106,6 @@ pub struct Stall {
     pub last_error: Option<String>,
 }
 
-/// A node.
 #[derive(Debug, Serialize)]
 pub struct Node {
     pub id: u32,
@@ -126,7 +123,6 @@ pub struct Node {
     pub role: &'static str,
 }
 
-/// A pool.
 #[derive(Debug, Serialize)]
 pub struct Pool {
     pub id: String,

@@ -104,7 +104,6 @@ pub struct Move {
 
 /// Why a volume does not have the replicas that were asked for.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum ChangeFailure {
     #[error(
         "volume {volume:?} keeps its replicas, because {why}: start its nodes and see `ballastctl \

@@ -22,7 +22,6 @@ struct Block {
 /// An unanswered write that has not been read back yet.
 #[derive(Debug, Clone)]
 pub struct Unanswered {
-    /// Its blocks.
     pub blocks: Range<usize>,
     /// What it wrote.
     pub content: Content,

@@ -20,7 +20,11 @@ use super::sockets::{attributes, is_lost};
 use super::sysfs::{backend, ours, path_of};
 use super::{Shared, Streams, TIMEOUT, can_be_read, number, reconfigure, time_out, unknown};
 use crate::host::{HostError, poll};
-use crate::limits::{DEVICE_TIME, DROP_SECONDS, NOTICE_TIME, SOCKET_BUFFER_BYTES};
+use crate::limits::{DEVICE_TIME, NOTICE_TIME, SOCKET_BUFFER_BYTES};
+
+/// The request timeout, in seconds, with which the kernel is made to drop a connection that this
+/// process can't end: the shortest there is, since the server has failed its probes already.
+const DROP_SECONDS: u64 = 1;
 
 /// Whether this is a Unix socket.
 pub(super) fn is_local(socket: &impl AsFd) -> bool {

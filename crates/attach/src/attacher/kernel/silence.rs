@@ -16,9 +16,11 @@ use super::sysfs::{self, ours, path_of, queues};
 use super::{Shared, Streams, can_be_read, local, sockets};
 use crate::address::Address;
 use crate::host::{HostError, tools};
-use crate::limits::{
-    ANSWER_TIME, DEVICE_TIME, GREETING_TIME, REPAIRS_AT_ONCE, RESENT_MAX, SILENCE_TIME,
-};
+use crate::limits::{ANSWER_TIME, DEVICE_TIME, GREETING_TIME, REPAIRS_AT_ONCE, SILENCE_TIME};
+
+/// Unacknowledged TCP retransmissions after which a connection counts as lost: about ten seconds,
+/// with exponential backoff.
+const RESENT_MAX: u32 = 5;
 
 /// Tracks which devices have had no replies, and for how long.
 pub(super) struct Silences {

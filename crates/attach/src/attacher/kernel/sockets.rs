@@ -22,10 +22,16 @@ use super::{SOCKET_FD, SOCKET_ITEM, SOCKETS, local};
 use crate::address::Address;
 use crate::host::HostError;
 use crate::host::netlink::{attribute, nested};
-use crate::limits::{PROBE_SECONDS, SEND_SECONDS};
 use crate::nbd::{self, Command, ConnectError, Export, Meaning, Socket};
 use crate::route::Route;
 use crate::tls;
+
+/// Seconds between keepalive probes on an idle connection.
+const PROBE_SECONDS: u32 = 5;
+
+/// The socket send timeout: longer than a server holds writes for lack of space (four minutes by
+/// default). Linux can deadlock with a request half sent, and this timeout breaks the deadlock.
+const SEND_SECONDS: i64 = 300;
 
 /// Connections to one server, past their handshakes, in the order of the kernel's queues.
 pub(super) struct Opened {

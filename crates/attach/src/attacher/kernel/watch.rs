@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, TryLockError};
+use std::time::Duration;
 use std::time::Instant;
 
 use nix::errno::Errno;
@@ -15,8 +16,19 @@ use super::sysfs::{self, devices, ours, queues, quiet_at};
 use super::{INDEX, LINK_DEAD, Shared, Streams, locked, time_out, waits};
 use crate::host::HostError;
 use crate::host::netlink::{self, Notices};
-use crate::limits::{CHANGE_TIME, POLL_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, TURN_TIME, UNUSED_TIME};
+use crate::limits::{POLL_TIME, REPAIRS_AT_ONCE, UNUSED_TIME};
 use crate::route::Route;
+
+/// Minimum time between changes to a device's connections, except repairs: each may pause I/O.
+const CHANGE_TIME: Duration = Duration::from_mins(1);
+
+/// Time limit for one search for a server, unless servers hang: enough for about twenty attempts
+/// when the kernel does not accept a connection.
+const REPAIR_TIME: Duration = Duration::from_secs(2);
+
+/// How long a repair counts against `REPAIRS_AT_ONCE`. A successful one is faster, and one that
+/// waits for a silent server puts no load on the others.
+const TURN_TIME: Duration = Duration::from_secs(1);
 
 /// What to do about a device, in order of increasing urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,6 +4,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::Duration;
 
 use ballast_nvme_tcp::host::{Habits, HostQueue};
 use ballast_nvme_tcp::names::{OPTIONS, Subsystem, host_id, host_nqn};
@@ -11,7 +12,10 @@ use ballast_nvme_tcp::wire::IC_BYTES;
 use nix::errno::Errno;
 
 use crate::address::Address;
-use crate::limits::NVME_PROBE_TIME;
+
+/// How long a server may take to answer the first message of NVMe/TCP. The kernel connects one path
+/// at a time for the whole host, and would wait ten seconds for a server that has stopped.
+const NVME_PROBE_TIME: Duration = Duration::from_secs(2);
 
 pub fn open() -> io::Result<File> {
     OpenOptions::new().read(true).write(true).open("/dev/nvme-fabrics")

@@ -14,8 +14,12 @@ use crate::address::Address;
 use crate::cluster::{Asking, Cluster, ClusterError};
 use crate::error::AttachError;
 use crate::host::HostError;
-use crate::limits::{NVME_WHOLE_ROUNDS, UPKEEP_TIME};
+use crate::limits::UPKEEP_TIME;
 use crate::servers;
+
+/// Rounds of `UPKEEP_TIME` after which the cluster is asked about all volumes, which may have
+/// gained a replica: a minute.
+const NVME_WHOLE_ROUNDS: u64 = 12;
 
 /// Where a volume is served by NVMe.
 pub(crate) struct Servers {

@@ -10,10 +10,12 @@ use super::{
 };
 use crate::backups::{Finish, Job, Last, Outcome, Work, jobs};
 use crate::error::Refusal;
-use crate::limits::STANDBY_BEGUN_MAX;
 use crate::snapshots::{Snapshot, SnapshotPhase};
 use crate::state::ClusterState;
 use crate::validate::check_volume_size;
+
+/// Unfinished backups that a standby remembers. With as many, its next job writes everything.
+const STANDBY_BEGUN_MAX: usize = 16;
 
 pub(super) fn update(
     state: &mut ClusterState,

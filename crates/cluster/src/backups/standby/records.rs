@@ -1,6 +1,5 @@
 //! What the state knows of a standby, and the commands about it. Protobuf, frozen like
 //! `crate::wire`.
-#![allow(missing_docs, reason = "a field has a comment where its name does not say it")]
 
 use prost::{Message, Oneof};
 

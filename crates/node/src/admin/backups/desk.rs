@@ -12,7 +12,7 @@ use ballast_env::clock::{Instant, timeout};
 use tokio::sync::{Notify, oneshot};
 
 use super::BackupError;
-use crate::limits::{QUESTIONS_MAX, WORKERS_MAX};
+use crate::limits::QUESTIONS_MAX;
 
 /// Longest that a worker's call waits for something to do.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -33,6 +33,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(22);
 /// A job of which nothing was heard for so long goes to another worker: six of its reports. It is
 /// also the pause after an attempt that has failed.
 const JOB_SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Backup workers that one node remembers.
+const WORKERS_MAX: usize = 256;
 
 type Repositories = BTreeMap<String, bool>;
 

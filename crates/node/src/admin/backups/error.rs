@@ -7,7 +7,6 @@ use thiserror::Error;
 
 /// The thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
 pub enum BackupError {
     #[error("{}", match &.0[..] {
         [] => "the cluster knows no repository: start a worker, which tells it of its own \

@@ -80,9 +80,6 @@ pub(crate) fn absent(admin: &Admin) -> Vec<u32> {
 
 /// Asks for a backup, and waits for its cut: the backup has every write that was acknowledged
 /// before this call, and none that begins after it. The same `id` gives the same job.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn back_up(
     admin: &Admin,
     id: Id,
@@ -127,9 +124,6 @@ async fn until_cut(admin: &Admin, job: &Job) -> bool {
 
 /// Asks a worker which backups `named` names: `REPOSITORY/NAME@WHICH`, or a start of that. Returns
 /// the repository's name, too.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn look_up(
     admin: &Admin,
     named: &str,
@@ -193,9 +187,6 @@ fn job_for(
 }
 
 /// Asks for backups to be deleted, or brought back. Those of another cluster need `force`.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn edit(
     admin: &Admin,
     id: Id,
@@ -222,9 +213,6 @@ pub async fn edit(
 }
 
 /// Asks for every byte of a series to be read.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn verify(admin: &Admin, id: Id, named: &str) -> Result<Job, AdminError> {
     if let Some(job) = job_of_request(admin, id).await? {
         return Ok(job);
@@ -252,9 +240,6 @@ impl Restorable {
 }
 
 /// Finds the one backup that `named` names.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn find(admin: &Admin, named: &str) -> Result<Restorable, AdminError> {
     let (repository, mut series) = one_series(admin, named, Purpose::Restore).await?;
     let backup = series.backups.pop().ok_or(BackupError::Garbled)?;
@@ -262,9 +247,6 @@ pub async fn find(admin: &Admin, named: &str) -> Result<Restorable, AdminError> 
 }
 
 /// Finds the backup with which a standby of that series begins.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn find_newest(admin: &Admin, named: &str) -> Result<Restorable, AdminError> {
     let (repository, mut series) = one_series(admin, named, Purpose::Follow).await?;
     let backup = series.backups.pop().ok_or(BackupError::NoneStored(series.name))?;
@@ -290,7 +272,6 @@ pub async fn restored_already(
 
 /// A request for a volume that is filled from a backup.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "they are those of any new volume")]
 pub struct RestoreAsk {
     /// Random; the same for a repetition.
     pub id: Id,
@@ -307,9 +288,6 @@ pub struct RestoreAsk {
 }
 
 /// Makes the volume and its job. No host can have it before that has ended.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn restore(
     admin: &Admin,
     from: Restorable,
@@ -371,9 +349,6 @@ pub async fn job(admin: &Admin, number: u64, wait: Duration) -> Result<Job, Admi
 }
 
 /// Ends a job, unless it has ended. A restore takes its volume with it.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn cancel(admin: &Admin, number: u64) -> Result<Job, AdminError> {
     job(admin, number, Duration::ZERO).await?;
     let end =
@@ -385,9 +360,6 @@ pub async fn cancel(admin: &Admin, number: u64) -> Result<Job, AdminError> {
 }
 
 /// Makes the cluster forget a repository, and returns whether it knew it. Deletes nothing there.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn forget(admin: &Admin, name: &str) -> Result<bool, AdminError> {
     admin.hear_all().await?;
     let Ok(id) = admin.cluster_state().backups().repository(name) else { return Ok(false) };

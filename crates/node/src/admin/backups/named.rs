@@ -9,9 +9,6 @@ use super::{BackupError, CUT_MAX, absent, new_id, one_series, repository, until_
 use crate::admin::{Admin, AdminError};
 
 /// Asks for a backup of the volume, unless one has that name, and waits for its cut.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn create(
     admin: &Admin,
     name: &str,

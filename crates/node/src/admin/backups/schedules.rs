@@ -16,9 +16,6 @@ const GROUP_MAX: Duration = Duration::from_secs(5);
 
 /// Adds a schedule, or replaces all settings of the one with that name. Volumes join and leave by
 /// name or id; the others stay. An empty repository means the only one.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn set(
     admin: &Admin,
     mut schedule: Schedule,
@@ -54,9 +51,6 @@ pub async fn set(
 
 /// Deletes a schedule, and takes its name off the volumes. Returns whether there was either. What
 /// it has made stays.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn delete(admin: &Admin, name: &str) -> Result<bool, AdminError> {
     admin.hear_all().await?;
     let is_named = admin.cluster_state().volumes().any(|it| it.profile.schedules.contains(name));
@@ -71,9 +65,6 @@ pub async fn delete(admin: &Admin, name: &str) -> Result<bool, AdminError> {
 }
 
 /// Runs a schedule now, beside its times, unless it has run or changed since `revision`.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn run_now(admin: &Admin, name: &str, revision: u64) -> Result<Schedule, AdminError> {
     admin.hear_all().await?;
     let schedule = find(&admin.cluster_state(), name)?.clone();

@@ -47,9 +47,6 @@ async fn check_unused(admin: &Admin, volume: &Volume) -> Result<(), AdminError> 
 }
 
 /// Ends a volume's writes, and asks for its final backup. The same `id` gives the same job.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn demote(admin: &Admin, id: Id, volume: &str, to: &str) -> Result<Job, AdminError> {
     if let Some(job) = job_of_request(admin, id).await? {
         return Ok(job);
@@ -84,9 +81,6 @@ pub struct FollowAsk {
 }
 
 /// Makes a volume a standby, and returns it once what it held is cut.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn follow(admin: &Admin, ask: FollowAsk) -> Result<Volume, AdminError> {
     let volume = as_it_is_now(admin, &ask.volume).await?;
     let (repository, series) = one_series(admin, &ask.backups, Purpose::Follow).await?;
@@ -135,9 +129,6 @@ pub enum How {
 }
 
 /// Takes the next step of a promotion.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn promote(admin: &Admin, volume: &str, how: How) -> Result<Promotion, AdminError> {
     let volume = as_it_is_now(admin, volume).await?;
     let Some(standby) = volume.standby() else { return Ok(Promotion::Done(None)) };

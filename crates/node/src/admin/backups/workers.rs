@@ -24,9 +24,6 @@ const RELEASED_MAX: Duration = Duration::from_secs(3);
 
 /// Answers a call. One for which [`Call::job`] has a number may be made on any shard. It must run
 /// to its end.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn answer(admin: &Admin, call: Call) -> Result<Answer, AdminError> {
     let fits = |worker: &str, repositories: &[String]| {
         let names = repositories.iter().map(String::as_str).chain([worker]);

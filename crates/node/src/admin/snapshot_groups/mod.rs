@@ -21,7 +21,9 @@ use ballast_volume::hold::HOLD_MAX;
 use self::cut::Attempt;
 use super::snapshots::{DELETE_MAX, names};
 use super::{Admin, AdminError, READY_MAX};
-use crate::limits::GROUP_ATTEMPTS_MAX;
+
+/// Attempts to cut a group of snapshots. Each may keep its hosts waiting for a whole hold.
+const GROUP_ATTEMPTS_MAX: u32 = 5;
 
 /// A group that was asked for.
 #[derive(Clone, Debug)]
@@ -202,9 +204,6 @@ fn unknown(name_or_id: &str) -> AdminError {
 
 /// The listed group of that name or id. Catches up with the cluster group before it reports it as
 /// unknown.
-///
-/// # Errors
-/// [`AdminError`].
 pub async fn find(admin: &Admin, name_or_id: &str) -> Result<SnapshotGroup, AdminError> {
     let find = |state: &ClusterState| state.snapshot_groups().find(name_or_id).cloned();
     admin.surely(|state| find(state).ok_or_else(|| unknown(name_or_id))).await

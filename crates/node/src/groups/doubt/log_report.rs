@@ -103,7 +103,6 @@ pub(crate) struct LogReportV1 {
     /// The term of the last entry that is durable and not in doubt.
     #[prost(uint64, tag = "1")]
     pub(super) last_term: u64,
-    /// Its index.
     #[prost(uint64, optional, tag = "2")]
     pub(super) last_index: Option<u64>,
     /// The term in which the member leads, if it does.
@@ -121,7 +120,6 @@ pub(crate) struct LogReportV1 {
     /// The term of the last entry that no recovery has forced; 0 unless the member is a voter.
     #[prost(uint64, tag = "7")]
     pub(super) unforced_term: u64,
-    /// Its index.
     #[prost(uint64, tag = "8")]
     pub(super) unforced_index: u64,
 }

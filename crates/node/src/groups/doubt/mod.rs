@@ -29,7 +29,6 @@ use tokio::sync::{Mutex, Notify};
 pub(crate) use self::log_report::answer_log_report;
 use self::verdict::{Absent, OnEntry, OnTail};
 use super::{Cover, Groups, events};
-use crate::limits::DOUBTS_ASKED_MAX;
 use crate::peers::calls::{Call, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -37,6 +36,10 @@ use crate::peers::links::Lane;
 /// The pause between two rounds of questions doubles from the first of these to the second. After a
 /// start, the links to the peers come up within a few of the short pauses.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+
+/// Replicas of a shard that ask their peers about a damaged last write at one time. Each may hold
+/// the payload of one entry.
+const DOUBTS_ASKED_MAX: usize = 32;
 
 /// The replicas of a shard that have questions for their peers.
 #[derive(Default)]

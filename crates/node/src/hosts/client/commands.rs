@@ -26,9 +26,6 @@ const HELD_MIN: Duration = Duration::from_secs(10);
 
 impl VolumeClient {
     /// Runs a host's command to its end.
-    ///
-    /// # Errors
-    /// [`IoError`].
     pub async fn run(&self, command: IoCommand) -> Result<IoReply, IoError> {
         let kind = meters::kind_of(&command);
         let is_read = matches!(command, IoCommand::Read { .. } | IoCommand::BlockStatus { .. });

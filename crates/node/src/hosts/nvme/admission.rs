@@ -16,7 +16,9 @@ use super::association::{Association, Ending, Target};
 use crate::config::LeasePolicy;
 use crate::groups::COPY_LAG_MAX;
 use crate::hosts::Hosts;
-use crate::limits::NVME_CONTROLLERS_MAX;
+
+/// NVMe controllers of one node in one subsystem: the 16-bit ids are divided among 1,000 nodes.
+const NVME_CONTROLLERS_MAX: u16 = 64;
 
 /// The volume of a subsystem and its lease, by this node's copy of the cluster's state.
 pub(super) fn find(

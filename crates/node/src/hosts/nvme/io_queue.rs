@@ -19,7 +19,9 @@ use super::association::{Association, Ending};
 use super::connection::Connection;
 use super::planted;
 use crate::hosts::client::VolumeClient;
-use crate::limits::NVME_TRIMS_AT_ONCE_MAX;
+
+/// Ranges of one NVMe trim command that run at a time. Each takes 7 KiB while it runs.
+const NVME_TRIMS_AT_ONCE_MAX: usize = 4;
 
 /// A command's result; `None` only with a planted bug.
 type Completion = (CommandId, Option<Result<IoReply, IoError>>);

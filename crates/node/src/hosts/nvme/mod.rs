@@ -32,12 +32,14 @@ use tokio::sync::{Notify, Semaphore};
 use self::association::Association;
 pub(crate) use self::discovery::PortalAskV1;
 use super::Hosts;
-use crate::limits::NVME_PATHS_OPENING_MAX;
 use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::links::Lane;
 
 /// How long one request to move paths waits for a standby to open.
 const MOVE_MAX: Duration = Duration::from_secs(1);
+
+/// Requests of one shard to open an NVMe path that run at a time: each may wake a volume.
+const NVME_PATHS_OPENING_MAX: usize = 32;
 
 /// An association's volume, and its controller's id.
 type Key = (GroupId, u16);

@@ -11,7 +11,6 @@ pub enum RecoverError {
     /// A pool can't be opened for reading.
     #[error("{path}: {problem}")]
     OpenPool {
-        /// Its path.
         path: String,
         /// Why.
         problem: OpenPoolError,

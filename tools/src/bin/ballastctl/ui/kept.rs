@@ -8,14 +8,25 @@ use ballast_api::{Client, v1};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::limits::{
-    CURRENT_MS_MAX, ERROR_MS_MAX, KEPT_MAX, LISTS_MS_MAX, PAUSE_MS_MIN, PULSE, ROWS_MAX,
-    TREE_VOLUMES_MAX,
-};
+use super::limits::{CURRENT_MS_MAX, PAUSE_MS_MIN, PULSE, ROWS_MAX};
 use super::pace::now_ms;
 use super::watch::Seen;
 use crate::record::Volume;
 use crate::run::Failure;
+
+/// How long an unchanged list of snapshots or backups is shown again, in ms. A store charges for
+/// each.
+const LISTS_MS_MAX: u64 = 60_000;
+
+/// How long a failed listing is shown before it is tried again, in ms, unless it took longer to
+/// fail. Its reader may be mending the cause.
+const ERROR_MS_MAX: u64 = 5_000;
+
+/// The answers that are kept of one kind: one for each open page is enough.
+const KEPT_MAX: usize = 16;
+
+/// The volumes of a tree whose snapshots are asked for. Each is a call.
+const TREE_VOLUMES_MAX: usize = 16;
 
 /// An answer or its error in words; `None` while it has not come.
 pub type Answer<T> = Option<Result<Rc<T>, String>>;

@@ -3,7 +3,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::limits::{EARLY_SURVEYS_MAX, PAUSE_MS_MIN};
+use super::limits::PAUSE_MS_MIN;
+
+/// How many surveys a change of the cluster may bring forward, one after the other.
+const EARLY_SURVEYS_MAX: u64 = 4;
 
 /// By the wall clock, which unlike the monotonic one goes on while a laptop sleeps.
 pub fn now_ms() -> u64 {

@@ -12,13 +12,23 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::limits::{
-    CURRENT_MS_MAX, LIST_MS_PER_ITEM, LOOK_MAX, PULSE, PULSE_CALL_MAX, SURVEY_MS_PER_VOLUME,
-    WANTED_MS_MAX,
-};
+use super::limits::{CURRENT_MS_MAX, LIST_MS_PER_ITEM, PULSE};
 use super::pace::{Pace, now_ms};
 use super::samples::Samples;
 use super::survey::Survey;
+
+/// How long a node may take to list the nodes before the next is asked: twice its wait for others.
+const PULSE_CALL_MAX: Duration = Duration::from_secs(2);
+
+/// How long a view waits for the cluster, after a rest or an action. Under the time-out in
+/// `assets/page.js`.
+const LOOK_MAX: Duration = Duration::from_secs(4);
+
+/// The cluster is asked for so long after a browser's last request, in ms.
+const WANTED_MS_MAX: u64 = 5_000;
+
+/// The pause between two surveys, in ms for each volume. They then take under 1% of a core.
+const SURVEY_MS_PER_VOLUME: u64 = 10;
 
 /// What the cluster has last said.
 pub struct Seen {

@@ -12,7 +12,6 @@ use super::parts::{
 };
 use crate::record::Volume;
 use crate::rewrites::phase_of;
-use crate::ui::limits::PAGE_ROWS;
 use crate::ui::query::Query;
 use crate::ui::watch::Seen;
 
@@ -22,6 +21,9 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const HEALTHS: [&str; 6] =
     ["data-loss", "unavailable", "inaccessible", "degraded", "unknown", "ok"];
 const BACKUP_AGES: [&str; 4] = ["never", "within a day", "over a day ago", "over a week ago"];
+
+/// Volumes on one page of their list.
+const PAGE_ROWS: usize = 50;
 
 type Order = fn(&Volume, &Volume) -> Ordering;
 
