@@ -24,24 +24,32 @@ use crate::roster::RosterRefusal;
 use crate::security::SecurityRefusal;
 use crate::snapshot_groups::SnapshotGroupRefusal;
 use crate::snapshots::SnapshotRefusal;
+use crate::stored::Stored;
 use crate::trash::TrashRefusal;
 
 /// The kind of a refusal; each is the gRPC status code of the same name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub enum RefusalCode {
     /// The command is invalid in any state.
+    #[stored(1)]
     InvalidArgument,
     /// The named object does not exist.
+    #[stored(2)]
     NotFound,
     /// The object exists, with different parameters.
+    #[stored(3)]
     AlreadyExists,
     /// The cluster must be changed first.
+    #[stored(4)]
     FailedPrecondition,
     /// A limit or the space is used up.
+    #[stored(5)]
     ResourceExhausted,
     /// The state that the caller saw has changed: read it again.
+    #[stored(6)]
     Aborted,
     /// A size does not fit the object that it refers to.
+    #[stored(7)]
     OutOfRange,
 }
 

@@ -17,7 +17,6 @@ mod boots;
 pub mod changes;
 mod codec;
 mod command;
-mod command_codec;
 pub mod disks;
 pub mod domains;
 mod error;
@@ -37,7 +36,6 @@ mod records;
 mod recovery;
 pub mod replay;
 mod replica_table;
-mod reply_codec;
 pub mod requests;
 pub mod roster;
 pub mod security;
@@ -48,12 +46,12 @@ pub mod snapshot_groups;
 mod snapshots;
 mod state;
 pub mod stops;
+mod stored;
 pub mod trash;
 mod validate;
 mod volumes;
-mod wire;
 
-pub use codec::{StateError, StateProblem};
+pub use codec::{ReplyError, StateError, StateProblem};
 pub use command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, READER_VERSION,
     RegisterNode,
@@ -66,7 +64,6 @@ pub use records::{
     Lease, LeaseMode, LeaseOwner, Node, NodeState, Pool, PoolSpace, PoolState, Replica,
     ReplicaState, Volume, VolumePhase,
 };
-pub use reply_codec::ReplyError;
 pub use snapshots::{
     Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Flatten, FlattenVolume, Listing,
     Rewrites, RewritesApplied, Rollback, RollbackPhase, RollbackVolume, Snapshot, SnapshotContent,

@@ -10,6 +10,7 @@ use ballast_block::{GroupId, PoolId, ReplicaId};
 use crate::records::{Replica, ReplicaState};
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
+use crate::stored::{Record, StateProblem, Stored, load_distinct};
 
 /// It reads like a map. A replica counts until it is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +111,20 @@ impl ReplicaTable {
 
     fn load(&mut self, pool: PoolId) -> &mut Load {
         self.loads.get_mut(&pool).expect("it has a replica")
+    }
+}
+
+impl Stored for ReplicaTable {
+    type Record = Vec<Record<Replica>>;
+
+    fn store(&self) -> Self::Record {
+        self.values().map(Replica::store).collect()
+    }
+
+    fn load(records: Self::Record) -> Result<Self, StateProblem> {
+        let mut table = Self::default();
+        load_distinct(records, |replica| table.insert(replica))?;
+        Ok(table)
     }
 }
 

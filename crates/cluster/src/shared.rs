@@ -8,6 +8,12 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shared<T: Eq>(Arc<T>);
 
+impl<T: Eq> Shared<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self(Arc::new(value))
+    }
+}
+
 impl<T: Eq> Deref for Shared<T> {
     type Target = T;
 

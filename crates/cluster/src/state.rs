@@ -8,6 +8,7 @@ use ballast_block::{
 };
 
 use crate::backups::{self, Backups};
+use crate::codec::{AddedByEncode, SnapshotReply};
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::keys::Keys;
@@ -21,6 +22,7 @@ use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::snapshot_groups::{self, SnapshotGroups};
 use crate::snapshots::{Snapshot, rewrites};
+use crate::stored::{ByKey, Stored};
 use crate::{attributes, changes, disks, keys, roster, security, stops, trash};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
@@ -31,80 +33,124 @@ pub(crate) const FIRST_GROUP: u64 = 1;
 pub(crate) const FIRST_REPLICA: u64 = 1000;
 
 /// The replicated state of the cluster group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[stored(after_load = ClusterState::with_indexes)]
 pub struct ClusterState {
+    #[stored(2, bytes)]
     pub(crate) cluster: ClusterId,
+    #[stored(3, uint64)]
     pub(crate) generation: u64,
+    #[stored(4, uint64)]
     pub(crate) revision: u64,
+    #[stored(11, uint32)]
     pub(crate) level: Level,
+    #[stored(5, uint64)]
     pub(crate) next_group: u64,
+    #[stored(6, uint64)]
     pub(crate) next_replica: u64,
+    #[stored(7, message, repeated, with = ByKey)]
     pub(crate) nodes: Shared<BTreeMap<NodeId, Node>>,
     /// The ids of the nodes that were removed. None is ever used again.
+    #[stored(12, uint32, repeated)]
     pub(crate) removed: Shared<BTreeSet<NodeId>>,
     /// The revision at which maintenance was last granted, or a pool lost.
+    #[stored(13, uint64)]
     pub(crate) weakened_at: u64,
+    #[stored(14, message, omit_default)]
     pub(crate) notices: Shared<Notices>,
+    #[stored(15, bool)]
     pub(crate) is_planner_paused: bool,
+    #[stored(18, uint64)]
     pub(crate) keep_deleted_seconds: u64,
+    #[stored(16, message, omit_default)]
     pub(crate) security: Shared<Rules>,
+    #[stored(17, message, repeated, with = ByKey)]
     pub(crate) keys: Shared<Keys>,
+    #[stored(21, message, omit_default)]
     pub(crate) erasures: Shared<Erasures>,
+    #[stored(19, message, omit_default)]
     pub(crate) backups: Backups,
+    #[stored(20, message, repeated)]
     pub(crate) snapshot_groups: SnapshotGroups,
+    #[stored(8, message, repeated, with = ByKey)]
     pub(crate) pools: Shared<BTreeMap<PoolId, Pool>>,
+    #[stored(9, message, repeated, with = AddedByEncode)]
     pub(crate) volumes: SharedMap<VolumeId, Volume>,
+    #[stored(10, message, repeated)]
     pub(crate) replicas: ReplicaTable,
     /// Derived from `volumes`: the names in use.
+    #[stored(skip)]
     pub(crate) names: SharedMap<String, VolumeId>,
     /// Derived from `volumes`.
+    #[stored(skip)]
     pub(crate) volume_groups: SharedMap<GroupId, VolumeId>,
     /// Derived from `volumes`: the volume of every snapshot.
+    #[stored(skip)]
     pub(crate) snapshot_volumes: SharedMap<SnapshotId, VolumeId>,
     /// Derived from `volumes`: the names of the listed snapshots.
+    #[stored(skip)]
     pub(crate) snapshot_names: SharedMap<String, SnapshotId>,
 }
 
 /// The result of a command.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 #[allow(clippy::large_enum_variant, reason = "a reply lives for one call")]
 pub enum Reply {
     /// The command took effect, now or earlier.
+    #[stored(1)]
     Done,
     /// The volume that was created, resized, leased, or existed already, as it is now. Encoding
     /// the reply leaves out its snapshots.
+    #[stored(2, message)]
     Volume(Volume),
     /// The snapshot that was asked for, leased, or existed already, as it is now.
+    #[stored(8, message, with = SnapshotReply)]
     Snapshot(Snapshot),
     /// The cluster knows a later start of the pool; nothing was changed. If the reporting process
     /// is still alive, its pool was rolled back. It confirms that by repeating its report with
     /// `known`.
-    PoolOlder { known: PoolStart },
+    #[stored(7)]
+    PoolOlder {
+        #[stored(1, uint64; 2, fixed64)]
+        known: PoolStart,
+    },
     /// The pool's contents were rolled back: it and its replicas are lost. Its node must not use
     /// it; a new pool may be made on its disk.
+    #[stored(3)]
     PoolRolledBack {
+        #[stored(1, bytes)]
         pool: PoolId,
         /// The newest start that the cluster knows.
+        #[stored(2, uint64)]
         known: u64,
         /// The start that was reported.
+        #[stored(3, uint64)]
         reported: u64,
         /// Its lost replicas, including those lost earlier.
+        #[stored(4, uint64)]
         lost: Vec<ReplicaId>,
     },
     /// The pool is abandoned. Its replacement must be formatted with this cluster group member.
+    #[stored(5)]
     Replacing {
         /// The id of the node's next member of the cluster group.
+        #[stored(1, uint64)]
         member: ReplicaId,
     },
     /// The pool is abandoned. It is not on shard 0, so its replacement has no cluster group member.
+    #[stored(6)]
     Abandoned,
     /// A machine may format its first pool with these ids.
+    #[stored(9)]
     Joined {
+        #[stored(1, uint32)]
         node: NodeId,
         /// Its member of the cluster group.
+        #[stored(2, uint64)]
         member: ReplicaId,
     },
     /// Nothing was changed.
+    #[stored(4, message)]
     Refused(Refusal),
 }
 

@@ -101,7 +101,7 @@ fn a_new_disk_takes_the_place_of_a_retired_one_once_that_is_empty() {
     let place = |from, to| Wish::Place { from: NodeId(3).at(ShardId(from)), to };
     begin(&mut state, 1, place(0, old));
     switch(&mut state, 1);
-    checked(&mut state, Command::Disk(old, DiskChange::Retire));
+    checked(&mut state, Command::Disk(old, DiskChange::Retired(true)));
     refusal_of(&mut state, start(3, 1, new, 1 << 30));
 
     for step in 0..2 {
@@ -120,7 +120,7 @@ fn a_new_disk_takes_the_place_of_a_retired_one_once_that_is_empty() {
 #[test]
 fn no_maintenance_waits_for_a_disk_that_was_retired_and_taken_out() {
     let mut state = cluster(&[2, 1, 1], 1 << 30, 6);
-    checked(&mut state, Command::Disk(id_of(1, 1), DiskChange::Retire));
+    checked(&mut state, Command::Disk(id_of(1, 1), DiskChange::Retired(true)));
     let grant = crate::stops::grant(&state, &[1], 9);
     checked(&mut state, grant);
     let awaited = &state.node(NodeId(1)).unwrap().maintenance.as_ref().unwrap().awaited;

@@ -94,10 +94,10 @@ fn a_new_volume_takes_a_slow_or_failing_disk_last_and_a_retired_one_never() {
         change(&mut state, 1, mark);
         state.apply(create("first", 1, 3));
         assert_eq!(nodes(&state, 1), [2, 3, 4].into());
-        change(&mut state, 2, DiskChange::Retire);
+        change(&mut state, 2, DiskChange::Retired(true));
         state.apply(create("second", 2, 3));
         assert_eq!(nodes(&state, 2), [1, 3, 4].into());
-        change(&mut state, 3, DiskChange::Retire);
+        change(&mut state, 3, DiskChange::Retired(true));
         assert!(refusal_of(&mut state, create("third", 3, 3)).contains("not retired"));
     }
 }
@@ -131,7 +131,7 @@ fn slow_is_better_than_failing_and_that_than_absent() {
 
 #[test]
 fn a_bad_disk_keeps_no_last_replica_and_is_no_successor_of_a_dead_node() {
-    for mark in [SLOW, FAILING, DiskChange::Retire] {
+    for mark in [SLOW, FAILING, DiskChange::Retired(true)] {
         let mut state = with_rewrites(4);
         change(&mut state, 4, mark);
         let dead = Command::Roster(RosterCommand::Leave { node: NodeId(3), dead: true });
@@ -151,10 +151,10 @@ fn only_an_administrator_takes_back_that_a_disk_is_failing() {
     }
     let moved = |state: &ClusterState| plan(state, &volume(state, 1), to(1, 4), &all_well());
     assert!(moved(&state).unwrap_err().to_string().contains("failing or retired"));
-    change(&mut state, 4, DiskChange::Keep);
+    change(&mut state, 4, DiskChange::Retired(false));
     assert!(moved(&state).is_ok());
     state.apply(report(4, PoolState::Lost, 1 << 30, 0));
-    refusal_of(&mut state, Command::Disk(pool_id(4), DiskChange::Retire));
+    refusal_of(&mut state, Command::Disk(pool_id(4), DiskChange::Retired(true)));
 }
 
 #[test]

@@ -437,10 +437,10 @@ fn disks_v11() {
         (1, nvme),
         (2, ssd),
         (3, hdd),
-        (1, DiskChange::Keep),
+        (1, DiskChange::Retired(false)),
         (2, SLOW),
         (3, FAILING),
-        (3, DiskChange::Retire),
+        (3, DiskChange::Retired(true)),
     ];
     let mut commands = Vec::from_iter(changes.map(|(pool, it)| Command::Disk(pool_id(pool), it)));
     commands.push(on(DiskClass::Nvme, create("fast", 2, 1)));

@@ -248,7 +248,7 @@ fn space_is_balanced_from_ten_points_down_to_five_and_never_moved_back() {
 
 #[test]
 fn a_retired_or_failing_pool_is_drained_until_it_is_kept() {
-    for mark in [DiskChange::Retire, FAILING] {
+    for mark in [DiskChange::Retired(true), FAILING] {
         let mut model = Model::new("a a a a a a", &[1]);
         for (pool, mark) in [(3, mark), (4, mark), (5, SLOW)] {
             change(&mut model.state, pool, mark);
@@ -259,7 +259,7 @@ fn a_retired_or_failing_pool_is_drained_until_it_is_kept() {
         assert_eq!((to, motive), (Some(first(6)), Motive::Drain));
         change(&mut model.state, 6, mark);
         assert_eq!(model.plan()[0].to, Some(first(5)), "a slow disk is better than none");
-        change(&mut model.state, 6, DiskChange::Keep);
+        change(&mut model.state, 6, DiskChange::Retired(false));
         open(&mut model.state, command);
         assert_eq!(model.turn(), Turn::Runs);
         let new = volume(&model.state, 1).joining()[0];
@@ -267,7 +267,7 @@ fn a_retired_or_failing_pool_is_drained_until_it_is_kept() {
             ballast_cluster::changes::replaces_failing_disk(&model.state, new),
             mark == FAILING
         );
-        change(&mut model.state, 3, DiskChange::Keep);
+        change(&mut model.state, 3, DiskChange::Retired(false));
         let cancel = volume(&model.state, 1).change_command(Step::Cancel(Cause::NotNeeded));
         assert_eq!(model.turn(), Turn::Due(cancel));
     }
@@ -280,7 +280,7 @@ fn an_only_replica_leaves_a_failing_disk_only_when_that_is_retired() {
     ready_volume(&mut model.state, "only", 1, 1);
     change(&mut model.state, 1, FAILING);
     assert_eq!(model.turn(), Turn::Held(Hold::LastCopy));
-    change(&mut model.state, 1, DiskChange::Retire);
+    change(&mut model.state, 1, DiskChange::Retired(true));
     assert_matches!(model.turn(), Turn::Due(_));
 }
 

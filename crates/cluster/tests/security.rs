@@ -48,9 +48,9 @@ fn revocations_are_bounded_and_can_be_forgotten() {
 #[test]
 fn security_v11() {
     let mut state = with_rewrites(3);
-    let rules = Traffic::ALL.map(|it| (it, true)).into_iter().chain([(Traffic::Admin, false)]);
-    let mut commands =
-        Vec::from_iter(rules.map(|(it, on)| Command::Security(RuleChange::Require(it, on))));
+    let required = Traffic::ALL.map(RuleChange::Require).into_iter();
+    let rules = required.chain([RuleChange::Allow(Traffic::Admin)]);
+    let mut commands = Vec::from_iter(rules.map(Command::Security));
     commands.extend([revoke("host/a", 5), revoke("host/b", 6), readmit("host/b", 6, 7)]);
     assert!(commands.iter().all(|command| command.min_reader() == 11));
     commands.iter().for_each(|command| _ = state.apply(command.clone()));

@@ -3,36 +3,68 @@
 //! Attributes act as soon as a serving node sees them. Another number of replicas or class of disks
 //! is only stored here, as a goal for `crates/cluster/src/planner/goals.rs`.
 
-pub(crate) mod wire;
-
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::attributes::{AttributeChanges, Attributes, Limits};
 use ballast_block::{DiskClass, VolumeId};
+use prost::Message;
 use thiserror::Error;
 
-pub use self::wire::Claim;
 use crate::changes::{ChangeRefusal, Motive, check_count, clones_of, source_of};
 use crate::disks::DiskRefusal;
 use crate::error::{Refusal, RefusalCode};
 use crate::health::handle;
+use crate::limits::CLAIM_BYTES_MAX;
 use crate::records::{Node, Pool, PoolState, Volume};
 use crate::roster::Duty;
 use crate::state::{ClusterState, Outcome, Reply};
+use crate::stored::{Form, StateProblem, Stored, ZeroIsNone, stored_as};
 
 /// What a volume's user has said of it, beyond its size and where it lies.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Profile {
     /// Its limits, and its time in the trash.
+    #[stored(1, map = "int32, uint64")]
     pub attributes: Attributes,
     /// The Kubernetes claim that it was made for.
+    #[stored(2, message)]
     pub claim: Option<Box<Claim>>,
     /// The names of its schedules, which need not exist.
+    #[stored(3, string)]
     pub schedules: BTreeSet<String>,
 }
 
+/// What it takes to make a volume's PersistentVolume and claim again. Nothing here acts on it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Claim {
+    #[prost(string, tag = "1")]
+    pub namespace: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(string, tag = "3")]
+    pub storage_class: String,
+    #[prost(string, repeated, tag = "4")]
+    pub access_modes: Vec<String>,
+    #[prost(bool, tag = "5")]
+    pub block: bool,
+    #[prost(string, tag = "6")]
+    pub fs_type: String,
+    #[prost(string, repeated, tag = "7")]
+    pub mount_options: Vec<String>,
+}
+
+impl Claim {
+    /// Whether it is short enough to be kept.
+    pub fn fits(&self) -> bool {
+        self.encoded_len() <= CLAIM_BYTES_MAX
+    }
+}
+
+stored_as!(Claim);
+
 /// What the planner has yet to bring about for a volume.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
+#[stored(flatten)]
 pub struct Goal {
     /// That many replicas.
     pub replicas: Option<u32>,
@@ -41,25 +73,66 @@ pub struct Goal {
 }
 
 /// See [`crate::Command::ModifyVolume`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct ModifyVolume {
+    #[stored(1, bytes)]
     pub volume: VolumeId,
     /// The state's revision that the sender saw, so that a late command undoes no later one.
+    #[stored(2, uint64)]
     pub seen_revision: u64,
     /// What changes.
+    #[stored(3, map = "int32, uint64"; 4, uint32, optional; 5, enumeration, optional)]
     pub to: Modification,
 }
 
 /// What is absent stays as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+#[stored(flatten)]
 pub struct Modification {
     /// New attributes.
+    #[stored(with = ZeroResets)]
     pub attributes: AttributeChanges,
     /// 1, 3 or 5.
     pub replicas: Option<u32>,
     /// The new [`Volume::disks`].
+    #[stored(with = ZeroResets)]
     pub disks: Option<Option<DiskClass>>,
 }
+
+/// Stores a request to reset a setting as the value 0.
+pub(crate) struct ZeroResets;
+
+impl Form<AttributeChanges> for ZeroResets {
+    type Record = BTreeMap<i32, u64>;
+
+    fn store(changes: &AttributeChanges) -> Self::Record {
+        changes
+            .iter()
+            .map(|(attribute, value)| (attribute.store(), ZeroIsNone::store(value)))
+            .collect()
+    }
+
+    fn load(record: Self::Record) -> Result<AttributeChanges, StateProblem> {
+        let change = |(number, value)| Ok((Stored::load(number)?, ZeroIsNone::load(value)?));
+        record.into_iter().map(change).collect()
+    }
+}
+
+impl Form<Option<Option<DiskClass>>> for ZeroResets {
+    type Record = Option<i32>;
+
+    fn store(disks: &Option<Option<DiskClass>>) -> Self::Record {
+        disks.as_ref().map(ZeroIsNone::store)
+    }
+
+    fn load(record: Self::Record) -> Result<Option<Option<DiskClass>>, StateProblem> {
+        record.map(ZeroIsNone::load).transpose()
+    }
+}
+
+stored_as!(Attributes => BTreeMap<i32, u64>, |all| ZeroResets::store(&all.changes()), |record| {
+    Ok(Self::from(&ZeroResets::load(record)?))
+});
 
 /// Why a volume does not get the attributes that were asked for.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

@@ -1,14 +1,12 @@
-//! The commands about repositories, jobs and schedules. Protobuf, frozen like `crate::wire`.
+//! The commands about repositories, jobs and schedules. Protobuf, frozen like all stored forms.
 
 use prost::{Message, Oneof};
 
 use super::named::Release;
 use super::orphans::Orphan;
 use super::standby::StandbyCommand;
-use super::{CheckWork, End, Found, Holder, Id, Job, Progress, RestoreVolume, Schedule, Work};
-use crate::codec::StateProblem;
-use crate::command::CommandError;
-use crate::wire;
+use super::{CheckWork, End, Found, Holder, Id, Job, Progress, Schedule, Work};
+use crate::stored::{StateProblem, Stored};
 
 #[derive(Clone, PartialEq, Eq, Oneof)]
 #[allow(clippy::large_enum_variant, reason = "a command has it in a box")]
@@ -178,24 +176,14 @@ pub struct BackupRecord {
     pub command: Option<BackupCommand>,
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub struct RestoreRecord {
-    #[prost(message, required, tag = "1")]
-    pub create: wire::CreateVolume,
-    #[prost(message, required, tag = "2")]
-    pub job: Job,
-    #[prost(string, tag = "3")]
-    pub asked: String,
-    #[prost(uint64, tag = "4")]
-    pub max_age_seconds: u64,
-    #[prost(message, optional, tag = "5")]
-    pub request: Option<Id>,
-}
+impl Stored for BackupCommand {
+    type Record = BackupRecord;
 
-impl TryFrom<BackupRecord> for BackupCommand {
-    type Error = StateProblem;
+    fn store(&self) -> BackupRecord {
+        BackupRecord { command: Some(self.clone()) }
+    }
 
-    fn try_from(record: BackupRecord) -> Result<Self, StateProblem> {
+    fn load(record: BackupRecord) -> Result<Self, StateProblem> {
         match record.command {
             Some(Self::Ask(Ask { job: Job { work, .. }, .. }))
                 if !matches!(work, Some(Work::Backup(_) | Work::Edit(_) | Work::Check(_))) =>
@@ -206,26 +194,6 @@ impl TryFrom<BackupRecord> for BackupCommand {
                 Err(StateProblem::UnknownNumber)
             }
             Some(command) => Ok(command),
-        }
-    }
-}
-
-impl From<RestoreVolume> for RestoreRecord {
-    fn from(RestoreVolume { create, job, asked, max_age_seconds, request }: RestoreVolume) -> Self {
-        Self { create: create.into(), job, asked, max_age_seconds, request }
-    }
-}
-
-impl TryFrom<RestoreRecord> for RestoreVolume {
-    type Error = CommandError;
-
-    fn try_from(record: RestoreRecord) -> Result<Self, CommandError> {
-        let RestoreRecord { create, job, asked, max_age_seconds, request } = record;
-        match job.work {
-            Some(Work::Restore(_) | Work::Follow(_)) => {
-                Ok(Self { create: create.try_into()?, job, asked, max_age_seconds, request })
-            }
-            _ => Err(CommandError::Malformed("its job is no restore")),
         }
     }
 }

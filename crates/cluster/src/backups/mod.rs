@@ -32,7 +32,6 @@ pub use self::records::{
 };
 pub use self::refusal::BackupRefusal;
 pub use self::restores::{RestoreVolume, check_request, check_same};
-use crate::codec::StateProblem;
 use crate::error::Refusal;
 use crate::limits::{JOB_TEXT_BYTES_MAX, REPOSITORIES_MAX};
 use crate::records::Volume;
@@ -40,6 +39,7 @@ use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::snapshots::SnapshotPhase;
 use crate::state::{self, ClusterState};
+use crate::stored::{StateProblem, Stored};
 use crate::validate::is_name;
 
 /// The part of the state that belongs to no volume.
@@ -137,19 +137,6 @@ impl Backups {
         self.jobs().find(|it| it.id == id)
     }
 
-    /// `None` while there is nothing, so that the state keeps its older form.
-    pub(crate) fn record(&self) -> Option<BackupsRecord> {
-        let repository = |(name, id): (&String, &Id)| Repository { name: name.clone(), id: *id };
-        (*self != Self::default()).then(|| BackupsRecord {
-            repositories: self.repositories.iter().map(repository).collect(),
-            schedules: self.schedules.values().cloned().collect(),
-            jobs: self.jobs().cloned().collect(),
-            last_job: self.last_job,
-            named: self.named.values().cloned().collect(),
-            orphans: self.orphans.values().cloned().collect(),
-        })
-    }
-
     pub(crate) fn length_at_most(&self) -> usize {
         /// Tags and lengths around one record.
         const FRAME_BYTES: usize = 8;
@@ -162,10 +149,22 @@ impl Backups {
     }
 }
 
-impl TryFrom<BackupsRecord> for Backups {
-    type Error = StateProblem;
+impl Stored for Backups {
+    type Record = BackupsRecord;
 
-    fn try_from(record: BackupsRecord) -> Result<Self, StateProblem> {
+    fn store(&self) -> BackupsRecord {
+        let repository = |(name, id): (&String, &Id)| Repository { name: name.clone(), id: *id };
+        BackupsRecord {
+            repositories: self.repositories.iter().map(repository).collect(),
+            schedules: self.schedules.values().cloned().collect(),
+            jobs: self.jobs().cloned().collect(),
+            last_job: self.last_job,
+            named: self.named.values().cloned().collect(),
+            orphans: self.orphans.values().cloned().collect(),
+        }
+    }
+
+    fn load(record: BackupsRecord) -> Result<Self, StateProblem> {
         let mut backups = Self { last_job: record.last_job, ..Self::default() };
         backups.repositories.extend(record.repositories.into_iter().map(|it| (it.name, it.id)));
         backups.schedules.extend(record.schedules.into_iter().map(|it| (it.name.clone(), it)));

@@ -1,4 +1,4 @@
-//! What the state knows of backups. Protobuf, frozen like `crate::wire`.
+//! What the state knows of backups. Protobuf, frozen like all stored forms.
 
 use ballast_block::{ClusterId, SnapshotId, VolumeId};
 use prost::{Enumeration, Message, Oneof};
@@ -7,6 +7,9 @@ use uuid::Uuid;
 use super::standby::{FollowWork, PromoteWork, Standby};
 use super::together::Together;
 use crate::snapshots::SnapshotContent;
+use crate::stored::stored_as;
+
+stored_as!(Id, Job, VolumeBackups);
 
 /// A UUID. As two numbers it can't have a wrong length.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]

@@ -17,24 +17,38 @@ use crate::limits::SNAPSHOT_POOL_PERCENT_MAX;
 use crate::records::{Lease, LeaseMode, LeaseOwner, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::SnapshotRefusal;
 use crate::state::{self, ClusterState, Reply};
+use crate::stored::{StateProblem, Stored};
 use crate::{placement, requests, validate};
 
 /// The host of a restore's lease.
 pub(super) const HOST: &str = "backup-worker";
 
 /// See [`crate::Command::RestoreVolume`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[stored(after_load = RestoreVolume::check_work)]
 pub struct RestoreVolume {
     /// The new volume.
+    #[stored(1, message)]
     pub create: CreateVolume,
     /// A restore, or a standby's first job. Apply fills in the volume.
+    #[stored(2, message)]
     pub job: Job,
     /// The backup as it was asked for, to recognise a repeated request.
+    #[stored(3, string)]
     pub asked: String,
     /// For a standby: [`Standby::max_age_seconds`].
+    #[stored(4, uint64)]
     pub max_age_seconds: u64,
     /// See [`crate::requests`].
+    #[stored(5, message)]
     pub request: Option<Id>,
+}
+
+impl RestoreVolume {
+    fn check_work(self) -> Result<Self, StateProblem> {
+        let is_restore = matches!(self.job.work, Some(Work::Restore(_) | Work::Follow(_)));
+        is_restore.then_some(self).ok_or(StateProblem::JobMismatch)
+    }
 }
 
 pub(crate) fn begin(

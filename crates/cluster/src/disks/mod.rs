@@ -4,7 +4,6 @@
 //! That only steers placement, the planner and leaders. No replica counts for less because of it.
 
 mod refusal;
-pub(crate) mod wire;
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{DiskClass, NodeShard, PoolId};
@@ -13,17 +12,22 @@ pub use self::refusal::DiskRefusal;
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState};
 use crate::state::{ClusterState, Outcome};
+use crate::stored::Stored;
 
 /// A pool's disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Disk {
     /// Its kind, if its node can tell.
+    #[stored(1, enumeration)]
     pub class: Option<DiskClass>,
     /// What its node has found.
+    #[stored(2, enumeration)]
     pub condition: Condition,
     /// An administrator wants the pool emptied.
+    #[stored(3, bool)]
     pub is_retired: bool,
     /// The most replicas that its pool holds, if its node has reported a lower limit than usual.
+    #[stored(4, uint32)]
     pub replica_limit: Option<u32>,
 }
 
@@ -50,30 +54,35 @@ impl Disk {
 }
 
 /// How well a disk works, short of failing a write; the best first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Stored)]
 pub enum Condition {
     /// Nothing is known against it.
     #[default]
+    #[stored(1)]
     Sound,
     /// Its writes take much longer than its partners'.
+    #[stored(2)]
     Slow,
     /// Its reads have failed in several places. Only an administrator takes that back.
+    #[stored(3)]
     Failing,
 }
 
 /// A change of what is known of a pool's disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub enum DiskChange {
     /// From its node: its class.
+    #[stored(2, enumeration)]
     Class(DiskClass),
     /// From its node: its condition.
+    #[stored(3, enumeration)]
     Condition(Condition),
     /// From its node: the most replicas that its pool holds, which depends on the pool's size.
+    #[stored(5, uint32)]
     ReplicasMax(u32),
-    /// Has the pool emptied.
-    Retire,
-    /// Ends that, and forgets the disk's condition.
-    Keep,
+    /// True has the pool emptied. False ends that, and forgets the disk's condition.
+    #[stored(4, bool)]
+    Retired(bool),
 }
 
 /// Whether a shard's pool is slow or failing, so that others should lead.
@@ -97,8 +106,8 @@ pub(crate) fn apply(
         DiskChange::Condition(_) if disk.condition == Condition::Failing => {}
         DiskChange::Condition(condition) => disk.condition = condition,
         DiskChange::ReplicasMax(most) => disk.replica_limit = Some(most),
-        DiskChange::Retire => disk.is_retired = true,
-        DiskChange::Keep => (disk.is_retired, disk.condition) = (false, Condition::Sound),
+        DiskChange::Retired(true) => disk.is_retired = true,
+        DiskChange::Retired(false) => (disk.is_retired, disk.condition) = (false, Condition::Sound),
     }
     Ok(Outcome::done(*disk != before))
 }

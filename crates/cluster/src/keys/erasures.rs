@@ -8,36 +8,55 @@
 use std::collections::BTreeMap;
 
 use ballast_block::{Feature, PoolId, VolumeId};
-use prost::Message;
 
-use crate::codec::{StateProblem, id_bytes};
 use crate::records::{Pool, PoolState, Replica, Volume};
 use crate::state::ClusterState;
+use crate::stored::{Stored, entries};
 
 /// The erasures that are due. Each is named by the revision of the state that asked for it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Erasures {
+    #[stored(1, message, repeated, with = DueByVolume)]
     volumes: BTreeMap<VolumeId, Due>,
     /// For each pool, the oldest [`Due::everywhere`] that it has not carried out. A list of all
     /// pools for each volume would grow with their product.
+    #[stored(2, message, repeated, with = RevisionByPool)]
     oldest_due: BTreeMap<PoolId, u64>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
+#[stored(flatten)]
 struct Due {
     /// The pools that have had a replica since the rekey.
+    #[stored(with = RevisionByPool)]
     pools: BTreeMap<PoolId, u64>,
     /// Present if the volume had moved before, from pools that are not on record.
     everywhere: Option<u64>,
 }
 
+entries!(RevisionByPool(
+    #[stored(1, bytes)]
+    PoolId,
+    #[stored(2, uint64)]
+    u64
+));
+entries!(DueByVolume(
+    #[stored(1, bytes)]
+    VolumeId,
+    #[stored(2, message, repeated; 3, uint64, optional)]
+    Due,
+));
+
 /// A pool's report that it has erased its dead data.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Erased {
+    #[stored(1, bytes)]
     pub pool: PoolId,
     /// It has carried out nothing that a later revision of the state has asked for.
+    #[stored(2, uint64)]
     pub revision: u64,
     /// The volumes of which it needed no plain version when it began.
+    #[stored(3, bytes)]
     pub volumes: Vec<VolumeId>,
 }
 
@@ -162,69 +181,4 @@ pub(crate) fn note_erased(state: &mut ClusterState, erased: &Erased) -> bool {
         *due != Due::default()
     });
     true
-}
-
-/// [`Erasures`] in the state. Frozen like `crate::wire`.
-#[derive(Clone, PartialEq, Message)]
-pub struct ErasuresRecord {
-    #[prost(message, repeated, tag = "1")]
-    volumes: Vec<DueRecord>,
-    #[prost(message, repeated, tag = "2")]
-    oldest_due: Vec<PoolSinceRecord>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct DueRecord {
-    #[prost(bytes = "vec", tag = "1")]
-    volume: Vec<u8>,
-    #[prost(message, repeated, tag = "2")]
-    pools: Vec<PoolSinceRecord>,
-    #[prost(uint64, optional, tag = "3")]
-    everywhere: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct PoolSinceRecord {
-    #[prost(bytes = "vec", tag = "1")]
-    pool: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    since: u64,
-}
-
-fn encode_pools(pools: &BTreeMap<PoolId, u64>) -> Vec<PoolSinceRecord> {
-    let record =
-        |(pool, &since): (&PoolId, _)| PoolSinceRecord { pool: pool.as_bytes().to_vec(), since };
-    pools.iter().map(record).collect()
-}
-
-fn decode_pools(records: &[PoolSinceRecord]) -> Result<BTreeMap<PoolId, u64>, StateProblem> {
-    records.iter().map(|it| Ok((PoolId::from_bytes(id_bytes(&it.pool)?), it.since))).collect()
-}
-
-impl ErasuresRecord {
-    /// `None` while nothing is due.
-    pub fn of(erasures: &Erasures) -> Option<Self> {
-        let record = |(volume, due): (&VolumeId, &Due)| DueRecord {
-            volume: volume.as_bytes().to_vec(),
-            pools: encode_pools(&due.pools),
-            everywhere: due.everywhere,
-        };
-        (*erasures != Erasures::default()).then(|| Self {
-            volumes: erasures.volumes.iter().map(record).collect(),
-            oldest_due: encode_pools(&erasures.oldest_due),
-        })
-    }
-}
-
-impl TryFrom<ErasuresRecord> for Erasures {
-    type Error = StateProblem;
-
-    fn try_from(record: ErasuresRecord) -> Result<Self, StateProblem> {
-        let due = |it: &DueRecord| {
-            let due = Due { pools: decode_pools(&it.pools)?, everywhere: it.everywhere };
-            Ok((VolumeId::from_bytes(id_bytes(&it.volume)?), due))
-        };
-        let volumes = record.volumes.iter().map(due).collect::<Result<_, StateProblem>>()?;
-        Ok(Self { volumes, oldest_due: decode_pools(&record.oldest_due)? })
-    }
 }

@@ -4,19 +4,19 @@
 //! (`crates/volume/src/keys.rs`). Its leader looks here whenever the snapshot revision rises.
 
 pub mod erasures;
-pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 
 use ballast_block::key::is_key_name;
 use ballast_block::{Feature, KeyId, VolumeId};
+use prost::Message;
 use thiserror::Error;
 
 use self::erasures::Erased;
-pub use self::wire::KeyV1;
 use crate::error::{Refusal, RefusalCode};
 use crate::records::{Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
+use crate::stored::{Keyed, Stored, stored_as};
 
 /// Names of wrapping keys. None is ever forgotten, and each change of the state compares them.
 const KEYS_MAX: usize = 256;
@@ -24,62 +24,114 @@ const KEYS_MAX: usize = 256;
 /// The wrapping keys, by name.
 pub type Keys = BTreeMap<String, Key>;
 
+/// A [`KeyId`] in the state and in reports.
+#[derive(Clone, PartialEq, Message)]
+pub struct KeyV1 {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(uint32, tag = "2")]
+    version: u32,
+    #[prost(fixed64, tag = "3")]
+    fingerprint: u64,
+}
+
+impl KeyV1 {
+    /// The key that it names.
+    pub fn id(&self) -> KeyId {
+        KeyId { name: self.name.clone(), version: self.version, fingerprint: self.fingerprint }
+    }
+}
+
+impl From<KeyId> for KeyV1 {
+    fn from(KeyId { name, version, fingerprint }: KeyId) -> Self {
+        Self { name, version, fingerprint }
+    }
+}
+
+stored_as!(KeyId => KeyV1, |id| id.clone().into(), |record| Ok(record.id()));
+
 /// The version of a wrapping key that wraps data keys from now on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Key {
+    #[stored(1, message)]
     pub id: KeyId,
     /// An administrator has shown a copy of it.
+    #[stored(2, bool)]
     pub is_saved: bool,
 }
 
+impl Keyed for Key {
+    type Key = String;
+
+    fn key(&self) -> String {
+        self.id.name.clone()
+    }
+}
+
 /// That a volume is to be encrypted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Encryption {
     /// The name of its wrapping key.
+    #[stored(1, string)]
     pub key: String,
     /// The state's revision that asked for its newest data key.
+    #[stored(2, uint64)]
     pub asked: u64,
     /// It was created so, and its log takes no plain write. Never changes.
+    #[stored(3, bool)]
     pub from_birth: bool,
 }
 
 /// A command about keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum KeyCommand {
     /// Makes that version the one in use. A no-op unless it is higher.
+    #[stored(1, message)]
     Use(KeyId),
     /// Notes that a copy of that version is kept. A no-op unless it is the one in use.
+    #[stored(2, message)]
     Confirm(KeyId),
     /// Has these volumes' leaders wrap their data keys with the version in use.
-    Rewrap(Vec<VolumeId>),
+    #[stored(3)]
+    Rewrap(#[stored(1, bytes)] Vec<VolumeId>),
     /// Asks for a new data key, and for all blocks to be written under it. Returns the volume.
+    #[stored(4, message)]
     Rekey(Rekey),
     /// A leader reports a data key whose request a recovery has lost. A no-op if it is on record.
+    #[stored(5, message)]
     Restore(Restore),
     /// A pool reports that it has erased plain data. A no-op unless that was due.
+    #[stored(6, message)]
     Erased(Erased),
 }
 
 /// See [`KeyCommand::Restore`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Restore {
+    #[stored(1, bytes)]
     pub volume: VolumeId,
     /// What wraps its data keys.
+    #[stored(2, message)]
     pub key: KeyId,
     /// See [`Encryption::asked`].
+    #[stored(3, uint64)]
     pub asked: u64,
 }
 
 /// See [`KeyCommand::Rekey`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Rekey {
     /// The volume, which may be plain.
+    #[stored(1, bytes)]
     pub volume: VolumeId,
     /// The name of its wrapping key from now on.
+    #[stored(2, string)]
     pub key: String,
     /// The [`Encryption::asked`] that the caller saw. If it has changed, this is a repetition.
+    #[stored(3, uint64)]
     pub seen: Option<u64>,
     /// For a clone, which is flattened too: see [`crate::FlattenVolume::adds_bytes`].
+    #[stored(4, uint64)]
     pub adds_bytes: u64,
 }
 

@@ -1,14 +1,13 @@
 //! What the cluster keeps only for its administrators: recent events, and which reasons of the
 //! status they have muted. No decision depends on it.
 
-pub(crate) mod wire;
-
 use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
 
 use crate::limits::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX, NOTICE_NAME_BYTES_MAX};
 use crate::shared_map::SharedMap;
+use crate::stored::Stored;
 
 /// Upper bound of the encoded length of an event or a mute without its strings, in bytes.
 const RECORD_BYTES: usize = 40;
@@ -17,13 +16,16 @@ const RECORD_BYTES: usize = 40;
 const MUTES_MAX: usize = 64;
 
 /// Something that a person would want to know later.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Event {
     /// When, in milliseconds since 1970 by the proposer's wall clock.
+    #[stored(1, uint64)]
     pub at_ms: u64,
     /// Who asked for it, or the node that saw it.
+    #[stored(2, string)]
     pub by: String,
     /// What happened.
+    #[stored(3, string)]
     pub text: String,
 }
 
@@ -40,24 +42,31 @@ impl Event {
 }
 
 /// A change of the notices.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum Notice {
     /// Appends an event, unless it is there.
+    #[stored(1, message)]
     Record(Event),
     /// Mutes the reasons of one code.
+    #[stored(2)]
     Mute {
+        #[stored(1, string)]
         code: String,
         /// Until when, in milliseconds since 1970. A past time ends a mute.
+        #[stored(2, uint64)]
         until_ms: u64,
     },
 }
 
 /// The events and mutes of a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Notices {
+    #[stored(1, map = "uint64, message")]
     events: SharedMap<u64, Event>,
     /// Of the events that are no longer kept.
+    #[stored(3, bytes, omit_default)]
     dropped: ChainHash,
+    #[stored(2, map = "string, uint64")]
     mutes: BTreeMap<String, u64>,
 }
 

@@ -2,8 +2,6 @@
 //!
 //! Only records that. Each node enforces it by its own copy (`crates/node/src/security.rs`).
 
-pub(crate) mod wire;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
@@ -13,6 +11,7 @@ use thiserror::Error;
 use crate::error::{Refusal, RefusalCode};
 use crate::limits::REVOCATIONS_MAX;
 use crate::state::{ClusterState, Outcome};
+use crate::stored::{Form, StateProblem, Stored, entries, stored_as};
 
 /// Upper bound of the encoded length of a revocation without its identity, and of all else.
 const RECORD_BYTES: usize = 40;
@@ -27,6 +26,10 @@ pub enum Traffic {
     /// NBD and NVMe.
     Hosts,
 }
+
+stored_as!(Traffic => String, |traffic| traffic.to_string(), |name| {
+    name.parse().map_err(|_| StateProblem::UnknownNumber)
+});
 
 impl Traffic {
     /// All kinds, in the order in which a cluster migrates.
@@ -58,7 +61,8 @@ impl FromStr for Traffic {
 }
 
 /// What holds for the certificates of one identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
+#[stored(flatten)]
 pub struct Revocation {
     /// When it was made, in milliseconds since 1970 by the proposer's wall clock.
     pub at_ms: u64,
@@ -75,13 +79,22 @@ impl Revocation {
 }
 
 /// The cluster's rules. Identities are written `ROLE/NAME`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Rules {
     /// The traffic that must have TLS, whatever the nodes' files allow.
+    #[stored(1, string)]
     pub required: BTreeSet<Traffic>,
     /// By identity.
+    #[stored(2, message, repeated, with = Revocations)]
     pub revoked: BTreeMap<String, Revocation>,
 }
+
+entries!(Revocations(
+    #[stored(1, string)]
+    String,
+    #[stored(2, uint64; 3, uint64, optional)]
+    Revocation,
+));
 
 impl Rules {
     /// Whether no certificate of the identity counts.
@@ -110,26 +123,52 @@ pub fn revoked_nodes(state: &ClusterState) -> impl Iterator<Item = &crate::Node>
     state.nodes().filter(|node| state.security().bars(&identity_of_node(&node.name)))
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum RuleChange {
-    /// Requires TLS for some traffic, or ends that.
-    Require(Traffic, bool),
+    /// Requires TLS for some traffic.
+    #[stored(1, string)]
+    Require(Traffic),
+    /// Allows some traffic without TLS again.
+    #[stored(2, string)]
+    Allow(Traffic),
     /// Revokes the certificates of an identity. A no-op while it is barred.
+    #[stored(3)]
     Revoke {
         /// Whose.
+        #[stored(1, string)]
         identity: String,
         /// With `readmitted_from` it voids only the present ones.
+        #[stored(2, uint64; 3, uint64, optional)]
         revocation: Revocation,
     },
     /// Lets later certificates of a revoked identity count. A no-op if it was revoked anew.
+    #[stored(4)]
     Readmit {
         /// Whose.
+        #[stored(1, string)]
         identity: String,
         /// The [`Revocation::at_ms`] that the caller saw.
+        #[stored(2, uint64)]
         revoked_at_ms: u64,
         /// The first second of issue that counts. 0 forgets the revocation.
+        #[stored(3, uint64, optional, with = AlwaysPresent)]
         from: u64,
     },
+}
+
+/// Stores a number even if it is 0, and refuses a record without the number.
+struct AlwaysPresent;
+
+impl Form<u64> for AlwaysPresent {
+    type Record = Option<u64>;
+
+    fn store(number: &u64) -> Option<u64> {
+        Some(*number)
+    }
+
+    fn load(record: Option<u64>) -> Result<u64, StateProblem> {
+        record.ok_or(StateProblem::UnknownNumber)
+    }
 }
 
 /// Why an identity is not revoked.
@@ -160,8 +199,8 @@ impl SecurityRefusal {
 
 pub(crate) fn apply(state: &mut ClusterState, change: RuleChange) -> Result<Outcome, Refusal> {
     Ok(Outcome::done(match change {
-        RuleChange::Require(traffic, true) => state.security.required.insert(traffic),
-        RuleChange::Require(traffic, false) => state.security.required.remove(&traffic),
+        RuleChange::Require(traffic) => state.security.required.insert(traffic),
+        RuleChange::Allow(traffic) => state.security.required.remove(&traffic),
         RuleChange::Revoke { identity, revocation } => revoke(state, identity, revocation)?,
         RuleChange::Readmit { identity, revoked_at_ms: at_ms, from } => {
             let revoked = &mut state.security.revoked;

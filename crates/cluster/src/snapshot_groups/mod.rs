@@ -4,25 +4,25 @@
 //! once every volume's leader has confirmed its cut: guarantee **one-cut**. From then on its
 //! members are ordinary snapshots, and it goes with the last of them.
 
+mod records;
 mod refusal;
-pub(crate) mod wire;
 
 use ballast_block::limits::NAME_BYTES_MAX;
 use ballast_block::{NodeId, VolumeId};
 
-pub use self::refusal::SnapshotGroupRefusal;
-pub use self::wire::{
+pub use self::records::{
     Begin, Confirm, ConfirmedCut, Delete, Member, NoteProblem, SnapshotGroup, SnapshotGroupCommand,
 };
+pub use self::refusal::SnapshotGroupRefusal;
 use crate::backups::schedules::derive;
 use crate::backups::{Id, jobs, together};
-use crate::codec::StateProblem;
 use crate::error::Refusal;
 use crate::limits::GROUP_VOLUMES_MAX;
 use crate::records::Volume;
 use crate::shared_map::SharedMap;
 use crate::snapshots::{Listing, Snapshot, SnapshotPhase};
 use crate::state::{ClusterState, Outcome};
+use crate::stored::{StateProblem, Stored};
 use crate::validate::{check_snapshot_name, is_name};
 
 /// The cluster's groups of snapshots.
@@ -87,10 +87,14 @@ impl SnapshotGroups {
     }
 }
 
-impl TryFrom<Vec<SnapshotGroup>> for SnapshotGroups {
-    type Error = StateProblem;
+impl Stored for SnapshotGroups {
+    type Record = Vec<SnapshotGroup>;
 
-    fn try_from(records: Vec<SnapshotGroup>) -> Result<Self, StateProblem> {
+    fn store(&self) -> Vec<SnapshotGroup> {
+        self.all().cloned().collect()
+    }
+
+    fn load(records: Vec<SnapshotGroup>) -> Result<Self, StateProblem> {
         let mut groups = Self::default();
         for group in records {
             if groups.get(group.id).or(groups.by_name(&group.name)).is_some() {

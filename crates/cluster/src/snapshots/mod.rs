@@ -7,13 +7,11 @@
 
 mod check;
 mod clones;
-pub(crate) mod codec;
 mod command;
 mod records;
 mod refusal;
 mod report;
 pub(crate) mod rewrites;
-pub(crate) mod wire;
 
 use ballast_block::{Epoch, Feature, NodeId, Sequence, SnapshotId, VolumeId};
 

@@ -11,56 +11,73 @@ use super::{FlattenVolume, Listing, RollbackVolume, Snapshot, SnapshotRefusal, S
 use crate::error::{Leased, Refusal};
 use crate::records::{PoolState, Volume};
 use crate::state::{ClusterState, Outcome, Reply};
+use crate::stored::Stored;
 
 /// A volume's rollbacks, and whether it is flattened.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Stored)]
 pub struct Rewrites {
     /// The last rollback that was asked for.
+    #[stored(1, message)]
     pub rollback: Option<Box<Rollback>>,
     /// A flatten that has not ended. It waits while a rollback runs.
+    #[stored(2, message)]
     pub flatten: Option<Flatten>,
     /// The sequence at which a flatten has ended. The head, and snapshots from this sequence on,
     /// read no base.
+    #[stored(3, uint64)]
     pub flattened: Option<Sequence>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Rollback {
     /// How many rollbacks of the volume were asked for, this one included.
+    #[stored(1, uint64)]
     pub count: u64,
     /// The snapshot revision that asked for it.
+    #[stored(2, uint64)]
     pub number: u64,
     /// The snapshot whose contents the volume gets.
+    #[stored(3, bytes)]
     pub to: SnapshotId,
     /// That snapshot's name.
+    #[stored(4, string)]
     pub to_name: String,
     /// The name of the snapshot that keeps what the volume held before.
+    #[stored(5, string)]
     pub kept_as: Option<String>,
     /// See [`RollbackVolume::skip_damaged`].
+    #[stored(6, bool)]
     pub skip_damaged: bool,
     /// Its lifecycle phase.
+    #[stored(7, enumeration)]
     pub phase: RollbackPhase,
 }
 
 /// A rollback's lifecycle phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub enum RollbackPhase {
     /// The volume's group has not reported its end. The volume gets no lease and no snapshot.
+    #[stored(1)]
     Running,
     /// The volume got the snapshot's contents.
+    #[stored(2)]
     Done,
     /// The volume was deleted, or a recovery has lost the snapshot.
+    #[stored(3)]
     Abandoned,
 }
 
 /// A flatten that has not ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub struct Flatten {
     /// The snapshot revision that asked for it.
+    #[stored(1, uint64)]
     pub number: u64,
     /// See [`FlattenVolume::skip_damaged`].
+    #[stored(2, bool)]
     pub skip_damaged: bool,
     /// See [`FlattenVolume::adds_bytes`].
+    #[stored(3, uint64)]
     pub adds_bytes: u64,
 }
 

@@ -4,8 +4,6 @@
 //! Whether a stop is safe depends on reports, so its proposer checks that
 //! (`crates/cluster/src/health/stops.rs`). Apply only keeps two such checks from overlapping.
 
-pub(crate) mod wire;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{NodeId, PoolId, ShardId, VolumeId};
@@ -15,47 +13,68 @@ use crate::error::Refusal;
 use crate::records::{Node, PoolState, Volume};
 use crate::roster::RosterRefusal;
 use crate::state::{ClusterState, Outcome};
+use crate::stored::Stored;
 
 /// A node's permission to stop.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub struct Maintenance {
     /// When it is due to end, in milliseconds since 1970 by the clock of the node that was asked.
     /// It is shown to people, and tells one grant from the next.
+    #[stored(1, uint64)]
     pub until_ms: u64,
     /// After how long it expires.
+    #[stored(3, uint64)]
     pub lasts_ms: u64,
     /// The shards that have yet to restart and catch up, each with its process at the grant.
+    #[stored(2, map = "uint32, fixed64")]
     pub awaited: BTreeMap<ShardId, u64>,
 }
 
 /// A command about planned stops.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum StopCommand {
     /// Begins maintenance, or begins it anew.
+    #[stored(1)]
     Grant {
         /// The nodes, all of one failure domain.
+        #[stored(1, uint32)]
         nodes: BTreeSet<NodeId>,
         /// The revision of the state by which the stop was found safe.
+        #[stored(2, uint64)]
         seen_revision: u64,
         /// See [`Maintenance::until_ms`].
+        #[stored(3, uint64)]
         until_ms: u64,
         /// See [`Maintenance::lasts_ms`].
+        #[stored(4, uint64)]
         lasts_ms: u64,
     },
     /// Ends the maintenance that was granted until then, and no later one.
+    #[stored(2)]
     End {
+        #[stored(1, uint32)]
         node: NodeId,
         /// See [`Maintenance::until_ms`].
+        #[stored(2, uint64)]
         until_ms: u64,
     },
     /// From a shard: all its replicas have been in sync since it started.
+    #[stored(3)]
     Returned {
+        #[stored(1, bytes)]
         pool: PoolId,
         /// Its process.
+        #[stored(2, fixed64)]
         incarnation: u64,
     },
     /// Sets or clears [`Volume::chosen_leader`].
-    ChooseLeader { volume: VolumeId, node: Option<NodeId> },
+    #[stored(4)]
+    ChooseLeader {
+        #[stored(1, bytes)]
+        volume: VolumeId,
+        #[stored(2, uint32)]
+        node: Option<NodeId>,
+    },
 }
 
 /// Whether the node may stop at any moment.

@@ -3,40 +3,71 @@
 //! Such a volume has lost its name and nothing else: its own group does not know, and it is
 //! repaired like any other. Its time is counted down by commands, and never compared with a date.
 
-pub(crate) mod wire;
-
 use ballast_block::VolumeId;
 use ballast_block::attributes::Attribute;
 use ballast_block::limits::KEEP_DELETED_SECONDS_MAX;
 use thiserror::Error;
 
-pub use self::wire::Trashed;
 use crate::backups::standby;
 use crate::error::{Refusal, RefusalCode};
 use crate::records::{Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
+use crate::stored::Stored;
 use crate::validate::check_volume_name;
 
+/// That a volume is in the trash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Stored)]
+pub struct Trashed {
+    /// The state's revision that deleted it.
+    #[stored(1, uint64)]
+    pub deleted_at: u64,
+    /// The revision that set `left_seconds`.
+    #[stored(2, uint64)]
+    pub counted_at: u64,
+    /// For how long it is kept after that.
+    #[stored(3, uint64)]
+    pub left_seconds: u64,
+}
+
 /// A command about the trash. One that names a [`Trashed::deleted_at`] is for that deletion only.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum TrashCommand {
     /// Keeps every volume that is deleted from now on for at least so many seconds.
+    #[stored(1, uint64)]
     KeepAll(u64),
     /// Brings a volume back under that name, and returns it.
-    Restore { volume: VolumeId, deleted_at: u64, name: String },
+    #[stored(2)]
+    Restore {
+        #[stored(1, bytes)]
+        volume: VolumeId,
+        #[stored(2, uint64)]
+        deleted_at: u64,
+        #[stored(3, string)]
+        name: String,
+    },
     /// Deletes a volume for good.
-    Purge { volume: VolumeId, deleted_at: u64 },
+    #[stored(3)]
+    Purge {
+        #[stored(1, bytes)]
+        volume: VolumeId,
+        #[stored(2, uint64)]
+        deleted_at: u64,
+    },
     /// Takes time off volumes, and purges those that have none left.
-    Count(Vec<Elapsed>),
+    #[stored(4)]
+    Count(#[stored(1, message)] Vec<Elapsed>),
 }
 
 /// Time that a volume has spent in the trash since it was last counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Stored)]
 pub struct Elapsed {
+    #[stored(1, bytes)]
     pub volume: VolumeId,
     /// The [`Trashed::counted_at`] that the sender has seen all that time, so none counts twice.
+    #[stored(2, uint64)]
     pub counted_at: u64,
     /// By the sender's monotonic clock.
+    #[stored(4, uint64)]
     pub seconds: u64,
 }
 

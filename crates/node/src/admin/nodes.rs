@@ -28,8 +28,7 @@ impl Admin {
     /// Has the planner move all replicas off a pool. Without `on`, ends that, also for a disk that
     /// is failing.
     pub async fn retire_pool(&self, pool: PoolId, on: bool) -> Result<(), AdminError> {
-        self.decide(Command::Disk(pool, if on { DiskChange::Retire } else { DiskChange::Keep }))
-            .await
+        self.decide(Command::Disk(pool, DiskChange::Retired(on))).await
     }
 
     /// Keeps the planner from beginning moves, or lets it again.

@@ -42,7 +42,7 @@ async fn change(admin: &Admin, change: RuleChange) -> Result<(), AdminError> {
 
 /// Requires TLS for some traffic, which closes its plain connections; or ends that.
 pub async fn require(admin: &Admin, traffic: Traffic, on: bool) -> Result<(), AdminError> {
-    change(admin, RuleChange::Require(traffic, on)).await
+    change(admin, if on { RuleChange::Require(traffic) } else { RuleChange::Allow(traffic) }).await
 }
 
 /// Bars an identity, and closes its connections. Certificates count in seconds, so it returns only

@@ -73,7 +73,7 @@ pub(super) fn wanted(
         (!request.drain_of.is_empty()).then(|| find_node(&seen, &request.drain_of)).transpose()?;
     let retired = drained.zip(request.pool_id.as_ref());
     let retired = retired.map(|(node, id)| pools::find(&seen.state, node, id)).transpose()?;
-    let retire = retired.map(|pool| Command::Disk(pool, DiskChange::Retire));
+    let retire = retired.map(|pool| Command::Disk(pool, DiskChange::Retired(true)));
     if let Some(drain) = retire.or(drained.map(|node| Command::Roster(RosterCommand::Drain(node))))
         && let Reply::Refused(refusal) = seen.state.apply(drain)
     {

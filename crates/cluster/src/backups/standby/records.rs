@@ -1,5 +1,5 @@
 //! What the state knows of a standby, and the commands about it. Protobuf, frozen like
-//! `crate::wire`.
+//! all stored forms.
 
 use prost::{Message, Oneof};
 

@@ -1,9 +1,9 @@
-//! Groups of snapshots, and the commands about them. Protobuf, frozen like `crate::wire`.
+//! Groups of snapshots, and the commands about them. Protobuf, frozen like all stored forms.
 
 use prost::{Message, Oneof};
 
 use crate::backups::{Id, Seen};
-use crate::codec::StateProblem;
+use crate::stored::{StateProblem, Stored};
 
 /// Snapshots of several volumes.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -126,16 +126,14 @@ pub struct SnapshotGroupRecord {
     pub command: Option<SnapshotGroupCommand>,
 }
 
-impl From<SnapshotGroupCommand> for SnapshotGroupRecord {
-    fn from(command: SnapshotGroupCommand) -> Self {
-        Self { command: Some(command) }
+impl Stored for SnapshotGroupCommand {
+    type Record = SnapshotGroupRecord;
+
+    fn store(&self) -> SnapshotGroupRecord {
+        SnapshotGroupRecord { command: Some(self.clone()) }
     }
-}
 
-impl TryFrom<SnapshotGroupRecord> for SnapshotGroupCommand {
-    type Error = StateProblem;
-
-    fn try_from(record: SnapshotGroupRecord) -> Result<Self, StateProblem> {
+    fn load(record: SnapshotGroupRecord) -> Result<Self, StateProblem> {
         record.command.ok_or(StateProblem::UnknownNumber)
     }
 }

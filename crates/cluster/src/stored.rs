@@ -1,0 +1,359 @@
+//! How commands, replies and the state become protobuf messages.
+//!
+//! A type declares its stored form once, on its own fields:
+//!
+//! ```text
+//! #[derive(Stored)]
+//! pub struct Lease {
+//!     #[stored(1, string)]
+//!     pub host: String,
+//!     #[stored(2, enumeration)]
+//!     pub mode: LeaseMode,
+//! }
+//! ```
+//!
+//! The stored form is frozen. A tag is never used again and never changes its type. Fields are only
+//! added, and `min_reader` keeps out a version that must not ignore a new one.
+//!
+//! | attribute | on | meaning |
+//! |---|---|---|
+//! | `(1, uint64)` | a field | tag and protobuf type. An `Option` is optional, a `Vec` or `BTreeSet` repeated |
+//! | `(.., omit_default)` | a field | left out while the value is its type's default |
+//! | `(.., zero_is_none)` | an `Option` | `None` is stored as 0 |
+//! | `(.., with = F)` | a field or variant | converted by the [`Form`] `F`. Add `optional` or `repeated` if the record is |
+//! | `(1, uint64; 2, bool)` | a field | the field's record is a tuple, and each element has its own tag |
+//! | `(3..=8)` | a field | an enum's variants, with these tags, lie directly in this message |
+//! | `(skip)` | a field | not stored, and loaded as the default |
+//! | `(1)` | a variant | its number; if any variant has fields, the tag of a message of this one's fields |
+//! | `(1, uint64)` | a variant | tag and type of its only field. Without a field it is stored as `true` |
+//! | `(flatten)` | a struct | its record is the tuple of its fields' records |
+//! | `(after_store = f, after_load = g)` | a type | `f` corrects the record; `g` completes or refuses the value |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+
+use ballast_block::attributes::Attribute;
+use ballast_block::{
+    ClusterId, DiskClass, Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, Sequence, ShardId,
+    SnapshotId, VolumeId,
+};
+pub(crate) use ballast_derive::Stored;
+
+pub(crate) use crate::codec::StateProblem;
+use crate::shared::Shared;
+use crate::shared_map::SharedMap;
+
+/// A type with a stored form.
+pub(crate) trait Stored: Sized {
+    /// What prost encodes.
+    type Record;
+
+    fn store(&self) -> Self::Record;
+
+    fn load(record: Self::Record) -> Result<Self, StateProblem>;
+}
+
+pub(crate) type Record<T> = <T as Stored>::Record;
+
+/// A way to store a `T` that differs from the type's own [`Stored`].
+pub(crate) trait Form<T> {
+    type Record;
+
+    fn store(value: &T) -> Self::Record;
+
+    fn load(record: Self::Record) -> Result<T, StateProblem>;
+}
+
+/// An enum that is stored as a `oneof`. The derive macro implements this.
+pub(crate) trait StoredOneof: Sized {
+    type Oneof;
+
+    fn store_case(&self) -> Self::Oneof;
+
+    fn load_case(case: Self::Oneof) -> Result<Self, StateProblem>;
+}
+
+/// The type of a tuple's element `N`.
+pub(crate) trait Element<const N: usize> {
+    type Type;
+}
+
+macro_rules! elements {
+    ($(($($all:ident),*)[$at:literal] = $one:ident;)*) => {$(
+        impl<$($all),*> Element<$at> for ($($all),*) {
+            type Type = $one;
+        }
+    )*};
+}
+
+elements! {
+    (A, B)[0] = A; (A, B)[1] = B;
+    (A, B, C)[0] = A; (A, B, C)[1] = B; (A, B, C)[2] = C;
+}
+
+/// The usual form: the type's own.
+pub(crate) struct Plain;
+
+impl<T: Stored> Form<T> for Plain {
+    type Record = T::Record;
+
+    fn store(value: &T) -> T::Record {
+        value.store()
+    }
+
+    fn load(record: T::Record) -> Result<T, StateProblem> {
+        T::load(record)
+    }
+}
+
+/// Leaves out a default value, so that a record without a newer feature keeps its older bytes.
+pub(crate) struct OmitDefault;
+
+impl<T: Stored + Default + PartialEq> Form<T> for OmitDefault {
+    type Record = Option<T::Record>;
+
+    fn store(value: &T) -> Self::Record {
+        (*value != T::default()).then(|| value.store())
+    }
+
+    fn load(record: Self::Record) -> Result<T, StateProblem> {
+        record.map_or_else(|| Ok(T::default()), T::load)
+    }
+}
+
+pub(crate) struct ZeroIsNone;
+
+impl<T: Stored<Record: Default + PartialEq>> Form<Option<T>> for ZeroIsNone {
+    type Record = T::Record;
+
+    fn store(value: &Option<T>) -> T::Record {
+        value.as_ref().map_or_default(T::store)
+    }
+
+    fn load(record: T::Record) -> Result<Option<T>, StateProblem> {
+        (record != T::Record::default()).then(|| T::load(record)).transpose()
+    }
+}
+
+/// An enum's `oneof`, without a message around it.
+pub(crate) struct Inline;
+
+impl<T: StoredOneof> Form<T> for Inline {
+    type Record = Option<T::Oneof>;
+
+    fn store(value: &T) -> Self::Record {
+        Some(value.store_case())
+    }
+
+    fn load(record: Self::Record) -> Result<T, StateProblem> {
+        T::load_case(record.ok_or(StateProblem::UnknownNumber)?)
+    }
+}
+
+/// A value that contains its key in a map. Such a map is stored as the list of its values.
+pub(crate) trait Keyed: Stored {
+    type Key: Ord;
+
+    fn key(&self) -> Self::Key;
+}
+
+pub(crate) struct ByKey;
+
+impl<V: Keyed + Clone + Eq> Form<Shared<BTreeMap<V::Key, V>>> for ByKey
+where
+    V::Key: Clone,
+{
+    type Record = Vec<V::Record>;
+
+    fn store(map: &Shared<BTreeMap<V::Key, V>>) -> Self::Record {
+        map.values().map(V::store).collect()
+    }
+
+    fn load(records: Self::Record) -> Result<Shared<BTreeMap<V::Key, V>>, StateProblem> {
+        let mut map = BTreeMap::new();
+        load_distinct(records, |value: V| map.insert(value.key(), value))?;
+        Ok(Shared::new(map))
+    }
+}
+
+/// Loads each record and passes the value to `insert`, which must not replace an earlier one.
+pub(crate) fn load_distinct<V: Stored>(
+    records: Vec<V::Record>,
+    mut insert: impl FnMut(V) -> Option<V>,
+) -> Result<(), StateProblem> {
+    records.into_iter().try_for_each(|record| distinct(insert(V::load(record)?)))
+}
+
+/// Refuses what an insertion has replaced.
+pub(crate) fn distinct<V>(replaced: Option<V>) -> Result<(), StateProblem> {
+    replaced.map_or(Ok(()), |_| Err(StateProblem::Duplicate))
+}
+
+/// Declares a [`Form`] that stores a map as a list of messages, each with one key and its value.
+macro_rules! entries {
+    ($name:ident($(#[$key_tag:meta])* $key:ty, $(#[$value_tag:meta])* $value:ty $(,)?)) => {
+        #[derive(Stored)]
+        struct $name($(#[$key_tag])* $key, $(#[$value_tag])* $value);
+
+        impl crate::stored::Form<BTreeMap<$key, $value>> for $name {
+            type Record = Vec<crate::stored::Record<Self>>;
+
+            fn store(map: &BTreeMap<$key, $value>) -> Self::Record {
+                let entry = |(key, value)| Self(Clone::clone(key), Clone::clone(value)).store();
+                map.iter().map(entry).collect()
+            }
+
+            fn load(records: Self::Record) -> Result<BTreeMap<$key, $value>, crate::StateProblem> {
+                let entries = records.into_iter().map(<Self as Stored>::load);
+                entries.map(|entry| entry.map(|Self(key, value)| (key, value))).collect()
+            }
+        }
+    };
+}
+pub(crate) use entries;
+
+/// Implements [`Stored`] by two expressions.
+macro_rules! stored_as {
+    ($($type:ty),+ => $record:ty, |$value:pat_param| $store:expr, |$stored:pat_param| $load:expr $(,)?) => {$(
+        impl crate::stored::Stored for $type {
+            type Record = $record;
+
+            fn store(&self) -> Self::Record {
+                let $value = self;
+                $store
+            }
+
+            fn load($stored: Self::Record) -> Result<Self, crate::StateProblem> {
+                $load
+            }
+        }
+    )+};
+    // For scalars, and for types that derive `prost::Message` themselves.
+    ($($type:ty),+) => {
+        stored_as!($($type),+ => Self, |value| Clone::clone(value), |value| Ok(value));
+    };
+}
+pub(crate) use stored_as;
+
+stored_as!(bool, u32, u64, (u64, u64), String);
+stored_as!(NodeId, ShardId => u32, |id| id.0, |number| Ok(Self(number)));
+stored_as!(GroupId, ReplicaId, Sequence => u64, |id| id.0, |number| Ok(Self(number)));
+stored_as!(Level => u32, |level| level.number(), |number| Ok(Self::from_number(number)));
+stored_as!(Epoch => u64, |epoch| epoch.get(), |number| {
+    Self::new(number).ok_or(StateProblem::LeaseMismatch)
+});
+stored_as!(NonZeroU64 => u64, |number| number.get(), |number| {
+    Self::new(number).ok_or(StateProblem::UnknownNumber)
+});
+stored_as!(ClusterId, PoolId, SnapshotId, VolumeId => Vec<u8>, |id| id.as_bytes().store(), |bytes| {
+    Stored::load(bytes).map(Self::from_bytes)
+});
+stored_as!([u8; 16], [u8; 32] => Vec<u8>, |bytes| bytes.to_vec(), |bytes| {
+    bytes.try_into().map_err(|_| StateProblem::IdLength)
+});
+
+/// Numbers the variants of another crate's enum.
+macro_rules! numbers {
+    ($type:ty { $($variant:ident = $number:literal),* $(,)? }) => {
+        stored_as!($type => i32, |value| match value { $(Self::$variant => $number),* }, |number| {
+            match number {
+                $($number => Ok(Self::$variant),)*
+                _ => Err(StateProblem::UnknownNumber),
+            }
+        });
+    };
+}
+
+numbers!(DiskClass { Nvme = 1, Ssd = 2, Hdd = 3 });
+numbers!(Attribute {
+    Iops = 1, IopsPerGib = 2, Throughput = 3, ThroughputPerTib = 4, Burst = 5, BurstSeconds = 6,
+    KeepDeleted = 7,
+});
+
+impl<T: Stored> Stored for Option<T> {
+    type Record = Option<T::Record>;
+
+    fn store(&self) -> Self::Record {
+        self.as_ref().map(T::store)
+    }
+
+    fn load(record: Self::Record) -> Result<Self, StateProblem> {
+        record.map(T::load).transpose()
+    }
+}
+
+impl<T: Stored> Stored for Box<T> {
+    type Record = Box<T::Record>;
+
+    fn store(&self) -> Self::Record {
+        Box::new(T::store(self))
+    }
+
+    fn load(record: Self::Record) -> Result<Self, StateProblem> {
+        T::load(*record).map(Box::new)
+    }
+}
+
+impl<T: Stored + Eq> Stored for Shared<T> {
+    type Record = T::Record;
+
+    fn store(&self) -> Self::Record {
+        T::store(self)
+    }
+
+    fn load(record: Self::Record) -> Result<Self, StateProblem> {
+        T::load(record).map(Shared::new)
+    }
+}
+
+impl<T: Stored> Stored for Vec<T> {
+    type Record = Vec<T::Record>;
+
+    fn store(&self) -> Self::Record {
+        self.iter().map(T::store).collect()
+    }
+
+    fn load(records: Self::Record) -> Result<Self, StateProblem> {
+        records.into_iter().map(T::load).collect()
+    }
+}
+
+impl<T: Stored + Ord> Stored for BTreeSet<T> {
+    type Record = Vec<T::Record>;
+
+    fn store(&self) -> Self::Record {
+        self.iter().map(T::store).collect()
+    }
+
+    fn load(records: Self::Record) -> Result<Self, StateProblem> {
+        records.into_iter().map(T::load).collect()
+    }
+}
+
+impl<K: Stored<Record: Ord> + Ord, V: Stored> Stored for BTreeMap<K, V> {
+    type Record = BTreeMap<K::Record, V::Record>;
+
+    fn store(&self) -> Self::Record {
+        self.iter().map(|(key, value)| (key.store(), value.store())).collect()
+    }
+
+    fn load(records: Self::Record) -> Result<Self, StateProblem> {
+        records.into_iter().map(|(key, value)| Ok((K::load(key)?, V::load(value)?))).collect()
+    }
+}
+
+impl<V: Stored + Clone> Stored for SharedMap<u64, V> {
+    type Record = BTreeMap<u64, V::Record>;
+
+    fn store(&self) -> Self::Record {
+        self.iter().map(|(key, value)| (*key, value.store())).collect()
+    }
+
+    fn load(records: Self::Record) -> Result<Self, StateProblem> {
+        let mut map = Self::default();
+        for (key, value) in records {
+            map.insert(key, V::load(value)?);
+        }
+        Ok(map)
+    }
+}
