@@ -87,7 +87,7 @@ const MODES: [(LeaseMode, &str); 5] = [
 ];
 
 fn mode_name(mode: LeaseMode) -> &'static str {
-    MODES.iter().find(|(it, _)| *it == mode).map_or("unspecified", |(_, name)| name)
+    MODES.iter().find(|(known, _)| *known == mode).map_or("unspecified", |(_, name)| name)
 }
 
 fn mode_named(text: &str) -> Option<LeaseMode> {

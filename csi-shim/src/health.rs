@@ -17,13 +17,13 @@ pub(crate) fn entry(status: VolumeHealthErrorType, code: &str, message: &str) ->
 
 /// What the cluster says. Only its word that all is well counts as health.
 pub(crate) fn of(volume: &api::Volume) -> VolumeHealth {
-    let one = |it: &api::VolumeCondition| {
-        let status = match it.effect() {
+    let one = |condition: &api::VolumeCondition| {
+        let status = match condition.effect() {
             Effect::Degraded | Effect::Unspecified => Degraded,
             Effect::Inaccessible => Inaccessible,
             Effect::DataLoss => DataLoss,
         };
-        entry(status, &it.code, &it.message)
+        entry(status, &condition.code, &condition.message)
     };
     let mut health_statuses = Vec::from_iter(volume.conditions.iter().map(one));
     if health_statuses.is_empty() && volume.health() != api::VolumeHealth::Ok {
@@ -38,7 +38,7 @@ pub(crate) fn of(volume: &api::Volume) -> VolumeHealth {
 
 /// The old form, which needs a message also if all is well.
 pub(crate) fn condition(health: &VolumeHealth) -> VolumeCondition {
-    let all = Vec::from_iter(health.health_statuses.iter().map(|it| it.message.as_str()));
+    let all = Vec::from_iter(health.health_statuses.iter().map(|status| status.message.as_str()));
     let message = if all.is_empty() { "the volume is healthy".to_owned() } else { all.join("; ") };
     VolumeCondition { abnormal: !all.is_empty(), message }
 }

@@ -40,7 +40,9 @@ pub(crate) async fn allowed_nodes(
     let path = format!("apis/storage.k8s.io/v1/storageclasses/{}", escaped(class));
     let class = api.get(&path).await?;
     let mut allowed: Option<BTreeSet<String>> = None;
-    for term in list(&class["allowedTopologies"]).map(selector).filter(|it| !it.is_empty()) {
+    for term in
+        list(&class["allowedTopologies"]).map(selector).filter(|selector| !selector.is_empty())
+    {
         let path = format!("api/v1/nodes?includeObject=None&labelSelector={}", escaped(&term));
         // The whole nodes of a large cluster would not fit the pod's memory.
         let table = api.get_table(&path).await?;

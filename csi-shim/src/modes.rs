@@ -136,7 +136,7 @@ mod tests {
             access_type: Some(access_type),
             access_mode: Some(AccessMode { mode: mode as i32 }),
         };
-        parse(Some(&capability)).ok().map(|it| (it.lease, it.read_only))
+        parse(Some(&capability)).ok().map(|usage| (usage.lease, usage.read_only))
     }
 
     #[test]

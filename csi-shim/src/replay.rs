@@ -98,7 +98,9 @@ async fn find(
     host: &str,
 ) -> Result<Option<String>, ClusterError> {
     let found = asking.find_now(&names::replay_copy(volume_id, host)).await?;
-    let is_copy = |it: &api::Volume| it.origin.as_ref().is_some_and(|it| it.volume_id == volume_id);
+    let is_copy = |volume: &api::Volume| {
+        volume.origin.as_ref().is_some_and(|origin| origin.volume_id == volume_id)
+    };
     Ok(found.filter(is_copy).map(|copy| copy.id))
 }
 

@@ -78,7 +78,7 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     };
     let joins = !first.lists_nodes() && disks::owner(first).is_none();
     report.add(arguments.config.display(), Found::Good(own));
-    if settings.shards.iter().all(|it| disks::owner(it).is_none())
+    if settings.shards.iter().all(|config| disks::owner(config).is_none())
         && let Err(error) = settings.check_is_secured()
     {
         report.add("a new node", Found::Bad(error.to_string()));
@@ -110,7 +110,9 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     if let (_, Some(warning)) = Shares::of(&settings, process::allow_many_files()) {
         report.add("open files", Found::Note(warning));
     }
-    for Contact { node, name, peer_address } in first.listed.iter().filter(|it| it.node != *node) {
+    for Contact { node, name, peer_address } in
+        first.listed.iter().filter(|contact| contact.node != *node)
+    {
         report
             .add(format!("node {name} at {peer_address}"), peer(first, Some(*node), peer_address));
     }
@@ -179,12 +181,12 @@ fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Fo
 /// The node's listen addresses, each with the name of its setting.
 fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
     let first = settings.first();
-    let peer = first.peer_listen.as_ref().or(first.own().map(|it| &it.peer_address));
-    let mut all: Vec<_> = peer.map(|it| ("listen.peer", it)).into_iter().collect();
-    all.extend(first.nbd_listen.iter().map(|it| ("listen.nbd", it)));
-    all.extend(first.nvme_listen.as_ref().map(|it| ("listen.nvme", it)));
-    all.extend(settings.grpc.as_ref().map(|it| ("listen.grpc", it)));
-    all.extend(settings.metrics.as_ref().map(|it| ("listen.metrics", it)));
+    let peer = first.peer_listen.as_ref().or(first.own().map(|contact| &contact.peer_address));
+    let mut all: Vec<_> = peer.map(|address| ("listen.peer", address)).into_iter().collect();
+    all.extend(first.nbd_listen.iter().map(|address| ("listen.nbd", address)));
+    all.extend(first.nvme_listen.as_ref().map(|address| ("listen.nvme", address)));
+    all.extend(settings.grpc.as_ref().map(|address| ("listen.grpc", address)));
+    all.extend(settings.metrics.as_ref().map(|address| ("listen.metrics", address)));
     all
 }
 
@@ -197,10 +199,15 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
 pub fn listens_unseen(config: &NodeConfig) -> Option<String> {
     let is_loopback = |address| Some(resolve(address).ok()?.first()?.ip().is_loopback());
     let own = &config.own()?.peer_address;
-    let mut all =
-        config.listed.iter().map(|it| &it.peer_address).chain(&config.join).map(is_loopback);
-    let is_unseen =
-        config.peer_listen.is_none() && is_loopback(own)? && all.any(|it| it == Some(false));
+    let mut all = config
+        .listed
+        .iter()
+        .map(|contact| &contact.peer_address)
+        .chain(&config.join)
+        .map(is_loopback);
+    let is_unseen = config.peer_listen.is_none()
+        && is_loopback(own)?
+        && all.any(|loopback| loopback == Some(false));
     is_unseen.then(|| {
         format!("{own} is a loopback address here, which other nodes don't reach: set listen.peer")
     })
@@ -281,7 +288,7 @@ fn peer(own: &NodeConfig, expected: Option<NodeId>, address: &Address) -> Found 
         Ok((peer, _)) if peer.cluster != cluster => {
             Found::Bad(format!("a node of cluster {} answers there", peer.cluster))
         }
-        Ok((peer, _)) if expected.is_some_and(|it| it != peer.node) => {
+        Ok((peer, _)) if expected.is_some_and(|node| node != peer.node) => {
             Found::Bad(format!("{} answers there: correct the addresses", peer.node))
         }
         Ok(_) => Found::Good("answers".to_owned()),

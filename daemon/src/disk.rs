@@ -33,14 +33,16 @@ impl Medium {
     /// What `path` lies on, or will once it is created.
     pub fn of(path: &Path) -> Self {
         let found = fs::metadata(path);
-        if let Some(device) = found.as_ref().ok().filter(|it| it.file_type().is_block_device()) {
+        if let Some(device) =
+            found.as_ref().ok().filter(|metadata| metadata.file_type().is_block_device())
+        {
             return Self::of_device(device.rdev());
         }
-        let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+        let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let existing = if found.is_ok() { path } else { folder.unwrap_or(Path::new(".")) };
         // What can't be looked at is refused elsewhere, with its reason.
         statfs(existing)
-            .map_or(Self::Disk, |it| Self::of_file_system(it.filesystem_type().0 as u32))
+            .map_or(Self::Disk, |stats| Self::of_file_system(stats.filesystem_type().0 as u32))
     }
 
     /// By the numbers of statfs(2).
@@ -101,11 +103,11 @@ fn class_in_sysfs(folder: &Path) -> Option<DiskClass> {
         return class_in_sysfs(folder.parent()?);
     }
     let slaves = fs::read_dir(folder.join("slaves")).into_iter().flatten().flatten();
-    let below: Vec<_> = slaves.map(|it| class_in_sysfs(&it.path())).collect::<Option<_>>()?;
+    let below: Vec<_> = slaves.map(|slave| class_in_sysfs(&slave.path())).collect::<Option<_>>()?;
     let name = folder.file_name()?.to_str()?;
     // Virtual disks say that they rotate, or that they don't, whatever is behind them.
     let is_virtual =
-        ["vd", "xvd", "loop", "nbd", "ram", "zram"].iter().any(|it| name.starts_with(it));
+        ["vd", "xvd", "loop", "nbd", "ram", "zram"].iter().any(|prefix| name.starts_with(prefix));
     match fs::read_to_string(folder.join("queue/rotational")).ok()?.trim() {
         _ if !below.is_empty() => below.into_iter().max(),
         _ if is_virtual => None,
@@ -118,7 +120,7 @@ fn class_in_sysfs(folder: &Path) -> Option<DiskClass> {
 /// Keeps a shard informed about its disk, until it ends. `class` is the configured one.
 pub async fn watch(shard: Shard, path: std::path::PathBuf, class: Option<DiskClass>) {
     if !matches!(
-        shard.wait_for(|it| !matches!(it, Condition::Starting)).await,
+        shard.wait_for(|condition| !matches!(condition, Condition::Starting)).await,
         Some(Condition::Serving)
     ) {
         return;

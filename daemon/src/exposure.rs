@@ -7,7 +7,7 @@ use ballast_node::config::NodeConfig;
 
 /// Finds the kinds of traffic for which the node listens on an address other than loopback.
 pub fn of(node: &NodeConfig, grpc: Option<&Address>, allows_plain: bool) -> ExposureV1 {
-    let peer = node.peer_listen.as_ref().or(node.own().map(|it| &it.peer_address));
+    let peer = node.peer_listen.as_ref().or(node.own().map(|contact| &contact.peer_address));
     let hosts = node.nbd_listen.iter().chain(&node.nvme_listen);
     let ports = [
         (Traffic::Peers, Vec::from_iter(peer)),
@@ -15,7 +15,10 @@ pub fn of(node: &NodeConfig, grpc: Option<&Address>, allows_plain: bool) -> Expo
         (Traffic::Hosts, Vec::from_iter(hosts)),
     ];
     let reached = ports.into_iter().filter(|(_, all)| !all.iter().copied().all(is_local));
-    ExposureV1 { reachable: reached.map(|(it, _)| it.name().to_owned()).collect(), allows_plain }
+    ExposureV1 {
+        reachable: reached.map(|(traffic, _)| traffic.name().to_owned()).collect(),
+        allows_plain,
+    }
 }
 
 /// Any name but `localhost` counts as reachable, because it may come to mean any address.

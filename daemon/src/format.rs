@@ -53,7 +53,8 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     }
     // A wiped file is formatted in place, like a disk.
     let pools = settings.new_pools.iter().zip(&settings.shards);
-    let sizes = Vec::from_iter(pools.map(|(new, it)| new.create.filter(|_| !it.pool.exists())));
+    let sizes =
+        Vec::from_iter(pools.map(|(new, config)| new.create.filter(|_| !config.pool.exists())));
     let making = |place: usize| Making {
         create: arguments.create.map(|size| size.0).or(sizes[place]),
         overwrite_foreign: arguments.overwrite_foreign,
@@ -171,7 +172,7 @@ fn check_is_no_own_pool(
 /// `ballastctl pool replace` asks for the number of the pool that it has abandoned.
 fn give_to_new_disk(settings: &mut Settings, shard: ShardId) {
     let places = 1..settings.shards.len();
-    let new = Vec::from_iter(places.filter(|&it| own_pool(&settings.shards[it]).is_none()));
+    let new = Vec::from_iter(places.filter(|&place| own_pool(&settings.shards[place]).is_none()));
     let is_free = !settings.numbers.contains(&shard) && (shard.0 as usize) < NODE_SHARDS_MAX;
     if is_free && let [place] = new[..] {
         let mut numbers = settings.numbers.clone();
@@ -186,12 +187,12 @@ fn wanted(arguments: &FormatArguments, shards: &[ShardId]) -> Result<Vec<usize>,
         (Some(shard), Some(_)) if shard != 0 => Err(DaemonError::Usage(format!(
             "--replacement is for the pool of shard 0; the one of shard {shard} is made without"
         ))),
-        (Some(shard), _) => match shards.iter().position(|it| it.0 == shard) {
+        (Some(shard), _) => match shards.iter().position(|id| id.0 == shard) {
             Some(place) => Ok(vec![place]),
             None => Err(DaemonError::Usage(format!(
                 "--shard {shard}: the node's disks have the shards {:?}. Add the disk to the \
                  configuration; `ballastd check` then prints its number",
-                Vec::from_iter(shards.iter().map(|it| it.0))
+                Vec::from_iter(shards.iter().map(|shard| shard.0))
             ))),
         },
         (None, Some(_)) => Ok(vec![0]),
@@ -299,7 +300,7 @@ pub fn format_new_file(
 
 /// The folder that a file is in.
 pub fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// The name of a new pool file until it is whole. A crash may leave it behind.

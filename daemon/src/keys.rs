@@ -68,7 +68,7 @@ impl Follower {
     ) -> Result<Arc<WrappingKey>, KeyFileError> {
         let text = KeyText::read(&file.path)?;
         let last = self.known.get(&file.path);
-        if let Some(same) = last.filter(|it| it.file_fingerprint() == text.fingerprint()) {
+        if let Some(same) = last.filter(|key| key.file_fingerprint() == text.fingerprint()) {
             return Ok(same.clone());
         }
         forbid_core_dumps();
@@ -92,7 +92,7 @@ impl Follower {
             }
         }
         let told = self.ring.problems();
-        for problem in problems.iter().filter(|it| !told.contains(it)) {
+        for problem in problems.iter().filter(|problem| !told.contains(problem)) {
             tracing::warn!(problem, "a file in keys.dir gives no key");
         }
     }
@@ -125,7 +125,7 @@ mod tests {
         let mut follower = Follower { dir: dir.clone(), ring: Arc::default(), known: [].into() };
         let mut state = || {
             follower.reread(Err(VaultError::NotSet));
-            let keys = follower.ring.keys().iter().map(|it| it.id().to_string()).collect();
+            let keys = follower.ring.keys().iter().map(|key| key.id().to_string()).collect();
             (keys, follower.ring.problems().join("\n"))
         };
         let without_folder: (Vec<String>, String) = state();

@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn repeated_lines_are_counted_and_do_not_silence_others() {
         let mut accounts = Accounts(BTreeMap::new());
-        let flood = |it: &mut Accounts| (0..1000).filter(|_| it.allows(("a", Some(1)))).count();
+        let flood =
+            |accounts: &mut Accounts| (0..1000).filter(|_| accounts.allows(("a", Some(1)))).count();
         assert_eq!(flood(&mut accounts), 200);
         assert!(accounts.allows(("a", Some(2))));
         assert_eq!(accounts.end_minute(), [("a", 800)].into());

@@ -45,11 +45,11 @@ pub fn number_disks(settings: &mut Settings) -> Result<(), ConfigError> {
         wrong(format!("has {one} and {other}, which both hold {what}: take one of them out"))
     };
     let pools = Vec::from_iter(settings.shards.iter().map(own_pool));
-    if let Some((places, pool)) = repeated(pools.iter().map(|it| it.map(|(pool, _)| pool))) {
+    if let Some((places, pool)) = repeated(pools.iter().map(|found| found.map(|(pool, _)| pool))) {
         return Err(twice(places, format!("pool {pool}")));
     }
     let known = learn(&settings.shards, &pools);
-    if let Some((places, shard)) = repeated(known.iter().map(|it| it.shard())) {
+    if let Some((places, shard)) = repeated(known.iter().map(|known| known.shard())) {
         return Err(twice(places, format!("a pool of {shard}")));
     }
     let numbers = assign(&known).ok_or_else(|| {
@@ -86,20 +86,22 @@ fn repeated<T: Copy + Ord>(values: impl Iterator<Item = Option<T>>) -> Option<((
 /// Opens pools only if one of several has not recorded its shard.
 fn learn(disks: &[NodeConfig], pools: &[Option<(PoolId, Option<ShardId>)>]) -> Vec<Known> {
     let recorded = |pool: &Option<(PoolId, Option<ShardId>)>| pool.and_then(|(_, shard)| shard);
-    let mut known =
-        Vec::from_iter(pools.iter().map(|it| recorded(it).map_or(Known::Nothing, Known::Shard)));
-    let open = (0..pools.len()).filter(|&it| pools[it].is_some() && known[it] == Known::Nothing);
+    let mut known = Vec::from_iter(
+        pools.iter().map(|pool| recorded(pool).map_or(Known::Nothing, Known::Shard)),
+    );
+    let open =
+        (0..pools.len()).filter(|&place| pools[place].is_some() && known[place] == Known::Nothing);
     let open = Vec::from_iter(open);
     if open.is_empty() || disks.len() == 1 {
         return known;
     }
-    let first = known.iter().position(|&it| it == Known::Shard(FIRST));
+    let first = known.iter().position(|&known| known == Known::Shard(FIRST));
     for place in first.map_or_else(|| open.clone(), |first| vec![first]) {
         match LinuxShard::run(async |env| known_shards(&env, &disks[place]).await) {
             Ok(Ok(Some(shards))) => {
                 for &other in &open {
                     let shard = pools[other].and_then(|(pool, _)| shards.get(&pool));
-                    known[other] = shard.map_or(Known::Further, |&it| Known::Shard(it));
+                    known[other] = shard.map_or(Known::Further, |&shard| Known::Shard(shard));
                 }
                 known[place] = Known::Shard(FIRST);
                 break;
@@ -120,8 +122,8 @@ impl Known {
 
 /// The shard of each disk; `None` if all are known to have other shards than the first.
 fn assign(known: &[Known]) -> Option<Vec<ShardId>> {
-    let mut shards = Vec::from_iter(known.iter().map(|it| it.shard()));
-    let place_of = |wanted| known.iter().position(|&it| it == wanted);
+    let mut shards = Vec::from_iter(known.iter().map(|known| known.shard()));
+    let place_of = |wanted| known.iter().position(|&known| known == wanted);
     // A first pool whose formatting was cut short looks like a further one. Its start says so.
     let first =
         [Known::Shard(FIRST), Known::Nothing, Known::Further].into_iter().find_map(place_of);
@@ -132,7 +134,7 @@ fn assign(known: &[Known]) -> Option<Vec<ShardId>> {
             *shard = Some(place);
         }
     }
-    let mut free = (0..).map(ShardId).filter(|it| !taken.contains(it));
+    let mut free = (0..).map(ShardId).filter(|shard| !taken.contains(shard));
     shards.into_iter().map(|shard| shard.or_else(|| free.next())).collect()
 }
 

@@ -70,7 +70,8 @@ pub fn forbid_core_dumps() {
 
 /// Memory of this machine, in bytes; a container may have less.
 pub fn machine_memory() -> u64 {
-    let system = |variable| sysconf(variable).ok().flatten().and_then(|it| u64::try_from(it).ok());
+    let system =
+        |variable| sysconf(variable).ok().flatten().and_then(|number| u64::try_from(number).ok());
     let pages = system(SysconfVar::_PHYS_PAGES);
     pages.zip(system(SysconfVar::PAGE_SIZE)).map_or(u64::MAX, |(pages, size)| pages * size)
 }

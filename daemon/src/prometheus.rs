@@ -103,7 +103,7 @@ impl Metrics {
 fn collect_security(security: &Security) {
     let report = security.report(wall_ms());
     for traffic in Traffic::ALL {
-        let plain = report.plain.get(traffic.name()).map_or(0, |it| it.connections);
+        let plain = report.plain.get(traffic.name()).map_or(0, |usage| usage.connections);
         gauge!("ballast_plain_connections", "traffic" => traffic.name()).set(plain);
         counter!("ballast_callers_refused_total", "traffic" => traffic.name())
             .absolute(security.refusals(traffic));

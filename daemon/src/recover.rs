@@ -21,7 +21,8 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     let mut settings = crate::joining::load(&arguments.config, &arguments.overrides)?;
     crate::joining::identify(&mut settings);
     logging::start(&settings.log);
-    let shards = &Vec::from_iter(settings.numbered().map(|(shard, it)| (shard, it.clone())));
+    let shards =
+        &Vec::from_iter(settings.numbered().map(|(shard, config)| (shard, config.clone())));
     let plan = LinuxShard::run(async |env| recover::plan(&env, shards, &arguments.lost).await);
     let plan = plan.map_err(DaemonError::system("start a shard"))??;
     if arguments.lost.is_empty() {
@@ -62,7 +63,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
 fn check_survivors(plan: &Plan, named: &[String]) -> Result<(), DaemonError> {
     let Fate::Recovered(left) = &plan.groups[0].fate else { return Ok(()) };
     let known: BTreeSet<&String> =
-        left.values().filter_map(|it| plan.nodes.get(&it.node)).collect();
+        left.values().filter_map(|member| plan.nodes.get(&member.node)).collect();
     let problem = if named.is_empty() {
         "add --left NAME for every node that is left, the same on each of them".to_owned()
     } else if let Some(name) = named.iter().find(|name| !known.contains(name)) {
@@ -80,7 +81,7 @@ fn check_survivors(plan: &Plan, named: &[String]) -> Result<(), DaemonError> {
 
 fn warn_of_revoked(plan: &Plan) {
     let Fate::Recovered(left) = &plan.groups[0].fate else { return };
-    for node in left.values().map(|it| it.node).filter(|node| plan.revoked.contains(node)) {
+    for node in left.values().map(|member| member.node).filter(|node| plan.revoked.contains(node)) {
         say(&format!(
             "\nWARNING: {} is revoked, so the others refuse it. Name it with --lost, or start all without \
              [tls] and readmit it (docs/guide/security.md).",

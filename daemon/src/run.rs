@@ -74,7 +74,9 @@ pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     process::stay_out_of_reclaim(settings.lock_memory);
     let first = settings.first().clone();
     // Check in the background, so that slow DNS can't delay startup.
-    std::thread::spawn(move || check::listens_unseen(&first).map(|it| tracing::warn!("{it}")));
+    std::thread::spawn(move || {
+        check::listens_unseen(&first).map(|warning| tracing::warn!("{warning}"))
+    });
     tls::follow_renewals(settings.first().security.clone());
     keys::follow(settings.keys.clone(), settings.first().keys.clone());
     // Before the first handle of a counter is made.
@@ -233,7 +235,7 @@ async fn stop(shards: &[Shard]) -> Result<(), DaemonError> {
     let (first, further) = shards.split_first().expect("a node has a shard");
     let stopped = async {
         let handed =
-            shards.iter().map(|it| it.ask(async |node| node.upkeep().hand_over_all().await));
+            shards.iter().map(|shard| shard.ask(async |node| node.upkeep().hand_over_all().await));
         // What is left is decided by elections.
         let _ = tokio::time::timeout(HAND_OVER_MAX, futures_util::future::join_all(handed)).await;
         further.iter().for_each(Shard::stop);

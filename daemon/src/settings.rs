@@ -101,7 +101,7 @@ impl Settings {
         let (pools, new_pools) = shared::disks(&file)?;
         let classes = shared::classes(&file, pools.len())?;
         let tls = Tls::of(&file)?;
-        let allows_plain = file.insecure || file.tls.as_ref().is_some_and(|it| !it.require);
+        let allows_plain = file.insecure || file.tls.as_ref().is_some_and(|tls| !tls.require);
         if file.keys.vault.as_ref().is_some_and(|vault| !vault.has_url()) {
             return setting("keys.vault.address", "is no URL: write https://HOST:8200");
         }
@@ -109,9 +109,9 @@ impl Settings {
         crate::logging::check_level(&file.log.level)
             .map_err(|problem| ConfigError::Setting { setting: "log.level", problem })?;
         node.version = ballast_version::VERSION;
-        node.peer_listen = file.listen.peer.map(|it| it.0);
-        node.nbd_listen = file.listen.nbd.into_iter().map(|it| it.0).collect();
-        node.nvme_listen = file.listen.nvme.map(|it| it.0);
+        node.peer_listen = file.listen.peer.map(|address| address.0);
+        node.nbd_listen = file.listen.nbd.into_iter().map(|address| address.0).collect();
+        node.nvme_listen = file.listen.nvme.map(|address| address.0);
         node.raft = raft(&file.raft)?;
         set_moves(&mut node, file.moves)?;
         set_volumes(&mut node, file.volumes)?;
@@ -126,7 +126,8 @@ impl Settings {
         let requests = file.memory.requests.map(|Size(bytes)| bytes);
         node.request_memory = request_memory(requests, pools.len())?;
         node.read_cache = read_cache(file.memory.read_cache)?;
-        let [grpc, metrics] = [file.listen.grpc, file.listen.metrics].map(|it| Some(it?.0));
+        let [grpc, metrics] =
+            [file.listen.grpc, file.listen.metrics].map(|address| Some(address?.0));
         node.exposure = crate::exposure::of(&node, grpc.as_ref(), allows_plain);
         let shard = |pool| NodeConfig { pool, ..node.clone() };
         let numbers = (0..).map(ShardId).take(pools.len()).collect();
@@ -216,7 +217,9 @@ impl Settings {
 
     /// Makes this process display node ids as names.
     pub fn name_nodes(&self) {
-        NodeId::show_as(self.first().listed.iter().map(|it| (it.node, it.name.clone())));
+        NodeId::show_as(
+            self.first().listed.iter().map(|contact| (contact.node, contact.name.clone())),
+        );
     }
 
     /// Shard 0's configuration. Everything but the pool applies to the whole node.
@@ -232,18 +235,27 @@ fn setting<T>(setting: &'static str, problem: impl Into<String>) -> Result<T, Co
 /// Paths in the file are relative to its folder.
 fn place(file: &mut ConfigFile, path: &Path) {
     let folder = path.parent().unwrap_or(Path::new(""));
-    let disks = file.disks.iter_mut().flat_map(|it| it.path.iter_mut().chain(&mut it.directory));
+    let disks =
+        file.disks.iter_mut().flat_map(|disk| disk.path.iter_mut().chain(&mut disk.directory));
     let pools = file.pool.iter_mut().chain(file.pools.iter_mut().flatten()).chain(disks);
-    let vault =
-        file.keys.vault.iter_mut().flat_map(|it| it.ca.iter_mut().chain([&mut it.token_file]));
-    let secrets = vault.chain([&mut file.keys.dir]).chain(file.tls.as_mut().map(|it| &mut it.dir));
+    let vault = file
+        .keys
+        .vault
+        .iter_mut()
+        .flat_map(|vault| vault.ca.iter_mut().chain([&mut vault.token_file]));
+    let secrets =
+        vault.chain([&mut file.keys.dir]).chain(file.tls.as_mut().map(|tls| &mut tls.dir));
     for path in pools.chain(&mut file.listen.local).chain(secrets) {
         if path != Path::new("") {
             *path = folder.join(&*path);
         }
     }
     let literal = PathBuf::from(glob::Pattern::escape(&folder.to_string_lossy()));
-    for pattern in file.disks.iter_mut().flat_map(|it| &mut it.pattern).filter(|it| !it.is_empty())
+    for pattern in file
+        .disks
+        .iter_mut()
+        .flat_map(|disk| &mut disk.pattern)
+        .filter(|pattern| !pattern.is_empty())
     {
         *pattern = literal.join(&*pattern).to_string_lossy().into_owned();
     }
@@ -469,7 +481,7 @@ fn scrub_period(days: u64) -> Result<Option<Duration>, ConfigError> {
 }
 
 fn overcommit_percent(percent: Option<u64>) -> Result<Option<u64>, ConfigError> {
-    let wrong = percent.filter(|it| !(1..=OVERCOMMIT_PERCENT_MAX).contains(it));
+    let wrong = percent.filter(|percent| !(1..=OVERCOMMIT_PERCENT_MAX).contains(percent));
     match wrong {
         None => Ok(percent),
         Some(wrong) => setting(

@@ -66,7 +66,8 @@ impl Tls {
     /// [`ConfigError::Setting`].
     pub fn open(&self, node: &NodeConfig) -> Result<Security, ConfigError> {
         let unusable = |problem| wrong("tls.dir", format!("is {}: {problem}", self.dir.display()));
-        let certificates = Certificates::open(&self.dir).map_err(|it| unusable(it.to_string()))?;
+        let certificates =
+            Certificates::open(&self.dir).map_err(|error| unusable(error.to_string()))?;
         let Certified { cluster, identity, .. } = certificates.own();
         let name = &node.own().expect("the settings are checked").name;
         if cluster != node.cluster {

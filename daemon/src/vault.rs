@@ -84,7 +84,8 @@ impl Vault {
         let header = Zeroizing::new(quoted(&format!("X-Vault-Token: {}", token.trim())));
         let body = quoted(&json!({ "ciphertext": ciphertext }).to_string());
         let options = Zeroizing::new(format!("header = {}\ndata-raw = {body}\n", *header));
-        let output = self.curl(&options).map_err(|it| VaultError::Silent(format!("curl: {it}")))?;
+        let output =
+            self.curl(&options).map_err(|error| VaultError::Silent(format!("curl: {error}")))?;
         let said = Zeroizing::new(output.stdout);
         if !output.status.success() {
             return Err(VaultError::Silent(String::from_utf8_lossy(&output.stderr).trim().into()));
@@ -92,7 +93,8 @@ impl Vault {
         match serde_json::from_slice(&said) {
             Ok(Answer { data: Some(data), .. }) => Ok(Zeroizing::new(data.plaintext)),
             Ok(Answer { errors, .. }) => {
-                let words = Vec::from_iter(errors.iter().flat_map(|it| it.split_whitespace()));
+                let words =
+                    Vec::from_iter(errors.iter().flat_map(|error| error.split_whitespace()));
                 Err(VaultError::Refused(words.join(" ")))
             }
             Err(_) => Err(VaultError::Silent("the answer is not that of a Vault".to_owned())),

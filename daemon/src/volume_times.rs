@@ -41,8 +41,8 @@ pub fn render(all: &[Series]) -> String {
     let [mut commands, mut turns, mut rates, mut throttled] = <[String; 4]>::default();
     for Series { labels, load, limits } in all {
         for (limit, rate, waited_us) in [
-            ("iops", limits.and_then(|it| it.iops), load.iops_wait_us),
-            ("throughput", limits.and_then(|it| it.throughput), load.throughput_wait_us),
+            ("iops", limits.and_then(|limits| limits.iops), load.iops_wait_us),
+            ("throughput", limits.and_then(|limits| limits.throughput), load.throughput_wait_us),
         ] {
             let Some(rate) = rate else { continue };
             let labels = format!("{labels},limit=\"{limit}\"");

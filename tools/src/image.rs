@@ -62,14 +62,16 @@ impl Image {
         let mut begun = path.as_os_str().to_owned();
         begun.push(".partial");
         let begun = PathBuf::from(begun);
-        if [path, &begun].into_iter().filter_map(inode).any(|it| Some(it) == inode(needed.1)) {
+        if [path, &begun].into_iter().filter_map(inode).any(|other| Some(other) == inode(needed.1))
+        {
             return Err(named(&format!(
                 "that would overwrite the {}; give another name",
                 needed.0
             )));
         }
         let failed = |error: io::Error| format!("{}: {error}", begun.display());
-        if File::open(&begun).is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)))
+        if File::open(&begun)
+            .is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
         {
             return Err(named("another export is writing it; give another name"));
         }
@@ -149,7 +151,7 @@ impl Image {
 }
 
 fn inode(path: &Path) -> Option<(u64, u64)> {
-    fs::metadata(path).ok().map(|it| (it.dev(), it.ino()))
+    fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 #[cfg(test)]

@@ -296,9 +296,11 @@ impl Client {
                 }
                 answer => {
                     self.asked_first.store(index, Ordering::Relaxed);
-                    return answer.map(Response::into_inner).map_err(|it| match it.code() {
-                        Code::Unimplemented => Status::unimplemented(CALL_UNKNOWN),
-                        _ => it,
+                    return answer.map(Response::into_inner).map_err(|status| {
+                        match status.code() {
+                            Code::Unimplemented => Status::unimplemented(CALL_UNKNOWN),
+                            _ => status,
+                        }
                     });
                 }
             }
@@ -351,11 +353,12 @@ fn is_no_answer(status: &Status) -> bool {
 
 fn no_answer(failures: &[Failure<'_>], late: bool) -> Status {
     // A node that answers knows the cause better than a connection that fails.
-    let (said, silent): (Vec<_>, Vec<_>) = failures.iter().partition(|it| is_own_word(&it.status));
+    let (said, silent): (Vec<_>, Vec<_>) =
+        failures.iter().partition(|failure| is_own_word(&failure.status));
     let answered = !said.is_empty();
     let reasons: Vec<String> = said.into_iter().chain(silent).map(Failure::text).collect();
     let what = if answered { "no node could do what was asked" } else { "no node answered" };
-    if failures.iter().all(|it| has_failed_in_tls(&it.status)) {
+    if failures.iter().all(|failure| has_failed_in_tls(&failure.status)) {
         return Status::unavailable(format!(
             "no node is reached with TLS ({})",
             reasons.join("; ")
@@ -383,8 +386,9 @@ impl Failure<'_> {
 }
 
 fn has_failed_in_tls(status: &Status) -> bool {
-    let mut causes = std::iter::successors(std::error::Error::source(status), |it| it.source());
-    causes.any(|it| it.downcast_ref().and_then(TlsError::within).is_some())
+    let mut causes =
+        std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.any(|cause| cause.downcast_ref().and_then(TlsError::within).is_some())
 }
 
 /// Whether the node itself returned `UNAVAILABLE`. A locally built status has a transport error as

@@ -81,8 +81,8 @@ impl Endpoints {
         given: impl IntoIterator<Item = S>,
         own: Option<Arc<Certificates>>,
     ) -> Result<Self, EndpointError> {
-        let given = given.into_iter().map(|it| it.as_ref().trim().to_owned());
-        let given: Vec<String> = given.filter(|it| !it.is_empty()).collect();
+        let given = given.into_iter().map(|endpoint| endpoint.as_ref().trim().to_owned());
+        let given: Vec<String> = given.filter(|endpoint| !endpoint.is_empty()).collect();
         if given.is_empty() {
             return Err(EndpointError::None);
         }
@@ -108,9 +108,10 @@ impl Endpoints {
         }
         let mut known = self.known.lock().expect("nobody panics with it");
         // A node judges each call by the certificate that its connection was made with.
-        let certified = self.own.as_ref().map(|it| it.own());
-        known.retain(|it| it.certified == certified);
-        let node = |endpoint: &String| match known.iter().find(|it| it.endpoint == *endpoint) {
+        let certified = self.own.as_ref().map(|certificates| certificates.own());
+        known.retain(|node| node.certified == certified);
+        let node = |endpoint: &String| match known.iter().find(|known| known.endpoint == *endpoint)
+        {
             Some(node) => Ok(node.clone()),
             None => Node::new(endpoint, self.own.as_ref()),
         };
@@ -120,8 +121,10 @@ impl Endpoints {
 
     /// Only the node with that endpoint, or else the one that is listed first.
     pub(crate) fn only(&self, endpoint: Option<&str>) -> Result<Self, EndpointError> {
-        let node =
-            self.nodes()?.into_iter().find(|it| endpoint.is_none_or(|named| named == it.endpoint));
+        let node = self
+            .nodes()?
+            .into_iter()
+            .find(|node| endpoint.is_none_or(|named| named == node.endpoint));
         let node = node.ok_or_else(|| EndpointError::NoneListed(self.given.join(",")))?;
         let own = self.own.clone();
         Ok(Self { given: vec![node.endpoint.clone()], own, known: Mutex::new(vec![node]) })
@@ -139,7 +142,7 @@ fn listed_in(path: &str) -> Result<Vec<String>, EndpointError> {
         return Err(unreadable(format!("it has more than {FILE_BYTES_MAX} bytes")));
     }
     let words = text.trim_start_matches('\u{feff}').split(|c: char| c == ',' || c.is_whitespace());
-    Ok(words.filter(|it| !it.is_empty()).map(str::to_owned).collect())
+    Ok(words.filter(|word| !word.is_empty()).map(str::to_owned).collect())
 }
 
 /// The user agent for the nodes' logs: the calling program, its user and its host.
@@ -192,7 +195,7 @@ impl Node {
             }
             (None, None) => (url, endpoint.connect_lazy(), Some(address)),
         };
-        let certified = own.map(|it| it.own());
+        let certified = own.map(|certificates| certificates.own());
         Ok(Self { endpoint: written.to_owned(), url, address, channel, certified })
     }
 }
@@ -212,7 +215,7 @@ mod tests {
         let endpoints = Endpoints::new(&given, None).unwrap();
         let urls = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            Ok(Vec::from_iter(endpoints.nodes()?.into_iter().map(|it| it.url)).join(" "))
+            Ok(Vec::from_iter(endpoints.nodes()?.into_iter().map(|node| node.url)).join(" "))
         };
         let found = ["\n", "a,http://b:1", "\u{feff}b:1\r\n[::1]\r\n", "a:x", &"a".repeat(70_000)];
         let [empty, first, second, wrong, huge] = found.map(urls);

@@ -38,7 +38,7 @@ impl fmt::Display for GetPlanResponse {
         if let Some(seconds) = self.left_bytes.checked_div(self.bytes_per_second) {
             write!(f, ", {}/s, about {}", show_size(self.bytes_per_second), show_seconds(seconds))?;
         }
-        let mut blocked = self.moves.iter().filter(|it| it.blocked);
+        let mut blocked = self.moves.iter().filter(|planned| planned.blocked);
         let Some(first) = blocked.next() else { return Ok(()) };
         write!(
             f,

@@ -18,7 +18,7 @@ impl ClusterState {
     pub(crate) fn check_can_be_abandoned(&self, pool: &Pool) -> Result<(), Refusal> {
         for volume in self.volumes.values() {
             if volume.is_switching()
-                && self.members_of(volume.group_id).any(|it| it.pool == pool.id)
+                && self.members_of(volume.group_id).any(|replica| replica.pool == pool.id)
             {
                 let volume = volume.name.clone();
                 return Err(ChangeRefusal::PoolIsSwitching { pool: pool.id, volume }.into());
@@ -30,7 +30,9 @@ impl ClusterState {
                 continue;
             }
             let keeps = |state| state == ReplicaState::Ready;
-            let left = replicas().filter(|it| it.pool != pool.id && keeps(it.state)).count();
+            let left = replicas()
+                .filter(|replica| replica.pool != pool.id && keeps(replica.state))
+                .count();
             let replicas = volume.replicas.len();
             if left * 2 <= replicas {
                 let name = handle(volume);
@@ -42,7 +44,7 @@ impl ClusterState {
             }
         }
         let (left, nodes) =
-            (self.members_without(pool), self.nodes().filter(|it| it.votes).count());
+            (self.members_without(pool), self.nodes().filter(|node| node.votes).count());
         if pool.shard == ShardId(0) && left * 2 <= nodes {
             return Err(Refusal::PoolHoldsClusterMajority { pool: pool.id, left, nodes });
         }
@@ -55,7 +57,7 @@ impl ClusterState {
             let mut pools = self.pools_of(node.id, ShardId(0));
             node.votes
                 && !node.replacing
-                && pools.any(|it| it.id != pool.id && it.state != PoolState::Lost)
+                && pools.any(|other| other.id != pool.id && other.state != PoolState::Lost)
         };
         self.nodes.values().filter(has_one).count()
     }

@@ -122,7 +122,7 @@ impl ClusterState {
         let replaces = if shard == ShardId(0) {
             // A pool that holds a cluster group member must be the shard's only one. A second pool
             // with the same member would not know what the first promised (hazard **amnesia**).
-            let expected = command.member.is_some_and(|it| self.nodes[&node].expects(it));
+            let expected = command.member.is_some_and(|member| self.nodes[&node].expects(member));
             if !expected && others.is_empty() && self.nodes[&node].replacing {
                 // A file lists another machine under the id of one that is joining.
                 return Err(RosterRefusal::IdTaken { node }.into());

@@ -234,7 +234,7 @@ impl ClusterState {
         if self.pools.values().any(|pool| pool.shard.0 as usize >= NODE_SHARDS_MAX) {
             return Err(StateProblem::ShardInvalid);
         }
-        let listed: usize = self.volumes.values().map(|it| it.all_replicas().count()).sum();
+        let listed: usize = self.volumes.values().map(|volume| volume.all_replicas().count()).sum();
         if listed != self.replicas.len() {
             return Err(StateProblem::ReplicaMismatch);
         }

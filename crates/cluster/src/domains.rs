@@ -17,7 +17,7 @@ pub fn of(node: &Node) -> [&str; 2] {
 /// Whether two nodes are in one of the cluster's largest failure domains: zones if it has several,
 /// else racks, else nodes.
 pub fn are_together(state: &ClusterState, a: &Node, b: &Node) -> bool {
-    let differs = |&tier: &usize| state.nodes().any(|it| of(it)[tier] != of(a)[tier]);
+    let differs = |&tier: &usize| state.nodes().any(|other| of(other)[tier] != of(a)[tier]);
     (0..2).find(differs).map_or(a.id == b.id, |tier| of(a)[tier] == of(b)[tier])
 }
 
@@ -25,5 +25,8 @@ pub fn are_together(state: &ClusterState, a: &Node, b: &Node) -> bool {
 pub fn crowding(state: &ClusterState, node: NodeId, others: &[NodeId]) -> [usize; 2] {
     let own = of(&state.nodes[&node]);
     let others = || others.iter().map(|id| of(&state.nodes[id]));
-    [others().filter(|it| it[0] == own[0]).count(), others().filter(|it| *it == own).count()]
+    [
+        others().filter(|domain| domain[0] == own[0]).count(),
+        others().filter(|domain| *domain == own).count(),
+    ]
 }

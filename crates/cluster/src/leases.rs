@@ -82,7 +82,8 @@ impl ClusterState {
             return Err(Refusal::TooManyLeases { name: name(), limit });
         }
         check_seen(volume, command.seen_revision)?;
-        let ended = Vec::from_iter(volume.leases.extract_if(.., |it| !it.mode.goes_with(mode)));
+        let ended =
+            Vec::from_iter(volume.leases.extract_if(.., |lease| !lease.mode.goes_with(mode)));
         // Every grant raises the state's revision, so the revision is an epoch that is unique in
         // the cluster for ever.
         let number =
@@ -113,7 +114,7 @@ impl ClusterState {
             volume.check_no_standby()?;
         }
         let meant = |lease: &Lease| epoch.is_none_or(|epoch| epoch == lease.epoch);
-        let place = volume.leases.iter().position(|it| it.host == host && meant(it));
+        let place = volume.leases.iter().position(|lease| lease.host == host && meant(lease));
         if place.is_none() && seen_revision.is_none() {
             return Ok(as_it_is(volume));
         }

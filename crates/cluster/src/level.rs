@@ -82,11 +82,13 @@ impl ClusterState {
             without.contains(&pool.node) || serves_nothing && self.replica_count_of(pool.id) == 0
         };
         let mut starts: BTreeMap<_, _> =
-            said.values().flatten().flat_map(|it| it.starts.clone()).collect();
-        starts.extend(self.pools().filter(is_passed_over).map(|it| (it.id, newest_start(it))));
+            said.values().flatten().flat_map(|level| level.starts.clone()).collect();
+        starts
+            .extend(self.pools().filter(is_passed_over).map(|pool| (pool.id, newest_start(pool))));
         let mut in_the_way = Vec::new();
         // A node that the configuration no longer lists is not asked, and still has its pools.
-        let nodes = BTreeSet::from_iter(said.keys().copied().chain(self.nodes().map(|it| it.id)));
+        let nodes =
+            BTreeSet::from_iter(said.keys().copied().chain(self.nodes().map(|node| node.id)));
         for node in nodes {
             let mut away = self.pools_on(node).filter(|pool| !is_started(pool, &starts));
             match said.get(&node).and_then(Option::as_ref) {
@@ -141,8 +143,8 @@ impl ClusterState {
         }
         crate::replay::note_rise(self);
         if to.has(Feature::OwnWrites) {
-            let deleted = self.volumes().filter(|it| it.phase == VolumePhase::Deleting);
-            for id in deleted.map(|it| it.id).collect::<Vec<_>>() {
+            let deleted = self.volumes().filter(|volume| volume.phase == VolumePhase::Deleting);
+            for id in deleted.map(|volume| volume.id).collect::<Vec<_>>() {
                 self.release_base_of_deleted(id);
             }
         }

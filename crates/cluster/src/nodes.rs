@@ -157,8 +157,8 @@ impl ClusterState {
         if volume.is_switching() || is_abandoned || !self.has_base_on(volume, pool) {
             return false;
         }
-        let others = self.replicas_of(old.group_id).filter(|it| it.id != old.id);
-        let kept = others.filter(|it| it.state == ReplicaState::Ready).count();
+        let others = self.replicas_of(old.group_id).filter(|replica| replica.id != old.id);
+        let kept = others.filter(|replica| replica.state == ReplicaState::Ready).count();
         // Not while the volume is being created: each replica writes the initial membership to its
         // own log, and all must agree on it (`crates/node/src/groups/forming.rs`).
         if volume.phase != VolumePhase::Ready || kept * 2 <= volume.replicas.len() {
@@ -237,7 +237,10 @@ impl ClusterState {
     pub(crate) fn lost_replicas_in(&self, pool: PoolId) -> Vec<ReplicaId> {
         let lost = |state| state == ReplicaState::Lost;
         let replicas = self.replicas.values();
-        replicas.filter(|it| it.pool == pool && lost(it.state)).map(|it| it.id).collect()
+        replicas
+            .filter(|replica| replica.pool == pool && lost(replica.state))
+            .map(|replica| replica.id)
+            .collect()
     }
 
     /// The pools of a node, by id.

@@ -50,7 +50,7 @@ pub fn choose(
     if registered < *wanted {
         return Err(Refusal::TooFewNodes { name: name.clone(), wanted: *wanted, registered });
     }
-    let serving = count(state.nodes().filter(|it| it.duty == Duty::Serving).count());
+    let serving = count(state.nodes().filter(|node| node.duty == Duty::Serving).count());
     if serving < *wanted {
         return Err(RosterRefusal::TooFewServing {
             volume: name.clone(),
@@ -97,8 +97,11 @@ fn suitable(
 ) -> Result<BTreeMap<ShardId, Candidates>, DiskRefusal> {
     let &CreateVolume { disks, replicas: wanted, .. } = command;
     let serves = |pool: &Pool| state.nodes[&pool.node].duty == Duty::Serving;
-    let shards = candidates(state, |it| serves(it) && it.disk.is_of(disks) && !it.disk.is_retired);
-    let most = |shards: &BTreeMap<_, Candidates>| shards.values().map(|it| count(it.len())).max();
+    let shards =
+        candidates(state, |pool| serves(pool) && pool.disk.is_of(disks) && !pool.disk.is_retired);
+    let most = |shards: &BTreeMap<_, Candidates>| {
+        shards.values().map(|candidates| count(candidates.len())).max()
+    };
     let found = most(&shards).unwrap_or(0);
     if found < wanted && (disks.is_some() || most(&candidates(state, serves)) >= Some(wanted)) {
         return Err(DiskRefusal::TooFew { volume: command.name.clone(), disks, wanted, found });
@@ -151,7 +154,8 @@ impl<'a> Site<'a> {
     fn of(state: &'a ClusterState, id: PoolId) -> Self {
         let pool = &state.pools[&id];
         let has_enough_partners = state.replicas.partners_of(id).len() >= POOL_PARTNERS_MAX;
-        let domain = domains::of(&state.nodes[&pool.node]).map(|it| (!it.is_empty()).then_some(it));
+        let domain =
+            domains::of(&state.nodes[&pool.node]).map(|label| (!label.is_empty()).then_some(label));
         Self { pool, domain, has_enough_partners }
     }
 }
@@ -195,13 +199,15 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
     let is_complete = volume.changes.widening
         || volume
             .change()
-            .is_some_and(|it| count(volume.replicas_after().len()) >= it.replica_count);
+            .is_some_and(|change| count(volume.replicas_after().len()) >= change.replica_count);
     if is_complete || count(volume.replicas.len()) >= volume.replica_count {
         return None;
     }
-    let has_one = |node: &NodeId| state.all_replicas_of(volume.group_id).any(|it| it.node == *node);
-    let suits =
-        |it: &Pool| check_is_open(state, it, volume).is_ok() && offers_base(state, volume, it.id);
+    let has_one =
+        |node: &NodeId| state.all_replicas_of(volume.group_id).any(|replica| replica.node == *node);
+    let suits = |pool: &Pool| {
+        check_is_open(state, pool, volume).is_ok() && offers_base(state, volume, pool.id)
+    };
     let nodes = candidates(state, suits).remove(&group_of(state, volume.shard))?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
     let (.., node, pool) = free.flat_map(|(_, ranks)| ranks).min()?;
@@ -230,7 +236,7 @@ pub fn check_disk(pool: &Pool, volume: &Volume) -> Result<(), Obstacle> {
 
 /// The position of `node` in `preferred`. Unlisted nodes come last.
 pub fn place_among(preferred: &[NodeId], node: NodeId) -> usize {
-    preferred.iter().position(|it| *it == node).unwrap_or(preferred.len())
+    preferred.iter().position(|other| *other == node).unwrap_or(preferred.len())
 }
 
 /// Pools can share a volume if this is the same for their shards.

@@ -19,7 +19,7 @@ pub fn lease<'a>(state: &ClusterState, volume: &'a Volume, epoch: Epoch) -> Opti
 
 /// How many of `all` are older than `epoch`. Epochs themselves have gaps.
 pub fn rank(all: impl Iterator<Item = Epoch>, epoch: Epoch) -> usize {
-    all.filter(|&it| it < epoch).count()
+    all.filter(|&other| other < epoch).count()
 }
 
 /// The shard of the sound replica on `node`, or else of the one for the reader of that [`rank`].
@@ -29,13 +29,14 @@ pub fn replica_for(
     node: Option<NodeId>,
     rank: usize,
 ) -> Option<NodeShard> {
-    let is_sound = |it: &&Replica| {
-        let pool = &state.pools[&it.pool];
-        (it.state, pool.state) == (ReplicaState::Ready, PoolState::Ok) && pool.disk.is_sound()
+    let is_sound = |replica: &&Replica| {
+        let pool = &state.pools[&replica.pool];
+        (replica.state, pool.state) == (ReplicaState::Ready, PoolState::Ok) && pool.disk.is_sound()
     };
     let sound = || state.replicas_of(volume.group_id).filter(is_sound);
-    let own = sound().find(|it| Some(it.node) == node);
-    own.or_else(|| sound().nth(rank.checked_rem(sound().count())?)).map(|it| state.place_of(it))
+    let own = sound().find(|replica| Some(replica.node) == node);
+    own.or_else(|| sound().nth(rank.checked_rem(sound().count())?))
+        .map(|replica| state.place_of(replica))
 }
 
 /// [`replica_for`] the holder of that [`lease`] of the volume; `None` if the leader must answer.
@@ -46,5 +47,5 @@ pub fn replica_under(
     node: Option<NodeId>,
 ) -> Option<NodeShard> {
     lease(state, volume, epoch)?;
-    replica_for(state, volume, node, rank(volume.leases.iter().map(|it| it.epoch), epoch))
+    replica_for(state, volume, node, rank(volume.leases.iter().map(|lease| lease.epoch), epoch))
 }

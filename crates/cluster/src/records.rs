@@ -373,7 +373,9 @@ impl Volume {
         let from = self.rewrites.flattened.filter(|_| self.base().is_some());
         from.into_iter().flat_map(|from| {
             let is_cut = |phase| matches!(phase, SnapshotPhase::Ready | SnapshotPhase::Deleting);
-            self.snapshots.iter().filter(move |it| is_cut(it.phase) && it.sequence < from)
+            self.snapshots
+                .iter()
+                .filter(move |snapshot| is_cut(snapshot.phase) && snapshot.sequence < from)
         })
     }
 

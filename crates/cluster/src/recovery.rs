@@ -69,8 +69,9 @@ impl ClusterState {
 
     /// Like [`Self::doubt_snapshots`], for one volume whose group has lost the tail of its own log.
     pub(crate) fn doubt_snapshots_of(&mut self, id: VolumeId) -> Outcome {
-        let is_trusted =
-            |it: &&mut Volume| it.snapshots_reported > 0 && !it.has_snapshots_in_doubt();
+        let is_trusted = |volume: &&mut Volume| {
+            volume.snapshots_reported > 0 && !volume.has_snapshots_in_doubt()
+        };
         let Some(volume) = self.volumes.get_mut(&id).filter(is_trusted) else {
             return Outcome::done(false);
         };
@@ -107,7 +108,7 @@ impl ClusterState {
     /// Whether a replica is still lost although its pool has been replaced. That happens if too few
     /// other replicas remained to give it a successor when the new pool started.
     pub fn is_left_behind(&self, id: ReplicaId) -> bool {
-        let lost = self.replicas.get(&id).filter(|it| it.state == ReplicaState::Lost);
+        let lost = self.replicas.get(&id).filter(|replica| replica.state == ReplicaState::Lost);
         lost.is_some_and(|replica| {
             let mut pools = self.pools_of(replica.node, self.place_of(replica).shard);
             pools.any(|pool| pool.state == PoolState::Ok)
@@ -121,7 +122,7 @@ impl ClusterState {
     ) -> impl Iterator<Item = ReplicaId> + 'a {
         let lost = |id: &ReplicaId| self.replicas[id].state == ReplicaState::Lost;
         // The open change takes care of those that it drops.
-        let stays = |id: &ReplicaId| volume.change().is_none_or(|it| !it.drop.contains(id));
+        let stays = |id: &ReplicaId| volume.change().is_none_or(|change| !change.drop.contains(id));
         let all = volume.replicas.iter().copied();
         all.filter(move |id| lost(id) && stays(id) && !members.contains(id))
     }

@@ -17,17 +17,18 @@ pub fn copy_name(source: VolumeId, host: &str) -> String {
 
 /// Whether the volume is the replay copy of a host that has no lease of its source.
 fn is_forfeit(state: &ClusterState, volume: &Volume, host: &str) -> bool {
-    let Some(Source::Volume(source)) = volume.ancestry.as_ref().map(|it| it.source) else {
+    let Some(Source::Volume(source)) = volume.ancestry.as_ref().map(|ancestry| ancestry.source)
+    else {
         return false;
     };
     state.level.has(Feature::LeaseOwners)
         && volume.name == copy_name(source, host)
-        && state.volume(source).is_none_or(|it| it.lease(host).is_none())
+        && state.volume(source).is_none_or(|source| source.lease(host).is_none())
 }
 
 /// Refuses a host the lease of its replay copy, unless it has one of the source.
 pub(crate) fn check(state: &ClusterState, id: VolumeId, host: &str) -> Result<(), SnapshotRefusal> {
-    match state.volume(id).filter(|it| it.is_live() && is_forfeit(state, it, host)) {
+    match state.volume(id).filter(|volume| volume.is_live() && is_forfeit(state, volume, host)) {
         Some(copy) => {
             Err(SnapshotRefusal::ReplayIsOver { name: copy.name.clone(), host: host.to_owned() })
         }
@@ -46,8 +47,9 @@ pub(crate) fn note_ended(state: &mut ClusterState, id: VolumeId, ended: &[Lease]
 
 /// Ends the leases that outlived their source's below the level that ties them.
 pub(crate) fn note_rise(state: &mut ClusterState) {
-    let clones = state.volumes().filter(|it| it.ancestry.is_some());
-    let leases = clones.flat_map(|it| it.leases.iter().map(|lease| (it.id, lease.host.clone())));
+    let clones = state.volumes().filter(|volume| volume.ancestry.is_some());
+    let leases =
+        clones.flat_map(|clone| clone.leases.iter().map(|lease| (clone.id, lease.host.clone())));
     for (id, host) in Vec::from_iter(leases) {
         end_if_forfeit(state, id, &host);
     }
@@ -57,7 +59,7 @@ pub(crate) fn note_rise(state: &mut ClusterState) {
 fn end_if_forfeit(state: &mut ClusterState, mut id: VolumeId, host: &str) {
     while state.volumes[&id].lease(host).is_some() && is_forfeit(state, &state.volumes[&id], host) {
         let copy = state.volumes.get_mut(&id).expect("it was found");
-        copy.leases.retain(|it| it.host != host);
+        copy.leases.retain(|lease| lease.host != host);
         copy.lease_revision += 1;
         let Some(next) = state.volume_by_name(&copy_name(id, host)) else { return };
         id = next.id;

@@ -60,7 +60,7 @@ impl ReplicaTable {
         let record = self.records.get_mut(&id).expect("the caller found it");
         let before = *record;
         record.state = state;
-        match [before.state, state].map(|it| it == ReplicaState::Removed) {
+        match [before.state, state].map(|state| state == ReplicaState::Removed) {
             [false, true] => self.uncount(&before),
             [true, false] => unreachable!("{id} is removed for good"),
             _ => {}
@@ -85,7 +85,7 @@ impl ReplicaTable {
         for (one, other) in pairs(pool, &pools) {
             *self.load(one).partners.entry(other).or_default() += 1;
         }
-        pools.insert(pools.partition_point(|it| *it < pool), pool);
+        pools.insert(pools.partition_point(|other| *other < pool), pool);
         self.groups.insert(group_id, pools);
     }
 
@@ -130,5 +130,8 @@ impl Stored for ReplicaTable {
 
 /// `pool` with each of the `others`, both ways round. A successor shares its predecessor's pool.
 fn pairs(pool: PoolId, others: &[PoolId]) -> impl Iterator<Item = (PoolId, PoolId)> {
-    others.iter().filter(move |&&it| it != pool).flat_map(move |&it| [(pool, it), (it, pool)])
+    others
+        .iter()
+        .filter(move |&&other| other != pool)
+        .flat_map(move |&other| [(pool, other), (other, pool)])
 }

@@ -90,16 +90,17 @@ impl<K: Ord, V: PartialEq> SharedMap<K, V> {
         let (mut theirs, mut changed) = (&older.chunks[..], Vec::new());
         let ours = if Arc::ptr_eq(&self.chunks, &older.chunks) { &[] } else { &self.chunks[..] };
         for chunk in ours {
-            let is_before =
-                |it: &Chunk<K, V>| !Arc::ptr_eq(it, chunk) && it[it.len() - 1].0 < chunk[0].0;
-            theirs = &theirs[theirs.iter().take_while(|it| is_before(it)).count()..];
-            if theirs.first().is_some_and(|it| Arc::ptr_eq(it, chunk)) {
+            let is_before = |other: &Chunk<K, V>| {
+                !Arc::ptr_eq(other, chunk) && other[other.len() - 1].0 < chunk[0].0
+            };
+            theirs = &theirs[theirs.iter().take_while(|other| is_before(other)).count()..];
+            if theirs.first().is_some_and(|other| Arc::ptr_eq(other, chunk)) {
                 theirs = &theirs[1..];
                 continue;
             }
-            let mut old = theirs.iter().flat_map(|it| it.iter()).peekable();
+            let mut old = theirs.iter().flat_map(|chunk| chunk.iter()).peekable();
             for entry in chunk.iter() {
-                while old.next_if(|it| it.0 < entry.0).is_some() {}
+                while old.next_if(|older| older.0 < entry.0).is_some() {}
                 changed.extend((old.peek() != Some(&entry)).then_some(&entry.1));
             }
         }
@@ -203,11 +204,11 @@ mod tests {
                     None => prop_assert_eq!(map.remove(&key), model.remove(&key)),
                 }
                 prop_assert_eq!(entries(&copy), before);
-                let changed = value.filter(|it| copy.get(&key) != Some(it));
+                let changed = value.filter(|value| copy.get(&key) != Some(value));
                 prop_assert!(map.changed_since(&copy).copied().eq(changed));
                 prop_assert_eq!((map.len(), map.get(&key)), (model.len(), model.get(&key)));
             }
-            let changed = model.iter().filter(|(key, it)| early.get(*key) != Some(*it));
+            let changed = model.iter().filter(|(key, value)| early.get(*key) != Some(*value));
             prop_assert!(map.changed_since(&early).eq(changed.map(|(_, value)| value)));
             prop_assert!(entries(&map).into_iter().eq(model));
         }

@@ -36,8 +36,9 @@ const REPLICA_BYTES: usize = 64;
 impl ClusterState {
     /// The length from which the state takes no more volumes or snapshots.
     pub fn length_limit(&self) -> usize {
-        let first = self.pools().filter(|it| it.shard == ShardId(0) && it.state != PoolState::Lost);
-        first.map(|it| self.length_limit_on(it.space)).min().unwrap_or(CLUSTER_STATE_BYTES_MAX)
+        let first =
+            self.pools().filter(|pool| pool.shard == ShardId(0) && pool.state != PoolState::Lost);
+        first.map(|pool| self.length_limit_on(pool.space)).min().unwrap_or(CLUSTER_STATE_BYTES_MAX)
     }
 
     /// The same, if a first pool with that space were the smallest.
@@ -53,7 +54,9 @@ impl ClusterState {
     /// The length of [`ClusterState::encode`], if it is `limit` bytes or more. Counts exactly only
     /// when that is close, and never looks at a snapshot.
     pub fn length_from(&self, limit: usize) -> Option<usize> {
-        (self.length_at_most() >= limit).then(|| self.encoded_length()).filter(|&it| it >= limit)
+        (self.length_at_most() >= limit)
+            .then(|| self.encoded_length())
+            .filter(|&length| length >= limit)
     }
 
     /// An upper bound of the length of [`ClusterState::encode`]. It allocates nothing.
@@ -92,7 +95,7 @@ fn volume_bytes(volume: &Volume) -> usize {
         + leases.sum::<usize>()
         + parts
         + encryption
-        + volume.backups.as_ref().map_or(0, |it| FRAME_BYTES + it.encoded_len())
+        + volume.backups.as_ref().map_or(0, |backups| FRAME_BYTES + backups.encoded_len())
         + profile_bytes(volume)
 }
 
@@ -103,8 +106,9 @@ fn lease_bytes(lease: &Lease) -> usize {
 
 fn profile_bytes(volume: &Volume) -> usize {
     let is_set = volume.modified_at > 0 || !volume.profile.attributes.is_empty();
-    let claim = volume.profile.claim.as_ref().map_or(0, |it| FRAME_BYTES + it.encoded_len());
-    let schedules: usize = volume.profile.schedules.iter().map(|it| FRAME_BYTES + it.len()).sum();
+    let claim = volume.profile.claim.as_ref().map_or(0, |claim| FRAME_BYTES + claim.encoded_len());
+    let schedules: usize =
+        volume.profile.schedules.iter().map(|name| FRAME_BYTES + name.len()).sum();
     usize::from(is_set) * ATTRIBUTES_BYTES
         + claim
         + schedules

@@ -298,8 +298,10 @@ impl ClusterState {
     /// The groups whose volume or replicas are new or have changed since `older`. If that is an
     /// earlier copy of this state, the time grows with the changes, hardly with the volumes.
     pub fn groups_changed_since(&self, older: &Self) -> BTreeSet<GroupId> {
-        let volumes = self.volumes.changed_since(&older.volumes).map(|it| it.group_id);
-        volumes.chain(self.replicas.changed_since(&older.replicas).map(|it| it.group_id)).collect()
+        let volumes = self.volumes.changed_since(&older.volumes).map(|volume| volume.group_id);
+        volumes
+            .chain(self.replicas.changed_since(&older.replicas).map(|replica| replica.group_id))
+            .collect()
     }
 
     /// Whether `other` has the same level, nodes and pools. Quick if it is a copy with those.
@@ -460,9 +462,9 @@ impl ClusterState {
         if !self.level.has(Feature::AnyPool) {
             return volume.shard;
         }
-        let here = self.members_of(volume.group_id).filter(|it| it.node == node);
-        let mut pools = here.map(|it| &self.pools[&it.pool]);
-        pools.find(|it| it.state == PoolState::Ok).map_or(ShardId(0), |it| it.shard)
+        let here = self.members_of(volume.group_id).filter(|replica| replica.node == node);
+        let mut pools = here.map(|replica| &self.pools[&replica.pool]);
+        pools.find(|pool| pool.state == PoolState::Ok).map_or(ShardId(0), |pool| pool.shard)
     }
 
     /// The replicas on a node, by id. The node reconciles its pools with this list.

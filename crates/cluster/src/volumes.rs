@@ -224,7 +224,7 @@ impl ClusterState {
     /// Has the pools remove a volume that nothing needs.
     pub(crate) fn begin_removal(&mut self, id: VolumeId) {
         let snapshots: Vec<SnapshotId> =
-            self.volumes[&id].snapshots.iter().map(|it| it.id).collect();
+            self.volumes[&id].snapshots.iter().map(|snapshot| snapshot.id).collect();
         for snapshot in snapshots {
             self.drop_snapshot(snapshot);
         }
@@ -302,7 +302,7 @@ pub(crate) fn existing_volume(
     asked_replicas: u32,
     asked_disks: Option<DiskClass>,
 ) -> Result<Outcome, Refusal> {
-    if let Some(asked) = asked_disks.filter(|&it| volume.disks != Some(it)) {
+    if let Some(asked) = asked_disks.filter(|&class| volume.disks != Some(class)) {
         let (volume, has) = (volume.name.clone(), volume.disks);
         return Err(DiskRefusal::Differs { volume, has, asked }.into());
     }

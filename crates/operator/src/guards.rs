@@ -54,11 +54,11 @@ pub fn plan<'a>(
     existing: impl Iterator<Item = &'a Value>,
     template: &Value,
 ) -> BTreeMap<String, Step> {
-    let needed = members.iter().filter(|it| it.replicas > 0 || !it.learner);
+    let needed = members.iter().filter(|member| member.replicas > 0 || !member.learner);
     let mut steps = BTreeMap::new();
     for member in needed {
         let name = format!("ballast-guard-{}", member.id);
-        let node = nodes.iter().find(|it| it.name == member.name);
+        let node = nodes.iter().find(|node| node.name == member.name);
         steps.insert(name.clone(), Step::Create(deployment(&name, member, node, template)));
     }
     for old in existing {
@@ -78,7 +78,8 @@ pub fn plan<'a>(
 
 /// Compares only what can change: Kubernetes adds defaults to all the rest.
 fn is_current(old: &Value, new: &Value) -> bool {
-    let [had, has] = [old, new].map(|it| list(&it["spec"]["template"]["spec"]["tolerations"]));
+    let [had, has] =
+        [old, new].map(|guard| list(&guard["spec"]["template"]["spec"]["tolerations"]));
     old.pointer(REVISION) == new.pointer(REVISION) && had.eq(has)
 }
 
@@ -97,8 +98,9 @@ fn deployment(
     let term = json!({"key": "metadata.name", "operator": "In", "values": [member.name]});
     pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
         json!({"nodeSelectorTerms": [{"matchFields": [term]}]});
-    let keys = node.into_iter().flat_map(|it| &it.taints).filter_map(|it| it["key"].as_str());
-    let lasting = keys.filter(|key| !OUT_OF_SERVICE.iter().any(|it| key.starts_with(it)));
+    let keys =
+        node.into_iter().flat_map(|node| &node.taints).filter_map(|taint| taint["key"].as_str());
+    let lasting = keys.filter(|key| !OUT_OF_SERVICE.iter().any(|prefix| key.starts_with(prefix)));
     pod["tolerations"] = lasting.map(|key| json!({"key": key, "operator": "Exists"})).collect();
     guard
 }
@@ -127,7 +129,7 @@ mod tests {
     fn a_node_has_a_guard_while_it_has_a_replica_or_a_vote() {
         let members = [member(1, 0, false), member(2, 4, true), member(3, 0, true)];
         let made = created(plan(&members, &[], [].iter(), &template("old")));
-        let names = Vec::from_iter(made.iter().map(|it| &it["metadata"]["name"]));
+        let names = Vec::from_iter(made.iter().map(|guard| &guard["metadata"]["name"]));
         assert_eq!(names, ["ballast-guard-1", "ballast-guard-2"]);
         assert!(plan(&members, &[], made.iter(), &template("old")).is_empty());
         let steps =

@@ -61,7 +61,7 @@ impl Issuer<'_> {
     /// The id that the certificates name, if any were issued.
     pub async fn cluster(&self) -> Result<Option<String>, Problem> {
         let trust = trust_in(&Stored::read(self.api, self.config_maps, TRUST).await?);
-        Ok(Some(trust.cluster).filter(|it| !it.is_empty()))
+        Ok(Some(trust.cluster).filter(|cluster| !cluster.is_empty()))
     }
 
     /// Does what is due for the cluster of that id. Each object is stored before anything is made
@@ -88,7 +88,7 @@ impl Issuer<'_> {
 
     async fn keep_authority(&self, cluster: ClusterId) -> Result<Authority, Problem> {
         let stored = Stored::read(self.api, self.secrets, AUTHORITY).await?;
-        let [certificate, key] = ["ca.pem", "ca-key.pem"].map(|it| decoded(stored.field(it)));
+        let [certificate, key] = ["ca.pem", "ca-key.pem"].map(|name| decoded(stored.field(name)));
         let authority = match Authority::from_pem(certificate, &key) {
             Some(it) if it.cluster() == cluster => return Ok(it),
             Some(other) => other.for_cluster(cluster, now())?,

@@ -31,12 +31,12 @@ pub fn new_secret() -> io::Result<Value> {
 /// The Secret with or without the finalizer, as `keys` call for; `None` if it stays as it is.
 pub fn guarded(secret: &Value, keys: &[api::Key]) -> Option<Value> {
     // A node that is behind may know of no key, so only a confirmed copy takes the finalizer away.
-    let is_needed = keys.iter().filter(|it| it.in_use).map(|it| !it.saved).max()?;
+    let is_needed = keys.iter().filter(|key| key.in_use).map(|key| !key.saved).max()?;
     let finalizers = || list(&secret["metadata"]["finalizers"]);
-    if finalizers().any(|it| it == FINALIZER) == is_needed {
+    if finalizers().any(|finalizer| finalizer == FINALIZER) == is_needed {
         return None;
     }
-    let others = finalizers().filter(|it| *it != FINALIZER).cloned();
+    let others = finalizers().filter(|finalizer| *finalizer != FINALIZER).cloned();
     let mut changed = secret.clone();
     changed["metadata"]["finalizers"] = others.chain(is_needed.then(|| FINALIZER.into())).collect();
     Some(changed)

@@ -91,11 +91,11 @@ impl Operator {
             None => self.new_record(&settings).await?,
         };
         round.has_cluster = record.stage == Stage::Running;
-        round.problems.extend(settings.cluster.as_ref().and_then(|it| record.take_id(it).err()));
+        round.problems.extend(settings.cluster.as_ref().and_then(|id| record.take_id(id).err()));
         round.problems.extend(settings.shared.clone().err().map(Problem::Shared));
         let mut nodes = self.storage_nodes(&mut round.problems).await?;
         let too_many = record.sort(&mut nodes);
-        round.problems.extend(too_many.into_iter().map(|it| Problem::TooManyNodes(it.name)));
+        round.problems.extend(too_many.into_iter().map(|node| Problem::TooManyNodes(node.name)));
         if record.stage != Stage::Running
             && let Some(cluster) = self.cluster(&nodes, &settings).await?
         {
@@ -120,7 +120,9 @@ impl Operator {
             Stage::Running => {
                 let mut members = cluster.members().await?;
                 // One outside Kubernetes needs no guard, unless it is to hold all drains back.
-                members.retain(|it| record.knows(&it.name) || it.liveness() != NodeLiveness::Up);
+                members.retain(|member| {
+                    record.knows(&member.name) || member.liveness() != NodeLiveness::Up
+                });
                 self.keep_guards(&members, &nodes, &settings).await?;
                 record.forget_others(|name| members.iter().any(|member| member.name == name));
                 stored.write(record.data()).await?;
@@ -198,7 +200,8 @@ impl Operator {
         loop {
             let path = format!("api/v1/persistentvolumes?limit={PAGE_OBJECTS}&continue={from}");
             let page = self.api.get(&path).await?;
-            if let Some(it) = list(&page["items"]).find(|it| it["spec"]["csi"]["driver"] == DRIVER)
+            if let Some(it) =
+                list(&page["items"]).find(|volume| volume["spec"]["csi"]["driver"] == DRIVER)
             {
                 return Err(Problem::OldVolumes(it["metadata"]["name"].to_string()));
             }
@@ -215,7 +218,7 @@ impl Operator {
     ) -> Result<Vec<StorageNode>, Problem> {
         let labelled = escaped(&format!("{STORAGE_KEY}=true"));
         let found = self.api.get(&format!("api/v1/nodes?labelSelector={labelled}")).await?;
-        let read = |node| StorageNode::read(node).map_err(|it| problems.push(it)).ok();
+        let read = |node| StorageNode::read(node).map_err(|problem| problems.push(problem)).ok();
         Ok(list(&found["items"]).filter_map(read).collect())
     }
 

@@ -45,17 +45,19 @@ impl StorageNode {
         let metadata = &object["metadata"];
         let name = metadata["name"].as_str().unwrap_or_default().to_owned();
         let annotation = |key: &str| metadata["annotations"][key].as_str().map(str::trim);
-        let internal = list(&object["status"]["addresses"]).find(|it| it["type"] == "InternalIP");
-        let internal = internal.and_then(|it| it["address"].as_str());
-        let parse =
-            |text: Option<&str>| text?.parse::<IpAddr>().ok().filter(|it| !it.is_unspecified());
+        let internal =
+            list(&object["status"]["addresses"]).find(|address| address["type"] == "InternalIP");
+        let internal = internal.and_then(|address| address["address"].as_str());
+        let parse = |text: Option<&str>| {
+            text?.parse::<IpAddr>().ok().filter(|address| !address.is_unspecified())
+        };
         let (Some(address), Some(internal)) =
             (parse(annotation(ADDRESS_KEY).or(internal)), parse(internal))
         else {
             return Err(Problem::NoAddress(name));
         };
         let label = |(ours, theirs): (&str, &str)| {
-            let value = metadata["labels"][theirs].as_str().filter(|it| !it.is_empty())?;
+            let value = metadata["labels"][theirs].as_str().filter(|text| !text.is_empty())?;
             Some((ours.to_owned(), toml::Value::from(value)))
         };
         let disks = annotation(DISKS_KEY).unwrap_or_default().split(',').map(str::trim);
@@ -64,7 +66,7 @@ impl StorageNode {
             internal,
             address,
             labels: LABELS.into_iter().filter_map(label).collect(),
-            disks: disks.filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            disks: disks.filter(|disk| !disk.is_empty()).map(str::to_owned).collect(),
             taints: list(&object["spec"]["taints"]).cloned().collect(),
         })
     }
@@ -129,7 +131,7 @@ pub mod tests {
 
     pub fn object(name: &str, address: &str) -> Value {
         let addresses = [("Hostname", name), ("InternalIP", address)];
-        let addresses = addresses.map(|(kind, it)| json!({"type": kind, "address": it}));
+        let addresses = addresses.map(|(kind, address)| json!({"type": kind, "address": address}));
         json!({"metadata": {"name": name}, "status": {"addresses": addresses}})
     }
 

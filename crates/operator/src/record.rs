@@ -72,7 +72,7 @@ impl Record {
         };
         let file = |key: &String| Some((key.strip_suffix(".toml")?.to_owned(), text(key)));
         Some(Record {
-            cluster: Some(text("cluster")).filter(|it| !it.is_empty())?,
+            cluster: Some(text("cluster")).filter(|cluster| !cluster.is_empty())?,
             stage,
             order: text("nodes").lines().map(str::to_owned).collect(),
             files: data.keys().filter_map(file).collect(),
@@ -118,7 +118,7 @@ impl Record {
 
     /// Puts the labelled nodes in the record's order, and takes out those that are too many.
     pub fn sort(&self, nodes: &mut Vec<StorageNode>) -> Vec<StorageNode> {
-        let place = |node: &StorageNode| self.order.iter().position(|it| *it == node.name);
+        let place = |node: &StorageNode| self.order.iter().position(|known| *known == node.name);
         nodes.sort_by_cached_key(|node| (place(node).unwrap_or(usize::MAX), node.name.clone()));
         nodes.split_off(nodes.len().min(STORAGE_NODES_MAX))
     }
@@ -154,8 +154,8 @@ impl Record {
         let join = Vec::from_iter(join);
         // A pod that an upgrade has replaced must start, if need be with its old file.
         if let Ok(shared) = &settings.shared {
-            let file = |it: &StorageNode| {
-                (it.name.clone(), it.file(shared, settings.tls, &self.cluster, &join))
+            let file = |node: &StorageNode| {
+                (node.name.clone(), node.file(shared, settings.tls, &self.cluster, &join))
             };
             self.files.extend(nodes.iter().map(file));
         }
@@ -184,7 +184,9 @@ mod tests {
     use crate::nodes::tests::object;
 
     fn advance(record: &mut Record, answers: &[(&str, Answer)]) -> Result<(), Problem> {
-        record.advance(&Vec::from_iter(answers.iter().map(|it| (it.0.into(), it.1.clone()))))
+        record.advance(&Vec::from_iter(
+            answers.iter().map(|answer| (answer.0.into(), answer.1.clone())),
+        ))
     }
 
     /// Labels exactly these nodes, and returns them as the record has sorted them.
@@ -247,7 +249,7 @@ mod tests {
     fn nodes_beyond_the_limit_are_the_newest() {
         let mut record = Record::new("drawn".into());
         label(&mut record, &["z"]);
-        let names = Vec::from_iter((0..STORAGE_NODES_MAX).map(|it| format!("a{it:03}")));
+        let names = Vec::from_iter((0..STORAGE_NODES_MAX).map(|number| format!("a{number:03}")));
         let names = Vec::from_iter(names.iter().map(String::as_str).chain(["z"]));
         assert_eq!(label(&mut record, &names).len(), STORAGE_NODES_MAX);
         assert!(record.knows("z") && !record.knows("a099"));

@@ -54,13 +54,14 @@ impl Renewal {
     pub async fn step(&mut self, now: u64) -> Result<(), Problem> {
         let (trust, files) = (self.trust(), self.files());
         let need = trust.need(files.as_ref(), now);
-        if let Some(old) = files.filter(|it| need != Need::Unusable && trust.applied_to(it) != *it)
+        if let Some(old) =
+            files.filter(|files| need != Need::Unusable && trust.applied_to(files) != *files)
         {
             trust.applied_to(&old).write_behind(&self.folder, CURRENT)?;
             tracing::info!("the CAs have changed");
         }
         let is_after =
-            |last: Option<u64>, seconds| last.is_none_or(|it| it.abs_diff(now) >= seconds);
+            |last: Option<u64>, seconds| last.is_none_or(|last| last.abs_diff(now) >= seconds);
         let is_wanted = match need {
             Need::Unusable | Need::OtherIssuer => true,
             // The hurry of an old certificate may come from this node's clock.

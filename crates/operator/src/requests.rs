@@ -62,7 +62,7 @@ pub fn new(request: &[u8]) -> Value {
 }
 
 pub fn condition<'a>(request: &'a Value, kind: &str) -> Option<&'a Value> {
-    list(&request["status"]["conditions"]).find(|it| it["type"] == kind)
+    list(&request["status"]["conditions"]).find(|condition| condition["type"] == kind)
 }
 
 pub fn add_condition(request: &mut Value, kind: &str, message: &str) {
@@ -121,7 +121,7 @@ mod tests {
             let user = format!("system:serviceaccount:{account}");
             let request = json!({"spec": {"username": user, "extra": {NODE_OF_TOKEN: [node]}}});
             let said = sender(&request, "ours", &nodes)
-                .map_or_else(|it| it.to_string(), |it| it.0.to_string());
+                .map_or_else(|error| error.to_string(), |sender| sender.0.to_string());
             assert!(said.contains(expected), "{account}: {said}");
         }
     }

@@ -39,8 +39,9 @@ impl Settings {
     pub fn read(object: &Value) -> Result<Settings, Problem> {
         let text = |key: &str| object["data"][key].as_str().unwrap_or_default();
         let invalid = |key, problem| Problem::Settings { key, problem };
-        let cluster = Some(text("cluster")).filter(|it| !it.is_empty()).map(uuid::Uuid::try_parse);
-        let cluster = cluster.transpose().map_err(|it| invalid("cluster", it.to_string()))?;
+        let cluster =
+            Some(text("cluster")).filter(|cluster| !cluster.is_empty()).map(uuid::Uuid::try_parse);
+        let cluster = cluster.transpose().map_err(|error| invalid("cluster", error.to_string()))?;
         let shared = text("shared").parse::<Table>();
         let guard = serde_json::from_str::<serde_json::Map<_, _>>(text("guard"));
         let tls = match text("tls") {
@@ -54,9 +55,9 @@ impl Settings {
             tls,
             has_worker: text("worker") == "true",
             cluster: cluster.map(|id| id.to_string()),
-            shared: shared.map_err(|it| it.to_string()),
+            shared: shared.map_err(|error| error.to_string()),
             revision: text("revision").to_owned(),
-            guard: guard.map_err(|it| invalid("guard", it.to_string()))?.into(),
+            guard: guard.map_err(|error| invalid("guard", error.to_string()))?.into(),
         })
     }
 }

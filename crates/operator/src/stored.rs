@@ -26,7 +26,7 @@ impl<'a> Stored<'a> {
 
     /// One entry of its data.
     pub fn field(&self, key: &str) -> &Value {
-        self.object.as_ref().map_or(&Value::Null, |it| &it["data"][key])
+        self.object.as_ref().map_or(&Value::Null, |object| &object["data"][key])
     }
 
     /// Gives it this data, unless somebody has written it since. Returns whether that is a change.

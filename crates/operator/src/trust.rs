@@ -86,7 +86,9 @@ impl Trust {
 
     pub fn need(&self, files: Option<&Files>, now: u64) -> Need {
         let under = |authorities: &str| trusting(authorities, files?).certified().ok();
-        match under(&self.authorities).filter(|it| it.cluster.to_string() == self.cluster) {
+        match under(&self.authorities)
+            .filter(|certified| certified.cluster.to_string() == self.cluster)
+        {
             None => Need::Unusable,
             Some(_) if self.issuer.is_empty() => Need::Waits,
             Some(_) if under(&self.issuer).is_none() => Need::OtherIssuer,
@@ -146,10 +148,10 @@ mod tests {
         ] {
             trust.follow(&new, NOW + after);
             trust = Trust::read(|key| trust.data()[key].as_str().unwrap().to_owned());
-            assert_eq!([&first, &second].map(|it| trust.need(Some(it), NOW + after)), needs);
+            assert_eq!([&first, &second].map(|files| trust.need(Some(files), NOW + after)), needs);
         }
         (1..AUTHORITIES_MAX).for_each(|_| trust.follow(&authority(1).0, NOW));
-        let needs = [&first, &second].map(|it| trust.need(Some(it), NOW));
+        let needs = [&first, &second].map(|files| trust.need(Some(files), NOW));
         assert_eq!(needs, [Need::Unusable, Need::Waits]);
     }
 }

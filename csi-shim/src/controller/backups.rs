@@ -18,7 +18,7 @@ use crate::v1::Snapshot;
 
 /// Whether a snapshot's id is `backup:REPOSITORY-ID:SERIES-ID:SNAPSHOT-ID`.
 pub(super) fn is_handle(id: &str) -> bool {
-    let ids = id.strip_prefix("backup:").map(|it| it.split(':'));
+    let ids = id.strip_prefix("backup:").map(|ids| ids.split(':'));
     ids.is_some_and(|mut ids| ids.clone().count() == 3 && ids.all(is_volume_id))
 }
 

@@ -48,7 +48,7 @@ impl Surveys {
     async fn recent(&self, asking: &Asking) -> Result<Arc<Survey>, Refusal> {
         let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let start = Instant::now();
-        if let Some(survey) = last().clone().filter(|it| start < it.usable_until) {
+        if let Some(survey) = last().clone().filter(|survey| start < survey.usable_until) {
             return Ok(survey);
         }
         let list = |client: Client| async move { client.list_pools(Default::default()).await };
@@ -66,7 +66,8 @@ impl ControllerService {
         asking: &Asking,
         request: &GetCapacityRequest,
     ) -> Result<GetCapacityResponse, Refusal> {
-        let uses = request.volume_capabilities.iter().map(|it| modes::parse(Some(it)));
+        let uses =
+            request.volume_capabilities.iter().map(|capability| modes::parse(Some(capability)));
         let uses: Result<Vec<Use>, Refusal> = uses.collect();
         let (Ok(parameters), Ok(uses)) = (Parameters::parse(&request.parameters), uses) else {
             return Ok(answer(VOLUME_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN));
@@ -76,9 +77,9 @@ impl ControllerService {
         let least = parameters.bytes_min(&uses);
         let replicas = parameters.replicas as usize;
         let is_of_class =
-            |it: &&api::Pool| parameters.disks.is_none_or(|class| class.name() == it.class);
+            |pool: &&api::Pool| parameters.disks.is_none_or(|class| class.name() == pool.class);
         let pools = &Vec::from_iter(pools.iter().filter(is_of_class).cloned());
-        let holders = BTreeSet::from_iter(pools.iter().map(|it| it.node));
+        let holders = BTreeSet::from_iter(pools.iter().map(|pool| pool.node));
         if nodes.len() < replicas || parameters.disks.is_some() && holders.len() < replicas {
             return Ok(answer(VOLUME_BYTES_MAX, VOLUME_BYTES_MAX, least));
         }
@@ -220,9 +221,9 @@ mod tests {
         assert_eq!(free(false), BTreeMap::from([(1, vec![90]), (3, vec![0])]));
         assert_eq!(free(true), BTreeMap::from([(1, vec![90]), (3, vec![0]), (4, vec![90, 70])]));
         let others = BTreeMap::from([(3, vec![0]), (4, vec![90, 70])]);
-        let retired = pools.clone().map(|it| api::Pool { retired: it.node == 1, ..it });
+        let retired = pools.clone().map(|pool| api::Pool { retired: pool.node == 1, ..pool });
         assert_eq!(free_by_node(&retired, &nodes, true), others);
-        let cordoned = nodes.map(|it| api::Node { cordoned: it.id == 1, ..it });
+        let cordoned = nodes.map(|node| api::Node { cordoned: node.id == 1, ..node });
         assert_eq!(free_by_node(&pools, &cordoned, true), others);
     }
 }

@@ -44,7 +44,7 @@ impl ControllerService {
                     size_bytes,
                     replicas: parameters.replicas,
                     preferred_nodes,
-                    disks: parameters.disks.map_or_default(|it| it.to_string()),
+                    disks: parameters.disks.map_or_default(|class| class.to_string()),
                     encryption_key: parameters.key.clone().unwrap_or_default(),
                     source: None,
                     attributes: attributes::to_text(&parameters.attributes),
@@ -119,7 +119,7 @@ fn claim(
     parameters: &Parameters,
     uses: &[Use],
 ) -> Option<api::Claim> {
-    let mode = |it: &Use| match it.lease {
+    let mode = |usage: &Use| match usage.lease {
         api::LeaseMode::Readers => "ReadOnlyMany",
         api::LeaseMode::Writers => "ReadWriteMany",
         api::LeaseMode::SingleNodePublisher => "ReadWriteOncePod",
@@ -179,15 +179,15 @@ fn same(
 ) -> Result<api::Volume, Refusal> {
     let actual = Source::of(&volume);
     let source = (actual.as_ref() != source).then(|| {
-        let name = |it: Option<&Source>| it.map_or("none".to_owned(), Source::to_string);
+        let name = |source: Option<&Source>| source.map_or("none".to_owned(), Source::to_string);
         format!("its source is {}, and {} is wanted", name(actual.as_ref()), name(source))
     });
     let replicas = (volume.replicas != parameters.replicas).then(|| {
         format!("it has {} replicas, and {} are wanted", volume.replicas, parameters.replicas)
     });
-    let disks = parameters.disks.filter(|it| it.name() != volume.disks);
+    let disks = parameters.disks.filter(|class| class.name() != volume.disks);
     let disks = disks.map(|class| format!("it does not ask for {class} disks, which are wanted"));
-    let has = volume.encryption.as_ref().map(|it| &it.key);
+    let has = volume.encryption.as_ref().map(|encryption| &encryption.key);
     let key = parameters.key.as_ref().filter(|&key| Some(key) != has);
     let key = key.map(|key| format!("it is not encrypted with the key {key}, which is wanted"));
     let (size, attribute) = (

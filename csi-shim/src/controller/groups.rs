@@ -44,7 +44,7 @@ impl ControllerService {
         };
         let created = asking.ask(create).await.map_err(Refusal::from);
         let group = created
-            .and_then(|it| Ok(it.group.ok_or(ClusterError::AnswerIncomplete("group"))?))
+            .and_then(|answer| Ok(answer.group.ok_or(ClusterError::AnswerIncomplete("group"))?))
             .map_err(|refusal| undecided_unless_refused(name, refusal))?;
         Ok(CreateVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(&group)) })
     }
@@ -93,8 +93,9 @@ async fn find(
         found => found?.group,
     };
     let group = group.ok_or(ClusterError::AnswerIncomplete("group"))?;
-    let own = || group.snapshots.iter().map(|it| &it.id).chain(&group.deleted_snapshot_ids);
-    match members.iter().find(|member| !own().any(|it| it == *member)) {
+    let own =
+        || group.snapshots.iter().map(|snapshot| &snapshot.id).chain(&group.deleted_snapshot_ids);
+    match members.iter().find(|member| !own().any(|id| id == *member)) {
         None => Ok(Some(group)),
         Some(other) => {
             let snapshot = required("snapshot_ids", other)?.to_owned();
@@ -104,12 +105,13 @@ async fn find(
 }
 
 fn to_csi(group: &api::SnapshotGroup) -> VolumeGroupSnapshot {
-    let member = |it| Snapshot { group_snapshot_id: group.id.clone(), ..snapshots::to_csi(it) };
+    let member =
+        |snapshot| Snapshot { group_snapshot_id: group.id.clone(), ..snapshots::to_csi(snapshot) };
     let snapshots: Vec<Snapshot> = group.snapshots.iter().map(member).collect();
     VolumeGroupSnapshot {
         group_snapshot_id: group.id.clone(),
         creation_time: Some(time_of(group.created_at_ms)),
-        ready_to_use: snapshots.iter().all(|it| it.ready_to_use),
+        ready_to_use: snapshots.iter().all(|snapshot| snapshot.ready_to_use),
         snapshots,
     }
 }
@@ -130,8 +132,8 @@ impl GroupController for ControllerService {
         request: Request<CreateVolumeGroupSnapshotRequest>,
     ) -> Result<Response<CreateVolumeGroupSnapshotResponse>, Status> {
         let about = request.get_ref().name.clone();
-        self.work("CreateVolumeGroupSnapshot", request, about, |it, asking, request| async move {
-            it.create_group(&asking, request).await
+        self.work("CreateVolumeGroupSnapshot", request, about, |controller, asking, request| async move {
+            controller.create_group(&asking, request).await
         })
         .await
     }

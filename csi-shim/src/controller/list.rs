@@ -21,7 +21,8 @@ pub(super) async fn volumes(
     request: &ListVolumesRequest,
 ) -> Result<ListVolumesResponse, Refusal> {
     let (entries, next_token) =
-        page(asking, request.max_entries, &request.starting_token, |it| Some(entry(it))).await?;
+        page(asking, request.max_entries, &request.starting_token, |volume| Some(entry(volume)))
+            .await?;
     Ok(ListVolumesResponse { entries, next_token })
 }
 
@@ -29,7 +30,9 @@ pub(super) async fn unhealthy(
     asking: &Asking,
     request: &ControllerListVolumeHealthRequest,
 ) -> Result<ControllerListVolumeHealthResponse, Refusal> {
-    let entry = |it: &api::Volume| Some(health::of(it)).filter(|it| !it.health_statuses.is_empty());
+    let entry = |volume: &api::Volume| {
+        Some(health::of(volume)).filter(|health| !health.health_statuses.is_empty())
+    };
     let (entries, next_token) =
         page(asking, request.max_entries, &request.starting_token, entry).await?;
     Ok(ControllerListVolumeHealthResponse { entries, next_token })
@@ -60,7 +63,8 @@ async fn page<T>(
             }
             page => page?,
         };
-        let there = page.volumes.iter().filter(|it| it.phase() != api::VolumePhase::Deleting);
+        let there =
+            page.volumes.iter().filter(|volume| volume.phase() != api::VolumePhase::Deleting);
         entries.extend(there.filter_map(entry));
         let full = wanted != 0 && entries.len() >= wanted;
         if full || page.next_page_token.is_empty() || page.next_page_token == token {

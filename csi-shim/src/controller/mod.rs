@@ -147,11 +147,13 @@ impl ControllerService {
         let (volume, _) = asking.volume(id).await?;
         let problem = modes::parse_all(&request.volume_capabilities)
             .and_then(|_| Parameters::parse(&request.parameters))
-            .and_then(|it| Ok(it.with(Mutable::parse(&request.mutable_parameters)?)))
+            .and_then(
+                |parameters| Ok(parameters.with(Mutable::parse(&request.mutable_parameters)?)),
+            )
             .map(|parameters| {
                 let asked = [&request.parameters, &request.mutable_parameters]
                     .iter()
-                    .any(|it| it.contains_key("replicas"));
+                    .any(|given| given.contains_key("replicas"));
                 (asked && parameters.replicas != volume.replicas)
                     .then(|| format!("the volume has {} replicas", volume.replicas))
                     .or(create::attribute_differs(&volume, &parameters.attributes))
@@ -183,8 +185,8 @@ impl Controller for ControllerService {
         request: Request<CreateVolumeRequest>,
     ) -> Result<Response<CreateVolumeResponse>, Status> {
         let about = request.get_ref().name.clone();
-        self.work("CreateVolume", request, about, |it, asking, request| async move {
-            it.create(&asking, &request).await
+        self.work("CreateVolume", request, about, |controller, asking, request| async move {
+            controller.create(&asking, &request).await
         })
         .await
     }
@@ -194,8 +196,8 @@ impl Controller for ControllerService {
         request: Request<DeleteVolumeRequest>,
     ) -> Result<Response<DeleteVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("DeleteVolume", request, about, |it, asking, request| async move {
-            it.delete(&asking, &request.volume_id).await
+        self.work("DeleteVolume", request, about, |controller, asking, request| async move {
+            controller.delete(&asking, &request.volume_id).await
         })
         .await
     }
@@ -205,8 +207,8 @@ impl Controller for ControllerService {
         request: Request<ControllerPublishVolumeRequest>,
     ) -> Result<Response<ControllerPublishVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("ControllerPublishVolume", request, about, |it, asking, request| async move {
-            it.publish(&asking, &request).await
+        self.work("ControllerPublishVolume", request, about, |controller, asking, request| async move {
+            controller.publish(&asking, &request).await
         })
         .await
     }
@@ -216,8 +218,8 @@ impl Controller for ControllerService {
         request: Request<ControllerUnpublishVolumeRequest>,
     ) -> Result<Response<ControllerUnpublishVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("ControllerUnpublishVolume", request, about, |it, asking, request| async move {
-            it.unpublish(&asking, &request).await
+        self.work("ControllerUnpublishVolume", request, about, |controller, asking, request| async move {
+            controller.unpublish(&asking, &request).await
         })
         .await
     }
@@ -264,9 +266,12 @@ impl Controller for ControllerService {
         request: Request<ControllerExpandVolumeRequest>,
     ) -> Result<Response<ControllerExpandVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("ControllerExpandVolume", request, about, |it, asking, request| async move {
-            it.expand(&asking, &request).await
-        })
+        self.work(
+            "ControllerExpandVolume",
+            request,
+            about,
+            |controller, asking, request| async move { controller.expand(&asking, &request).await },
+        )
         .await
     }
 
@@ -284,8 +289,8 @@ impl Controller for ControllerService {
         request: Request<CreateSnapshotRequest>,
     ) -> Result<Response<CreateSnapshotResponse>, Status> {
         let about = request.get_ref().name.clone();
-        self.work("CreateSnapshot", request, about, |it, asking, request| async move {
-            it.snapshot(&asking, &request).await
+        self.work("CreateSnapshot", request, about, |controller, asking, request| async move {
+            controller.snapshot(&asking, &request).await
         })
         .await
     }
@@ -295,8 +300,8 @@ impl Controller for ControllerService {
         request: Request<DeleteSnapshotRequest>,
     ) -> Result<Response<DeleteSnapshotResponse>, Status> {
         let about = request.get_ref().snapshot_id.clone();
-        self.work("DeleteSnapshot", request, about, |it, asking, request| async move {
-            it.remove_snapshot(&asking, &request.snapshot_id).await
+        self.work("DeleteSnapshot", request, about, |controller, asking, request| async move {
+            controller.remove_snapshot(&asking, &request.snapshot_id).await
         })
         .await
     }
@@ -324,9 +329,14 @@ impl Controller for ControllerService {
         request: Request<ControllerModifyVolumeRequest>,
     ) -> Result<Response<ControllerModifyVolumeResponse>, Status> {
         let about = request.get_ref().volume_id.clone();
-        self.work("ControllerModifyVolume", request, about, |it, asking, request| async move {
-            modify::modify(&it, &asking, &request).await
-        })
+        self.work(
+            "ControllerModifyVolume",
+            request,
+            about,
+            |controller, asking, request| async move {
+                modify::modify(&controller, &asking, &request).await
+            },
+        )
         .await
     }
 

@@ -22,7 +22,7 @@ pub(super) async fn modify(
         volume: asking.volume(id).await?.0.id,
         attributes: attributes::to_text(&attributes),
         replicas,
-        disks: disks.map(|class| class.map_or(ANY_DISKS, |it| it.name()).to_owned()),
+        disks: disks.map(|class| class.map_or(ANY_DISKS, |class| class.name()).to_owned()),
     };
     let modify = |client: Client| {
         let request = request.clone();

@@ -152,16 +152,17 @@ pub(super) async fn list(
     let found = match request.snapshot_id.as_str() {
         "" => pages(asking, volume, wanted, request.starting_token.clone()).await,
         id if backups::is_handle(id) => {
-            backups::find(asking, id).await.map(|it| (vec![it], String::new()))
+            backups::find(asking, id).await.map(|snapshot| (vec![snapshot], String::new()))
         }
-        id => find(asking, id).await.map(|it| (cut([it]).collect(), String::new())),
+        id => find(asking, id).await.map(|snapshot| (cut([snapshot]).collect(), String::new())),
     };
     let (snapshots, next_token) = match found {
         Err(refusal) if refusal.code() == Code::NotFound => Default::default(),
         found => found?,
     };
-    let of_volume =
-        snapshots.into_iter().filter(|it| volume.is_empty() || it.source_volume_id == volume);
+    let of_volume = snapshots
+        .into_iter()
+        .filter(|snapshot| volume.is_empty() || snapshot.source_volume_id == volume);
     let entry = |snapshot| list_snapshots_response::Entry { snapshot: Some(snapshot) };
     Ok(ListSnapshotsResponse { entries: of_volume.map(entry).collect(), next_token })
 }
@@ -203,7 +204,9 @@ async fn pages(
 
 /// The specification forbids listing a snapshot whose contents are not fixed yet.
 fn cut(all: impl IntoIterator<Item = api::Snapshot>) -> impl Iterator<Item = Snapshot> {
-    all.into_iter().filter(|it| it.phase() != api::SnapshotPhase::Cutting).map(|it| to_csi(&it))
+    all.into_iter()
+        .filter(|snapshot| snapshot.phase() != api::SnapshotPhase::Cutting)
+        .map(|snapshot| to_csi(&snapshot))
 }
 
 pub(super) fn time_of(unix_ms: u64) -> prost_types::Timestamp {

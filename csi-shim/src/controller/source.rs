@@ -33,8 +33,8 @@ impl Source {
 
     /// What an existing volume was made from. The source itself may be gone.
     pub(super) fn of(volume: &api::Volume) -> Option<Source> {
-        let restored = volume.backups.as_ref().map(|it| &it.restored_from);
-        if let Some(handle) = restored.filter(|it| backups::is_handle(it)) {
+        let restored = volume.backups.as_ref().map(|backups| &backups.restored_from);
+        if let Some(handle) = restored.filter(|handle| backups::is_handle(handle)) {
             return Some(Source::Snapshot(handle.clone()));
         }
         volume.origin.as_ref().map(|origin| match origin.snapshot_id.as_str() {

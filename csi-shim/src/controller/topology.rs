@@ -76,13 +76,17 @@ impl Restriction {
     ) -> Result<Vec<String>, Refusal> {
         // The provisioner lists all other hosts after the pod's alphabetically. Following that list
         // would put every volume on the same nodes.
-        let first = request.accessibility_requirements.as_ref().and_then(|it| it.preferred.first());
-        let local = first.and_then(|it| it.segments.get(NODE_TOPOLOGY_KEY));
+        let first = request
+            .accessibility_requirements
+            .as_ref()
+            .and_then(|requirements| requirements.preferred.first());
+        let local = first.and_then(|topology| topology.segments.get(NODE_TOPOLOGY_KEY));
         let local = local.filter(|_| placement == Placement::Local);
         if local.is_none() && self.hosts.is_empty() {
             return Ok(Vec::new());
         }
-        let mut nodes: Vec<String> = asking.nodes().await?.into_iter().map(|it| it.name).collect();
+        let mut nodes: Vec<String> =
+            asking.nodes().await?.into_iter().map(|node| node.name).collect();
         let is_local = |node: &str| Some(&names::topology_value(node)) == local;
         // If all are allowed the cluster chooses better, by free space.
         let excludes_some = nodes.iter().any(|node| !self.hosts.contains(node));

@@ -29,8 +29,8 @@ pub(super) fn start_upkeep(cluster: Cluster, worker: Weak<Worker>) {
             std::thread::sleep(COPY_CHECK_TIME);
             let Some(worker) = worker.upgrade() else { return };
             let mut records = worker.records.all();
-            ended.retain(|id: &String| records.iter().any(|it| it.attached().0 == id));
-            records.retain(|it| it.copy.is_some() && !ended.contains(it.attached().0));
+            ended.retain(|id: &String| records.iter().any(|record| record.attached().0 == id));
+            records.retain(|record| record.copy.is_some() && !ended.contains(record.attached().0));
             for record in records {
                 let (asking, volume) = (cluster.within(COPY_CHECK_TIME), &record.volume_id);
                 match end_if_over(&worker, &runtime, &asking, &record) {

@@ -84,7 +84,7 @@ pub(super) fn has_shut_down(record: &Record) -> Result<bool, HostError> {
         return Ok(false);
     };
     // The root's inode is in memory. XFS refuses to show it, whereas ext4 changes its options.
-    let failed = std::fs::metadata(&record.staging).err().and_then(|it| it.raw_os_error());
+    let failed = std::fs::metadata(&record.staging).err().and_then(|error| error.raw_os_error());
     Ok(says_so(record, &mounted) || failed == Some(Errno::EIO as i32))
 }
 
@@ -101,7 +101,7 @@ fn is_dead(record: &Record, mounted: &Mount) -> bool {
     let root: PathBuf = record.staging.clone();
     let list = move || {
         std::fs::read_dir(root)
-            .and_then(|entries| entries.into_iter().try_for_each(|it| it.map(drop)))
+            .and_then(|entries| entries.into_iter().try_for_each(|entry| entry.map(drop)))
     };
     let listed: Result<std::io::Result<()>, HostError> =
         within("reading its root", ROOT_READ_TIME, list);

@@ -28,7 +28,8 @@ impl Worker {
         let _held = self.hold(id)?;
         let missing = || Refusal::NotAt { volume: id.to_owned(), path: path.clone() };
         let record = self.records.read(id)?.ok_or_else(missing)?;
-        let here = record.staging == path || record.published.iter().any(|it| it.target == path);
+        let here = record.staging == path
+            || record.published.iter().any(|published| published.target == path);
         if !here {
             return Err(missing());
         }

@@ -53,7 +53,7 @@ pub fn fill(record: &Record, device: &Path) -> Result<(), Refusal> {
 /// When none is mounted.
 pub fn mounted_type(record: &Record) -> Result<String, Refusal> {
     let mounted = mounts::at(&record.staging)?;
-    mounted.map(|it| it.fs_type).ok_or_else(|| Refusal::NotStaged(record.volume_id.clone()))
+    mounted.map(|mount| mount.fs_type).ok_or_else(|| Refusal::NotStaged(record.volume_id.clone()))
 }
 
 fn is_smaller(device: &Path) -> Result<bool, HostError> {

@@ -40,11 +40,11 @@ pub(super) fn of(worker: &Worker, record: &Record) -> Result<VolumeHealth, Refus
 
 /// NodeGetStorageHealth. A device whose lease has ended says nothing about the storage.
 pub(super) fn of_storage(worker: &Worker) -> Result<NodeGetStorageHealthResponse, Refusal> {
-    let condition = |it: &Record| worker.attacher(it).condition(&it.attachment());
+    let condition = |record: &Record| worker.attacher(record).condition(&record.attachment());
     let mut all: Vec<Condition> =
         worker.records.all().iter().map(condition).collect::<Result<_, _>>()?;
-    all.retain(|&it| it != Condition::Ended);
-    let are_all = |condition| all.iter().all(|&it| it == condition);
+    all.retain(|&condition| condition != Condition::Ended);
+    let are_all = |condition| all.iter().all(|&other| other == condition);
     let (status, reason, message) = match are_all(Condition::NoServer) {
         _ if are_all(Condition::Sound) => return Ok(NodeGetStorageHealthResponse::default()),
         true => (StorageUnreachable, "NoServer", NO_SERVER),

@@ -97,7 +97,7 @@ impl Worker {
         target: &Path,
         read_only: bool,
     ) -> Result<(), Refusal> {
-        let known = record.published.iter().find(|it| it.target == target);
+        let known = record.published.iter().find(|published| published.target == target);
         if let Some(known) = known {
             if known.read_only == read_only {
                 return Ok(());

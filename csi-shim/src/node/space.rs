@@ -41,14 +41,15 @@ async fn ask(asking: &Asking, id: &str) -> Option<String> {
 
 /// Joins the status reasons that show that this volume is out of space, and in which pools.
 fn lack(name: &str, replicas: &[api::Replica], reasons: &[api::HealthReason]) -> Option<String> {
-    let is_wait = |it: &api::HealthReason| it.code == "writes-wait" && it.object == name;
+    let is_wait =
+        |reason: &api::HealthReason| reason.code == "writes-wait" && reason.object == name;
     // Writes to the volume that is filling a pool are held before the pool is full.
     let waits = reasons.iter().any(is_wait);
-    let is_pool = |it: &api::HealthReason| {
-        (it.code == "pool-full" || waits && it.code == "pool-nearly-full")
-            && replicas.iter().any(|replica| replica.pool_id == it.object)
+    let is_pool = |reason: &api::HealthReason| {
+        (reason.code == "pool-full" || waits && reason.code == "pool-nearly-full")
+            && replicas.iter().any(|replica| replica.pool_id == reason.object)
     };
-    let found = reasons.iter().filter(|it| is_pool(it) || is_wait(it));
-    let words: Vec<&str> = found.map(|it| it.message.as_str()).collect();
+    let found = reasons.iter().filter(|reason| is_pool(reason) || is_wait(reason));
+    let words: Vec<&str> = found.map(|reason| reason.message.as_str()).collect();
     (!words.is_empty()).then(|| words.join("; "))
 }

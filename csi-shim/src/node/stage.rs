@@ -34,7 +34,11 @@ impl Worker {
         let fs_type = file_system(&wanted.access, request)?;
         let mut addresses = self.host.addresses.clone();
         addresses.extend(
-            context.addresses.iter().filter(|it| !self.host.addresses.contains(it)).cloned(),
+            context
+                .addresses
+                .iter()
+                .filter(|address| !self.host.addresses.contains(address))
+                .cloned(),
         );
         if addresses.is_empty() {
             return Err(Refusal::AddressMissing);
@@ -50,8 +54,9 @@ impl Worker {
         });
         let _held = self.hold(id)?;
         let before = self.records.read(id)?;
-        let before = before.filter(|it| it.epoch == offered.epoch && it.same_use(&offered));
-        let offered = match before.and_then(|it| it.copy) {
+        let before =
+            before.filter(|record| record.epoch == offered.epoch && record.same_use(&offered));
+        let offered = match before.and_then(|record| record.copy) {
             Some(copy) => offered.with_copy(copy),
             None => offered,
         };
@@ -122,7 +127,8 @@ impl Worker {
     /// Like [`Worker::undo`], for what an earlier call staged at the `wanted` path, under that
     /// lease or an older one.
     fn undo_earlier(&self, wanted: &Record, refusal: &Refusal) -> Result<(), Refusal> {
-        let is_same = |it: &Record| it.staging == wanted.staging && it.epoch <= wanted.epoch;
+        let is_same =
+            |record: &Record| record.staging == wanted.staging && record.epoch <= wanted.epoch;
         match self.records.read(&wanted.volume_id)?.filter(is_same) {
             Some(earlier) => self.undo(&earlier, refusal),
             None => Ok(()),
@@ -153,7 +159,8 @@ impl Worker {
             return self.is_published(record).map(|target| target.is_some());
         }
         let mounted = mounts::at(&record.staging)?;
-        Ok(mounted.is_some() && mounted.map(|it| it.device) == mounts::device_numbers(&device).ok())
+        Ok(mounted.is_some()
+            && mounted.map(|mount| mount.device) == mounts::device_numbers(&device).ok())
     }
 
     /// Whether the record's volume is mounted anywhere. A device without a mount has no users.

@@ -49,8 +49,8 @@ impl Worker {
 
     fn usage_at(&self, record: &Record, path: PathBuf) -> Result<Vec<VolumeUsage>, Refusal> {
         if record.block {
-            let is_device =
-                std::fs::metadata(&path).is_ok_and(|it| it.file_type().is_block_device());
+            let is_device = std::fs::metadata(&path)
+                .is_ok_and(|metadata| metadata.file_type().is_block_device());
             let device = if is_device { path } else { self.device(record)? };
             return Ok(vec![bytes_only(disks::size(&device)?)]);
         }
@@ -61,7 +61,8 @@ impl Worker {
 
     /// Whether a path is one of the volume's devices. The kubelet passes one that it made itself.
     fn is_device_of(&self, record: &Record, path: &Path) -> bool {
-        let numbers = |path: &Path| mounts::device_numbers(path).ok().filter(|it| *it != (0, 0));
+        let numbers =
+            |path: &Path| mounts::device_numbers(path).ok().filter(|numbers| *numbers != (0, 0));
         let above = read_only::find(&record.read_only_devices()).unwrap_or_default();
         let mut devices = self.device(record).into_iter().chain(above);
         devices.any(|device| numbers(&device).is_some() && numbers(&device) == numbers(path))
@@ -69,7 +70,7 @@ impl Worker {
 }
 
 fn holds(record: &Record, path: &Path) -> bool {
-    record.staging == path || record.published.iter().any(|it| it.target == path)
+    record.staging == path || record.published.iter().any(|published| published.target == path)
 }
 
 fn bytes_only(total: u64) -> VolumeUsage {

@@ -150,12 +150,14 @@ impl Worker {
 
     pub(super) fn held(&self, record: &Record) -> Refusal {
         let devices = self.attacher(record).devices(&record.attachment()).unwrap_or_default();
-        let holders: Vec<String> = devices.iter().flat_map(|it| release::holders(it)).collect();
+        let holders: Vec<String> =
+            devices.iter().flat_map(|device| release::holders(device)).collect();
         if !holders.is_empty() {
             let (volume, holders) = (record.volume_id.clone(), holders.join(", "));
             return Refusal::DeviceStacked { volume, holders };
         }
-        let names: Vec<String> = devices.iter().map(|it| it.display().to_string()).collect();
+        let names: Vec<String> =
+            devices.iter().map(|device| device.display().to_string()).collect();
         Refusal::DeviceHeld { volume: record.volume_id.clone(), devices: names.join(", ") }
     }
 }

@@ -98,7 +98,8 @@ pub struct Mutable {
 /// The names that a VolumeAttributesClass may have. A claim's owner chooses that class, and must
 /// not be able to shorten the time in the trash.
 fn mutable_names() -> Vec<&'static str> {
-    let limits = Attribute::ALL.into_iter().filter(|&it| it != Attribute::KeepDeleted);
+    let limits =
+        Attribute::ALL.into_iter().filter(|&attribute| attribute != Attribute::KeepDeleted);
     [REPLICAS, DISKS].into_iter().chain(limits.map(Attribute::name)).collect()
 }
 
@@ -133,10 +134,12 @@ impl Mutable {
             Some(count @ ("1" | "3" | "5")) => count.parse().ok(),
             Some(other) => return invalid(REPLICAS, other, "1, 3 or 5"),
         };
-        let one = |it: Attribute| Some(it.parse(given.get(it.name())?).map(|value| (it, value)));
+        let one = |attribute: Attribute| {
+            Some(attribute.parse(given.get(attribute.name())?).map(|value| (attribute, value)))
+        };
         Ok(Mutable {
             replicas,
-            disks: given.get(DISKS).map(|it| parse_disks(it)).transpose()?,
+            disks: given.get(DISKS).map(|text| parse_disks(text)).transpose()?,
             attributes: Attribute::ALL.into_iter().filter_map(one).collect::<Result<_, _>>()?,
         })
     }
@@ -158,7 +161,8 @@ fn fs_type_of(given: &BTreeMap<String, String>) -> Result<String, Refusal> {
 
 /// A class that names a key wants encryption, also without saying so.
 fn key_of(given: &BTreeMap<String, String>) -> Result<Option<String>, Refusal> {
-    let [encrypted, key] = [ENCRYPTED, ENCRYPTION_KEY].map(|it| given.get(it).map(String::as_str));
+    let [encrypted, key] =
+        [ENCRYPTED, ENCRYPTION_KEY].map(|name| given.get(name).map(String::as_str));
     match (encrypted, key) {
         (None | Some("false"), None) => Ok(None),
         (None | Some("true"), Some(key)) if !is_key_name(key) => {
@@ -176,13 +180,13 @@ impl Parameters {
     /// # Errors
     /// As [`Mutable::parse`].
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Parameters, Refusal> {
-        unknown::refuse(own_names(given).filter(|&it| it != KUBERNETES_FS_TYPE), &all_names())?;
+        unknown::refuse(own_names(given).filter(|&name| name != KUBERNETES_FS_TYPE), &all_names())?;
         let placement = match given.get(PLACEMENT).map(String::as_str) {
             None | Some("spread") => Placement::Spread,
             Some("local") => Placement::Local,
             Some(other) => return invalid(PLACEMENT, other, "spread or local"),
         };
-        let schedules = given.get(SCHEDULES).into_iter().flat_map(|it| it.split([',', ' ']));
+        let schedules = given.get(SCHEDULES).into_iter().flat_map(|names| names.split([',', ' ']));
         let fixed = Parameters {
             replicas: DEFAULT_REPLICAS,
             placement,
@@ -190,7 +194,7 @@ impl Parameters {
             key: key_of(given)?,
             fs_type: fs_type_of(given)?,
             attributes: AttributeChanges::new(),
-            schedules: schedules.filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            schedules: schedules.filter(|name| !name.is_empty()).map(str::to_owned).collect(),
         };
         Ok(fixed.with(Mutable::among(given)?))
     }

@@ -44,8 +44,8 @@ const UNKNOWN_NAME_CHARS_MAX: usize = 64;
 /// Drivers differ in case and in dashes.
 fn plain(name: &str) -> String {
     name.chars()
-        .filter(|it| !matches!(it, '-' | '_' | ' '))
-        .map(|it| it.to_ascii_lowercase())
+        .filter(|character| !matches!(character, '-' | '_' | ' '))
+        .map(|character| character.to_ascii_lowercase())
         .collect()
 }
 
@@ -53,13 +53,19 @@ fn remedy(name: &str, known: &[&str]) -> Option<String> {
     let name = plain(name);
     let is_it = |other: &&str| plain(other) == name;
     let misspelt = super::all_names().into_iter().find(is_it).map(|ours| (ours, ""));
-    let foreign = COUNTERPARTS.iter().find(|it| it.2.iter().any(is_it)).map(|it| (it.0, it.1));
+    let foreign = COUNTERPARTS
+        .iter()
+        .find(|counterpart| counterpart.2.iter().any(is_it))
+        .map(|counterpart| (counterpart.0, counterpart.1));
     match misspelt.or(foreign) {
         Some((ours, how)) if known.contains(&ours) => Some(format!("use {ours}{how}")),
         Some((ours, _)) => Some(format!("only a StorageClass can set {ours}")),
         None => {
             let begins = |start: &&str| name.starts_with(&plain(start));
-            OTHERWISE.iter().find(|it| it.1.iter().any(begins)).map(|it| it.0.to_owned())
+            OTHERWISE
+                .iter()
+                .find(|advice| advice.1.iter().any(begins))
+                .map(|advice| advice.0.to_owned())
         }
     }
 }

@@ -54,7 +54,10 @@ impl Access {
     /// The shard to ask about a volume, where `best` is what the cluster's state suggests. Shard 0
     /// stands in for one that does not serve.
     pub fn near(&self, best: ShardId) -> &Shard {
-        self.shards.iter().find(|it| it.id() == best && it.is_serving()).unwrap_or(self.first())
+        self.shards
+            .iter()
+            .find(|shard| shard.id() == best && shard.is_serving())
+            .unwrap_or(self.first())
     }
 
     /// Checks that every replica here has been in sync since the start. Once that holds, only a

@@ -27,7 +27,7 @@ impl Clones {
         if all.is_empty() {
             return Self(all);
         }
-        for clone in state.volumes().filter(|it| it.phase != VolumePhase::Deleting) {
+        for clone in state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting) {
             if let Some(clones) = clone.held().and_then(|snapshot| all.get_mut(&snapshot)) {
                 clones.push(handle(clone));
             }
@@ -91,8 +91,11 @@ pub fn api_reader(lease: &SnapshotLease) -> api::SnapshotLease {
 /// What a clone was made from.
 pub fn api_origin(state: &ClusterState, clone: &Volume) -> Option<api::VolumeOrigin> {
     let ancestry = clone.ancestry.as_ref()?;
-    let name = |it: &Snapshot| if it.is_listed() { it.name.clone() } else { it.id.to_string() };
-    let keeping = clone.snapshots_on_base().filter(|it| it.phase == SnapshotPhase::Ready);
+    let name = |snapshot: &Snapshot| {
+        if snapshot.is_listed() { snapshot.name.clone() } else { snapshot.id.to_string() }
+    };
+    let keeping =
+        clone.snapshots_on_base().filter(|snapshot| snapshot.phase == SnapshotPhase::Ready);
     let is_deleted = |id| state.volume(id).is_none_or(|volume| !volume.is_live());
     let mut shown = api::VolumeOrigin {
         size_bytes: clone.founding_base().map_or(0, |base| base.size_bytes),
@@ -142,9 +145,9 @@ pub fn api_rollback(volume: &Volume) -> Option<api::Rollback> {
 
 /// The progress of a volume's open rollback or flatten, from the report of its leader.
 pub fn api_progress(volume: &Volume, leader: &ReplicaReportV1) -> Option<api::RewriteProgress> {
-    let is_rekeying = leader.key.as_ref().is_some_and(|it| it.has_old_blocks);
+    let is_rekeying = leader.key.as_ref().is_some_and(|key| key.has_old_blocks);
     let is_current = |number| volume.rewrites.open().map_or(is_rekeying, |open| open == number);
-    let it = leader.rewrite.filter(|it| is_current(it.number))?;
+    let it = leader.rewrite.filter(|rewrite| is_current(rewrite.number))?;
     let RewriteReportV1 { percent, written_bytes, damaged_offset, waits_for_space, .. } = it;
     Some(api::RewriteProgress { percent, written_bytes, damaged_offset, waits_for_space })
 }

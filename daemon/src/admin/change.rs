@@ -30,16 +30,17 @@ impl Change {
     pub fn asked<T>(request: &Request<T>, what: &'static str, of: &str) -> Self {
         let Visitor { caller, from, .. } = Visitor::of(request);
         let (caller, from) = (caller.to_string(), from.clone());
-        let by = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
+        let by = request.metadata().get("user-agent").and_then(|agent| agent.to_str().ok());
         let (of, by) = (shortened(of), shortened(by.unwrap_or_default()));
-        let reason = request.metadata().get_bin(REASON_KEY).and_then(|it| it.to_bytes().ok());
+        let reason =
+            request.metadata().get_bin(REASON_KEY).and_then(|reason| reason.to_bytes().ok());
         let reason = shortened(&String::from_utf8_lossy(&reason.unwrap_or_default()));
         Self { what, of, caller, from, by, reason, is_told: false, recorder: None }
     }
 
     /// Adds the reason given in the request's body, if any.
     pub fn because(mut self, reason: &str) -> Self {
-        let both = [reason, &self.reason].into_iter().filter(|it| !it.is_empty());
+        let both = [reason, &self.reason].into_iter().filter(|part| !part.is_empty());
         self.reason = both.collect::<Vec<_>>().join("; ");
         self
     }
@@ -52,7 +53,7 @@ impl Change {
 
     fn record(&self, shard: Shard) {
         let Self { what, of, caller, from, by, reason, .. } = self;
-        let parts = [*what, of, reason].into_iter().filter(|it| !it.is_empty());
+        let parts = [*what, of, reason].into_iter().filter(|part| !part.is_empty());
         let (by, text) = (format!("{caller}, {from} {by}"), Vec::from_iter(parts).join(": "));
         tokio::spawn(
             async move { shard.ask(async |node| node.admin().record(by, text).await).await },

@@ -81,7 +81,7 @@ pub async fn accept_locally(
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        let user = stream.peer_cred().map_or(u32::MAX, |it| it.uid());
+        let user = stream.peer_cred().map_or(u32::MAX, |credentials| credentials.uid());
         let from = format!("user {user}");
         if user == 0 || user == nix::unistd::geteuid().as_raw() {
             let visitor = Visitor { caller: Caller::Local, from, security: security.clone() };

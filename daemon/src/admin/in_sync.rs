@@ -16,8 +16,8 @@ use super::status_report::StatusReport;
 pub async fn check_in_sync(access: &Access) -> Result<(), String> {
     // That also gives hosts the time to connect their paths again.
     access.caught_up().await?;
-    let report = StatusReport::take(access, Cover::All).await.map_err(|it| it.to_string())?;
-    report.study(|it| check(&it, it.own)).await
+    let report = StatusReport::take(access, Cover::All).await.map_err(|error| error.to_string())?;
+    report.study(|seen| check(&seen, seen.own)).await
 }
 
 fn check(seen: &Observation, node: NodeId) -> Result<(), String> {
@@ -25,11 +25,11 @@ fn check(seen: &Observation, node: NodeId) -> Result<(), String> {
     if in_maintenance(&seen.state, node) {
         reasons.push("this node is in maintenance, and may stop at any moment".to_owned());
     }
-    if seen.state.node(node).is_none_or(|it| it.votes) && !seen.is_member_in_sync(node) {
+    if seen.state.node(node).is_none_or(|node| node.votes) && !seen.is_member_in_sync(node) {
         reasons
             .push("this node is not in sync with the voters: see `ballastctl status`".to_owned());
     }
-    let mut ready = seen.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
+    let mut ready = seen.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
     if let Some(name) = ready.find(|volume| is_behind(seen, volume, node)).map(handle) {
         reasons.push(format!("a replica here is not in sync: see `ballastctl volume show {name}`"));
     }
@@ -40,6 +40,6 @@ fn is_behind(seen: &Observation, volume: &Volume, node: NodeId) -> bool {
     // Once a switch has begun, the replicas that join may vote already.
     let joining = volume.joining().iter().filter_map(|&id| seen.state.replica(id));
     let mut voting = joining.filter(|_| volume.is_switching());
-    voting.any(|it| it.node == node && !seen.in_sync(it))
-        || seen.counted(volume).any(|it| it.node == node && !seen.is_good(it))
+    voting.any(|replica| replica.node == node && !seen.in_sync(replica))
+        || seen.counted(volume).any(|replica| replica.node == node && !seen.is_good(replica))
 }

@@ -24,7 +24,7 @@ const PERIOD_SECONDS: std::ops::RangeInclusive<u64> = 1..=3660 * 86_400;
 
 /// The id of a request, or of a page.
 pub fn id(what: &str, text: &str) -> Result<Id, Status> {
-    let id = Uuid::try_parse(text).ok().filter(|it| !it.is_nil());
+    let id = Uuid::try_parse(text).ok().filter(|id| !id.is_nil());
     id.map(Id::from)
         .ok_or_else(|| Status::invalid_argument(format!("{what} {text:?} is no random UUID")))
 }
@@ -37,27 +37,29 @@ pub fn optional_id(request_id: &str) -> Result<Option<Id>, Status> {
 /// The age of a standby's data from which it is behind.
 pub fn max_age(seconds: Option<u64>) -> Result<u64, Status> {
     let seconds = Some(seconds.unwrap_or(STANDBY_AGE_SECONDS_DEFAULT));
-    let seconds = seconds.filter(|it| PERIOD_SECONDS.contains(it));
+    let seconds = seconds.filter(|seconds| PERIOD_SECONDS.contains(seconds));
     seconds.ok_or_else(|| Status::invalid_argument("give a standby an age of 1s to 3660d"))
 }
 
 /// Jobs as users see them. One that waits without a problem of its own says what for.
 pub fn shown(admin: &Admin, jobs: impl IntoIterator<Item = Job>) -> Vec<api::Job> {
     let state = admin.cluster_state();
-    let stuck = state.backups().open().filter(|it| !it.problem.is_empty() && !it.fills());
-    let stuck = BTreeMap::from_iter(stuck.map(|it| ((it.repository.clone(), it.series), it)));
-    let one = |mut it: Job| {
-        if it.end.is_none() && it.holder.is_none() && it.problem.is_empty() {
-            it.problem =
-                match stuck.get(&(it.repository.clone(), it.series)).filter(|_| !it.fills()) {
-                    Some(first) => format!("job {} is before it: {}", first.number, first.problem),
-                    None => no_worker(admin, &it).unwrap_or_default(),
-                };
+    let stuck = state.backups().open().filter(|job| !job.problem.is_empty() && !job.fills());
+    let stuck = BTreeMap::from_iter(stuck.map(|job| ((job.repository.clone(), job.series), job)));
+    let one = |mut record: Job| {
+        if record.end.is_none() && record.holder.is_none() && record.problem.is_empty() {
+            record.problem = match stuck
+                .get(&(record.repository.clone(), record.series))
+                .filter(|_| !record.fills())
+            {
+                Some(first) => format!("job {} is before it: {}", first.number, first.problem),
+                None => no_worker(admin, &record).unwrap_or_default(),
+            };
         }
-        if it.end.is_none() && it.problem.is_empty() {
-            it.problem = full_pool(&state, &it).unwrap_or_default();
+        if record.end.is_none() && record.problem.is_empty() {
+            record.problem = full_pool(&state, &record).unwrap_or_default();
         }
-        job(it)
+        job(record)
     };
     jobs.into_iter().map(one).collect()
 }
@@ -74,9 +76,10 @@ fn no_worker(admin: &Admin, job: &Job) -> Option<String> {
 /// A restore's writes wait there as a host's do, which its worker can't tell from a slow node.
 fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
     let volume = state.volume(job.volume.filter(|_| job.fills())?.volume())?;
-    let mut pools = state.replicas_of(volume.group_id).filter_map(|it| state.pool(it.pool));
-    let full =
-        pools.find(|it| it.space.used_bytes > it.space.capacity_bytes / 100 * FULL_PERCENT)?;
+    let mut pools =
+        state.replicas_of(volume.group_id).filter_map(|replica| state.pool(replica.pool));
+    let full = pools
+        .find(|pool| pool.space.used_bytes > pool.space.capacity_bytes / 100 * FULL_PERCENT)?;
     Some(format!(
         "a pool of {} is full, or nearly so: see `ballastctl status`",
         state.node(full.node)?.name
@@ -86,13 +89,13 @@ fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
 fn note(progress: &Progress, state: api::JobState) -> String {
     let gives_way = (progress.gives_way && state == api::JobState::Running)
         .then_some("it slows down for hosts: see `give_way` in the worker's file");
-    let own = Some(&*progress.note).filter(|it| !it.is_empty());
+    let own = Some(&*progress.note).filter(|note| !note.is_empty());
     Vec::from_iter(own.into_iter().chain(gives_way)).join("; ")
 }
 
 fn job(job: Job) -> api::Job {
     let (kind, schedule, backup) = match job.what() {
-        Work::Backup(it) => ("backup", it.schedule.clone(), job.end.and_then(|it| it.backup)),
+        Work::Backup(it) => ("backup", it.schedule.clone(), job.end.and_then(|end| end.backup)),
         Work::Restore(it) if it.tested_by.is_some() => {
             ("restore-test", String::new(), Some(it.backup))
         }
@@ -103,7 +106,7 @@ fn job(job: Job) -> api::Job {
         Work::Follow(it) => ("follow", String::new(), Some(it.backup)),
         Work::Promote(_) => ("promote", String::new(), None),
     };
-    let state = match job.end.map(|it| it.outcome()) {
+    let state = match job.end.map(|end| end.outcome()) {
         None if job.holder.is_none() => api::JobState::Waiting,
         None => api::JobState::Running,
         Some(Outcome::Done) => api::JobState::Done,
@@ -120,10 +123,10 @@ fn job(job: Job) -> api::Job {
         repository: job.repository,
         name: job.name,
         schedule,
-        worker: job.holder.map_or_default(|it| it.worker),
+        worker: job.holder.map_or_default(|holder| holder.worker),
         asked_ms: job.asked_ms,
         begun_ms: job.begun_ms,
-        ended_ms: job.end.and_then(|it| it.at_ms),
+        ended_ms: job.end.and_then(|end| end.at_ms),
         done_bytes: bytes(job.progress.position),
         size_bytes: bytes(job.progress.blocks),
         copied_bytes: bytes(job.progress.copied),
@@ -132,40 +135,41 @@ fn job(job: Job) -> api::Job {
         seconds_left: job.progress.seconds_left.filter(|_| state == api::JobState::Running),
         problem: job.problem,
         note,
-        backup: backup.map(|it| it.number),
+        backup: backup.map(|backup| backup.number),
         series: job.series.uuid().to_string(),
     }
 }
 
 pub fn page((repository, id): (&str, Id), listing: Listing) -> api::ListBackupsResponse {
-    let one = |series: &ListedSeries, it: &ListedBackup| api::Backup {
+    let one = |series: &ListedSeries, backup: &ListedBackup| api::Backup {
         repository: repository.to_owned(),
         name: series.name.clone(),
         series: series.id.uuid().to_string(),
-        number: it.id.number,
-        time_ms: it.cut.time_ms,
-        size_bytes: it.cut.size_bytes,
-        added_bytes: it.added_bytes,
-        state: it.state.clone(),
-        schedule: it.schedule.clone(),
-        encrypted: it.cut.is_encrypted,
-        claim: it.cut.claim.clone(),
-        handle: it.snapshot.map_or(String::new(), |snapshot| {
+        number: backup.id.number,
+        time_ms: backup.cut.time_ms,
+        size_bytes: backup.cut.size_bytes,
+        added_bytes: backup.added_bytes,
+        state: backup.state.clone(),
+        schedule: backup.schedule.clone(),
+        encrypted: backup.cut.is_encrypted,
+        claim: backup.cut.claim.clone(),
+        handle: backup.snapshot.map_or(String::new(), |snapshot| {
             Handle { repository: id, series: series.id, snapshot }.to_string()
         }),
-        is_final: it.is_final,
-        cluster_id: series.cluster.map_or_default(|it| it.uuid().to_string()),
+        is_final: backup.is_final,
+        cluster_id: series.cluster.map_or_default(|id| id.uuid().to_string()),
     };
-    let warning =
-        |it: &ListedSeries| format!("{}, so newer backups of {} may be lost", it.warning, it.name);
+    let warning = |series: &ListedSeries| {
+        format!("{}, so newer backups of {} may be lost", series.warning, series.name)
+    };
     let all = listing.series.iter();
     api::ListBackupsResponse {
         backups: all
             .clone()
-            .flat_map(|series| series.backups.iter().map(move |it| one(series, it)))
+            .flat_map(|series| series.backups.iter().map(move |backup| one(series, backup)))
             .collect(),
-        warnings: all.filter(|it| !it.warning.is_empty()).map(warning).collect(),
-        next_page_token: listing.next.map_or_default(|it| it.uuid().to_string()),
+        warnings: all.filter(|series| !series.warning.is_empty()).map(warning).collect(),
+        next_page_token: listing.next.map_or_default(|id| id.uuid().to_string()),
     }
 }
 

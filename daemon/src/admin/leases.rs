@@ -57,7 +57,7 @@ pub async fn list(
     volumes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     let leases = volumes.iter().flat_map(|volume| {
         let wanted = |lease: &&Lease| request.host.is_empty() || lease.host == request.host;
-        volume.leases.iter().filter(wanted).map(|it| api_lease(volume, it))
+        volume.leases.iter().filter(wanted).map(|lease| api_lease(volume, lease))
     });
     Ok(api::ListLeasesResponse { leases: leases.collect() })
 }

@@ -19,7 +19,7 @@ pub async fn get(node: Node) -> api::GetLoadResponse {
                 node: id.0,
                 uptime_us: load.uptime_us,
                 shards: load.shards,
-                volumes: load.volumes.into_iter().filter_map(|it| volume(&state, it)).collect(),
+                volumes: load.volumes.into_iter().filter_map(|load| volume(&state, load)).collect(),
             }),
         }
     }

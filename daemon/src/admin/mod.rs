@@ -62,8 +62,8 @@ async fn watch_status(service: Arc<Service>) {
     loop {
         tokio::time::sleep(STATUS_INTERVAL * (1 + volumes / VOLUMES_PER_INTERVAL)).await;
         // Fails while the node is starting or stopping.
-        let counts = service.status().await.ok().and_then(|it| it.counts);
-        volumes = counts.map_or(volumes, |it| it.volumes);
+        let counts = service.status().await.ok().and_then(|status| status.counts);
+        volumes = counts.map_or(volumes, |counts| counts.volumes);
     }
 }
 

@@ -39,7 +39,7 @@ pub async fn find(node: &Node, name: &str) -> Result<NodeId, Status> {
     let by_number = name.parse().ok().map(NodeId);
     let by_number =
         by_number.filter(|&id| state.node(id).is_some() || roster::is_removed(&state, id));
-    by_number.or(state.find_node(name).map(|it| it.id)).ok_or_else(|| node_unknown(name))
+    by_number.or(state.find_node(name).map(|node| node.id)).ok_or_else(|| node_unknown(name))
 }
 
 pub async fn cordon(
@@ -62,7 +62,7 @@ pub async fn remove(
     dead: Option<Observation>,
     timeout: Option<Duration>,
 ) -> Result<api::RemoveNodeResponse, Status> {
-    let patience = timeout.map_or(REMOVAL_MAX, |it| REMOVAL_MAX.min(it / 2));
+    let patience = timeout.map_or(REMOVAL_MAX, |timeout| REMOVAL_MAX.min(timeout / 2));
     let waits_for = match node
         .admin()
         .remove_node(id, dead.as_ref(), patience)

@@ -57,7 +57,7 @@ pub fn to_replace(
         return Err(Status::invalid_argument("force needs a reason: say why the loss is taken"));
     }
     // The node applies the same guard. Asking first keeps a refused pool out of the log's warning.
-    status_report.check_abandon(id, *force).map_err(|it| errors::status(it.into()))?;
+    status_report.check_abandon(id, *force).map_err(|error| errors::status(error.into()))?;
     if *force {
         tracing::warn!(pool = %id, %node, reason, "abandoning the pool by force");
     }

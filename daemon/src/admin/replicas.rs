@@ -19,7 +19,7 @@ pub fn in_words(request: &api::ChangeReplicasRequest) -> (&'static str, String) 
     match &request.wish {
         Some(Asked::Count(count)) => ("set replicas", format!("{volume} to {count}")),
         Some(Asked::Move(api::ReplicaMove { from_node, to_node, to_pool })) => {
-            let to = [to_pool, to_node].into_iter().find(|it| !it.is_empty());
+            let to = [to_pool, to_node].into_iter().find(|name| !name.is_empty());
             let to = to.map_or("any node", String::as_str);
             ("move replica", format!("{volume} from {from_node} to {to}"))
         }
@@ -47,7 +47,7 @@ pub async fn change(
 ) -> Result<api::ChangeReplicasResponse, Status> {
     let (admin, with_source) = (node.admin(), request.with_source);
     let find = |name: &str| {
-        admin.cluster_state().find_node(name).map(|it| it.id).ok_or_else(|| node_unknown(name))
+        admin.cluster_state().find_node(name).map(|node| node.id).ok_or_else(|| node_unknown(name))
     };
     let changed = match request.wish {
         Some(Asked::Count(count)) => {
@@ -85,12 +85,15 @@ fn to_pool(
     if !asked.to_node.is_empty() {
         return Err(Status::invalid_argument("name a node or a pool to move to, not both"));
     }
-    let to = state.pools().find(|it| it.id.to_string() == asked.to_pool).ok_or_else(|| {
+    let to = state.pools().find(|pool| pool.id.to_string() == asked.to_pool).ok_or_else(|| {
         let pool = &asked.to_pool;
         Status::not_found(format!("there is no pool {pool:?}: see `ballastctl pool list`"))
     })?;
-    let old = state.replicas_of(volume.group_id).find(|it| it.node == from);
-    Ok(Wish::Place { from: old.map_or(from.first_shard(), |it| state.place_of(it)), to: to.id })
+    let old = state.replicas_of(volume.group_id).find(|replica| replica.node == from);
+    Ok(Wish::Place {
+        from: old.map_or(from.first_shard(), |replica| state.place_of(replica)),
+        to: to.id,
+    })
 }
 
 /// The replicas of a volume, of a node, or all.

@@ -123,7 +123,7 @@ const TABLE: [(&[Role], &[&str]); 7] = [
 
 /// The calls that need a role, and that this one may make.
 pub fn calls_of(role: Role) -> impl Iterator<Item = &'static str> {
-    TABLE.iter().filter(move |(roles, _)| roles.contains(&role)).flat_map(|it| it.1).copied()
+    TABLE.iter().filter(move |(roles, _)| roles.contains(&role)).flat_map(|row| row.1).copied()
 }
 
 fn check(visitor: &Visitor, method: &str) -> Result<(), Status> {
@@ -255,9 +255,9 @@ mod tests {
             include_str!("../../../crates/api/proto/ballast/v1/snapshot_groups.proto"),
             include_str!("../../../crates/api/proto/ballast/v1/survey.proto")
         );
-        let calls = proto.lines().filter_map(|it| it.strip_prefix("  rpc ")?.split('(').next());
+        let calls = proto.lines().filter_map(|line| line.strip_prefix("  rpc ")?.split('(').next());
         let mut calls = Vec::from_iter(calls);
-        let mut rows = Vec::from_iter(TABLE.iter().flat_map(|it| it.1).copied().chain([OPEN]));
+        let mut rows = Vec::from_iter(TABLE.iter().flat_map(|row| row.1).copied().chain([OPEN]));
         calls.sort_unstable();
         rows.sort_unstable();
         assert_eq!(rows, calls);

@@ -174,7 +174,7 @@ impl Admin for Service {
             shard.ask(begin).await.map_err(unavailable)?
         };
         let begun = begun.await;
-        change.came_to_if(begun, |it| it.flattening).map(Response::new)
+        change.came_to_if(begun, |response| response.flattening).map(Response::new)
     }
 
     async fn change_replicas(
@@ -192,7 +192,8 @@ impl Admin for Service {
             Ok((self.ask(begin).await??, had_goal))
         };
         let begun = begun.await;
-        let (answer, _) = change.came_to_if(begun, |(it, had_goal)| it.changing || *had_goal)?;
+        let (answer, _) =
+            change.came_to_if(begun, |(response, had_goal)| response.changing || *had_goal)?;
         Ok(Response::new(answer))
     }
 
@@ -205,7 +206,7 @@ impl Admin for Service {
         let (timeout, request) = (timeout_of(&request), request.into_inner());
         let create = move |node| snapshots::create(node, request, timeout);
         let created = self.ask_near(move |state| state.find_volume(&volume), create).await;
-        change.came_to_if(created, |it| !it.existed).map(Response::new)
+        change.came_to_if(created, |response| !response.existed).map(Response::new)
     }
 
     async fn get_snapshot(
@@ -244,7 +245,7 @@ impl Admin for Service {
         let change = Change::asked(&request, what, &snapshot);
         let delete = |node| snapshots::delete(node, request.into_inner());
         let deleted = self.ask_near(move |state| Some(state.find_snapshot(&snapshot)?.0), delete);
-        change.came_to_if(deleted.await, |it| it.deleted).map(Response::new)
+        change.came_to_if(deleted.await, |response| response.deleted).map(Response::new)
     }
 
     async fn list_changed_blocks(
@@ -276,7 +277,7 @@ impl Admin for Service {
         let of = format!("{snapshot} for {host}");
         let change = Change::asked(&request, "end lease of snapshot", &of);
         let released = self.ask(|node| snapshots::release(node, request.into_inner())).await;
-        change.came_to_if(released.flatten(), |it| it.released).map(Response::new)
+        change.came_to_if(released.flatten(), |response| response.released).map(Response::new)
     }
 
     async fn acquire_lease(
@@ -386,7 +387,7 @@ impl Admin for Service {
     ) -> Result<Response<api::CreateClusterResponse>, Status> {
         let change = Change::asked(&request, "create cluster", "");
         let created = nodes::create_cluster(&self.access).await;
-        change.came_to_if(created, |it| !it.existed).map(Response::new)
+        change.came_to_if(created, |response| !response.existed).map(Response::new)
     }
 
     async fn cordon_node(

@@ -95,9 +95,10 @@ fn token_of((name, volume, at_ms, id): Place<'_>) -> String {
         return plain;
     }
     let [volume, at_ms, id] = [volume.as_u128(), at_ms.into(), id.as_u128()].map(|number| {
-        let rests = std::iter::successors(Some(number), |it| Some(it / 36).filter(|it| *it > 0));
+        let rests =
+            std::iter::successors(Some(number), |rest| Some(rest / 36).filter(|rest| *rest > 0));
         let digits: Vec<char> =
-            rests.filter_map(|it| char::from_digit((it % 36) as u32, 36)).collect();
+            rests.filter_map(|rest| char::from_digit((rest % 36) as u32, 36)).collect();
         digits.iter().rev().collect::<String>()
     });
     format!("{name}.{volume}.{at_ms}.{id}")
@@ -133,12 +134,15 @@ fn page(
         "" => state.volumes().collect(),
         name => volumes_called(state, name)?,
     };
-    volumes.retain(|it| !it.snapshots.is_empty() && (&*it.name, it.id.0) >= (after.0, after.1));
+    volumes.retain(|volume| {
+        !volume.snapshots.is_empty() && (&*volume.name, volume.id.0) >= (after.0, after.1)
+    });
     volumes.sort_by_key(|volume| (&volume.name, volume.id));
     let mut rest = volumes.into_iter().flat_map(|volume| {
-        let is_wanted = |it: &&Snapshot| request.with_deleted || it.is_listed();
+        let is_wanted = |snapshot: &&Snapshot| request.with_deleted || snapshot.is_listed();
         let wanted = volume.snapshots.iter().filter(is_wanted);
-        let mut snapshots: Vec<_> = wanted.filter(|it| place(volume, it) > after).collect();
+        let mut snapshots: Vec<_> =
+            wanted.filter(|snapshot| place(volume, snapshot) > after).collect();
         snapshots.sort_by_key(|snapshot| place(volume, snapshot));
         snapshots.into_iter().map(move |snapshot| (volume, snapshot))
     });
@@ -158,7 +162,10 @@ fn page(
     let token = last.map(token_of);
     let clones = Clones::of(state, page.iter().map(|(_, snapshot)| *snapshot));
     let answer = api::ListSnapshotsResponse {
-        snapshots: page.iter().map(|(volume, it)| clones.snapshot(volume, it)).collect(),
+        snapshots: page
+            .iter()
+            .map(|(volume, snapshot)| clones.snapshot(volume, snapshot))
+            .collect(),
         next_page_token: token.unwrap_or_default(),
     };
     Ok((answer, page.iter().map(|(volume, _)| volume.id).collect()))
@@ -169,7 +176,9 @@ pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Sn
     let find = async move |node: Node| {
         let state = node.admin().cluster_state();
         let known = owners.into_iter().filter_map(|id| state.volume(id));
-        Vec::from_iter(known.map(|it| (it.id, state.shard_for(node.identity().node, it))))
+        Vec::from_iter(
+            known.map(|volume| (volume.id, state.shard_for(node.identity().node, volume))),
+        )
     };
     let owners = access.first().ask(find).await.unwrap_or_default();
     let of_volume = async |(volume, near): (VolumeId, _)| {
@@ -208,7 +217,8 @@ pub async fn changed(
     request: api::ListChangedBlocksRequest,
 ) -> Result<api::ListChangedBlocksResponse, Status> {
     let api::ListChangedBlocksRequest { snapshot, since, offset_bytes } = request;
-    let (older, from) = (Some(&*since).filter(|it| !it.is_empty()), offset_bytes / BLOCK_SIZE_U64);
+    let (older, from) =
+        (Some(&*since).filter(|name| !name.is_empty()), offset_bytes / BLOCK_SIZE_U64);
     let listed = changed_blocks::list(node.admin(), &snapshot, older, from).await;
     let (Listed { snapshot, since }, page) = listed.map_err(status)?;
     let Snapshot { id, name, size_bytes, .. } = snapshot;

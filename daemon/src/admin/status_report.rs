@@ -127,8 +127,8 @@ impl StatusReport {
 
     /// A node's name in the configuration.
     pub fn name_of(&self, id: NodeId) -> &str {
-        let configured = self.members.get(id).map(|it| &it.name);
-        let name = self.state.node(id).map(|it| &it.name).or(configured);
+        let configured = self.members.get(id).map(|contact| &contact.name);
+        let name = self.state.node(id).map(|node| &node.name).or(configured);
         name.map_or("a node that is not known", |name| name)
     }
 
@@ -146,9 +146,9 @@ impl StatusReport {
             VolumePhase::Deleting => api::VolumePhase::Deleting,
         };
         let counted = self.measured_by(volume);
-        let lease = |it: &Lease| {
-            let place = readers::replica_under(&self.state, volume, it.epoch, None);
-            api::Lease { reader_node: place.unwrap_or_default().node.0, ..api_lease(volume, it) }
+        let lease = |lease: &Lease| {
+            let place = readers::replica_under(&self.state, volume, lease.epoch, None);
+            api::Lease { reader_node: place.unwrap_or_default().node.0, ..api_lease(volume, lease) }
         };
         api::Volume {
             id: volume.id.to_string(),
@@ -170,10 +170,12 @@ impl StatusReport {
             shared_bytes: shared_bytes(&self.state, volume),
             rollback: api_rollback(volume),
             flattening: volume.rewrites.flatten.is_some(),
-            progress: self.leader(volume.group_id).and_then(|(_, it)| api_progress(volume, it)),
+            progress: self
+                .leader(volume.group_id)
+                .and_then(|(_, report)| api_progress(volume, report)),
             change: self.change(volume),
-            change_cancelled: volume.changes.cancelled.map_or_default(|it| it.to_string()),
-            disks: volume.disks.map_or_default(|it| it.to_string()),
+            change_cancelled: volume.changes.cancelled.map_or_default(|cause| cause.to_string()),
+            disks: volume.disks.map_or_default(|class| class.to_string()),
             encryption: self.encryption(volume),
             backups: profile::backups(&self.state, volume),
             ..profile::shown(volume)
@@ -183,14 +185,15 @@ impl StatusReport {
     /// How a volume is encrypted. After a recovery, only its replicas may know that it is.
     pub fn encryption(&self, volume: &Volume) -> Option<api::Encryption> {
         let (asked, report) = (volume.encryption.as_ref(), self.measured_by(volume));
-        let said = report.and_then(|it| it.key.as_ref());
-        let used = said.map(|it| it.key.id());
-        let key = asked.map(|it| &it.key).or(used.as_ref().map(|it| &it.name))?.clone();
+        let said = report.and_then(|report| report.key.as_ref());
+        let used = said.map(|said| said.key.id());
+        let key =
+            asked.map(|encryption| &encryption.key).or(used.as_ref().map(|key| &key.name))?.clone();
         let is_rekeyed = said.is_some_and(|said| {
-            !said.has_old_blocks && asked.is_none_or(|it| it.asked <= said.asked)
+            !said.has_old_blocks && asked.is_none_or(|encryption| encryption.asked <= said.asked)
         });
         Some(api::Encryption {
-            key_version: used.filter(|it| it.name == key).map_or(0, |it| it.version),
+            key_version: used.filter(|used| used.name == key).map_or(0, |used| used.version),
             rekeying: report.map(|_| !is_rekeyed && volume.phase == VolumePhase::Ready),
             key,
             plain_data: plain_data::of(self, volume.id),
@@ -200,11 +203,11 @@ impl StatusReport {
     /// A replica's progress, while it copies blocks from its leader.
     pub fn rebuild(&self, replica: &Replica) -> Option<api::Rebuild> {
         let (_, leader) = self.leader(replica.group_id)?;
-        let found = leader.rebuilds.iter().rfind(|it| it.replica == replica.id.0);
-        let stall = self.stall(replica).map(|it| api::Stall {
-            seconds: it.seconds,
-            failures: it.failures,
-            last_error: it.last_error.trim_start_matches("peer refused: ").to_owned(),
+        let found = leader.rebuilds.iter().rfind(|rebuild| rebuild.replica == replica.id.0);
+        let stall = self.stall(replica).map(|stall| api::Stall {
+            seconds: stall.seconds,
+            failures: stall.failures,
+            last_error: stall.last_error.trim_start_matches("peer refused: ").to_owned(),
         });
         let (done_bytes, left_bytes, bytes_per_second) = match (found, &stall) {
             (Some(it), None) => (it.done_bytes, it.left_bytes, it.bytes_per_second),
@@ -220,7 +223,7 @@ impl StatusReport {
     pub fn writers_of(&self, volume: &Volume) -> Vec<api::Writer> {
         let leader = self.leader(volume.group_id).into_iter();
         let writers = leader.flat_map(|(_, report)| &report.writers);
-        writers.map(|it| api::Writer { node: it.node, epoch: it.epoch }).collect()
+        writers.map(|writer| api::Writer { node: writer.node, epoch: writer.epoch }).collect()
     }
 
     /// A volume's replicas, with those that join.
@@ -232,7 +235,9 @@ impl StatusReport {
         let volume = self.state.volume_of_group(replica.group_id);
         let state = match replica.state {
             ReplicaState::Creating => api::ReplicaState::Creating,
-            ReplicaState::Ready if volume.is_some_and(|it| it.joining().contains(&replica.id)) => {
+            ReplicaState::Ready
+                if volume.is_some_and(|volume| volume.joining().contains(&replica.id)) =>
+            {
                 api::ReplicaState::Filling
             }
             ReplicaState::Ready => api::ReplicaState::Ready,
@@ -256,8 +261,8 @@ impl StatusReport {
             in_sync: self.in_sync(replica),
             live: live.is_some(),
             rebuild: self.rebuild(replica),
-            chosen: volume.is_some_and(|it| it.chosen_nodes.contains(&replica.node)),
-            chosen_to_lead: volume.is_some_and(|it| it.chosen_leader == Some(replica.node)),
+            chosen: volume.is_some_and(|volume| volume.chosen_nodes.contains(&replica.node)),
+            chosen_to_lead: volume.is_some_and(|volume| volume.chosen_leader == Some(replica.node)),
         }
     }
 
@@ -296,7 +301,7 @@ impl StatusReport {
             Some(_) => api::NodeLiveness::Up,
             None => api::NodeLiveness::Down,
         };
-        let leads = |it: &ReplicaReportV1| it.group_id != 0 && it.is_followed();
+        let leads = |report: &ReplicaReportV1| report.group_id != 0 && report.is_followed();
         let led = |report: &NodeReportV1| match report.leaders {
             Some(leaders) => leaders as usize,
             None => report.replicas.iter().filter(|replica| leads(replica)).count(),
@@ -320,7 +325,7 @@ impl StatusReport {
             liveness: liveness.into(),
             pools: count(pools.count()),
             replicas: count(
-                self.state.pools_on(node.id).map(|it| self.state.replica_count_of(it.id)).sum(),
+                self.state.pools_on(node.id).map(|pool| self.state.replica_count_of(pool.id)).sum(),
             ),
             leaders: count(leaders),
             capacity_bytes: capacity,
@@ -329,10 +334,13 @@ impl StatusReport {
             cordoned: matches!(node.duty, Duty::Cordoned | Duty::Draining),
             draining: node.duty == Duty::Draining,
             leaving: node.duty == Duty::Leaving,
-            maintenance_until_ms: node.maintenance.as_ref().map(|it| it.until_ms),
+            maintenance_until_ms: node.maintenance.as_ref().map(|maintenance| maintenance.until_ms),
             version: version.to_owned(),
-            nbd_addresses: nbd.filter(|it| !it.starts_with("unix:")).cloned().collect(),
-            nvme_address: self.node_report(node.id).map_or("", |it| &it.nvme_address).to_owned(),
+            nbd_addresses: nbd.filter(|address| !address.starts_with("unix:")).cloned().collect(),
+            nvme_address: self
+                .node_report(node.id)
+                .map_or("", |report| &report.nvme_address)
+                .to_owned(),
         }
     }
 
@@ -356,8 +364,8 @@ impl StatusReport {
             replicas: count(self.state.replica_count_of(pool.id)),
             boot_counter: pool.boot_counter,
             shard: pool.shard.0,
-            path: self.live_pool(pool).map_or_default(|it| it.pool_path.clone()),
-            class: pool.disk.class.map_or_default(|it| it.to_string()),
+            path: self.live_pool(pool).map_or_default(|report| report.pool_path.clone()),
+            class: pool.disk.class.map_or_default(|class| class.to_string()),
             condition: condition.into(),
             retired: pool.disk.is_retired,
         }

@@ -85,7 +85,7 @@ pub async fn placing(node: &Node, request: &api::CreateVolumeRequest) -> Result<
     let disks = (!request.disks.is_empty()).then(|| request.disks.parse::<DiskClass>()).transpose();
     let disks = disks.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let preferred = surely(node, |state| preferred(state, &request.preferred_nodes)).await?;
-    let key = Some(request.encryption_key.clone()).filter(|it| !it.is_empty());
+    let key = Some(request.encryption_key.clone()).filter(|key| !key.is_empty());
     Ok(Placing { preferred, disks, key, profile: profile::asked(request)? })
 }
 
@@ -176,9 +176,10 @@ pub async fn delete(
     };
     let (id, origin) = (volume.id.to_string(), api_origin(&admin.cluster_state(), &volume));
     let deleted = admin.delete_volume(&id).await.map_err(status)?;
-    let is_kept = admin.cluster_state().volume(volume.id).is_some_and(|it| it.trashed.is_some());
+    let is_kept =
+        admin.cluster_state().volume(volume.id).is_some_and(|volume| volume.trashed.is_some());
     // Nobody misses a replay copy, and it would hold its source's old blocks.
-    if is_kept && origin.is_some_and(|it| is_replay_copy(&volume.name, &it.volume_id)) {
+    if is_kept && origin.is_some_and(|origin| is_replay_copy(&volume.name, &origin.volume_id)) {
         trash::purge(admin, &id).await.map_err(status)?;
     }
     Ok(api::DeleteVolumeResponse { deleted, ..remains(&admin.cluster_state(), volume.id) })
@@ -190,8 +191,10 @@ pub fn remains(state: &ClusterState, id: VolumeId) -> api::DeleteVolumeResponse 
     api::DeleteVolumeResponse {
         deleted: true,
         snapshots: count(stays.map_or(0, listed)),
-        clones: Clones::of(state, stays.iter().flat_map(|it| it.snapshots.iter())).all(),
-        kept_seconds: stays.and_then(|it| it.trashed).map_or(0, |it| it.left_seconds),
+        clones: Clones::of(state, stays.iter().flat_map(|volume| volume.snapshots.iter())).all(),
+        kept_seconds: stays
+            .and_then(|volume| volume.trashed)
+            .map_or(0, |trashed| trashed.left_seconds),
     }
 }
 
@@ -264,7 +267,7 @@ pub fn list(
     status_report: &StatusReport,
     request: &api::ListVolumesRequest,
 ) -> Result<api::ListVolumesResponse, Status> {
-    page(status_report, request, |it| !it.is_deleted())
+    page(status_report, request, |volume| !volume.is_deleted())
 }
 
 /// The same for the volumes that `is_listed` chooses.
@@ -389,7 +392,8 @@ pub(super) mod tests {
         let start = PoolStart { boot_counter: 1, incarnation: 1 };
         let starts = [(PoolId::from_bytes([1; 16]), start)].into();
         state.apply(Command::RaiseLevel { to: Level::NEWEST, starts });
-        let volumes: Vec<_> = state.volumes().map(|it| (it.id, it.name.clone())).collect();
+        let volumes: Vec<_> =
+            state.volumes().map(|volume| (volume.id, volume.name.clone())).collect();
         for night in 0..each {
             for (volume, name) in &volumes {
                 let random = SnapshotId::from_bytes([(night * 37 % 251) as u8; 16]);

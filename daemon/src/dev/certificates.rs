@@ -18,7 +18,7 @@ pub fn issue(folder: &Folder, cluster: &Description) -> Result<(), CertificateEr
     }
     let authority = Authority::read(&ca)?;
     let node = |id| (Role::Node, format!("node-{id}"), folder.node_path(id).join("tls"));
-    let nodes = cluster.nodes.iter().map(|it| node(it.id));
+    let nodes = cluster.nodes.iter().map(|member| node(member.id));
     for (role, name, out) in nodes.chain([(Role::Admin, "dev".to_owned(), admin.clone())]) {
         let identity = Identity::new(role, &name).expect("the names are plain");
         let order =

@@ -33,7 +33,7 @@ pub fn text(folder: &Folder, description: &Description, has_worker: bool) -> Str
     text.push_str(&for_hosts(description, tls_dir));
     if let Some(node) = description.nodes.first() {
         let grpc = &node.grpc;
-        let all = Vec::from_iter(description.nodes.iter().map(|it| &*it.grpc)).join(",");
+        let all = Vec::from_iter(description.nodes.iter().map(|node| &*node.grpc)).join(",");
         text.push_str(&format!("\nIn a browser:\n\n  {ballastctl} --endpoint {all} ui\n"));
         text.push_str(&format!(
             "\nAdministration:\n\n  \

@@ -34,8 +34,9 @@ pub fn program() -> Option<PathBuf> {
 fn command(program: &Path, folder: &Folder, name: &str) -> Result<Command, DaemonError> {
     let log = folder.path().join(LOG);
     let opened = File::options().create(true).append(true).open(&log);
-    let (out, err) =
-        opened.and_then(|it| Ok((it.try_clone()?, it))).map_err(DaemonError::file("open", &log))?;
+    let (out, err) = opened
+        .and_then(|file| Ok((file.try_clone()?, file)))
+        .map_err(DaemonError::file("open", &log))?;
     let mut command = Command::new(program);
     command.args([name, "--config"]).arg(folder.path().join(CONFIG_FILE));
     command.env_remove("BALLAST_TLS_DIR").stdin(Stdio::null()).stdout(out).stderr(err);
@@ -58,7 +59,7 @@ pub fn make_repository(program: &Path, folder: &Folder) -> Result<(), DaemonErro
 
 /// The worker ends with this process.
 pub fn start(program: &Path, folder: &Folder, cluster: &Description) -> Result<Child, DaemonError> {
-    let nodes = Vec::from_iter(cluster.nodes.iter().map(|it| it.grpc.as_str())).join(",");
+    let nodes = Vec::from_iter(cluster.nodes.iter().map(|node| node.grpc.as_str())).join(",");
     let mut run = command(program, folder, "run")?;
     run.args([
         "--cluster",

@@ -37,8 +37,8 @@ impl Claim {
         let words = format!("{WORDS} {number}");
         let claim = Self::answer(&own, words.clone());
         let claim = claim.map_err(DaemonError::system("open the `peer` port"))?;
-        let is_rival = |it: &SocketAddr| {
-            said_at(it).is_ok_and(|said| said.starts_with(WORDS) && said != words)
+        let is_rival = |address: &SocketAddr| {
+            said_at(address).is_ok_and(|said| said.starts_with(WORDS) && said != words)
         };
         if let Some(rival) = config.join.iter().flat_map(sockets).find(is_rival) {
             return Err(DaemonError::CreatedElsewhere(rival));

@@ -36,7 +36,7 @@ pub fn further_owner(settings: &Settings) -> Option<NodeId> {
 
 /// The places in the settings of the shards that have no pool of this cluster.
 pub(super) fn missing(settings: &Settings) -> Vec<usize> {
-    (0..settings.shards.len()).filter(|&it| owner(&settings.shards[it]).is_none()).collect()
+    (0..settings.shards.len()).filter(|&shard| owner(&settings.shards[shard]).is_none()).collect()
 }
 
 /// Fails if a shard's entry has a pattern that does not lead to one disk.
@@ -54,7 +54,7 @@ pub fn check_is_empty(settings: &Settings, shard: usize) -> Result<(), DaemonErr
     match (path.exists(), create) {
         (false, Some(bytes)) if format::folder_of(path).is_dir() => {
             let free = statvfs(format::folder_of(path))
-                .map_or(u64::MAX, |it| it.blocks_free() * it.fragment_size());
+                .map_or(u64::MAX, |stats| stats.blocks_free() * stats.fragment_size());
             if free.saturating_add(disk::size(&format::draft_of(path))) < bytes {
                 return refuse(format!(
                     "its directory has only {} free: lower `size`",
@@ -83,7 +83,9 @@ pub fn enlarge_files(settings: &Settings) {
             disk::size(&config.pool) < bytes
                 && owner(config).is_some_and(|id| super::opens(config, id, shard))
         };
-        if let Some(Err(error)) = new.create.filter(is_due).map(|it| enlarge(&config.pool, it)) {
+        if let Some(Err(error)) =
+            new.create.filter(is_due).map(|bytes| enlarge(&config.pool, bytes))
+        {
             tracing::warn!(path = ?config.pool, %error,
                 "the pool's file is not enlarged: free space in its directory, or lower `size`");
         }
@@ -98,7 +100,7 @@ fn enlarge(path: &Path, bytes: u64) -> std::io::Result<()> {
     if found.blocks_available() * found.fragment_size() < more {
         return Err(std::io::ErrorKind::StorageFull.into());
     }
-    let [offset, length] = [has, more].map(|it| i64::try_from(it).unwrap_or(i64::MAX));
+    let [offset, length] = [has, more].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
     fallocate(&file, FallocateFlags::empty(), offset, length)?;
     file.sync_all()
 }
@@ -140,12 +142,13 @@ pub(super) fn obstacle(path: &Path, was_to_be_new: bool) -> Result<Option<Obstac
 
 /// Whether a disk is a volume of Ballast, or lies on one.
 pub(super) fn is_attached(path: &Path) -> bool {
-    sysfs_folder(path).is_some_and(|it| is_on_a_volume(&it))
+    sysfs_folder(path).is_some_and(|folder| is_on_a_volume(&folder))
 }
 
 /// A block device's folder, without symbolic links: that of a partition lies in its disk's.
 pub(super) fn sysfs_folder(path: &Path) -> Option<PathBuf> {
-    let device = fs::metadata(path).ok().filter(|it| it.file_type().is_block_device())?.rdev();
+    let device =
+        fs::metadata(path).ok().filter(|metadata| metadata.file_type().is_block_device())?.rdev();
     fs::canonicalize(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()
 }
 
@@ -157,7 +160,7 @@ fn is_on_a_volume(device: &Path) -> bool {
     let whole = device.join("partition").exists().then(|| device.join(".."));
     model.starts_with("Ballast")
         || device.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"nbd"))
-        || slaves.map(|it| it.path()).chain(whole).any(|below| is_on_a_volume(&below))
+        || slaves.map(|slave| slave.path()).chain(whole).any(|below| is_on_a_volume(&below))
 }
 
 /// Makes the missing pools. The first one comes last, so that an interrupted node asks again.

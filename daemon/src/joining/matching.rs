@@ -20,7 +20,8 @@ use crate::wipe;
 pub(super) fn choose_disks(settings: &mut Settings) {
     let shards = 0..settings.shards.len();
     let open = shards.filter(|&shard| settings.new_pools[shard].unmatched.is_some());
-    let mut searches = Vec::from_iter(open.map(|it| (it, disks_of(&settings.shards[it].pool))));
+    let mut searches =
+        Vec::from_iter(open.map(|shard| (shard, disks_of(&settings.shards[shard].pool))));
     // The narrow patterns go first, so that an entry can be added beside a wide one.
     searches.sort_by_key(|(shard, disks)| (disks.len(), Reverse(*shard)));
     for (shard, mut disks) in searches {
@@ -41,7 +42,9 @@ pub(super) fn choose_disks(settings: &mut Settings) {
 fn disks_of(pattern: &Path) -> Vec<PathBuf> {
     let names = glob::glob(&pattern.to_string_lossy()).into_iter().flatten().flatten();
     let mut seen = BTreeSet::new();
-    names.filter(|it| identity(it).is_some_and(|id| seen.insert(id)) && !is_attached(it)).collect()
+    names
+        .filter(|name| identity(name).is_some_and(|id| seen.insert(id)) && !is_attached(name))
+        .collect()
 }
 
 /// What all names of a disk or file have in common; `None` for anything else.
@@ -59,7 +62,7 @@ fn choose(config: &NodeConfig, disks: &[PathBuf]) -> Result<PathBuf, String> {
         Ok(Holds::Remains) => Some((disk, None)),
         _ => None,
     });
-    let (own, others): (Vec<_>, Vec<_>) = pools.partition(|it| it.1 == Some(config.cluster));
+    let (own, others): (Vec<_>, Vec<_>) = pools.partition(|pool| pool.1 == Some(config.cluster));
     const REMEDY: &str = "narrow the pattern";
     // Beside another pool, an empty disk could start a second cluster or replace a last copy.
     match (&own[..], others.first()) {
@@ -102,7 +105,8 @@ fn only_empty(config: &NodeConfig, disks: &[PathBuf]) -> Result<PathBuf, String>
 fn without_partitions(disks: &[PathBuf]) -> impl Iterator<Item = &PathBuf> {
     let folders = BTreeSet::from_iter(disks.iter().filter_map(|disk| sysfs_folder(disk)));
     disks.iter().filter(move |disk| {
-        sysfs_folder(disk).is_none_or(|own| own.parent().is_none_or(|it| !folders.contains(it)))
+        sysfs_folder(disk)
+            .is_none_or(|own| own.parent().is_none_or(|parent| !folders.contains(parent)))
     })
 }
 
@@ -112,7 +116,7 @@ fn why_unusable(config: &NodeConfig, disk: &Path) -> Result<Option<String>, Daem
     }
     let config = NodeConfig { pool: disk.to_owned(), ..config.clone() };
     let checked = LinuxShard::run(async |env| check_format(&env, &config, None, false).await);
-    Ok(checked.map_err(DaemonError::system("start a shard"))?.err().map(|it| it.to_string()))
+    Ok(checked.map_err(DaemonError::system("start a shard"))?.err().map(|error| error.to_string()))
 }
 
 fn ambiguous<'a>(what: &str, disks: impl Iterator<Item = &'a PathBuf>) -> String {

@@ -79,7 +79,7 @@ impl Joining {
     /// Waits for the node's id; for ever, if it gets none.
     pub async fn until_known(&self) -> NodeId {
         let known =
-            self.id.clone().wait_for(Result::is_ok).await.ok().and_then(|it| it.clone().ok());
+            self.id.clone().wait_for(Result::is_ok).await.ok().and_then(|id| id.clone().ok());
         match known {
             Some(id) => id,
             None => std::future::pending().await,
@@ -141,7 +141,8 @@ fn wait(
     let known = disks::further_owner(settings);
     // Before the cluster is asked, or it would list a node that never comes.
     let missing = disks::missing(settings);
-    if let Err(error) = missing.iter().try_for_each(|&it| disks::check_is_empty(settings, it)) {
+    if let Err(error) = missing.iter().try_for_each(|&shard| disks::check_is_empty(settings, shard))
+    {
         let Some(id) = known else { return Err(error) };
         tracing::warn!(%error, "no new first pool can be made");
         return Ok(id);
@@ -168,7 +169,8 @@ fn wait(
             tracing::warn!("{why}");
         }
         // Whoever has stopped waiting may have asked another node since.
-        if let Some(request) = asked.recv_timeout(PAUSE).ok().filter(|it| !it.is_closed()) {
+        if let Some(request) = asked.recv_timeout(PAUSE).ok().filter(|request| !request.is_closed())
+        {
             let created = match has_met_cluster {
                 true => Err(DaemonError::ClusterMet),
                 false => create(settings, &request),
@@ -196,7 +198,7 @@ fn opens(config: &NodeConfig, id: NodeId, shard: ShardId) -> bool {
 }
 
 fn create(settings: &Settings, request: &Request) -> Result<(), DaemonError> {
-    if let Some(further) = settings.shards.iter().find(|it| disks::owner(it).is_some()) {
+    if let Some(further) = settings.shards.iter().find(|config| disks::owner(config).is_some()) {
         let remedy =
             "this node can only join its cluster. If that never had a volume, empty the disk";
         return Err(DaemonError::OwnPool { path: further.pool.clone(), remedy: remedy.to_owned() });

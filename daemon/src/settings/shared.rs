@@ -29,7 +29,7 @@ pub struct NewPool {
 
 /// The node, with the id 0.
 pub(super) fn node(file: &ConfigFile, join: &[TcpAddress]) -> Result<NodeConfig, ConfigError> {
-    let join: Vec<Address> = join.iter().map(|it| it.0.clone()).collect();
+    let join: Vec<Address> = join.iter().map(|address| address.0.clone()).collect();
     if file.node.is_some() || !file.nodes.is_empty() {
         return setting("join", "takes the place of `node` and [[nodes]]: keep one or the other");
     }
@@ -47,19 +47,26 @@ pub(super) fn node(file: &ConfigFile, join: &[TcpAddress]) -> Result<NodeConfig,
 }
 
 fn own_address(file: &ConfigFile, join: &[Address]) -> Result<Address, ConfigError> {
-    let listen = file.listen.peer.as_ref().map(|it| &it.0);
-    match file.address.as_ref().map(|it| &it.0).or(listen.filter(|it| is_reachable(it))) {
+    let listen = file.listen.peer.as_ref().map(|address| &address.0);
+    match file
+        .address
+        .as_ref()
+        .map(|address| &address.0)
+        .or(listen.filter(|address| is_reachable(address)))
+    {
         Some(given) if is_reachable(given) => return Ok(given.clone()),
         Some(_) => return setting("address", "must be one that the other nodes can connect to"),
         None => {}
     }
     let resolved: Vec<_> =
-        join.iter().filter_map(|it| it.to_string().to_socket_addrs().ok()).collect();
+        join.iter().filter_map(|address| address.to_string().to_socket_addrs().ok()).collect();
     let are_all_known = resolved.len() == join.len();
     let resolved = resolved.into_iter().flatten();
     // Debian's /etc/hosts maps a machine's own name to a loopback address.
-    let found = resolved.filter_map(source_towards).min_by_key(|it| it.ip().is_loopback());
-    let Some(mut found) = found.filter(|it| are_all_known || !it.ip().is_loopback()) else {
+    let found =
+        resolved.filter_map(source_towards).min_by_key(|address| address.ip().is_loopback());
+    let Some(mut found) = found.filter(|address| are_all_known || !address.ip().is_loopback())
+    else {
         return setting(
             "address",
             "is missing, and `join` does not resolve, or has no route: give --address",
@@ -99,7 +106,7 @@ pub(super) fn classes(
     pools: usize,
 ) -> Result<Vec<Option<DiskClass>>, ConfigError> {
     let parse = |key, word: Option<&String>| {
-        let class = word.map(|it| it.parse::<DiskClass>()).transpose();
+        let class = word.map(|word| word.parse::<DiskClass>()).transpose();
         class.or_else(|error| setting(key, format!("is wrong: {error}")))
     };
     let of_all = parse("disk_class", file.disk_class.as_ref())?;
@@ -134,7 +141,7 @@ mod tests {
 
     fn check(from: &str, to: &str) -> Result<Settings, String> {
         Settings::check(toml::from_str(&FILE.replace(from, to)).unwrap())
-            .map_err(|it| it.to_string())
+            .map_err(|error| error.to_string())
     }
 
     #[test]

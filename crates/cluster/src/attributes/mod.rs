@@ -179,7 +179,7 @@ impl Volume {
 
     /// How many replicas it has once its goal is reached.
     pub fn replicas_wanted(&self) -> u32 {
-        let coming = self.change().map(|it| it.replica_count);
+        let coming = self.change().map(|change| change.replica_count);
         self.goal.replicas.or(coming).unwrap_or(self.replica_count)
     }
 }
@@ -235,16 +235,17 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
     {
         return Err(AttributeRefusal::TiedToSource { volume, of: handle(source) }.into());
     }
-    let is_wider = |it: &&Volume| !it.changes.widening && it.replicas_wanted() > wanted;
+    let is_wider = |clone: &&Volume| !clone.changes.widening && clone.replicas_wanted() > wanted;
     if let Some(it) = clones_of(state, after).into_iter().find(is_wider) {
         let (clone, has) = (handle(it), it.replicas_wanted());
         return Err(ChangeRefusal::CloneIsWider { volume, count: wanted, clone, has }.into());
     }
     let can_hold = |node: &&Node| {
-        let has_one = |pool: &Pool| state.members_of(after.group_id).any(|it| it.pool == pool.id);
+        let has_one =
+            |pool: &Pool| state.members_of(after.group_id).any(|replica| replica.pool == pool.id);
         let is_open = |pool: &Pool| node.duty == Duty::Serving && !pool.disk.is_leaving();
-        let mut pools = state.pools_on(node.id).filter(|it| it.state != PoolState::Lost);
-        pools.any(|it| it.disk.is_of(disks) && (has_one(it) || is_open(it)))
+        let mut pools = state.pools_on(node.id).filter(|pool| pool.state != PoolState::Lost);
+        pools.any(|pool| pool.disk.is_of(disks) && (has_one(pool) || is_open(pool)))
     };
     match state.nodes().filter(can_hold).count() as u32 {
         found if found < wanted => Err(DiskRefusal::TooFew { volume, disks, wanted, found }.into()),
@@ -254,7 +255,8 @@ fn check_goal(state: &ClusterState, before: &Volume, after: &Volume) -> Result<(
 
 /// Clones move with their source, so they ask for its class. One may be flattened before that.
 fn pass_class_on(state: &mut ClusterState, source: VolumeId, disks: Option<DiskClass>) {
-    let clones = Vec::from_iter(clones_of(state, &state.volumes[&source]).iter().map(|it| it.id));
+    let clones =
+        Vec::from_iter(clones_of(state, &state.volumes[&source]).iter().map(|clone| clone.id));
     for id in clones {
         let mut clone = state.volumes[&id].clone();
         (clone.disks, clone.goal.moves_to_class) = (disks, true);
@@ -281,18 +283,20 @@ pub(crate) fn end_goal_with_change(state: &mut ClusterState, id: VolumeId) {
 /// Also that of its clones, which can't move without it.
 fn end_goal_of_class(state: &mut ClusterState, id: VolumeId) {
     state.volumes.get_mut(&id).expect("the caller found it").goal.moves_to_class = false;
-    let clones = Vec::from_iter(clones_of(state, &state.volumes[&id]).iter().map(|it| it.id));
+    let clones = Vec::from_iter(clones_of(state, &state.volumes[&id]).iter().map(|clone| clone.id));
     clones.into_iter().for_each(|clone| end_goal_of_class(state, clone));
 }
 
 /// The volume's goal without the parts that are reached, and that no open change can undo.
 pub(crate) fn goal_left(state: &ClusterState, volume: &Volume) -> Goal {
     let has = |count: u32| {
-        count == volume.replica_count && volume.change().is_none_or(|it| it.replica_count == count)
+        count == volume.replica_count
+            && volume.change().is_none_or(|change| change.replica_count == count)
     };
-    let mut disks = state.members_of(volume.group_id).map(|it| state.pools[&it.pool].disk);
+    let mut disks =
+        state.members_of(volume.group_id).map(|replica| state.pools[&replica.pool].disk);
     Goal {
         replicas: volume.goal.replicas.filter(|&count| !has(count)),
-        moves_to_class: volume.goal.moves_to_class && disks.any(|it| !it.is_of(volume.disks)),
+        moves_to_class: volume.goal.moves_to_class && disks.any(|disk| !disk.is_of(volume.disks)),
     }
 }

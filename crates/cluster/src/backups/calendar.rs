@@ -117,20 +117,22 @@ impl Keep {
     fn rules(&mut self) -> [(&'static str, &mut u32, Period); 6] {
         [
             ("last", &mut self.last, |nth, _| nth as i64),
-            ("hourly", &mut self.hourly, |_, it| {
-                it.timestamp().as_second() - i64::from(it.minute()) * 60 - i64::from(it.second())
+            ("hourly", &mut self.hourly, |_, time| {
+                time.timestamp().as_second()
+                    - i64::from(time.minute()) * 60
+                    - i64::from(time.second())
             }),
-            ("daily", &mut self.daily, |_, it| {
-                i64::from(it.year()) * 366 + i64::from(it.day_of_year())
+            ("daily", &mut self.daily, |_, time| {
+                i64::from(time.year()) * 366 + i64::from(time.day_of_year())
             }),
-            ("weekly", &mut self.weekly, |_, it| {
-                let week = it.date().iso_week_date();
+            ("weekly", &mut self.weekly, |_, time| {
+                let week = time.date().iso_week_date();
                 i64::from(week.year()) * 53 + i64::from(week.week())
             }),
-            ("monthly", &mut self.monthly, |_, it| {
-                i64::from(it.year()) * 12 + i64::from(it.month())
+            ("monthly", &mut self.monthly, |_, time| {
+                i64::from(time.year()) * 12 + i64::from(time.month())
             }),
-            ("yearly", &mut self.yearly, |_, it| it.year().into()),
+            ("yearly", &mut self.yearly, |_, time| time.year().into()),
         ]
     }
 
@@ -177,10 +179,11 @@ impl FromStr for Keep {
     /// Such as `daily=7,weekly=4`.
     fn from_str(text: &str) -> Result<Self, BackupRefusal> {
         let (mut keep, invalid) = (Self::default(), || BackupRefusal::KeepInvalid(shortened(text)));
-        for part in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let (name, number) = part.split_once('=').ok_or_else(invalid)?;
-            let rule = keep.rules().into_iter().find(|it| it.0.eq_ignore_ascii_case(name.trim()));
-            let (_, count, _) = rule.filter(|it| *it.1 == 0).ok_or_else(invalid)?;
+            let rule =
+                keep.rules().into_iter().find(|rule| rule.0.eq_ignore_ascii_case(name.trim()));
+            let (_, count, _) = rule.filter(|rule| *rule.1 == 0).ok_or_else(invalid)?;
             *count = number.trim().parse().map_err(|_| invalid())?;
         }
         (1..=KEEP_MAX).contains(&keep.most()).then_some(keep).ok_or_else(invalid)
@@ -190,7 +193,7 @@ impl FromStr for Keep {
 impl fmt::Display for Keep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut keep = *self;
-        let set = keep.rules().into_iter().filter(|it| *it.1 > 0);
+        let set = keep.rules().into_iter().filter(|rule| *rule.1 > 0);
         f.write_str(
             &Vec::from_iter(set.map(|(name, count, _)| format!("{name}={count}"))).join(","),
         )

@@ -31,17 +31,20 @@ pub(super) fn ask(state: &mut ClusterState, ask: Ask) -> Result<bool, Refusal> {
     state.backups.repository(&job.repository)?;
     if let Work::Backup(work) = job.what() {
         let volume = volume_to_back_up(state, &job)?;
-        if !work.is_final && volume.standby().is_some_and(|it| it.repository == job.repository) {
+        if !work.is_final
+            && volume.standby().is_some_and(|standby| standby.repository == job.repository)
+        {
             volume.check_no_standby()?;
         }
         job = of_volume(job, volume);
         job.series = if begins_anew { job.id } else { job.series };
     }
-    let is_beside = |it: &&Job| (&it.repository, it.series) == (&job.repository, job.series);
+    let is_beside =
+        |other: &&Job| (&other.repository, other.series) == (&job.repository, job.series);
     if state.backups.open().filter(is_beside).count() >= SERIES_JOBS_MAX {
         return Err(BackupRefusal::TooManyJobs { name: job.name }.into());
     }
-    let restore = state.backups.open().filter(is_beside).find(|it| it.restore().is_some());
+    let restore = state.backups.open().filter(is_beside).find(|other| other.restore().is_some());
     match (job.what(), restore) {
         (Work::Restore(_), _) => unreachable!("a restore comes with its volume"),
         (Work::Edit(it), Some(restore)) if it.edit() != Edit::Undelete => {
@@ -68,8 +71,8 @@ fn volume_to_back_up<'a>(state: &'a ClusterState, job: &Job) -> Result<&'a Volum
 
 /// Makes it a job for the volume's series. Its first has the volume's own id.
 pub(super) fn of_volume(job: Job, volume: &Volume) -> Job {
-    let known = volume.series().iter().find(|it| it.repository == job.repository);
-    let series = known.map_or(volume.id.0.into(), |it| it.id);
+    let known = volume.series().iter().find(|series| series.repository == job.repository);
+    let series = known.map_or(volume.id.0.into(), |series| series.id);
     Job { series, volume: Some(volume.id.0.into()), name: volume.name.clone(), ..job }
 }
 
@@ -92,8 +95,10 @@ pub(crate) fn check_room(
     absent: &[NodeId],
 ) -> Result<(), Refusal> {
     let volume = &state.volumes[&id];
-    let pools = state.replicas_of(volume.group_id).map(|it| &state.pools[&it.pool]);
-    if let Some(pool) = pools.filter(|it| !absent.contains(&it.node)).find(|it| is_too_full(it)) {
+    let pools = state.replicas_of(volume.group_id).map(|replica| &state.pools[&replica.pool]);
+    if let Some(pool) =
+        pools.filter(|pool| !absent.contains(&pool.node)).find(|pool| is_too_full(pool))
+    {
         let (volume, pool, node) = (volume.name.clone(), pool.id, pool.node);
         return Err(BackupRefusal::PoolTooFull { volume, pool, node }.into());
     }
@@ -112,15 +117,18 @@ pub(super) fn add(state: &mut ClusterState, job: Job) -> u64 {
     let number = state.backups.last_job;
     job.snapshot().into_iter().for_each(|snapshot| hold(state, snapshot));
     if let (Work::Backup(_), Some(volume)) = (job.what(), job.volume) {
-        orphans::keep(state, volume.volume(), |it| {
-            it.repository == job.repository && it.id != job.series
+        orphans::keep(state, volume.volume(), |series| {
+            series.repository == job.repository && series.id != job.series
         });
         // A volume that had lost the record of its first series continues it.
         state.backups.orphans.remove(&(job.repository.clone(), job.series));
         let volume = state.volumes.get_mut(&volume.volume()).expect("the caller found it");
         let all = &mut volume.backups.get_or_insert_default().series;
-        if !all.iter().any(|it| (&it.repository, it.id) == (&job.repository, job.series)) {
-            all.retain(|it| it.repository != job.repository);
+        if !all
+            .iter()
+            .any(|series| (&series.repository, series.id) == (&job.repository, job.series))
+        {
+            all.retain(|series| series.repository != job.repository);
             let (repository, id, visited_ms) = (job.repository.clone(), job.series, job.asked_ms);
             all.push(Series { repository, id, visited_ms, ..Series::default() });
         }
@@ -156,7 +164,7 @@ pub(super) fn take(state: &mut ClusterState, take: Take) -> bool {
 
 pub(super) fn report(state: &mut ClusterState, report: Report) -> bool {
     let Report { job, epoch, progress, gives_up } = report;
-    let Some(job) = state.backups.open.get_mut(&job).filter(|it| it.is_held_under(epoch)) else {
+    let Some(job) = state.backups.open.get_mut(&job).filter(|job| job.is_held_under(epoch)) else {
         return false;
     };
     // A worker that waits for the store again has not shown that the problem is over.
@@ -178,7 +186,8 @@ fn bounded(progress: Progress) -> Progress {
 pub(super) fn finish(state: &mut ClusterState, mut finish: Finish) -> Result<bool, Refusal> {
     let is_meant = |job: &&Job| finish.epoch.is_none_or(|epoch| job.is_held_under(epoch));
     let Some(job) = state.backups.open.get(&finish.job).filter(is_meant) else { return Ok(false) };
-    if finish.end.outcome() == Outcome::Cancelled && job.restore().is_some_and(|it| it.is_in_doubt)
+    if finish.end.outcome() == Outcome::Cancelled
+        && job.restore().is_some_and(|restore| restore.is_in_doubt)
     {
         return Err(BackupRefusal::InDoubt { job: job.number }.into());
     }
@@ -205,7 +214,7 @@ pub(super) fn fail_all(
     such: impl Fn(&ClusterState, &Job) -> bool,
 ) -> bool {
     let numbers =
-        Vec::from_iter(state.backups.open().filter(|it| such(state, it)).map(|it| it.number));
+        Vec::from_iter(state.backups.open().filter(|job| such(state, job)).map(|job| job.number));
     numbers.iter().for_each(|&job| fail(state, job, problem));
     !numbers.is_empty()
 }
@@ -256,7 +265,7 @@ pub(super) fn series_of<'a>(
         return Some(&mut orphan.series);
     }
     let all = &mut state.volumes.get_mut(&volume?)?.backups.as_mut()?.series;
-    all.iter_mut().find(|it| (&it.repository, it.id) == (&job.repository, job.series))
+    all.iter_mut().find(|series| (&series.repository, series.id) == (&job.repository, job.series))
 }
 
 fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
@@ -275,7 +284,7 @@ fn note_end(series: &mut Series, job: &Job, finish: &Finish) {
 
 /// Ends the jobs that take space on a pool which is nearly full. Returns whether there were any.
 pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
-    let Some(Pool { node, .. }) = state.pool(pool).filter(|it| is_too_full(it)) else {
+    let Some(Pool { node, .. }) = state.pool(pool).filter(|pool| is_too_full(pool)) else {
         return false;
     };
     let problem = format!(
@@ -285,11 +294,13 @@ pub(crate) fn make_room(state: &mut ClusterState, pool: PoolId) -> bool {
     );
     fail_all(state, &problem, |state, job| {
         let held = job.snapshot().and_then(|id| state.snapshot(id));
-        let of_snapshot = held.filter(|(_, it)| !it.is_listed() && it.clones == 0).map(|it| it.0);
-        let scratch = job.restore().and_then(|it| it.tested_by).and(job.volume);
+        let of_snapshot = held
+            .filter(|(_, snapshot)| !snapshot.is_listed() && snapshot.clones == 0)
+            .map(|held| held.0);
+        let scratch = job.restore().and_then(|restore| restore.tested_by).and(job.volume);
         let mut volumes =
-            of_snapshot.into_iter().chain(scratch.and_then(|it| state.volume(it.volume())));
-        volumes.any(|volume| state.replicas_of(volume.group_id).any(|it| it.pool == pool))
+            of_snapshot.into_iter().chain(scratch.and_then(|id| state.volume(id.volume())));
+        volumes.any(|volume| state.replicas_of(volume.group_id).any(|replica| replica.pool == pool))
     })
 }
 
@@ -308,7 +319,7 @@ pub(crate) fn recover(state: &mut ClusterState, skipped: u64) {
             work.result = None;
         }
     }
-    let is_kept = |job: &Job| job.restore().is_some_and(|it| it.tested_by.is_none());
+    let is_kept = |job: &Job| job.restore().is_some_and(|restore| restore.tested_by.is_none());
     fail_all(state, "the cluster was recovered: ask again", |_, job| !is_kept(job));
     for number in Vec::from_iter(state.backups.open.keys().copied()) {
         restores::doubt(state, number);

@@ -94,7 +94,7 @@ impl Backups {
 
     /// The name of the repository with that id.
     pub fn repository_by(&self, id: Id) -> Option<&str> {
-        self.repositories.iter().find(|(_, it)| **it == id).map(|(name, _)| name.as_str())
+        self.repositories.iter().find(|(_, known)| **known == id).map(|(name, _)| name.as_str())
     }
 
     /// The backup that was given that name.
@@ -104,7 +104,7 @@ impl Backups {
 
     /// The named backup with that handle.
     pub fn named_by(&self, handle: Handle) -> Option<&NamedBackup> {
-        self.named.values().find(|it| it.handle == handle)
+        self.named.values().find(|backup| backup.handle == handle)
     }
 
     /// Whether the job is for a series that no volume adds to any more.
@@ -129,12 +129,12 @@ impl Backups {
 
     /// One of them.
     pub fn job(&self, number: u64) -> Option<&Job> {
-        self.open.get(&number).or_else(|| self.ended.iter().find(|it| it.number == number))
+        self.open.get(&number).or_else(|| self.ended.iter().find(|job| job.number == number))
     }
 
     /// The job that a request with this id has made.
     pub fn job_of_request(&self, id: Id) -> Option<&Job> {
-        self.jobs().find(|it| it.id == id)
+        self.jobs().find(|job| job.id == id)
     }
 
     pub(crate) fn length_at_most(&self) -> usize {
@@ -166,8 +166,12 @@ impl Stored for Backups {
 
     fn load(record: BackupsRecord) -> Result<Self, StateProblem> {
         let mut backups = Self { last_job: record.last_job, ..Self::default() };
-        backups.repositories.extend(record.repositories.into_iter().map(|it| (it.name, it.id)));
-        backups.schedules.extend(record.schedules.into_iter().map(|it| (it.name.clone(), it)));
+        backups.repositories.extend(
+            record.repositories.into_iter().map(|repository| (repository.name, repository.id)),
+        );
+        backups
+            .schedules
+            .extend(record.schedules.into_iter().map(|schedule| (schedule.name.clone(), schedule)));
         for named in record.named {
             backups.named.insert(named.name.clone(), named);
         }
@@ -188,24 +192,26 @@ impl Stored for Backups {
 impl Volume {
     /// Whether a job still fills it from a backup.
     pub fn is_restoring(&self) -> bool {
-        self.backups.as_ref().is_some_and(|it| it.restoring.is_some())
+        self.backups.as_ref().is_some_and(|backups| backups.restoring.is_some())
     }
 
     /// Its backups in each repository.
     pub fn series(&self) -> &[Series] {
-        self.backups.as_ref().map_or(&[], |it| &it.series)
+        self.backups.as_ref().map_or(&[], |backups| &backups.series)
     }
 
     /// Those that it adds to, as far as this cluster knows. Only these are looked after from here:
     /// a job for another would interrupt its owner's.
     pub fn own_series(&self) -> impl Iterator<Item = &Series> {
-        let given_up = self.standby().map(|it| &it.repository);
-        self.series().iter().filter(move |it| Some(&it.repository) != given_up && !it.is_taken_over)
+        let given_up = self.standby().map(|standby| &standby.repository);
+        self.series()
+            .iter()
+            .filter(move |series| Some(&series.repository) != given_up && !series.is_taken_over)
     }
 
     /// Refuses while a job fills it.
     pub(crate) fn check_not_restoring(&self) -> Result<(), BackupRefusal> {
-        match self.backups.as_ref().and_then(|it| it.restoring) {
+        match self.backups.as_ref().and_then(|backups| backups.restoring) {
             Some(job) => Err(BackupRefusal::Restoring { volume: self.name.clone(), job }),
             None => Ok(()),
         }
@@ -229,7 +235,7 @@ pub fn due(state: &ClusterState) -> impl Iterator<Item = &Job> {
     let taken = BTreeMap::from_iter(taken.map(|job| (series(job), job.number)));
     let others = others.into_iter().filter(move |job| {
         let is_cutting =
-            |id| state.snapshot(id).is_some_and(|it| it.1.phase == SnapshotPhase::Cutting);
+            |id| state.snapshot(id).is_some_and(|found| found.1.phase == SnapshotPhase::Cutting);
         let is_uncut = matches!(job.what(), Work::Backup(BackupWork { snapshot: None, .. }));
         let is_passed = taken.get(&series(job)).is_some_and(|number| *number != job.number);
         if is_passed || (is_uncut && with_cut.contains(&series(job))) {
@@ -291,22 +297,24 @@ fn forget(state: &mut ClusterState, Repository { name, id }: &Repository) -> Res
         return Ok(false);
     }
     if let Some(job) =
-        state.backups.open().find(|it| it.repository == *name && it.restore().is_some())
+        state.backups.open().find(|job| job.repository == *name && job.restore().is_some())
     {
         return Err(BackupRefusal::BeingRestored { job: job.number }.into());
     }
-    if let Some(volume) =
-        state.volumes().find(|it| it.standby().is_some_and(|it| it.repository == *name))
+    if let Some(volume) = state
+        .volumes()
+        .find(|volume| volume.standby().is_some_and(|standby| standby.repository == *name))
     {
         return Err(BackupRefusal::Followed(volume.name.clone()).into());
     }
     jobs::fail_all(state, "its repository was forgotten", |_, job| job.repository == *name);
-    let has_one = |it: &&Volume| it.series().iter().any(|it| it.repository == *name);
-    for id in Vec::from_iter(state.volumes().filter(has_one).map(|it| it.id)) {
-        let backups = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut());
-        backups.expect("it was found").series.retain(|it| it.repository != *name);
+    let has_one =
+        |volume: &&Volume| volume.series().iter().any(|series| series.repository == *name);
+    for id in Vec::from_iter(state.volumes().filter(has_one).map(|volume| volume.id)) {
+        let backups = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut());
+        backups.expect("it was found").series.retain(|series| series.repository != *name);
     }
-    for key in Vec::from_iter(state.backups.orphans.keys().filter(|it| it.0 == *name).cloned()) {
+    for key in Vec::from_iter(state.backups.orphans.keys().filter(|key| key.0 == *name).cloned()) {
         state.backups.orphans.remove(&key);
     }
     Ok(state.backups.repositories.remove(name).is_some())
@@ -327,9 +335,9 @@ fn shortened(text: &str) -> String {
 pub(crate) fn check(state: &ClusterState) -> Result<(), StateProblem> {
     let restoring = |volume: &Volume| Some((volume.backups.as_ref()?.restoring?, volume.id));
     let of_volumes: BTreeSet<_> = state.volumes().filter_map(restoring).collect();
-    let restores = state.backups.open().filter(|it| it.restore().is_some());
-    let of_jobs = restores.map(|it| (it.number, it.volume.unwrap_or_default().volume()));
-    let is_counted = state.backups.jobs().all(|it| it.number <= state.backups.last_job);
+    let restores = state.backups.open().filter(|job| job.restore().is_some());
+    let of_jobs = restores.map(|job| (job.number, job.volume.unwrap_or_default().volume()));
+    let is_counted = state.backups.jobs().all(|job| job.number <= state.backups.last_job);
     if is_counted && of_jobs.eq(of_volumes) && standby::are_sound(state) {
         Ok(())
     } else {

@@ -96,10 +96,10 @@ impl NamedBackup {
 
     fn with(&self, job: &Job, snapshot: Option<&Snapshot>) -> Self {
         Self {
-            outcome: job.end.map(|it| it.outcome),
+            outcome: job.end.map(|end| end.outcome),
             problem: job.problem.clone(),
-            time_ms: snapshot.map_or(0, |it| it.created_at_ms),
-            size_bytes: snapshot.map_or(0, |it| it.size_bytes),
+            time_ms: snapshot.map_or(0, |snapshot| snapshot.created_at_ms),
+            size_bytes: snapshot.map_or(0, |snapshot| snapshot.size_bytes),
             was_begun: job.begun_ms.is_some(),
             ..self.clone()
         }
@@ -150,13 +150,13 @@ pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
 /// The deletion goes by the snapshot: a cancelled job's worker may have committed the backup.
 pub(super) fn release(state: &mut ClusterState, release: &Release) -> Result<bool, Refusal> {
     let Release { handle, job: id, at_ms } = *release;
-    let Some(named) = state.backups.named_by(handle).map(|it| it.now(state)) else {
+    let Some(named) = state.backups.named_by(handle).map(|backup| backup.now(state)) else {
         return Ok(false);
     };
-    let is_its = |it: &Series| it.id == handle.series;
-    let is_given_up = state
-        .volume(named.volume.volume())
-        .is_some_and(|it| it.series().iter().any(is_its) && !it.own_series().any(is_its));
+    let is_its = |series: &Series| series.id == handle.series;
+    let is_given_up = state.volume(named.volume.volume()).is_some_and(|volume| {
+        volume.series().iter().any(is_its) && !volume.own_series().any(is_its)
+    });
     // A repository that was forgotten keeps all that it has, and so does another site's series.
     let repository = state.backups.repository_by(handle.repository);
     let repository = repository.filter(|_| named.was_begun && !is_given_up);
@@ -164,7 +164,7 @@ pub(super) fn release(state: &mut ClusterState, release: &Release) -> Result<boo
         let (edit, snapshots) = (Edit::Delete.into(), vec![handle.snapshot]);
         let work = Some(Work::Edit(EditWork { backups: Vec::new(), edit, snapshots }));
         let volume = state.volume(named.volume.volume());
-        let name = volume.map_or(&named.name, |it| &it.name).clone();
+        let name = volume.map_or(&named.name, |volume| &volume.name).clone();
         let (series, volume) = (handle.series, Some(named.volume));
         let job =
             Job { id, repository, series, volume, name, work, asked_ms: at_ms, ..Job::default() };
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_handle_fits_into_an_id_of_csi_and_is_read_back() {
-        let [repository, series, snapshot] = [1, 2, 3].map(|it| Uuid::from_u128(it).into());
+        let [repository, series, snapshot] = [1, 2, 3].map(|number| Uuid::from_u128(number).into());
         let text = Handle { repository, series, snapshot }.to_string();
         assert_eq!(text.len(), 117);
         assert_eq!(Handle::parse(&text), Some(Handle { repository, series, snapshot }));

@@ -36,7 +36,7 @@ pub(crate) fn keep(state: &mut ClusterState, id: VolumeId, leaves: impl Fn(&Seri
         return;
     }
     let volume = &state.volumes[&id];
-    for series in volume.own_series().filter(|it| it.last.is_some() && leaves(it)) {
+    for series in volume.own_series().filter(|series| series.last.is_some() && leaves(series)) {
         let Series { repository, id, found, visited_ms, .. } = series.clone();
         let series = Series { repository, id, found, visited_ms, ..Series::default() };
         let orphan = Orphan { volume: volume.id.0.into(), name: volume.name.clone(), series };
@@ -46,8 +46,8 @@ pub(crate) fn keep(state: &mut ClusterState, id: VolumeId, leaves: impl Fn(&Seri
 
 /// The series in a repository that the cluster has a record of, its own or not.
 pub fn known(state: &ClusterState, repository: &str) -> BTreeSet<Id> {
-    let all = state.volumes().flat_map(Volume::series).chain(orphans(state).map(|it| it.2));
-    all.filter(|it| it.repository == repository).map(|it| it.id).collect()
+    let all = state.volumes().flat_map(Volume::series).chain(orphans(state).map(|orphan| orphan.2));
+    all.filter(|series| series.repository == repository).map(|series| series.id).collect()
 }
 
 pub(super) fn adopt(state: &mut ClusterState, orphan: Orphan) -> Result<bool, BackupRefusal> {
@@ -64,21 +64,21 @@ pub(super) fn adopt(state: &mut ClusterState, orphan: Orphan) -> Result<bool, Ba
 /// The series with backups that this cluster checks, each with its volume's id and name.
 pub fn checked(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
     fn of_volume(volume: &Volume) -> impl Iterator<Item = (Id, &str, &Series)> {
-        let made = volume.own_series().filter(|it| it.last.is_some());
-        made.map(|it| (volume.id.0.into(), &*volume.name, it))
+        let made = volume.own_series().filter(|series| series.last.is_some());
+        made.map(|series| (volume.id.0.into(), &*volume.name, series))
     }
     state.volumes().flat_map(of_volume).chain(orphans(state))
 }
 
 /// Those of them that no live volume has.
 pub fn of_no_live_volume(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
-    let deleted = state.volumes().filter(|it| !it.is_live());
+    let deleted = state.volumes().filter(|volume| !volume.is_live());
     let kept = deleted.flat_map(|volume| {
-        volume.own_series().map(move |it| (volume.id.0.into(), &*volume.name, it))
+        volume.own_series().map(move |series| (volume.id.0.into(), &*volume.name, series))
     });
     kept.chain(orphans(state))
 }
 
 fn orphans(state: &ClusterState) -> impl Iterator<Item = (Id, &str, &Series)> {
-    state.backups.orphans.values().map(|it| (it.volume, &*it.name, &it.series))
+    state.backups.orphans.values().map(|orphan| (orphan.volume, &*orphan.name, &orphan.series))
 }

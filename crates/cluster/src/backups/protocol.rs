@@ -398,7 +398,7 @@ impl Blocks {
         let (mut data, mut all) = (self.data.clone(), Vec::new());
         for ChangedRun { blocks, is_data } in self.runs.unpack(0)?.runs {
             let bytes = (blocks.end - blocks.start).checked_mul(BLOCK_SIZE_U64)?;
-            let bytes = usize::try_from(bytes).ok().filter(|it| *it <= data.len());
+            let bytes = usize::try_from(bytes).ok().filter(|length| *length <= data.len());
             all.push((blocks, if is_data { Some(data.split_to(bytes?)) } else { None }));
         }
         (data.is_empty() && self.crc == self.checksum()).then_some(all)

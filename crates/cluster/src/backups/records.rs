@@ -438,19 +438,19 @@ impl Job {
         match self.what() {
             Work::Backup(it) => it.snapshot.map(Id::snapshot),
             Work::Restore(it) => it.tested_by.map(Id::snapshot),
-            Work::Follow(it) => it.base.map(|it| it.snapshot.snapshot()),
+            Work::Follow(it) => it.base.map(|base| base.snapshot.snapshot()),
             Work::Edit(_) | Work::Check(_) | Work::Promote(_) => None,
         }
     }
 
     /// Whether it is the job of the worker that took it under `epoch`.
     pub fn is_held_under(&self, epoch: u64) -> bool {
-        self.end.is_none() && self.holder.as_ref().is_some_and(|it| it.epoch == epoch)
+        self.end.is_none() && self.holder.as_ref().is_some_and(|holder| holder.epoch == epoch)
     }
 }
 
 impl VolumeBackups {
     pub fn series_in(&self, repository: &str) -> Option<&Series> {
-        self.series.iter().find(|it| it.repository == repository)
+        self.series.iter().find(|series| series.repository == repository)
     }
 }

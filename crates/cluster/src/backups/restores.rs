@@ -67,9 +67,10 @@ pub(crate) fn begin(
         return Err(BackupRefusal::RestoreEnded { job, problem }.into());
     }
     state.backups.repository(&job.repository)?;
-    let backup = job.restore().map(|it| it.backup).or(job.follow().map(|it| it.backup));
+    let backup =
+        job.restore().map(|restore| restore.backup).or(job.follow().map(|follow| follow.backup));
     let backup = backup.expect("decoding has checked it");
-    let deletes_it = |it: &&Job| matches!(it.what(), Work::Edit(it) if it.edit() != Edit::Undelete && it.backups.contains(&backup));
+    let deletes_it = |job: &&Job| matches!(job.what(), Work::Edit(job) if job.edit() != Edit::Undelete && job.backups.contains(&backup));
     if let Some(deletion) = state.backups.open().find(deletes_it) {
         return Err(BackupRefusal::BeingDeleted { job: deletion.number }.into());
     }
@@ -106,11 +107,16 @@ pub(crate) fn begin(
 /// # Errors
 /// [`SnapshotRefusal::SourceDiffers`].
 pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), SnapshotRefusal> {
-    let from = volume.backups.as_ref().map(|it| &*it.restored_from).filter(|it| !it.is_empty());
+    let from = volume
+        .backups
+        .as_ref()
+        .map(|backups| &*backups.restored_from)
+        .filter(|origin| !origin.is_empty());
     if from == asked {
         return Ok(());
     }
-    let made = from.map_or("it is from no backup".to_owned(), |it| format!("it is from {it}"));
+    let made =
+        from.map_or("it is from no backup".to_owned(), |origin| format!("it is from {origin}"));
     Err(SnapshotRefusal::SourceDiffers { name: volume.name.clone(), made })
 }
 
@@ -120,15 +126,15 @@ pub fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), SnapshotRe
 /// # Errors
 /// [`SnapshotRefusal::MadeEarlier`].
 pub fn check_request(volume: &Volume, request: Option<Id>) -> Result<(), SnapshotRefusal> {
-    let made_by = volume.backups.as_ref().and_then(|it| it.request);
+    let made_by = volume.backups.as_ref().and_then(|backups| backups.request);
     requests::check_repeat("volume", &volume.name, made_by, request)
 }
 
 /// Whether a worker may have a job that fills a volume.
 pub(super) fn can_begin(state: &ClusterState, job: &Job) -> bool {
     let volume = || state.volume(job.volume?.volume());
-    job.restore().is_none_or(|it| !it.is_in_doubt)
-        && volume().is_some_and(|it| it.phase == VolumePhase::Ready)
+    job.restore().is_none_or(|restore| !restore.is_in_doubt)
+        && volume().is_some_and(|volume| volume.phase == VolumePhase::Ready)
 }
 
 fn volume_of<'a>(state: &'a mut ClusterState, job: &Job) -> &'a mut Volume {
@@ -166,11 +172,12 @@ pub(super) fn end(state: &mut ClusterState, job: &Job) {
     let (end, volume) = (job.end.expect("it has ended"), volume_of(state, job));
     release(volume);
     volume.backups.as_mut().expect("it was restoring").restoring = None;
-    let (id, tested_by) = (volume.id, job.restore().and_then(|it| it.tested_by));
+    let (id, tested_by) = (volume.id, job.restore().and_then(|restore| restore.tested_by));
     if tested_by.is_some() || !matches!(end.outcome(), Outcome::Done | Outcome::Damaged) {
         state.begin_removal(id);
     }
-    let source = tested_by.and_then(|it| state.snapshot(it.snapshot())).map(|(it, _)| it.id);
+    let source =
+        tested_by.and_then(|id| state.snapshot(id.snapshot())).map(|(volume, _)| volume.id);
     // Only a worker's verdict says anything of the backup, and only that has a time.
     if let Some(at_ms) = end.at_ms.filter(|_| end.outcome() != Outcome::Cancelled)
         && let Some(series) = jobs::series_of(state, source, job)
@@ -186,22 +193,25 @@ pub(super) fn have_checked(state: &mut ClusterState, restore: &Job, work: CheckW
     let is_its =
         |repository: &String, series| (repository, series) == (&restore.repository, restore.series);
     let work = Some(Work::Check(work));
-    if state.backups.open().any(|it| is_its(&it.repository, it.series) && it.work == work) {
+    if state.backups.open().any(|job| is_its(&job.repository, job.series) && job.work == work) {
         return;
     }
-    let owner = state.volumes().find(|it| it.own_series().any(|it| is_its(&it.repository, it.id)));
+    let owner = state
+        .volumes()
+        .find(|volume| volume.own_series().any(|series| is_its(&series.repository, series.id)));
     let (id, repository) = (schedules::derive(restore.id, "check"), restore.repository.clone());
-    let asked_ms = restore.end.and_then(|it| it.at_ms).unwrap_or(restore.asked_ms);
-    if let Some(job) = owner
-        .map(|it| jobs::of_volume(Job { id, repository, work, asked_ms, ..Job::default() }, it))
-    {
+    let asked_ms = restore.end.and_then(|end| end.at_ms).unwrap_or(restore.asked_ms);
+    if let Some(job) = owner.map(|volume| {
+        jobs::of_volume(Job { id, repository, work, asked_ms, ..Job::default() }, volume)
+    }) {
         jobs::add(state, job);
     }
 }
 
 /// Ends the restore of a volume that its user deletes, which removes it. `false` if it has none.
 pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool, Refusal> {
-    let Some(job) = state.volume(volume).and_then(|it| it.backups.as_ref()?.restoring) else {
+    let Some(job) = state.volume(volume).and_then(|volume| volume.backups.as_ref()?.restoring)
+    else {
         return Ok(false);
     };
     let end = End { outcome: Outcome::Cancelled.into(), ..End::default() };
@@ -212,10 +222,11 @@ pub(crate) fn cancel(state: &mut ClusterState, volume: VolumeId) -> Result<bool,
 /// Ends the restores whose volumes have no replica left, and so will never have a leader.
 pub(crate) fn note_lost_pool(state: &mut ClusterState) {
     jobs::fail_all(state, "the pools of its volume are lost", |state, job| {
-        let volume = job.restore().and(job.volume).and_then(|it| state.volume(it.volume()));
-        let is_lost =
-            |it: &Replica| !matches!(it.state, ReplicaState::Creating | ReplicaState::Ready);
-        volume.is_some_and(|it| state.replicas_of(it.group_id).all(is_lost))
+        let volume = job.restore().and(job.volume).and_then(|id| state.volume(id.volume()));
+        let is_lost = |replica: &Replica| {
+            !matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+        };
+        volume.is_some_and(|volume| state.replicas_of(volume.group_id).all(is_lost))
     });
 }
 
@@ -237,8 +248,8 @@ fn due_test(state: &ClusterState, backup: &Job) -> Option<(u64, Job)> {
     let last = volume.backups.as_ref()?.series_in(&backup.repository)?.test.as_ref();
     let at_ms = end.at_ms.filter(|_| end.outcome() == Outcome::Done)?;
     let is_recent =
-        |it: &RestoreTest| it.problem.is_empty() && it.at_ms.abs_diff(at_ms) < period_ms;
-    let is_running = |it: &Job| it.series == backup.series && it.restore().is_some();
+        |test: &RestoreTest| test.problem.is_empty() && test.at_ms.abs_diff(at_ms) < period_ms;
+    let is_running = |job: &Job| job.series == backup.series && job.restore().is_some();
     if last.is_some_and(is_recent) || state.backups.open().any(is_running) {
         return None;
     }
@@ -269,7 +280,7 @@ fn scratch_for(
         preferred: Vec::new(),
         absent: absent.to_vec(),
         disks: None,
-        key: source.encryption.as_ref().map(|it| it.key.clone()),
+        key: source.encryption.as_ref().map(|encryption| encryption.key.clone()),
         profile: Profile::default(),
     };
     validate::check_create_volume(&create)?;

@@ -74,12 +74,12 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
     let name = schedule.name.clone();
     check_name(&name)?;
     let before = state.backups.schedules.get(&name);
-    if before.map_or(0, |it| it.revision) != schedule.revision {
+    if before.map_or(0, |schedule| schedule.revision) != schedule.revision {
         return Err(BackupRefusal::ScheduleMovedOn(name).into());
     }
     if let Some(together) = &mut schedule.together {
         // Its runs change that without a new revision.
-        *together = before.and_then(|it| it.together.clone()).unwrap_or_default();
+        *together = before.and_then(|schedule| schedule.together.clone()).unwrap_or_default();
     }
     if before.is_none() && state.backups.schedules.len() >= SCHEDULES_MAX {
         return Err(BackupRefusal::TooManySchedules.into());
@@ -106,7 +106,7 @@ pub(super) fn set(state: &mut ClusterState, command: SetSchedule) -> Result<bool
         };
     }
     if let Some(mut together) = schedule.together.take() {
-        let stays = |it: &Volume| !schedule.is_for_all && schedule.is_for(it);
+        let stays = |volume: &Volume| !schedule.is_for_all && schedule.is_for(volume);
         together.members.retain(|id| state.volume(id.volume()).is_some_and(stays));
         schedule.together = Some(together);
     }
@@ -124,8 +124,8 @@ pub(super) fn delete(state: &mut ClusterState, seen: &Seen) -> Result<bool, Back
         }
         _ => {}
     }
-    let names_it = |it: &&Volume| it.profile.schedules.contains(&seen.name);
-    let members = Vec::from_iter(state.volumes().filter(names_it).map(|it| it.id));
+    let names_it = |volume: &&Volume| volume.profile.schedules.contains(&seen.name);
+    let members = Vec::from_iter(state.volumes().filter(names_it).map(|volume| volume.id));
     for id in &members {
         state.volumes.get_mut(id).expect("it was found").profile.schedules.remove(&seen.name);
     }
@@ -135,14 +135,16 @@ pub(super) fn delete(state: &mut ClusterState, seen: &Seen) -> Result<bool, Back
 
 pub(super) fn run(state: &mut ClusterState, run: &Run) -> bool {
     let known = state.backups.schedules.get(&run.schedule.name);
-    let Some(mut schedule) = known.filter(|it| it.seen() == run.schedule).cloned() else {
+    let Some(mut schedule) = known.filter(|schedule| schedule.seen() == run.schedule).cloned()
+    else {
         return false;
     };
     if run.at_ms.is_some() && schedule.together.is_some() {
         together::run(state, &mut schedule);
     } else if let Some(at_ms) = run.at_ms {
-        let volumes =
-            Vec::from_iter(state.volumes().filter(|it| schedule.is_for(it)).map(|it| it.id));
+        let volumes = Vec::from_iter(
+            state.volumes().filter(|volume| schedule.is_for(volume)).map(|volume| volume.id),
+        );
         let problems = match &schedule.repository {
             _ if !run.no_room.is_empty() => vec![run.no_room.clone()],
             Some(repository) => ask_for_backups(state, (run, at_ms), repository, &volumes),
@@ -178,7 +180,8 @@ fn ask_for_backups(
     let work = BackupWork { schedule: run.schedule.name.clone(), ..BackupWork::default() };
     let is_own =
         |job: &&Job| matches!(job.what(), Work::Backup(it) if it.schedule == work.schedule);
-    let busy = BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|it| it.volume));
+    let busy =
+        BTreeSet::from_iter(state.backups.open().filter(is_own).filter_map(|job| job.volume));
     for volume in volumes.iter().filter(|id| !busy.contains(&id.0.into())) {
         let (id, repository) = (derive(run.random, &volume.to_string()), repository.to_owned());
         let job = Job {
@@ -202,7 +205,11 @@ fn cut_snapshots(
     let (schedule, absent) = (&run.schedule.name, jobs::nodes(&run.absent));
     let mut cut = |id: &VolumeId| -> Result<(), Refusal> {
         let volume = &state.volumes[id];
-        if volume.snapshots.open().any(|it| it.is_listed() && it.schedule == *schedule) {
+        if volume
+            .snapshots
+            .open()
+            .any(|snapshot| snapshot.is_listed() && snapshot.schedule == *schedule)
+        {
             return Ok(());
         }
         let draft =
@@ -236,13 +243,18 @@ fn snapshot_name(state: &ClusterState, schedule: &str, volume: &str, at_ms: u64)
 pub fn expired(state: &ClusterState, volume: &Volume) -> Vec<SnapshotId> {
     let all = volume.snapshots.oldest_first();
     let of_schedule = |schedule: &Schedule| {
-        let own = all.iter().filter(|it| it.is_readable() && it.schedule == schedule.name);
+        let own = all
+            .iter()
+            .filter(|snapshot| snapshot.is_readable() && snapshot.schedule == schedule.name);
         let own = Vec::from_iter(own);
-        let times = Vec::from_iter(own.iter().map(|it| it.created_at_ms));
+        let times = Vec::from_iter(own.iter().map(|snapshot| snapshot.created_at_ms));
         let expired = schedule.keep.expired(&schedule.zone, &times).into_iter().map(|nth| own[nth]);
-        Vec::from_iter(expired.filter(|it| it.leases.is_empty()).map(|it| it.id))
+        Vec::from_iter(
+            expired.filter(|snapshot| snapshot.leases.is_empty()).map(|snapshot| snapshot.id),
+        )
     };
-    let of_snapshots = state.backups.schedules.values().filter(|it| it.repository.is_none());
+    let of_snapshots =
+        state.backups.schedules.values().filter(|schedule| schedule.repository.is_none());
     of_snapshots.flat_map(of_schedule).collect()
 }
 
@@ -260,12 +272,16 @@ pub fn overdue(state: &ClusterState, now_ms: u64) -> Vec<Overdue<'_>> {
     let mut all = Vec::new();
     for schedule in state.backups.schedules.values() {
         let Some(repository) = &schedule.repository else { continue };
-        let Some(due_ms) = schedule.calendar().and_then(|it| it.expected(now_ms)) else { continue };
-        for volume in state.volumes().filter(|it| schedule.is_for(it)) {
-            let series = volume.series().iter().find(|it| it.repository == *repository);
-            let good_ms = series.and_then(|it| it.found.good_ms);
+        let Some(due_ms) = schedule.calendar().and_then(|calendar| calendar.expected(now_ms))
+        else {
+            continue;
+        };
+        for volume in state.volumes().filter(|volume| schedule.is_for(volume)) {
+            let series = volume.series().iter().find(|series| series.repository == *repository);
+            let good_ms = series.and_then(|series| series.found.good_ms);
             // A backup from the future would hide all that are missed until then.
-            let is_fresh = good_ms.is_some_and(|it| calendar::is_since(it, due_ms, now_ms));
+            let is_fresh =
+                good_ms.is_some_and(|good_ms| calendar::is_since(good_ms, due_ms, now_ms));
             if !is_fresh && schedule.created_ms.max(volume.created_at_ms) < due_ms {
                 all.push(Overdue { volume, schedule, good_ms });
             }

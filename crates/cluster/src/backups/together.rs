@@ -78,7 +78,7 @@ impl Together {
 impl Schedule {
     /// Whether the cluster group's leader is to take a group for it.
     pub fn owes_group(&self) -> bool {
-        self.together.as_ref().is_some_and(|it| it.is_owed)
+        self.together.as_ref().is_some_and(|together| together.is_owed)
     }
 }
 
@@ -87,16 +87,17 @@ pub fn other_series(state: &ClusterState, schedule: &Schedule, job: &Job) -> Vec
     if schedule.together.is_none() {
         return Vec::new();
     }
-    let members = state.volumes().filter(|it| schedule.is_for(it));
-    let series = members.filter_map(|it| Some(it.backups.as_ref()?.series_in(&job.repository)?.id));
-    series.filter(|it| *it != job.series).take(GROUP_VOLUMES_MAX).collect()
+    let members = state.volumes().filter(|volume| schedule.is_for(volume));
+    let series =
+        members.filter_map(|volume| Some(volume.backups.as_ref()?.series_in(&job.repository)?.id));
+    series.filter(|id| *id != job.series).take(GROUP_VOLUMES_MAX).collect()
 }
 
 /// Skips the time while a job of the last one is open: all volumes must begin together.
 pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
     let is_own = |job: &Job| matches!(job.what(), Work::Backup(it) if it.schedule == schedule.name);
     if !state.backups.open().any(is_own) {
-        let is_owed = state.volumes().any(|it| schedule.is_for(it));
+        let is_owed = state.volumes().any(|volume| schedule.is_for(volume));
         schedule.together.get_or_insert_default().is_owed = is_owed;
         schedule.problem.clear();
     }
@@ -104,13 +105,17 @@ pub(super) fn run(state: &ClusterState, schedule: &mut Schedule) {
 
 /// The schedule, if it is as it was seen, and still owes a group.
 pub(crate) fn owing<'a>(state: &'a ClusterState, seen: &Seen) -> Option<&'a Schedule> {
-    state.backups.schedules.get(&seen.name).filter(|it| it.seen() == *seen && it.owes_group())
+    state
+        .backups
+        .schedules
+        .get(&seen.name)
+        .filter(|schedule| schedule.seen() == *seen && schedule.owes_group())
 }
 
 /// Notes why a group is still owed. Returns whether that is news.
 pub(crate) fn note_problem(state: &mut ClusterState, seen: &Seen, problem: &str) -> bool {
     let problem = super::shortened(problem);
-    let is_news = owing(state, seen).is_some_and(|it| it.problem != problem);
+    let is_news = owing(state, seen).is_some_and(|schedule| schedule.problem != problem);
     if is_news {
         state.backups.schedules.get_mut(&seen.name).expect("it was found").problem = problem;
     }
@@ -141,8 +146,8 @@ pub(crate) fn settle(
             };
             jobs::add(state, jobs::of_volume(job, &state.volumes[&member.volume.volume()]));
         }
-        let cut = Vec::from_iter(group.members.iter().map(|it| it.volume));
-        gone.extend(together.members.iter().filter(|it| !cut.contains(it)));
+        let cut = Vec::from_iter(group.members.iter().map(|member| member.volume));
+        gone.extend(together.members.iter().filter(|id| !cut.contains(id)));
         // No job ends for those, so the older groups, which have them, are not displaced.
         together.note_backups(group.created_at_ms, (cut.len() + gone.len()) as u32);
         if !schedule.is_for_all {
@@ -157,7 +162,8 @@ pub(crate) fn settle(
 }
 
 fn left_out(state: &ClusterState, schedule: &str, id: Id) -> String {
-    let volume = state.volume(id.volume()).map_or(id.uuid().to_string(), |it| it.name.clone());
+    let volume =
+        state.volume(id.volume()).map_or(id.uuid().to_string(), |volume| volume.name.clone());
     format!(
         "volume {volume} is deleted or demoted, so the backups that were made with it all stay. \
          `ballastctl schedule set {schedule}` lets them expire"
@@ -169,13 +175,13 @@ fn left_out(state: &ClusterState, schedule: &str, id: Id) -> String {
 pub(crate) fn is_in_turn(state: &ClusterState, schedule: &Schedule, group: &SnapshotGroup) -> bool {
     let Some(repository) = &schedule.repository else { return true };
     group.snapshots(state).all(|(volume, member)| {
-        let open = state.backups.open().filter(|it| it.repository == *repository);
-        let made = volume.series().iter().filter(|it| it.repository == *repository);
-        let made = made.filter_map(|it| Some(it.last?.snapshot.snapshot()));
+        let open = state.backups.open().filter(|job| job.repository == *repository);
+        let made = volume.series().iter().filter(|series| series.repository == *repository);
+        let made = made.filter_map(|series| Some(series.last?.snapshot.snapshot()));
         // A backup that is made has had its snapshot deleted, which has the later revision then.
-        let is_later = |it: &Snapshot| match it.phase {
-            SnapshotPhase::Deleting => it.sequence > member.sequence,
-            _ => it.revision > member.revision,
+        let is_later = |snapshot: &Snapshot| match snapshot.phase {
+            SnapshotPhase::Deleting => snapshot.sequence > member.sequence,
+            _ => snapshot.revision > member.revision,
         };
         let mut others = open.filter_map(Job::snapshot).chain(made);
         volume.standby().is_none()
@@ -186,9 +192,10 @@ pub(crate) fn is_in_turn(state: &ClusterState, schedule: &Schedule, group: &Snap
 /// Counts a job that has ended towards its group.
 pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
     let Work::Backup(work) = job.what() else { return };
-    let is_its = |it: &Together| it.last_ms == job.asked_ms && it.missing > 0;
-    let together = state.backups.schedules.get(&work.schedule).and_then(|it| it.together.as_ref());
-    if together.is_some_and(is_its) && job.end.is_some_and(|it| it.outcome() == Outcome::Done) {
+    let is_its = |together: &Together| together.last_ms == job.asked_ms && together.missing > 0;
+    let together =
+        state.backups.schedules.get(&work.schedule).and_then(|schedule| schedule.together.as_ref());
+    if together.is_some_and(is_its) && job.end.is_some_and(|end| end.outcome() == Outcome::Done) {
         let schedule = state.backups.schedules.get_mut(&work.schedule).expect("it was found");
         schedule.together.get_or_insert_default().missing -= 1;
     }
@@ -196,16 +203,21 @@ pub(super) fn note_end(state: &mut ClusterState, job: &Job) {
 
 /// The groups that a schedule no longer keeps. One that lacks a member is a bad one.
 pub fn expired(state: &ClusterState, schedule: &Schedule) -> Vec<Id> {
-    let own = state.snapshot_groups().listed().filter(|it| it.schedule == schedule.name);
-    let readable = |it: &SnapshotGroup| it.snapshots(state).filter(|it| it.1.is_readable()).count();
-    let mut all = Vec::from_iter(own.map(|it| (it, readable(it) == it.members.len())));
-    all.sort_by_key(|(it, _)| it.revision);
-    // A deleted or demoted volume keeps its snapshots, which are of no use without the others.
-    let may_go = |(volume, it): (&Volume, &Snapshot)| {
-        volume.is_live() && volume.standby().is_none() && it.check_may_go(volume, false).is_ok()
+    let own = state.snapshot_groups().listed().filter(|group| group.schedule == schedule.name);
+    let readable = |group: &SnapshotGroup| {
+        group.snapshots(state).filter(|member| member.1.is_readable()).count()
     };
-    let times = Vec::from_iter(all.iter().map(|(it, is_whole)| (it.created_at_ms, *is_whole)));
+    let mut all = Vec::from_iter(own.map(|group| (group, readable(group) == group.members.len())));
+    all.sort_by_key(|(group, _)| group.revision);
+    // A deleted or demoted volume keeps its snapshots, which are of no use without the others.
+    let may_go = |(volume, snapshot): (&Volume, &Snapshot)| {
+        volume.is_live()
+            && volume.standby().is_none()
+            && snapshot.check_may_go(volume, false).is_ok()
+    };
+    let times =
+        Vec::from_iter(all.iter().map(|(group, is_whole)| (group.created_at_ms, *is_whole)));
     let expired = schedule.keep.expired_of_mixed(&schedule.zone, &times).into_iter();
-    let unused = expired.map(|nth| all[nth].0).filter(|it| it.snapshots(state).all(may_go));
-    unused.map(|it| it.id).collect()
+    let unused = expired.map(|nth| all[nth].0).filter(|group| group.snapshots(state).all(may_go));
+    unused.map(|group| group.id).collect()
 }

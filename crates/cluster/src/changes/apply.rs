@@ -113,11 +113,11 @@ pub fn check_cancel(state: &ClusterState, volume: &Volume) -> Result<(), ChangeR
     }
     let pool = |id: &ReplicaId| state.replicas[id].pool;
     let is_followed = |source: &&Volume| {
-        source.change().is_some_and(|it| it.stage == Stage::MovingClones)
+        source.change().is_some_and(|change| change.stage == Stage::MovingClones)
             && volume
                 .leaving()
                 .iter()
-                .any(|id| source.leaving().iter().any(|it| pool(it) == pool(id)))
+                .any(|id| source.leaving().iter().any(|other| pool(other) == pool(id)))
     };
     match source_of(state, volume).filter(is_followed) {
         Some(source) => Err(ChangeRefusal::Follows { volume: name(), leads: source.name.clone() }),
@@ -126,7 +126,9 @@ pub fn check_cancel(state: &ClusterState, volume: &Volume) -> Result<(), ChangeR
 }
 
 fn cancel(volume: &mut Volume, cause: Cause) {
-    if let Some(change) = volume.changes.open.as_mut().filter(|it| it.stage != Stage::Cancelled) {
+    if let Some(change) =
+        volume.changes.open.as_mut().filter(|change| change.stage != Stage::Cancelled)
+    {
         change.stage = Stage::Cancelled;
         volume.changes.cancelled = Some(cause);
     }
@@ -197,9 +199,9 @@ fn report(
 /// Makes up for a replacement pool that started during the switch, and so got no replica of the
 /// volume, nor of its clones.
 fn replace_lost(state: &mut ClusterState, volume: &Volume) {
-    let pools = state.replicas_of(volume.group_id).filter_map(|it| state.pool(it.pool));
-    for old in pools.filter(|it| it.state == PoolState::Lost).copied().collect::<Vec<_>>() {
-        let works = |it: &&Pool| it.state == PoolState::Ok;
+    let pools = state.replicas_of(volume.group_id).filter_map(|replica| state.pool(replica.pool));
+    for old in pools.filter(|pool| pool.state == PoolState::Lost).copied().collect::<Vec<_>>() {
+        let works = |pool: &&Pool| pool.state == PoolState::Ok;
         let Some(&Pool { id: new, .. }) = state.pools_of(old.node, old.shard).find(works) else {
             continue;
         };
@@ -260,8 +262,9 @@ fn is_hopeless(state: &ClusterState, volume: &Volume) -> bool {
 /// report.
 fn cancel_if_hopeless(state: &mut ClusterState, id: VolumeId) -> bool {
     let volume = &state.volumes[&id];
-    let can_be =
-        volume.change().is_some_and(|it| matches!(it.stage, Stage::Filling | Stage::MovingClones));
+    let can_be = volume
+        .change()
+        .is_some_and(|change| matches!(change.stage, Stage::Filling | Stage::MovingClones));
     let is_due = can_be && is_hopeless(state, volume);
     if is_due {
         cancel(volume_mut(state, id), Cause::PoolLost);
@@ -281,8 +284,11 @@ pub(crate) fn note_lost_pool(state: &mut ClusterState) {
 
 /// Gives the place of `old` to its successor, also in the open change.
 pub(crate) fn note_successor(volume: &mut Volume, old: &Replica, new: ReplicaId) {
-    let of_change =
-        volume.changes.open.iter_mut().flat_map(|it| it.add.iter_mut().chain(&mut it.drop));
+    let of_change = volume
+        .changes
+        .open
+        .iter_mut()
+        .flat_map(|change| change.add.iter_mut().chain(&mut change.drop));
     volume
         .replicas
         .iter_mut()
@@ -299,7 +305,7 @@ pub(crate) fn delete_removed(state: &mut ClusterState, group_id: GroupId) {
     for replica in volume.changes.dropped.clone() {
         if state.replicas[&replica].state == ReplicaState::Removed {
             state.replicas.remove(&replica);
-            volume_mut(state, id).changes.dropped.retain(|it| *it != replica);
+            volume_mut(state, id).changes.dropped.retain(|id| *id != replica);
         }
     }
 }
@@ -307,10 +313,10 @@ pub(crate) fn delete_removed(state: &mut ClusterState, group_id: GroupId) {
 /// Cancels each change that would leave fewer replicas, for a recovery: the lost log may have.
 pub(crate) fn cancel_reductions(state: &mut ClusterState) {
     let is_due = |volume: &&Volume| {
-        volume.change().is_some_and(|it| it.replica_count < volume.replica_count)
+        volume.change().is_some_and(|change| change.replica_count < volume.replica_count)
             && check_cancel(state, volume).is_ok()
     };
-    for id in Vec::from_iter(state.volumes().filter(is_due).map(|it| it.id)) {
+    for id in Vec::from_iter(state.volumes().filter(is_due).map(|volume| volume.id)) {
         let volume = volume_mut(state, id);
         cancel(volume, Cause::Recovered);
         volume.changes.revision += 1;

@@ -27,13 +27,14 @@ pub(crate) fn clones_of<'a>(state: &'a ClusterState, source: &Volume) -> Vec<&'a
 /// Whether a clone's replica reads from the replica `id` of `source`, or will.
 pub(super) fn carries_clones(state: &ClusterState, source: &Volume, id: ReplicaId) -> bool {
     let pool = state.replicas[&id].pool;
-    let rests = |it: &Replica| it.pool == pool && it.state.may_serve();
+    let rests = |replica: &Replica| replica.pool == pool && replica.state.may_serve();
     clones_of(state, source).iter().any(|clone| state.members_of(clone.group_id).any(rests))
 }
 
 /// Whether most of the replicas that count are not lost.
 pub fn has_majority(state: &ClusterState, volume: &Volume) -> bool {
-    let left = state.replicas_of(volume.group_id).filter(|it| it.state != ReplicaState::Lost);
+    let left =
+        state.replicas_of(volume.group_id).filter(|replica| replica.state != ReplicaState::Lost);
     left.count() * 2 > volume.replicas.len()
 }
 
@@ -45,15 +46,20 @@ pub fn clones_in_the_way<'a>(
 ) -> Vec<(&'a Volume, &'a Replica)> {
     let pools: Vec<PoolId> = source.leaving().iter().map(|id| state.replicas[id].pool).collect();
     let in_the_way = |clone: &'a Volume| {
-        let mut there = state.members_of(clone.group_id).filter(|it| pools.contains(&it.pool));
-        Some((clone, there.find(|it| it.state.may_serve() || has_majority(state, clone))?))
+        let mut there =
+            state.members_of(clone.group_id).filter(|replica| pools.contains(&replica.pool));
+        Some((
+            clone,
+            there.find(|replica| replica.state.may_serve() || has_majority(state, clone))?,
+        ))
     };
     clones_of(state, source).into_iter().filter_map(in_the_way).collect()
 }
 
 /// The groups of `volume` and of all clones that follow when its replica on `node` moves.
 pub fn moving_with(state: &ClusterState, volume: &Volume, node: NodeId) -> Vec<GroupId> {
-    let is_there = |it: &&Volume| state.members_of(it.group_id).any(|it| it.node == node);
+    let is_there =
+        |clone: &&Volume| state.members_of(clone.group_id).any(|replica| replica.node == node);
     let clones = clones_of(state, volume).into_iter().filter(is_there);
     clones.flat_map(|clone| moving_with(state, clone, node)).chain([volume.group_id]).collect()
 }
@@ -61,7 +67,7 @@ pub fn moving_with(state: &ClusterState, volume: &Volume, node: NodeId) -> Vec<G
 /// The replicas of `source` beside which clones get new ones. Those that leave are taken out as
 /// soon as others can serve, or an image that is cloned all day would never move.
 pub(crate) fn offered<'a>(state: &'a ClusterState, source: &Volume) -> Vec<&'a Replica> {
-    let is_filled = source.change().is_some_and(|it| it.stage != Stage::Filling);
+    let is_filled = source.change().is_some_and(|change| change.stage != Stage::Filling);
     if !source.leaving().is_empty() && (is_filled || source.joining().is_empty()) {
         return source.replicas_after().iter().map(|id| &state.replicas[id]).collect();
     }
@@ -71,7 +77,9 @@ pub(crate) fn offered<'a>(state: &'a ClusterState, source: &Volume) -> Vec<&'a R
 /// Whether `volume` may get a new replica on `pool`, as far as its base is concerned.
 pub(crate) fn offers_base(state: &ClusterState, volume: &Volume, pool: PoolId) -> bool {
     source_of(state, volume).is_none_or(|source| {
-        offered(state, source).iter().any(|it| it.pool == pool && it.state.may_serve())
+        offered(state, source)
+            .iter()
+            .any(|replica| replica.pool == pool && replica.state.may_serve())
     })
 }
 

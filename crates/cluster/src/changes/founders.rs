@@ -20,19 +20,23 @@ pub fn other_pool(
     old: &Replica,
     absent: &[NodeId],
 ) -> Option<PoolId> {
-    let others = Vec::from_iter(state.members_of(volume.group_id).filter(|it| it.id != old.id));
+    let others =
+        Vec::from_iter(state.members_of(volume.group_id).filter(|replica| replica.id != old.id));
     let suits = |pool: &&Pool| {
         pool.state == PoolState::Ok
             && !absent.contains(&pool.node)
             && !in_maintenance(state, pool.node)
-            && others.iter().all(|it| it.node != pool.node)
-            && state.all_replicas_of(volume.group_id).all(|it| state.place_of(it) != pool.place())
+            && others.iter().all(|other| other.node != pool.node)
+            && state
+                .all_replicas_of(volume.group_id)
+                .all(|replica| state.place_of(replica) != pool.place())
             && placement::check_is_open(state, pool, volume).is_ok()
             && offers_base(state, volume, pool.id)
     };
-    let ranks = state.pools().filter(suits).filter_map(|it| placement::rank(state, it)).collect();
+    let ranks =
+        state.pools().filter(suits).filter_map(|pool| placement::rank(state, pool)).collect();
     let condition = |(.., pool): &placement::Rank| state.pools[pool].disk.condition;
-    let staying = others.iter().map(|it| it.pool).collect();
+    let staying = others.iter().map(|other| other.pool).collect();
     placement::pick(state, ranks, 1, staying, condition).pop().map(|(.., pool)| pool)
 }
 
@@ -46,20 +50,21 @@ pub(super) fn give_up(
 ) -> bool {
     let all = Vec::from_iter(state.replicas_of(volume.group_id).copied());
     let is_majority = |count: usize| count * 2 > all.len();
-    let count = |wanted| all.iter().filter(|it| it.state == wanted).count();
-    let failed = all.iter().find(|it| it.id == id && it.state == ReplicaState::Creating);
+    let count = |wanted| all.iter().filter(|replica| replica.state == wanted).count();
+    let failed =
+        all.iter().find(|replica| replica.id == id && replica.state == ReplicaState::Creating);
     if volume.phase != VolumePhase::Creating
         || is_majority(count(ReplicaState::Ready))
-        || failed.and_then(|it| other_pool(state, volume, it, absent)).is_none()
+        || failed.and_then(|replica| other_pool(state, volume, replica, absent)).is_none()
     {
         return false;
     }
     // A replica that was lost with its pool may have run.
-    let was_given_up = |it: &Replica| {
-        it.state == ReplicaState::Lost && state.pools[&it.pool].state != PoolState::Lost
+    let was_given_up = |replica: &Replica| {
+        replica.state == ReplicaState::Lost && state.pools[&replica.pool].state != PoolState::Lost
     };
     let (never_ran, others): (Vec<Replica>, Vec<Replica>) =
-        all.iter().partition(|it| it.id == id || was_given_up(it));
+        all.iter().partition(|replica| replica.id == id || was_given_up(replica));
     if is_majority(never_ran.len()) {
         for old in &never_ran {
             let other = other_pool(state, &state.volumes[&volume.id], old, absent);
@@ -80,9 +85,9 @@ fn renew(state: &mut ClusterState, id: VolumeId, old: &Replica, other: Option<Po
     let new = state.add_replica(old.group_id, other.unwrap_or(old.pool));
     let node = state.replicas[&new].node;
     let volume = state.volumes.get_mut(&id).expect("the caller found it");
-    volume.replicas.retain(|it| *it != old.id);
+    volume.replicas.retain(|id| *id != old.id);
     volume.replicas.push(new);
-    volume.chosen_nodes.retain(|it| *it != old.node || *it == node);
+    volume.chosen_nodes.retain(|chosen| *chosen != old.node || *chosen == node);
     if other.is_some() {
         // A pool that failed midway may have the replica after a restart.
         volume.changes.dropped.push(old.id);

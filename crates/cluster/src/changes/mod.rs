@@ -271,13 +271,14 @@ pub fn waits_for_damaged(state: &ClusterState, new: ReplicaId) -> bool {
     let deletes_original = |change: &Change| {
         change.drop.iter().any(|id| state.replicas[id].state != ReplicaState::Lost)
     };
-    change_that_adds(state, new).is_some_and(|it| !it.skips_damaged && deletes_original(it))
+    change_that_adds(state, new)
+        .is_some_and(|change| !change.skips_damaged && deletes_original(change))
 }
 
 /// Whether a replica joins its volume in place of one on a failing disk. Its copy is then as
 /// urgent as a repair.
 pub fn replaces_failing_disk(state: &ClusterState, new: ReplicaId) -> bool {
-    let mut dropped = change_that_adds(state, new).into_iter().flat_map(|it| &it.drop);
+    let mut dropped = change_that_adds(state, new).into_iter().flat_map(|change| &change.drop);
     dropped.any(|id| state.pools[&state.replicas[id].pool].disk.condition == Condition::Failing)
 }
 
@@ -300,7 +301,9 @@ impl Volume {
 
     /// The replicas that the open change takes away, unless it is cancelled.
     pub fn leaving(&self) -> &[ReplicaId] {
-        self.change().filter(|it| it.stage != Stage::Cancelled).map_or(&[], |change| &change.drop)
+        self.change()
+            .filter(|change| change.stage != Stage::Cancelled)
+            .map_or(&[], |change| &change.drop)
     }
 
     /// Whether the cluster can't tell who votes: the replicas before the open change, those after

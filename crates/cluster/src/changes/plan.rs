@@ -64,15 +64,16 @@ impl Observed {
     pub fn of(seen: &Observation, volume: &Volume, motive: Motive) -> Self {
         // Keeping the writer's replica saves its host a hop, and the leader's a change of leader.
         let leader = seen.leader(volume.group_id);
-        let rank = |node: &NodeId| leader.map(|(at, it)| (node.0 != it.writer_node, *node != at));
+        let rank =
+            |node: &NodeId| leader.map(|(at, report)| (node.0 != report.writer_node, *node != at));
         let good = seen.counted(volume).filter(|replica| seen.is_good(replica));
         let mut in_sync: Vec<NodeId> = good.map(|replica| replica.node).collect();
         in_sync.sort_by_key(rank);
-        let held = |it: &Volume| {
-            let report = seen.measured_by(it)?;
-            Some((it.group_id, report.used_bytes? + report.history_bytes))
+        let held = |volume: &Volume| {
+            let report = seen.measured_by(volume)?;
+            Some((volume.group_id, report.used_bytes? + report.history_bytes))
         };
-        let has_clones = volume.snapshots.iter().any(|it| it.clones > 0);
+        let has_clones = volume.snapshots.iter().any(|snapshot| snapshot.clones > 0);
         let others = seen.state.volumes().take_while(|_| has_clones);
         let bytes = others.chain([volume]).filter_map(held).collect();
         Self { in_sync, bytes, motive, ..seen.absences() }
@@ -99,8 +100,9 @@ pub fn plan(
     }
     check_is_changeable(state, volume)?;
     let find = |node: NodeId, shard: Option<ShardId>| {
-        let mut there = state.replicas_of(volume.group_id).filter(|it| it.node == node);
-        let found = there.find(|it| shard.is_none_or(|shard| state.place_of(it).shard == shard));
+        let mut there = state.replicas_of(volume.group_id).filter(|replica| replica.node == node);
+        let found =
+            there.find(|replica| shard.is_none_or(|shard| state.place_of(replica).shard == shard));
         let (volume, node) = (volume.name.clone(), name_of(state, node));
         found.ok_or(ChangeRefusal::NoReplicaThere { volume, node })
     };
@@ -144,7 +146,9 @@ fn check_clones_can_follow(
 ) -> Result<(), ChangeRefusal> {
     let moving = drop.iter().flat_map(|id| moving_with(state, volume, state.replicas[id].node));
     let moving: BTreeSet<GroupId> = moving.filter(|&id| id != volume.group_id).collect();
-    let answers = |it: &&Replica| it.state.may_serve() && observed.answers(&state.pools[&it.pool]);
+    let answers = |replica: &&Replica| {
+        replica.state.may_serve() && observed.answers(&state.pools[&replica.pool])
+    };
     for clone in moving.iter().filter_map(|&id| state.volume_of_group(id)) {
         let answering = state.replicas_of(clone.group_id).filter(answers).count();
         if has_majority(state, clone) && answering * 2 <= clone.replicas.len() {
@@ -152,9 +156,10 @@ fn check_clones_can_follow(
             return Err(ChangeRefusal::CloneIsDown { volume, clone });
         }
     }
-    let staying = state.replicas_of(volume.group_id).filter(|it| !drop.contains(&it.id));
+    let staying = state.replicas_of(volume.group_id).filter(|replica| !drop.contains(&replica.id));
     for stays in staying.filter(|_| add.is_empty()) {
-        let may_come = |id: &GroupId| state.members_of(*id).all(|it| it.node != stays.node);
+        let may_come =
+            |id: &GroupId| state.members_of(*id).all(|replica| replica.node != stays.node);
         let coming: Vec<GroupId> = moving.iter().copied().filter(may_come).collect();
         if !coming.is_empty()
             && let Err(obstacle) =
@@ -199,7 +204,7 @@ fn is_granted(state: &ClusterState, volume: &Volume, wish: Wish) -> bool {
             has(&change.drop, from.node) && is_in(&change.add, to)
         }
         (None, Wish::Place { from, to }) => {
-            let is_left = |it: &Replica| state.place_of(it) == from && it.pool != to;
+            let is_left = |replica: &Replica| state.place_of(replica) == from && replica.pool != to;
             is_in(&volume.replicas, to) && !state.replicas_of(volume.group_id).any(is_left)
         }
         (None, Wish::Count(count)) => {
@@ -225,13 +230,13 @@ fn surplus(
     let mut all: Vec<&Replica> = state.replicas_of(volume.group_id).collect();
     let mut fit = observed.in_sync.clone();
     fit.retain(|&node| !in_maintenance(state, node));
-    let in_sync = all.iter().filter(|it| fit.contains(&it.node)).count();
+    let in_sync = all.iter().filter(|replica| fit.contains(&replica.node)).count();
     if in_sync < count as usize {
         return Err(ChangeRefusal::TooFewInSync { volume: volume.name.clone(), count, in_sync });
     }
-    all.sort_by_key(|it| {
-        let disk = state.pools[&it.pool].disk;
-        let place = placement::place_among(&fit, it.node);
+    all.sort_by_key(|replica| {
+        let disk = state.pools[&replica.pool].disk;
+        let place = placement::place_among(&fit, replica.node);
         (place == fit.len(), disk.is_leaving(), disk.condition, !disk.is_of(volume.disks), place)
     });
     Ok(all[count as usize..].iter().map(|replica| replica.id).collect())
@@ -260,7 +265,7 @@ fn choose(
         Among::Pool(pool) => (Some(pool.node), Some(pool.id)),
     };
     // Only a named pool keeps the replica on its node, so a repeated request does not move it on.
-    let makes_way = Vec::from_iter(old.filter(|_| only_pool.is_some()).map(|it| it.id));
+    let makes_way = Vec::from_iter(old.filter(|_| only_pool.is_some()).map(|replica| replica.id));
     let examine = |pool: &Pool| {
         check_pool(state, volume, pool, &makes_way)?;
         if !observed.answers(pool) {
@@ -271,7 +276,7 @@ fn choose(
     };
     let (mut ranks, mut obstacles) = (Vec::new(), Vec::new());
     for node in state.nodes().filter(|node| only_node.is_none_or(|only| only == node.id)) {
-        let pools = state.pools_on(node.id).filter(|it| only_pool.is_none_or(|id| id == it.id));
+        let pools = state.pools_on(node.id).filter(|pool| only_pool.is_none_or(|id| id == pool.id));
         match fitting(pools, examine) {
             Ok(fit) => ranks.push(fit),
             Err(Obstacle::HasReplica) if only_node.is_none() => {}
@@ -282,8 +287,8 @@ fn choose(
         let (volume, found) = (volume.name.clone(), ranks.len());
         return Err(ChangeRefusal::NoPlace { volume, wanted, found, obstacles });
     }
-    let staying = state.replicas_of(volume.group_id).filter(|&it| Some(it) != old);
-    let staying = staying.map(|it| it.pool).collect();
+    let staying = state.replicas_of(volume.group_id).filter(|&replica| Some(replica) != old);
+    let staying = staying.map(|replica| replica.pool).collect();
     let is_slow = |(.., pool): &placement::Rank| !state.pools[pool].disk.is_sound();
     let best = placement::pick(state, ranks.concat(), wanted, staying, is_slow);
     Ok(best.into_iter().map(|(.., pool)| pool).collect())
@@ -296,13 +301,13 @@ fn fitting<'a, T>(
     examine: impl Fn(&Pool) -> Result<T, Obstacle>,
 ) -> Result<Vec<T>, Obstacle> {
     let (mut fit, mut obstacles) = (Vec::new(), Vec::new());
-    for pool in pools.filter(|it| it.state == PoolState::Ok) {
+    for pool in pools.filter(|pool| pool.state == PoolState::Ok) {
         match examine(pool) {
             Ok(found) => fit.push(found),
             Err(obstacle) => obstacles.push(obstacle),
         }
     }
-    let weight = |it: &Obstacle| match it {
+    let weight = |obstacle: &Obstacle| match obstacle {
         Obstacle::NoRoom { .. } | Obstacle::Absent | Obstacle::StillRemoving => 0,
         Obstacle::NoBase(_) => 2,
         _ => 1,
@@ -325,7 +330,7 @@ pub(crate) fn check_places(
     let (mut found, mut obstacles) = (0, Vec::new());
     let suits =
         |pool: &Pool| placement::check_disk(pool, source).and(check_room(state, pool, bytes));
-    for node in state.nodes().filter(|node| beside.iter().all(|it| it.node != node.id)) {
+    for node in state.nodes().filter(|node| beside.iter().all(|replica| replica.node != node.id)) {
         match fitting(state.pools_on(node.id), suits) {
             _ if clone.absent.contains(&node.id) => {
                 obstacles.push((node.name.clone(), Obstacle::Absent));
@@ -356,8 +361,9 @@ fn check_room(state: &ClusterState, pool: &Pool, needs_bytes: u64) -> Result<(),
 /// counts twice.
 fn room(state: &ClusterState, pool: &Pool) -> u64 {
     let changes = state.volumes().filter_map(Volume::change);
-    let coming = changes.filter(|it| it.add.iter().any(|id| state.replicas[id].pool == pool.id));
-    let taken = coming.map(|it| it.bytes).fold(pool.space.used_bytes, u64::saturating_add);
+    let coming =
+        changes.filter(|change| change.add.iter().any(|id| state.replicas[id].pool == pool.id));
+    let taken = coming.map(|change| change.bytes).fold(pool.space.used_bytes, u64::saturating_add);
     (pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
 }
 
@@ -368,7 +374,7 @@ fn check_pool(
     pool: &Pool,
     leaving: &[ReplicaId],
 ) -> Result<(), Obstacle> {
-    for old in state.all_replicas_of(volume.group_id).filter(|it| it.node == pool.node) {
+    for old in state.all_replicas_of(volume.group_id).filter(|replica| replica.node == pool.node) {
         let is_beside = state.place_of(old) != pool.place();
         match old.state {
             ReplicaState::Removing if is_beside => {}
@@ -430,10 +436,10 @@ pub(super) fn check_begin(
         })?;
     }
     let stay: Vec<&Replica> =
-        state.replicas_of(volume.group_id).filter(|it| !drop.contains(&it.id)).collect();
+        state.replicas_of(volume.group_id).filter(|replica| !drop.contains(&replica.id)).collect();
     let is_move = (add.len(), drop.len()) == (1, 1);
     let are_distinct = nodes.len() == add.len() && stay.len() + drop.len() == volume.replicas.len();
-    let keeps_lost = stay.iter().any(|it| it.state == ReplicaState::Lost);
+    let keeps_lost = stay.iter().any(|replica| replica.state == ReplicaState::Lost);
     if !are_distinct || !(is_move || drop.is_empty() || add.is_empty() && !keeps_lost) {
         // A repair or a lost pool has come between the plan and this.
         return Err(ChangeRefusal::MovedOn { volume: name() }.into());
@@ -443,7 +449,7 @@ pub(super) fn check_begin(
     }
     let count = (stay.len() + add.len()) as u32;
     check_count(volume, count)?;
-    let is_wider = |it: &&Volume| add.is_empty() && it.replica_count_max() > count;
+    let is_wider = |clone: &&Volume| add.is_empty() && clone.replica_count_max() > count;
     match clones_of(state, volume).into_iter().find(is_wider) {
         Some(it) => {
             let (clone, has) = (handle(it), it.replica_count_max());

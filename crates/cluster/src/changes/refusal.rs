@@ -117,12 +117,13 @@ pub enum Obstacle {
 
 impl ChangeRefusal {
     pub(crate) fn code(&self) -> RefusalCode {
-        let is_full = |it: &Obstacle| matches!(it, Obstacle::NoRoom { .. } | Obstacle::Crowded);
+        let is_full =
+            |obstacle: &Obstacle| matches!(obstacle, Obstacle::NoRoom { .. } | Obstacle::Crowded);
         match self {
             Self::MovedOn { .. } => RefusalCode::Aborted,
             Self::NoRoomForClones { .. } => RefusalCode::ResourceExhausted,
             Self::NoPlace { obstacles, .. } | Self::NoPlaceForClone { obstacles, .. }
-                if obstacles.iter().any(|(_, it)| is_full(it)) =>
+                if obstacles.iter().any(|(_, obstacle)| is_full(obstacle)) =>
             {
                 RefusalCode::ResourceExhausted
             }
@@ -137,7 +138,7 @@ impl ChangeRefusal {
 }
 
 fn lacks_base(obstacles: &[(String, Obstacle)]) -> bool {
-    obstacles.iter().any(|(_, it)| matches!(it, Obstacle::NoBase(_)))
+    obstacles.iter().any(|(_, obstacle)| matches!(obstacle, Obstacle::NoBase(_)))
 }
 
 fn shortage(wanted: usize, found: usize) -> String {
@@ -149,7 +150,7 @@ fn shortage(wanted: usize, found: usize) -> String {
 
 fn reasons(obstacles: &[(String, Obstacle)]) -> String {
     let mut parts: Vec<String> =
-        obstacles.iter().map(|(node, it)| format!("{node} {it}")).collect();
+        obstacles.iter().map(|(node, obstacle)| format!("{node} {obstacle}")).collect();
     if parts.is_empty() {
         parts.push(
             "every other node has one already; keep fewer replicas, or add nodes \

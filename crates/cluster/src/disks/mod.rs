@@ -34,7 +34,7 @@ pub struct Disk {
 impl Disk {
     /// The most replicas that its pool holds.
     pub fn replicas_max(&self) -> usize {
-        self.replica_limit.map_or(POOL_REPLICAS_MAX, |it| it as usize)
+        self.replica_limit.map_or(POOL_REPLICAS_MAX, |limit| limit as usize)
     }
 
     /// Whether the planner moves its replicas away.
@@ -87,7 +87,7 @@ pub enum DiskChange {
 
 /// Whether a shard's pool is slow or failing, so that others should lead.
 pub fn is_troubled(state: &ClusterState, NodeShard { node, shard }: NodeShard) -> bool {
-    state.pools_of(node, shard).any(|it| it.state != PoolState::Lost && !it.disk.is_sound())
+    state.pools_of(node, shard).any(|pool| pool.state != PoolState::Lost && !pool.disk.is_sound())
 }
 
 pub(crate) fn apply(

@@ -21,12 +21,12 @@ impl Observation {
     pub fn doubt(&self, group_id: GroupId) -> Option<Doubt> {
         let mut doubt = Doubt::default();
         for (place, report) in self.with_doubts() {
-            for found in report.doubts.iter().filter(|it| it.group_id == group_id.0) {
+            for found in report.doubts.iter().filter(|doubt| doubt.group_id == group_id.0) {
                 doubt.damaged.insert(place.node);
                 doubt.absent.extend(found.absent.iter().copied().map(NodeId));
             }
         }
-        Some(doubt).filter(|it| !it.damaged.is_empty())
+        Some(doubt).filter(|doubt| !doubt.damaged.is_empty())
     }
 
     /// The shards that have such a replica.
@@ -37,13 +37,13 @@ impl Observation {
     /// A node that a recovered group waits for, because it may have later data.
     pub fn awaited_survivor(&self, group_id: GroupId) -> Option<NodeId> {
         self.by_place()
-            .find_map(|(_, it)| it.awaited_survivors.get(&group_id.0).copied().map(NodeId))
+            .find_map(|(_, report)| report.awaited_survivors.get(&group_id.0).copied().map(NodeId))
     }
 
     /// The replicas whose maps can't be loaded, by place and group.
     pub fn unloaded(&self) -> impl Iterator<Item = (NodeShard, GroupId)> {
         self.by_place()
-            .flat_map(|(place, it)| it.unloaded.iter().map(move |id| (place, GroupId(*id))))
+            .flat_map(|(place, report)| report.unloaded.iter().map(move |id| (place, GroupId(*id))))
     }
 
     fn with_doubts(&self) -> impl Iterator<Item = (NodeShard, &NodeReportV1)> {

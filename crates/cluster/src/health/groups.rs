@@ -25,7 +25,7 @@ impl Observation {
     /// The replicas of which a volume needs a majority, lost ones included. Only this function and
     /// [`Self::is_good`] decide which replicas count.
     pub fn counted(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
-        let ids = self.recorded(volume).map_or_default(|it| it.replicas.as_slice());
+        let ids = self.recorded(volume).map_or_default(|volume| volume.replicas.as_slice());
         ids.iter().map(|id| &self.state.replicas[id])
     }
 
@@ -48,13 +48,13 @@ impl Observation {
 
     /// Whether a replica and its leader both say that it is in sync.
     pub fn in_sync(&self, replica: &Replica) -> bool {
-        self.index().member(replica).is_some_and(|it| it.is_in_sync)
+        self.index().member(replica).is_some_and(|member| member.is_in_sync)
     }
 
     /// Counts a volume's in-sync replicas outside `pool`.
     pub fn in_sync_without(&self, volume: &Volume, pool: PoolId) -> usize {
-        let others = self.counted(volume).filter(|it| it.pool != pool);
-        others.filter(|it| self.is_good(it)).count()
+        let others = self.counted(volume).filter(|replica| replica.pool != pool);
+        others.filter(|replica| self.is_good(replica)).count()
     }
 
     /// Counts the in-sync members of the cluster group on nodes other than `without`.
@@ -65,8 +65,8 @@ impl Observation {
 
     /// Whether the node votes in the cluster group, and is in sync.
     pub fn is_member_in_sync(&self, node: NodeId) -> bool {
-        let mut replicas = self.node_report(node).into_iter().flat_map(|it| &it.replicas);
-        replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && self.says_in_sync(it))
+        let mut replicas = self.node_report(node).into_iter().flat_map(|report| &report.replicas);
+        replicas.any(|report| report.group_id == GroupId::CLUSTER.0 && self.says_in_sync(report))
     }
 
     /// Counts a group's replicas outside a node that are in sync, or may turn out to be once an
@@ -74,11 +74,12 @@ impl Observation {
     pub fn undecided_without(&self, group_id: GroupId, without: NodeId) -> usize {
         let leader = self.leader(group_id).map(|(_, leader)| leader);
         let others = self.reports.values().flatten().filter(|(node, _)| **node != without);
-        let may_be = |it: &&ReplicaReportV1| {
+        let may_be = |report: &&ReplicaReportV1| {
             // A leader that has only just begun has heard from nobody.
-            let is_near = |leader: &ReplicaReportV1| it.last_index + 1 >= leader.last_index;
-            let is_well = !it.suspect && it.role() != Role::Learner && leader.is_none_or(is_near);
-            is_well || self.says_in_sync(it)
+            let is_near = |leader: &ReplicaReportV1| report.last_index + 1 >= leader.last_index;
+            let is_well =
+                !report.suspect && report.role() != Role::Learner && leader.is_none_or(is_near);
+            is_well || self.says_in_sync(report)
         };
         others.filter_map(|(_, report)| of_group(report, group_id)).filter(may_be).count()
     }
@@ -91,7 +92,7 @@ impl Observation {
     /// What its leader says about a replica that answers, and whose resync gets nowhere.
     pub fn stall(&self, replica: &Replica) -> Option<&StallV1> {
         let (_, leader) = self.leader(replica.group_id)?;
-        let stall = leader.stalls.iter().find(|it| it.replica == replica.id.0);
+        let stall = leader.stalls.iter().find(|stall| stall.replica == replica.id.0);
         stall.filter(|_| self.report(replica).is_some() && !self.in_sync(replica))
     }
 
@@ -110,12 +111,14 @@ impl Observation {
     /// leader in office, but takes no entry, so nothing commits.
     pub fn needs_stalled_voter(&self, volume: &Volume) -> bool {
         let Some((_, leader)) = self.leader(volume.group_id) else { return false };
-        if !self.counted(volume).any(|it| self.is_stalled(it)) {
+        if !self.counted(volume).any(|replica| self.is_stalled(replica)) {
             return false;
         }
-        let answers = |it: &&Replica| leader.voters.contains(&it.id.0) && self.report(it).is_some();
+        let answers = |replica: &&Replica| {
+            leader.voters.contains(&replica.id.0) && self.report(replica).is_some()
+        };
         let (stalled, working): (Vec<&Replica>, Vec<&Replica>) =
-            self.counted(volume).filter(answers).partition(|it| self.is_stalled(it));
+            self.counted(volume).filter(answers).partition(|replica| self.is_stalled(replica));
         // In a change of members the voters are those of both sets, and so more.
         let voters = leader.voters.len();
         voters == volume.replica_count as usize
@@ -126,11 +129,16 @@ impl Observation {
     /// Whether replicas of a volume or of its base answer, and none has the key.
     pub fn is_locked(&self, volume: &Volume) -> bool {
         let base = volume.held().filter(|_| volume.can_be_flattened());
-        if base.and_then(|id| self.state.snapshot(id)).is_some_and(|(it, _)| self.is_locked(it)) {
+        if base
+            .and_then(|id| self.state.snapshot(id))
+            .is_some_and(|(source, _)| self.is_locked(source))
+        {
             return true;
         }
-        let mut reports = self.counted(volume).filter_map(|it| self.report(it)).peekable();
-        reports.peek().is_some() && reports.all(|it| it.key.as_ref().is_some_and(|it| it.is_locked))
+        let mut reports =
+            self.counted(volume).filter_map(|replica| self.report(replica)).peekable();
+        reports.peek().is_some()
+            && reports.all(|report| report.key.as_ref().is_some_and(|key| key.is_locked))
     }
 
     /// Whether a volume has a leader, and enough replicas in sync.
@@ -145,7 +153,9 @@ impl Observation {
             return Redundancy::Unavailable;
         }
         let replicas = self.counted(volume);
-        let good = BTreeSet::from_iter(replicas.filter(|it| self.is_good(it)).map(|it| it.node));
+        let good = BTreeSet::from_iter(
+            replicas.filter(|replica| self.is_good(replica)).map(|replica| replica.node),
+        );
         match good.len() >= volume.replica_count as usize {
             true => Redundancy::Ok,
             false => Redundancy::Degraded,
@@ -167,7 +177,7 @@ impl Observation {
         let leader = self.leader(GroupId::CLUSTER);
         // After a recovery, some nodes have no member in the cluster group.
         let named = leader.map_or(&[][..], |(_, report)| &report.voters);
-        let votes = |it: &Node| it.votes || named.contains(&it.cluster_member().0);
+        let votes = |node: &Node| node.votes || named.contains(&node.cluster_member().0);
         let all = self.reports.get(&ShardId(0)).into_iter().flatten();
         let all = all.filter(|(_, report)| !report.is_stand_in);
         let answering = all.filter(|(node, _)| self.state.node(**node).is_none_or(votes)).count();
@@ -181,8 +191,10 @@ impl Observation {
         let has_counted = |report: &&ReplicaReportV1| report.used_bytes.is_some();
         let leader = self.leader(volume.group_id).map(|(_, leader)| leader);
         leader.filter(has_counted).or_else(|| {
-            let reports = self.counted(volume).filter_map(|it| self.report(it));
-            reports.filter(has_counted).max_by_key(|it| (it.applied_index, it.used_bytes))
+            let reports = self.counted(volume).filter_map(|replica| self.report(replica));
+            reports
+                .filter(has_counted)
+                .max_by_key(|report| (report.applied_index, report.used_bytes))
         })
     }
 }

@@ -115,7 +115,7 @@ impl Observation {
             return Err(Objection::NoQuorum { answering, needed });
         }
         let report = self.shard_report(pool.place());
-        let serves = report.is_some_and(|it| it.pool_failure.is_empty());
+        let serves = report.is_some_and(|report| report.pool_failure.is_empty());
         match (serves, force) {
             (true, false) => return Err(Objection::Serves { pool: id, node: pool.node }),
             (true, true) => self.check_is_no_last_copy(pool)?,
@@ -172,7 +172,8 @@ impl Observation {
     /// Whether the volume's leader names a voter that may be on `pool`, and does not count in this
     /// copy of the state yet.
     fn may_have_moved_to(&self, volume: &Volume, pool: PoolId) -> bool {
-        let voters = self.leader(volume.group_id).into_iter().flat_map(|(_, it)| &it.voters);
+        let voters =
+            self.leader(volume.group_id).into_iter().flat_map(|(_, report)| &report.voters);
         voters.map(|&id| ReplicaId(id)).any(|id| match self.state.replica(id) {
             Some(known) => known.pool == pool && volume.joining().contains(&id),
             None => !self.state.has_given_out(id),
@@ -180,15 +181,17 @@ impl Observation {
     }
 
     fn check_is_no_last_copy(&self, pool: &Pool) -> Result<(), Objection> {
-        let last = self.volumes_on(pool.id).find(|it| self.in_sync_without(it, pool.id) == 0);
+        let last =
+            self.volumes_on(pool.id).find(|volume| self.in_sync_without(volume, pool.id) == 0);
         let Some(volume) = last.map(handle) else { return Ok(()) };
-        let node = self.state.node(pool.node).map_or(pool.node.to_string(), |it| it.name.clone());
+        let node =
+            self.state.node(pool.node).map_or(pool.node.to_string(), |node| node.name.clone());
         Err(Objection::LastCopy { pool: pool.id, node, volume })
     }
 
     /// The ready volumes with a replica on `pool` that counts.
     fn volumes_on(&self, pool: PoolId) -> impl Iterator<Item = &Volume> {
-        let ready = self.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
-        ready.filter(move |volume| self.counted(volume).any(|it| it.pool == pool))
+        let ready = self.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
+        ready.filter(move |volume| self.counted(volume).any(|replica| replica.pool == pool))
     }
 }

@@ -44,19 +44,20 @@ impl Index {
         for (&shard, reports) in reports {
             for (&node, report) in reports {
                 let replicas = report.replicas.iter().enumerate();
-                all.extend(replicas.map(|(at, it)| (it.group_id, (shard, node, at), it)));
+                all.extend(replicas.map(|(at, live)| (live.group_id, (shard, node, at), live)));
             }
         }
         // The sort is stable: shard and node decide between two reports that claim the same.
         all.sort_by_key(|&(group_id, ..)| group_id);
         let mut index = Self::default();
         for group in all.chunk_by(|one, next| one.0 == next.0) {
-            let (first, members) = (index.members.len(), group.iter().map(|it| (it.1, it.2)));
+            let (first, members) =
+                (index.members.len(), group.iter().map(|entry| (entry.1, entry.2)));
             let leader = leader_among(members.clone());
             index.members.extend(members.map(|(position, live)| Member {
                 replica: live.replica,
                 position,
-                is_in_sync: leader.is_some_and(|(_, it)| it.says_in_sync(live)),
+                is_in_sync: leader.is_some_and(|(_, leader)| leader.says_in_sync(live)),
             }));
             let members = first..index.members.len();
             index.ids.push(group[0].0);
@@ -72,7 +73,7 @@ impl Index {
     /// Only what the replica's own node says counts.
     pub(super) fn member(&self, replica: &Replica) -> Option<&Member> {
         let mut members = self.members[self.group(replica.group_id)?.members.clone()].iter();
-        members.find(|it| it.replica == replica.id.0 && it.position.1 == replica.node)
+        members.find(|member| member.replica == replica.id.0 && member.position.1 == replica.node)
     }
 
     fn group(&self, group_id: GroupId) -> Option<&Group> {
@@ -88,16 +89,16 @@ impl Index {
 fn leader_among<'a>(
     mut members: impl Iterator<Item = (Position, &'a ReplicaReportV1)> + Clone,
 ) -> Option<(Position, &'a ReplicaReportV1)> {
-    let followed = members.clone().filter(|(_, it)| it.is_followed());
-    let (position, leader) = followed.max_by_key(|(_, it)| it.term)?;
+    let followed = members.clone().filter(|(_, report)| report.is_followed());
+    let (position, leader) = followed.max_by_key(|(_, report)| report.term)?;
     // A sleeping leader goes by its links, and may have missed an election among their ends.
-    let deposes = |it: &ReplicaReportV1| {
+    let deposes = |report: &ReplicaReportV1| {
         leader.asleep
-            && !it.diverged
-            && leader.term < it.term
-            && leader.voters.contains(&it.replica)
+            && !report.diverged
+            && leader.term < report.term
+            && leader.voters.contains(&report.replica)
     };
-    (!members.any(|(_, it)| deposes(it))).then_some((position, leader))
+    (!members.any(|(_, report)| deposes(report))).then_some((position, leader))
 }
 
 #[cfg(test)]
@@ -183,7 +184,7 @@ mod tests {
     fn each_replica_gets_its_own_answer_in_any_order() {
         let all = [leader(71, 4), follower(72, 4), follower(73, 3), follower(81, 4), leader(92, 2)];
         let index = index(&all);
-        let in_sync = |replica| index.member(&replica).map(|it| it.is_in_sync);
+        let in_sync = |replica| index.member(&replica).map(|member| member.is_in_sync);
         let (yes, no) = (Some(true), Some(false));
         let asked = [92, 72, 61, 73, 81, 82, 71, 101, 92].map(record).map(in_sync);
         assert_eq!(asked, [yes, yes, None, no, no, None, yes, None, yes]);

@@ -24,8 +24,10 @@ impl Observation {
 
     /// The replicas that a pool must hold: not those that join or were dropped in a change.
     pub fn needed_on(&self, pool: &Pool) -> impl Iterator<Item = &Replica> {
-        let counts = |it: &&Replica| {
-            self.state.volume_of_group(it.group_id).is_some_and(|of| of.replicas.contains(&it.id))
+        let counts = |replica: &&Replica| {
+            self.state
+                .volume_of_group(replica.group_id)
+                .is_some_and(|of| of.replicas.contains(&replica.id))
         };
         let on_pool = self.state.replicas_on(pool.node).filter(|replica| replica.pool == pool.id);
         on_pool.filter(|replica| replica.state != ReplicaState::Removed).filter(counts)
@@ -33,9 +35,10 @@ impl Observation {
 
     /// Bytes that the volumes of those replicas hold, with their snapshots.
     pub fn needed_bytes(&self, pool: &Pool) -> u64 {
-        let volumes = self.needed_on(pool).filter_map(|it| self.state.volume_of_group(it.group_id));
+        let volumes =
+            self.needed_on(pool).filter_map(|replica| self.state.volume_of_group(replica.group_id));
         let counted = volumes.filter_map(|volume| self.measured_by(volume));
-        counted.map(|it| it.used_bytes.unwrap_or(0) + it.history_bytes).sum()
+        counted.map(|report| report.used_bytes.unwrap_or(0) + report.history_bytes).sum()
     }
 
     /// Bytes that volumes can still take.
@@ -52,7 +55,7 @@ impl Observation {
     /// The nodes and pools that don't answer, for planning a change of replicas.
     pub fn absences(&self) -> Observed {
         let nodes = self.state.nodes().map(|node| node.id);
-        let silent = self.state.pools().filter(|it| self.shard_report(it.place()).is_none());
+        let silent = self.state.pools().filter(|pool| self.shard_report(pool.place()).is_none());
         Observed {
             absent: nodes.filter(|&node| self.reports_of(node).next().is_none()).collect(),
             silent: silent.map(|pool| pool.id).collect(),
@@ -73,6 +76,7 @@ impl Observation {
         let serves = |other: &&Pool| other.state != PoolState::Lost;
         let of_shard = self.state.pools_of(pool.node, pool.shard);
         let only = of_shard.filter(serves).count() == 1;
-        self.shard_report(pool.place()).filter(|it| only && serves(&pool) && !it.is_stand_in)
+        self.shard_report(pool.place())
+            .filter(|report| only && serves(&pool) && !report.is_stand_in)
     }
 }

@@ -32,8 +32,10 @@ impl Provisioning {
     /// The totals for this cluster state.
     pub fn of(state: &ClusterState) -> Self {
         let volumes = state.volumes().filter(|volume| volume.is_live());
-        let provisioned = volumes.map(|it| times(it.size_bytes, provisioned_replicas(it)));
-        let pools = state.pools().filter(|it| it.state != PoolState::Lost && !state.is_emptied(it));
+        let provisioned =
+            volumes.map(|volume| times(volume.size_bytes, provisioned_replicas(volume)));
+        let pools =
+            state.pools().filter(|pool| pool.state != PoolState::Lost && !state.is_emptied(pool));
         Self {
             provisioned: provisioned.fold(0, u64::saturating_add),
             capacity: pools.map(|pool| pool.space.capacity_bytes).fold(0, u64::saturating_add),
@@ -88,9 +90,11 @@ pub fn check_replicas(
     volume: &Volume,
     count: u32,
 ) -> Result<(), Overcommitted> {
-    let chain = std::iter::successors(Some(volume), |it| source_of(state, it));
-    let more = |it: &Volume| times(it.size_bytes, count.saturating_sub(provisioned_replicas(it)));
-    match chain.filter(|it| it.is_live()).map(more).fold(0, u64::saturating_add) {
+    let chain = std::iter::successors(Some(volume), |volume| source_of(state, volume));
+    let more = |volume: &Volume| {
+        times(volume.size_bytes, count.saturating_sub(provisioned_replicas(volume)))
+    };
+    match chain.filter(|volume| volume.is_live()).map(more).fold(0, u64::saturating_add) {
         0 => Ok(()),
         more => check(state, percent, more),
     }

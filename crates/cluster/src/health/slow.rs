@@ -13,13 +13,15 @@ impl Observation {
     /// share a volume and its class.
     pub fn is_slow(&self, pool: &Pool) -> bool {
         let micros = |pool: &Pool| self.live_pool(pool)?.write_micros;
-        let Some(own) = micros(pool).filter(|&it| it > SLOW_WRITE_MICROS) else { return false };
+        let Some(own) = micros(pool).filter(|&micros| micros > SLOW_WRITE_MICROS) else {
+            return false;
+        };
         let partners = self.state.partners_of(pool.id);
-        let alike = partners.filter(|it| it.disk.class == pool.disk.class);
+        let alike = partners.filter(|partner| partner.disk.class == pool.disk.class);
         let mut theirs = Vec::from_iter(alike.filter_map(micros));
         theirs.sort_unstable();
         // Of two, the faster one counts: the other may be slow as well.
         let median = theirs.get(theirs.len().saturating_sub(1) / 2);
-        median.is_some_and(|it| own > it.saturating_mul(SLOW_DISK_FACTOR))
+        median.is_some_and(|median| own > median.saturating_mul(SLOW_DISK_FACTOR))
     }
 }

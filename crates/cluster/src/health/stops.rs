@@ -47,7 +47,7 @@ impl Observation {
     /// The groups that need one of `nodes`. Nodes in maintenance count as stopped, and so do the
     /// replicas of a shard that the observing node does not serve, and those without their key.
     pub fn shortfalls(&self, nodes: &BTreeSet<NodeId>) -> Vec<Shortfall> {
-        self.quorums().filter_map(|it| self.shortfall_of(&it, nodes)).collect()
+        self.quorums().filter_map(|quorum| self.shortfall_of(&quorum, nodes)).collect()
     }
 
     /// For each node that has [`Self::shortfalls`] by itself, their number and the first. Unlike a
@@ -66,14 +66,14 @@ impl Observation {
     }
 
     fn quorums(&self) -> impl Iterator<Item = Quorum<'_>> {
-        let voters = self.state.nodes().filter(|it| it.votes);
-        let now = voters.map(|it| (it.id, self.is_member_in_sync(it.id))).collect();
-        let ready = self.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
+        let voters = self.state.nodes().filter(|node| node.votes);
+        let now = voters.map(|node| (node.id, self.is_member_in_sync(node.id))).collect();
+        let ready = self.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
         let of_volumes = ready.map(|volume| {
-            let member = |it: &Replica| {
-                let key = self.report(it).and_then(|report| report.key.as_ref());
+            let member = |replica: &Replica| {
+                let key = self.report(replica).and_then(|report| report.key.as_ref());
                 let has_key = key.is_none_or(|key| !key.is_missing);
-                (it.node, has_key && self.is_good_when_it_votes(volume, it))
+                (replica.node, has_key && self.is_good_when_it_votes(volume, replica))
             };
             let changes = volume.change().filter(|_| volume.changes.cancelled.is_none());
             let after = changes.into_iter().flat_map(|_| volume.replicas_after());
@@ -94,7 +94,8 @@ impl Observation {
             return self.is_good(replica);
         }
         let leader = self.leader(volume.group_id).filter(|_| self.report(replica).is_some());
-        !volume.is_switching() || leader.is_some_and(|(_, it)| it.caught_up.contains(&replica.id.0))
+        !volume.is_switching()
+            || leader.is_some_and(|(_, report)| report.caught_up.contains(&replica.id.0))
     }
 
     fn shortfall(
@@ -119,10 +120,12 @@ impl Observation {
     /// How many groups one of `nodes` leads although a member elsewhere could.
     pub fn leads_to_hand_over(&self, nodes: &BTreeSet<NodeId>) -> usize {
         let is_led = |id: GroupId| self.leader(id).is_some_and(|(node, _)| nodes.contains(&node));
-        let is_heir = |it: &Replica| self.is_good(it) && !in_maintenance(&self.state, it.node);
-        let led = self.state.volumes().filter(|it| is_led(it.group_id));
-        let mut serving = self.state.nodes().filter(|it| it.maintenance.is_none());
-        let cluster = is_led(GroupId::CLUSTER) && serving.any(|it| self.is_member_in_sync(it.id));
-        led.filter(|it| self.counted(it).any(is_heir)).count() + usize::from(cluster)
+        let is_heir =
+            |replica: &Replica| self.is_good(replica) && !in_maintenance(&self.state, replica.node);
+        let led = self.state.volumes().filter(|volume| is_led(volume.group_id));
+        let mut serving = self.state.nodes().filter(|node| node.maintenance.is_none());
+        let cluster =
+            is_led(GroupId::CLUSTER) && serving.any(|node| self.is_member_in_sync(node.id));
+        led.filter(|volume| self.counted(volume).any(is_heir)).count() + usize::from(cluster)
     }
 }

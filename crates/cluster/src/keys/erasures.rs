@@ -75,19 +75,21 @@ impl Erasures {
     /// The same, but only if `pool` owes the erasure because the volume had moved before its rekey.
     /// Any report of the pool from that revision on ends this debt, whichever volumes it names.
     pub fn due_everywhere_since(&self, volume: VolumeId, pool: PoolId) -> Option<u64> {
-        let due = self.volumes.get(&volume).filter(|it| !it.pools.contains_key(&pool))?;
-        due.everywhere.filter(|since| self.oldest_due.get(&pool).is_some_and(|it| it <= since))
+        let due = self.volumes.get(&volume).filter(|due| !due.pools.contains_key(&pool))?;
+        due.everywhere
+            .filter(|since| self.oldest_due.get(&pool).is_some_and(|oldest| oldest <= since))
     }
 
     /// Whether the report would end an erasure that is due.
     pub fn awaits(&self, erased: &Erased) -> bool {
-        let is_due = |&it| self.due_since(it, erased.pool).is_some_and(|it| it <= erased.revision);
+        let is_due =
+            |&id| self.due_since(id, erased.pool).is_some_and(|since| since <= erased.revision);
         erased.volumes.iter().any(is_due)
     }
 
     pub(crate) fn length_at_most(&self) -> usize {
         const ENTRY_BYTES: usize = 40;
-        let pools: usize = self.volumes.values().map(|it| it.pools.len()).sum();
+        let pools: usize = self.volumes.values().map(|due| due.pools.len()).sum();
         (self.volumes.len() + pools + self.oldest_due.len()) * ENTRY_BYTES
     }
 }
@@ -95,13 +97,15 @@ impl Erasures {
 /// The pools of the cluster that may have plain data of an encrypted volume.
 pub fn pools_with_plain_data(state: &ClusterState, id: VolumeId) -> impl Iterator<Item = &Pool> {
     // Below the level nothing is erased, and nothing is on record.
-    let unrecorded = state.volume(id).filter(|it| was_plain(it) && !has_erasures(state));
+    let unrecorded = state.volume(id).filter(|volume| was_plain(volume) && !has_erasures(state));
     let is_due = move |pool: &&Pool| match unrecorded {
-        Some(volume) => has_moved(volume) || replicas(state, volume).any(|it| it.pool == pool.id),
+        Some(volume) => {
+            has_moved(volume) || replicas(state, volume).any(|replica| replica.pool == pool.id)
+        }
         None => state.erasures.due_since(id, pool.id).is_some(),
     };
     let has_record = unrecorded.is_some() || state.erasures.volumes.contains_key(&id);
-    state.pools().take_while(move |_| has_record).filter(|it| is_present(it)).filter(is_due)
+    state.pools().take_while(move |_| has_record).filter(|pool| is_present(pool)).filter(is_due)
 }
 
 /// Whether the cluster's feature level has erasures.
@@ -115,7 +119,7 @@ fn is_present(pool: &Pool) -> bool {
 }
 
 fn was_plain(volume: &Volume) -> bool {
-    volume.encryption.as_ref().is_some_and(|it| !it.from_birth)
+    volume.encryption.as_ref().is_some_and(|encryption| !encryption.from_birth)
 }
 
 fn has_moved(volume: &Volume) -> bool {
@@ -128,11 +132,12 @@ fn replicas<'a>(state: &'a ClusterState, volume: &Volume) -> impl Iterator<Item 
 
 /// Puts the pools of a volume on record that has just got its first key.
 pub(crate) fn ask(state: &mut ClusterState, id: VolumeId) {
-    let Some(volume) = state.volume(id).filter(|it| was_plain(it) && has_erasures(state)) else {
+    let Some(volume) = state.volume(id).filter(|volume| was_plain(volume) && has_erasures(state))
+    else {
         return;
     };
     let since = state.revision + 1;
-    let pools = replicas(state, volume).map(|it| (it.pool, since)).collect();
+    let pools = replicas(state, volume).map(|replica| (replica.pool, since)).collect();
     let everywhere = has_moved(volume).then_some(since);
     if everywhere.is_some() {
         for &pool in state.pools.keys() {
@@ -144,15 +149,17 @@ pub(crate) fn ask(state: &mut ClusterState, id: VolumeId) {
 
 /// The same for all volumes that were encrypted before the level had erasures.
 pub(crate) fn ask_for_all(state: &mut ClusterState) {
-    for id in Vec::from_iter(state.volumes().filter(|it| was_plain(it)).map(|it| it.id)) {
+    for id in
+        Vec::from_iter(state.volumes().filter(|volume| was_plain(volume)).map(|volume| volume.id))
+    {
         ask(state, id);
     }
 }
 
 /// A new replica may get plain data from a snapshot, or from a log that is not purged yet.
 pub(crate) fn note_new_replica(state: &mut ClusterState, replica: &Replica) {
-    let volume = state.volume_of_group(replica.group_id).map(|it| it.id);
-    if let Some(volume) = volume.filter(|it| state.erasures.volumes.contains_key(it)) {
+    let volume = state.volume_of_group(replica.group_id).map(|volume| volume.id);
+    if let Some(volume) = volume.filter(|id| state.erasures.volumes.contains_key(id)) {
         let due = state.erasures.volumes.get_mut(&volume).expect("it was found");
         due.pools.insert(replica.pool, state.revision + 1);
     }
@@ -167,12 +174,12 @@ pub(crate) fn note_erased(state: &mut ClusterState, erased: &Erased) -> bool {
     let Erasures { volumes: all, oldest_due } = &mut *state.erasures;
     for volume in volumes {
         if let Some(due) = all.get_mut(volume) {
-            due.pools.retain(|&it, &mut since| it != pool || since > revision);
+            due.pools.retain(|&other, &mut since| other != pool || since > revision);
         }
     }
-    oldest_due.entry(pool).and_modify(|it| *it = (*it).max(revision + 1));
+    oldest_due.entry(pool).and_modify(|oldest| *oldest = (*oldest).max(revision + 1));
     let may_return = |pool: &PoolId| state.pools.get(pool).is_some_and(is_present);
-    let newest = all.values().filter_map(|it| it.everywhere).max();
+    let newest = all.values().filter_map(|due| due.everywhere).max();
     oldest_due.retain(|pool, oldest| may_return(pool) && Some(*oldest) <= newest);
     let oldest = oldest_due.values().min();
     all.retain(|_, due| {

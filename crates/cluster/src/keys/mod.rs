@@ -191,7 +191,9 @@ pub(crate) fn check_known(state: &ClusterState, name: Option<&str>) -> Result<()
 
 /// Refuses unless an existing volume has the key that is asked for, if one is.
 pub(crate) fn check_same(volume: &Volume, asked: Option<&str>) -> Result<(), KeyRefusal> {
-    match asked.filter(|&key| volume.encryption.as_ref().is_none_or(|it| it.key != key)) {
+    match asked
+        .filter(|&key| volume.encryption.as_ref().is_none_or(|encryption| encryption.key != key))
+    {
         Some(key) => Err(KeyRefusal::Differs { volume: volume.name.clone(), key: key.to_owned() }),
         None => Ok(()),
     }
@@ -212,7 +214,9 @@ pub(crate) fn of_clone(
 ) -> Result<Option<String>, KeyRefusal> {
     match (&parent.encryption, asked) {
         (None, Some(_)) => Err(KeyRefusal::SourceIsPlain(name.to_owned())),
-        (inherited, asked) => Ok(asked.or(inherited.as_ref().map(|it| it.key.clone()))),
+        (inherited, asked) => {
+            Ok(asked.or(inherited.as_ref().map(|encryption| encryption.key.clone())))
+        }
     }
 }
 
@@ -220,8 +224,8 @@ pub(crate) fn apply(state: &mut ClusterState, command: KeyCommand) -> Result<Out
     Ok(Outcome::done(match command {
         KeyCommand::Use(id) => use_key(state, id)?,
         KeyCommand::Confirm(id) => {
-            let key = state.keys.get_mut(&id.name).filter(|it| it.id == id && !it.is_saved);
-            key.map(|it| it.is_saved = true).is_some()
+            let key = state.keys.get_mut(&id.name).filter(|key| key.id == id && !key.is_saved);
+            key.map(|key| key.is_saved = true).is_some()
         }
         KeyCommand::Rewrap(volumes) => {
             volumes.into_iter().filter(|&id| rewrap(state, id)).count() > 0
@@ -244,7 +248,9 @@ fn use_key(state: &mut ClusterState, id: KeyId) -> Result<bool, KeyRefusal> {
 }
 
 fn restore(state: &mut ClusterState, Restore { volume, key, asked }: Restore) -> bool {
-    let is_older = |it: &&mut Volume| it.encryption.as_ref().is_none_or(|it| it.asked < asked);
+    let is_older = |volume: &&mut Volume| {
+        volume.encryption.as_ref().is_none_or(|encryption| encryption.asked < asked)
+    };
     let Some(volume) = state.volumes.get_mut(&volume).filter(is_older) else { return false };
     let id = volume.id;
     set_key(state, id, key.name.clone(), asked);
@@ -255,7 +261,7 @@ fn restore(state: &mut ClusterState, Restore { volume, key, asked }: Restore) ->
 
 fn set_key(state: &mut ClusterState, id: VolumeId, key: String, asked: u64) {
     let encryption = &mut state.volumes.get_mut(&id).expect("it was found").encryption;
-    let from_birth = encryption.as_ref().is_some_and(|it| it.from_birth);
+    let from_birth = encryption.as_ref().is_some_and(|encryption| encryption.from_birth);
     if encryption.replace(Box::new(Encryption { key, asked, from_birth })).is_none() {
         erasures::ask(state, id);
     }
@@ -263,16 +269,16 @@ fn set_key(state: &mut ClusterState, id: VolumeId, key: String, asked: u64) {
 
 /// A leader that has yet to report looks at the keys anyway.
 fn rewrap(state: &mut ClusterState, id: VolumeId) -> bool {
-    let is_idle = |it: &&mut Volume| {
-        it.phase == VolumePhase::Ready && it.snapshots_reported == it.snapshot_revision
+    let is_idle = |volume: &&mut Volume| {
+        volume.phase == VolumePhase::Ready && volume.snapshots_reported == volume.snapshot_revision
     };
-    state.volumes.get_mut(&id).filter(is_idle).map(|it| it.snapshot_revision += 1).is_some()
+    state.volumes.get_mut(&id).filter(is_idle).map(|volume| volume.snapshot_revision += 1).is_some()
 }
 
 fn rekey(state: &mut ClusterState, command: Rekey) -> Result<Outcome, Refusal> {
     let Rekey { volume: id, key, seen, adds_bytes } = command;
     let volume = state.usable(id)?;
-    if volume.encryption.as_ref().map(|it| it.asked) != seen {
+    if volume.encryption.as_ref().map(|encryption| encryption.asked) != seen {
         return Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: false });
     }
     check_known(state, Some(&key))?;

@@ -89,7 +89,7 @@ impl Notices {
 
     /// An upper bound of what they add to the encoded state, in bytes.
     pub fn length_at_most(&self) -> usize {
-        let events = self.events.values().map(|it| it.by.len() + it.text.len());
+        let events = self.events.values().map(|event| event.by.len() + event.text.len());
         let hash = (self.dropped != ChainHash::default()).then_some(0);
         let all = events.chain(self.mutes.keys().map(String::len)).chain(hash);
         all.map(|bytes| RECORD_BYTES + bytes).sum()
@@ -109,7 +109,7 @@ impl Notices {
     }
 
     fn record(&mut self, event: Event) -> bool {
-        if self.events.values().any(|it| *it == event) {
+        if self.events.values().any(|other| *other == event) {
             return false;
         }
         let number = self.events.keys().next_back().map_or(1, |last| last.saturating_add(1));

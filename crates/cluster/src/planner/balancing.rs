@@ -24,7 +24,7 @@ pub(super) fn spread(board: &mut Board<'_>) {
     let Some(patience) = board.patience.spread else { return };
     let (state, hold) = (&board.seen.state, hold(board, patience));
     // One node of each rack is enough to tell whether the search for a pool can succeed.
-    let racks = board.open().map(|it| (domains::of(&state.nodes[&it.node]), it.node));
+    let racks = board.open().map(|place| (domains::of(&state.nodes[&place.node]), place.node));
     let racks = BTreeMap::from_iter(racks);
     // Most clusters have no labels, and need no look at each replica.
     if racks.len() < 2 {
@@ -49,17 +49,17 @@ pub(super) fn spread(board: &mut Board<'_>) {
 pub(super) fn balance(board: &mut Board<'_>, overshoots: bool) {
     let Some(patience) = board.patience.balance() else { return };
     let (state, hold) = (&board.seen.state, hold(board, patience));
-    let emptiest = |board: &Board<'_>| board.open().filter_map(|it| board.fill(it, 0)).min();
+    let emptiest = |board: &Board<'_>| board.open().filter_map(|place| board.fill(place, 0)).min();
     let Some(mut least) = emptiest(board) else { return };
-    let is_wide = board.open().any(|it| board.fill(it, 0) > Some(least + GAP_MAX));
-    if !is_wide && !watches(board).any(|it| it.is_balancing) {
+    let is_wide = board.open().any(|place| board.fill(place, 0) > Some(least + GAP_MAX));
+    if !is_wide && !watches(board).any(|watch| watch.is_balancing) {
         return;
     }
-    for tree in free_trees(board, Motive::Balance, |it| it.bytes > 0) {
+    for tree in free_trees(board, Motive::Balance, |tree| tree.bytes > 0) {
         let (from, others, bytes) = (tree.place, board.others(&tree), tree.bytes as i64);
         let is_better = |to: &Pool| {
             crowding(state, to.node, &others) <= crowding(state, from.node, &others)
-                && board.fill(from, 0) > board.fill(to.place(), 0).map(|it| it + GAP_MAX / 2)
+                && board.fill(from, 0) > board.fill(to.place(), 0).map(|fill| fill + GAP_MAX / 2)
                 && (overshoots || board.fill(from, -bytes) >= board.fill(to.place(), bytes))
         };
         if board.fill(from, 0) > Some(least + GAP_MAX / 2)
@@ -80,36 +80,41 @@ fn free_trees<'a>(
     motive: Motive,
     may_gain: impl Fn(&Tree<'a>) -> bool,
 ) -> Vec<Tree<'a>> {
-    let mut active = board.moves().iter().filter(|it| it.turn.is_near());
-    let mut replicas = board.volumes().flat_map(|it| board.seen.counted(it));
-    if active.any(|it| it.motive < motive && it.motive != Motive::Asked)
-        || replicas.any(|it| !board.answers(board.seen.state.place_of(it)))
-        || board.seen.state.nodes().any(|it| it.maintenance.is_some())
+    let mut active = board.moves().iter().filter(|planned| planned.turn.is_near());
+    let mut replicas = board.volumes().flat_map(|volume| board.seen.counted(volume));
+    if active.any(|planned| planned.motive < motive && planned.motive != Motive::Asked)
+        || replicas.any(|replica| !board.answers(board.seen.state.place_of(replica)))
+        || board.seen.state.nodes().any(|node| node.maintenance.is_some())
     {
         return Vec::new();
     }
     let mut trees = board.trees();
-    trees.retain(|it| {
-        !it.is_wanted_there
-            && !it.has_diverged
-            && !it.volume.has_goal()
-            && !it.has_last_copy
-            && board.fill(it.place, 0).is_some()
-            && may_gain(it)
-            && board.seen.redundancy(it.volume) == Redundancy::Ok
+    trees.retain(|tree| {
+        !tree.is_wanted_there
+            && !tree.has_diverged
+            && !tree.volume.has_goal()
+            && !tree.has_last_copy
+            && board.fill(tree.place, 0).is_some()
+            && may_gain(tree)
+            && board.seen.redundancy(tree.volume) == Redundancy::Ok
     });
-    trees.sort_by_cached_key(|it| Reverse((board.fill(it.place, 0), it.bytes)));
+    trees.sort_by_cached_key(|tree| Reverse((board.fill(tree.place, 0), tree.bytes)));
     trees
 }
 
 fn watches<'a>(board: &Board<'a>) -> impl Iterator<Item = &'a WatchV1> {
-    board.seen.reports().values().flat_map(BTreeMap::values).filter_map(|it| it.watch.as_ref())
+    board
+        .seen
+        .reports()
+        .values()
+        .flat_map(BTreeMap::values)
+        .filter_map(|report| report.watch.as_ref())
 }
 
 /// Goes by the shortest time, because a node that has just joined or restarted knows that first.
 fn hold(board: &Board<'_>, patience: Duration) -> Option<Hold> {
     let reports = board.seen.reports().values().flat_map(BTreeMap::values);
-    let all = reports.map(|it| it.watch.as_ref().map_or(0, |it| it.settled_seconds));
+    let all = reports.map(|report| report.watch.as_ref().map_or(0, |watch| watch.settled_seconds));
     let wait = patience.saturating_sub(Duration::from_secs(all.min().unwrap_or(0)));
     (!wait.is_zero()).then_some(Hold::Early(wait))
 }

@@ -89,7 +89,7 @@ impl<'a> Board<'a> {
             is_open.then_some((pool.place(), (pool, report.pool_used.max(pool.space.used_bytes))))
         };
         let open = seen.state.pools().filter_map(if_open).collect();
-        let loads = seen.state.pools().map(|it| (it.place(), Load::default())).collect();
+        let loads = seen.state.pools().map(|pool| (pool.place(), Load::default())).collect();
         let (trees, moved, moves) = Default::default();
         let mut board = Self { seen, patience, trees, open, loads, moved, moves };
         for volume in board.volumes() {
@@ -100,10 +100,13 @@ impl<'a> Board<'a> {
 
     fn count(&mut self, own: &'a Volume, replica: &'a Replica) {
         let (seen, node, place) = (self.seen, replica.node, self.seen.state.place_of(replica));
-        let has_diverged = seen.report(replica).is_some_and(|it| it.diverged);
+        let has_diverged = seen.report(replica).is_some_and(|report| report.diverged);
         let below = |&(clone, _): &(&'a Volume, &'a Replica)| {
             let source = source_of(&seen.state, clone)?;
-            Some((source, seen.counted(source).find(|it| seen.state.place_of(it) == place)?))
+            Some((
+                source,
+                seen.counted(source).find(|replica| seen.state.place_of(replica) == place)?,
+            ))
         };
         let root = std::iter::successors(Some((own, replica)), below).last();
         let (volume, lowest) = root.expect("it begins with one");
@@ -118,13 +121,14 @@ impl<'a> Board<'a> {
             has_last_copy: false,
             is_not_created: false,
         });
-        let bytes =
-            seen.measured_by(own).map_or(0, |it| it.used_bytes.unwrap_or(0) + it.history_bytes);
+        let bytes = seen
+            .measured_by(own)
+            .map_or(0, |report| report.used_bytes.unwrap_or(0) + report.history_bytes);
         (tree.bytes, tree.replicas) = (tree.bytes + bytes, tree.replicas + 1);
         tree.has_diverged |= has_diverged;
         tree.is_not_created |= own.phase == VolumePhase::Ready
-            && seen.shard_report(place).is_some_and(|it| {
-                it.pool_failure.is_empty() && it.not_created.contains_key(&replica.id.0)
+            && seen.shard_report(place).is_some_and(|report| {
+                report.pool_failure.is_empty() && report.not_created.contains_key(&replica.id.0)
             });
         tree.has_last_copy |= own.replicas.len() == 1;
         tree.is_wanted_there |= own.chosen_nodes.contains(&node)
@@ -139,7 +143,7 @@ impl<'a> Board<'a> {
     }
 
     pub(super) fn volumes(&self) -> impl Iterator<Item = &'a Volume> + use<'a> {
-        self.seen.state.volumes().filter(|it| it.phase != VolumePhase::Deleting)
+        self.seen.state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting)
     }
 
     /// The shards whose pools take replicas.
@@ -148,7 +152,7 @@ impl<'a> Board<'a> {
     }
 
     pub(super) fn answers(&self, place: NodeShard) -> bool {
-        self.seen.shard_report(place).is_some_and(|it| it.pool_failure.is_empty())
+        self.seen.shard_report(place).is_some_and(|report| report.pool_failure.is_empty())
     }
 
     /// The trees that have no move yet.
@@ -159,7 +163,7 @@ impl<'a> Board<'a> {
     /// Whether the replica, or that of a clone which rests on it, can't be created.
     pub(super) fn is_not_created(&self, replica: &Replica) -> bool {
         let tree = self.trees.get(&(replica.group_id, self.seen.state.place_of(replica)));
-        tree.is_some_and(|it| it.is_not_created)
+        tree.is_some_and(|tree| tree.is_not_created)
     }
 
     pub(super) fn moves(&self) -> &[Move] {
@@ -183,15 +187,15 @@ impl<'a> Board<'a> {
 
     fn other_pools(&self, tree: &Tree<'_>) -> Vec<&'a Pool> {
         let pools = &self.seen.state.pools;
-        let now = || self.seen.counted(tree.volume).map(|it| &pools[&it.pool]).collect();
+        let now = || self.seen.counted(tree.volume).map(|replica| &pools[&replica.pool]).collect();
         let mut all: Vec<_> = self.moved.get(&tree.volume.group_id).cloned().unwrap_or_else(now);
-        all.retain(|it| it.place() != tree.place);
+        all.retain(|pool| pool.place() != tree.place);
         all
     }
 
     /// The nodes of the volume's other replicas.
     pub(super) fn others(&self, tree: &Tree<'_>) -> Vec<NodeId> {
-        self.other_pools(tree).iter().map(|it| it.node).collect()
+        self.other_pools(tree).iter().map(|pool| pool.node).collect()
     }
 
     /// The best other pool, which may be of the same node: not slow, then far from the other
@@ -199,11 +203,13 @@ impl<'a> Board<'a> {
     /// then empty, then with few replicas.
     pub(super) fn best_place(&self, tree: &Tree<'_>, motive: Motive) -> Option<&'a Pool> {
         let (state, others) = (&self.seen.state, self.others(tree));
-        let partners = Vec::from_iter(self.other_pools(tree).iter().map(|it| it.id));
+        let partners = Vec::from_iter(self.other_pools(tree).iter().map(|pool| pool.id));
         let all = Vec::from_iter(state.all_replicas_of(tree.volume.group_id));
-        let places = Vec::from_iter(all.iter().map(|it| state.place_of(it)));
-        let members = state.members_of(tree.volume.group_id).filter(|it| it.id != tree.replica.id);
-        let nodes = Vec::from_iter(members.map(|it| it.node).chain(others.iter().copied()));
+        let places = Vec::from_iter(all.iter().map(|replica| state.place_of(replica)));
+        let members =
+            state.members_of(tree.volume.group_id).filter(|replica| replica.id != tree.replica.id);
+        let nodes =
+            Vec::from_iter(members.map(|replica| replica.node).chain(others.iter().copied()));
         let class = state.pools[&tree.replica.pool].disk.class;
         let is_as_good = |pool: &Pool| pool.disk.is_sound() && pool.disk.class == class;
         let fits = |&&(pool, reported): &&(&Pool, u64)| {
@@ -249,7 +255,8 @@ impl<'a> Board<'a> {
                 self.occupy((sender, state.place_of(new)), change.motive, change.bytes);
             }
         }
-        let follows = |source: &Volume| places(source.leaving()).iter().any(|it| from.contains(it));
+        let follows =
+            |source: &Volume| places(source.leaving()).iter().any(|place| from.contains(place));
         if source_of(state, volume).is_some_and(follows) {
             return;
         }
@@ -315,14 +322,15 @@ impl<'a> Board<'a> {
             }
             _ => (Vec::new(), 0),
         };
-        let is_damaged =
-            |it| seen.report(it).is_some_and(|it| it.unrepaired > 0 || it.differing > 0);
+        let is_damaged = |replica| {
+            seen.report(replica).is_some_and(|report| report.unrepaired > 0 || report.differing > 0)
+        };
         let turn = match (seen.leader_place(volume.group_id), planned) {
             (None, _) => Turn::Held(Hold::NoLeader),
             (_, Err(refusal)) => Turn::Held(Hold::Refused(refusal)),
             _ if seen.state.is_planner_paused => Turn::Held(Hold::Paused),
             _ if self.has_move(volume) => Turn::Queued,
-            _ if to.is_empty() && !seen.counted(volume).all(|it| seen.is_good(it)) => {
+            _ if to.is_empty() && !seen.counted(volume).all(|replica| seen.is_good(replica)) => {
                 Turn::Held(Hold::NotInSync)
             }
             _ if to.is_empty() && seen.counted(volume).any(is_damaged) => {
@@ -346,7 +354,7 @@ impl<'a> Board<'a> {
     fn allows(&mut self, (leader, to): (NodeShard, NodeShard), motive: Motive, bytes: u64) -> bool {
         [self.load(leader).sending, self.load(to).receiving]
             .iter()
-            .all(|it| it.allows(motive, bytes))
+            .all(|load| load.allows(motive, bytes))
     }
 
     fn take_off(&mut self, volume: &Volume, place: NodeShard) {

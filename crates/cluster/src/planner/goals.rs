@@ -6,14 +6,14 @@ use crate::{ClusterState, Replica, Volume};
 
 /// The number comes first: new replicas go to the right disks, and dropped ones need no move.
 pub(super) fn all(board: &mut Board<'_>) {
-    for volume in board.volumes().filter(|it| it.change().is_none()) {
+    for volume in board.volumes().filter(|volume| volume.change().is_none()) {
         if let Some(count) = volume.goal.replicas {
             board.add_count(volume, count);
         }
     }
     let state = &board.seen.state;
-    let is_due = |it: &&Tree<'_>| {
-        it.volume.goal.replicas.is_none() && must_move(state, it.volume, it.replica)
+    let is_due = |tree: &&Tree<'_>| {
+        tree.volume.goal.replicas.is_none() && must_move(state, tree.volume, tree.replica)
     };
     board.trees().iter().filter(is_due).for_each(|tree| board.add(tree, Motive::Goal, None));
 }

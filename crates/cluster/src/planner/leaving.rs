@@ -15,7 +15,7 @@ use crate::stops::in_maintenance;
 use crate::{ClusterState, Node, PoolState, Replica, ReplicaState, Volume, domains};
 
 pub(super) fn open_changes(board: &mut Board<'_>) {
-    for volume in board.volumes().filter(|it| it.change().is_some()) {
+    for volume in board.volumes().filter(|volume| volume.change().is_some()) {
         let cause =
             why_cancel(board, volume).filter(|_| check_cancel(&board.seen.state, volume).is_ok());
         let cancel = cause.map(|cause| volume.change_command(Step::Cancel(cause)));
@@ -36,8 +36,9 @@ fn duty(state: &ClusterState, replica: &Replica) -> Duty {
 
 fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     let state = &board.seen.state;
-    let is_silent = |it: &Replica| silence(board, volume, it) >= Some(board.patience.brief());
-    let change = volume.change().filter(|it| it.stage != Stage::Cancelled)?;
+    let is_silent =
+        |replica: &Replica| silence(board, volume, replica) >= Some(board.patience.brief());
+    let change = volume.change().filter(|change| change.stage != Stage::Cancelled)?;
     if change.motive == Motive::Goal && change.replica_count != volume.replica_count {
         if volume.goal.replicas != Some(change.replica_count) {
             return Some(Cause::NotNeeded);
@@ -47,13 +48,16 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
     }
     let old = state.replica(*volume.leaving().first()?)?;
     let new = state.replica(*volume.joining().first()?)?;
-    let stays = |it: &Replica| matches!(duty(state, it), Duty::Serving | Duty::Cordoned);
+    let stays = |replica: &Replica| matches!(duty(state, replica), Duty::Serving | Duty::Cordoned);
     // Without the leader's word, the fault may be the planner's own.
     board.seen.leader(volume.group_id)?;
-    let is_gone =
-        |it: &Replica| it.id != old.id && (it.state == ReplicaState::Lost || is_silent(it));
-    let is_sound = |it| {
-        board.seen.is_good(it) && !is_second_on_node(board, volume, it) && !board.is_not_created(it)
+    let is_gone = |replica: &Replica| {
+        replica.id != old.id && (replica.state == ReplicaState::Lost || is_silent(replica))
+    };
+    let is_sound = |replica| {
+        board.seen.is_good(replica)
+            && !is_second_on_node(board, volume, replica)
+            && !board.is_not_created(replica)
     };
     match change.motive {
         Motive::Asked => None,
@@ -72,7 +76,7 @@ fn why_cancel(board: &Board<'_>, volume: &Volume) -> Option<Cause> {
 
 /// A recovery in the middle of a move within a node keeps both replicas there.
 fn is_second_on_node(board: &Board<'_>, volume: &Volume, replica: &Replica) -> bool {
-    board.seen.counted(volume).any(|it| it.node == replica.node && it.id < replica.id)
+    board.seen.counted(volume).any(|other| other.node == replica.node && other.id < replica.id)
 }
 
 /// How long the volume's leader has not heard the shard of a replica that does not answer. The
@@ -96,12 +100,13 @@ fn last_copy(board: &Board<'_>, tree: &Tree<'_>) -> Option<Hold> {
 pub(super) fn repairs(board: &mut Board<'_>) {
     let (seen, is_network_in_doubt) = (board.seen, are_many_silent(board));
     let waiting =
-        board.trees().into_iter().filter_map(|it| Some((time_to_repair(board, &it)?, it)));
+        board.trees().into_iter().filter_map(|tree| Some((time_to_repair(board, &tree)?, tree)));
     let mut waiting = Vec::from_iter(waiting);
     // Those first that the fewest further failures would stop.
-    let good = |volume| seen.counted(volume).filter(|it| seen.is_good(it)).count();
-    waiting
-        .sort_by_cached_key(|(_, it)| good(it.volume).saturating_sub(it.volume.replicas.len() / 2));
+    let good = |volume| seen.counted(volume).filter(|replica| seen.is_good(replica)).count();
+    waiting.sort_by_cached_key(|(_, tree)| {
+        good(tree.volume).saturating_sub(tree.volume.replicas.len() / 2)
+    });
     for (wait, tree) in waiting {
         let hold = match duty(&seen.state, tree.replica) {
             Duty::Leaving | Duty::Draining => None,
@@ -136,20 +141,22 @@ fn time_to_repair(board: &Board<'_>, tree: &Tree<'_>) -> Option<Duration> {
 /// rack or zone. A dead switch looks like that, and copying their data could fill all other pools.
 fn are_many_silent(board: &Board<'_>) -> bool {
     let state = &board.seen.state;
-    let working =
-        board.trees().into_iter().filter(|it| state.pools[&it.replica.pool].state == PoolState::Ok);
-    let holding: BTreeSet<NodeId> = working.map(|it| it.replica.node).collect();
-    let answers = |it: &Node| board.seen.node_report(it.id).is_some();
-    let is_silent = |it: &&Node| {
-        let is_expected = it.maintenance.is_none() && it.duty != Duty::Draining;
-        is_expected && holding.contains(&it.id) && !answers(it)
+    let working = board
+        .trees()
+        .into_iter()
+        .filter(|tree| state.pools[&tree.replica.pool].state == PoolState::Ok);
+    let holding: BTreeSet<NodeId> = working.map(|tree| tree.replica.node).collect();
+    let answers = |node: &Node| board.seen.node_report(node.id).is_some();
+    let is_silent = |node: &&Node| {
+        let is_expected = node.maintenance.is_none() && node.duty != Duty::Draining;
+        is_expected && holding.contains(&node.id) && !answers(node)
     };
     let silent = Vec::from_iter(state.nodes().filter(is_silent));
     let is_whole_domain = |one: &&Node| {
         (1..=2).any(|depth| {
-            let shares = |it: &Node| domains::of(it)[..depth] == domains::of(one)[..depth];
-            silent.iter().filter(|it| shares(it)).count() > 1
-                && state.nodes().all(|it| !shares(it) || !answers(it))
+            let shares = |node: &Node| domains::of(node)[..depth] == domains::of(one)[..depth];
+            silent.iter().filter(|node| shares(node)).count() > 1
+                && state.nodes().all(|node| !shares(node) || !answers(node))
         })
     };
     silent.len() > 1 && silent.len() * 5 > state.nodes.len() || silent.iter().any(is_whole_domain)
@@ -157,8 +164,8 @@ fn are_many_silent(board: &Board<'_>) -> bool {
 
 pub(super) fn drains(board: &mut Board<'_>) {
     let mut trees = board.trees();
-    trees.retain(|it| duty(&board.seen.state, it.replica) == Duty::Draining);
+    trees.retain(|tree| duty(&board.seen.state, tree.replica) == Duty::Draining);
     // Small ones still fit where large ones no longer do.
-    trees.sort_by_key(|it| std::cmp::Reverse(it.bytes));
+    trees.sort_by_key(|tree| std::cmp::Reverse(tree.bytes));
     trees.iter().for_each(|tree| board.add(tree, Motive::Drain, last_copy(board, tree)));
 }

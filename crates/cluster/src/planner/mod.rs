@@ -39,12 +39,12 @@ impl Default for Patience {
 impl Patience {
     /// For a pool that is known to have failed, and so is less likely to return.
     pub fn failed_pool(&self) -> Option<Duration> {
-        self.repair.map(|it| it / 3)
+        self.repair.map(|repair| repair / 3)
     }
 
     /// Before space is balanced. A new node is often added because pools are nearly full.
     pub fn balance(&self) -> Option<Duration> {
-        self.spread.map(|it| it / 6)
+        self.spread.map(|spread| spread / 6)
     }
 
     /// For a silent node where a mistake is cheap, such as the one that a replica moves to.
@@ -72,14 +72,14 @@ pub struct Move {
 impl Move {
     /// The shards that it takes a replica off, and those that an open change brings one to.
     pub fn places<'a>(&self, state: &'a ClusterState) -> impl Iterator<Item = NodeShard> + 'a {
-        let change = state.volume(self.volume).and_then(|it| it.change());
-        let replicas = change.into_iter().flat_map(|it| it.add.iter().chain(&it.drop));
+        let change = state.volume(self.volume).and_then(|volume| volume.change());
+        let replicas = change.into_iter().flat_map(|change| change.add.iter().chain(&change.drop));
         self.from.into_iter().chain(replicas.map(|id| state.place_of(&state.replicas[id])))
     }
 
     /// Whether that pool's shard is among them.
     pub fn concerns(&self, state: &ClusterState, pool: &Pool) -> bool {
-        self.places(state).any(|it| it == pool.place())
+        self.places(state).any(|place| place == pool.place())
     }
 }
 

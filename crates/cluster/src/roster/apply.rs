@@ -57,8 +57,8 @@ fn join(
     has_pools_of: Option<NodeId>,
     above: NodeId,
 ) -> Result<Outcome, Refusal> {
-    let known = state.nodes().find(|it| it.name == name);
-    if let Some(owner) = has_pools_of.filter(|&it| known.is_none_or(|known| known.id != it)) {
+    let known = state.nodes().find(|node| node.name == name);
+    if let Some(owner) = has_pools_of.filter(|&id| known.is_none_or(|known| known.id != id)) {
         return Err(match state.node(owner) {
             Some(owner) => RosterRefusal::PoolsOfOther { name, owner: owner.name.clone() }.into(),
             None => RosterRefusal::Removed { node: owner }.into(),
@@ -67,7 +67,7 @@ fn join(
     let (node, labels) = match known {
         Some(known) => {
             check_stays(state, known.id)?;
-            let has_any = state.pools_on(known.id).any(|it| it.state != PoolState::Lost);
+            let has_any = state.pools_on(known.id).any(|pool| pool.state != PoolState::Lost);
             if member_of(state, known.id).is_some() || has_any && has_pools_of.is_none() {
                 return Err(RosterRefusal::HasPool { name }.into());
             }
@@ -88,28 +88,30 @@ fn join(
 
 fn stand_in(state: &mut ClusterState, node: NodeId) -> Result<Outcome, Refusal> {
     let name = node_mut(state, node)?.name.clone();
-    if state.pools_on(node).all(|it| it.shard == ShardId(0) || it.state == PoolState::Lost) {
+    if state.pools_on(node).all(|pool| pool.shard == ShardId(0) || pool.state == PoolState::Lost) {
         return Err(RosterRefusal::NoFurtherPool { name }.into());
     }
     let member = ReplicaId(state.next_replica);
     state.next_replica += 1;
     node_mut(state, node)?.stand_in = Some(member);
-    let first = state.pools.values_mut().filter(|it| it.place() == node.first_shard());
-    first.filter(|it| it.state == PoolState::Ok).for_each(|it| it.state = PoolState::Failed);
+    let first = state.pools.values_mut().filter(|pool| pool.place() == node.first_shard());
+    first
+        .filter(|pool| pool.state == PoolState::Ok)
+        .for_each(|pool| pool.state = PoolState::Failed);
     Ok(Outcome { reply: Reply::Joined { node, member }, changed: true })
 }
 
 /// After a recovery: passes over the node ids that the lost tail of the log may have given out.
 pub(crate) fn skip_ids(state: &mut ClusterState) {
     let beyond =
-        unused_id(state, NodeId(0)).and_then(|it| it.0.checked_add(CLUSTER_NODES_MAX as u32));
+        unused_id(state, NodeId(0)).and_then(|id| id.0.checked_add(CLUSTER_NODES_MAX as u32));
     state.removed.extend(beyond.map(NodeId));
 }
 
 fn unused_id(state: &ClusterState, above: NodeId) -> Option<NodeId> {
     let highest = state.nodes.keys().chain(state.removed.last()).fold(above, |a, &b| a.max(b));
     let is_apart =
-        |id: &u32| state.nodes().all(|it| !(id - it.id.0).is_multiple_of(NODE_ID_PERIOD));
+        |id: &u32| state.nodes().all(|node| !(id - node.id.0).is_multiple_of(NODE_ID_PERIOD));
     (highest.0.checked_add(1)?..=u32::MAX).find(is_apart).map(NodeId)
 }
 
@@ -118,28 +120,30 @@ fn leave(state: &mut ClusterState, node: NodeId, dead: bool) -> Result<Outcome, 
         return Ok(Outcome::done(false));
     }
     let name = node_mut(state, node)?.name.clone();
-    let stays = |it: &Node| it.id != node && it.duty != Duty::Leaving;
-    if !state.nodes().any(|it| stays(it) && member_of(state, it.id).is_some()) {
+    let stays = |other: &Node| other.id != node && other.duty != Duty::Leaving;
+    if !state.nodes().any(|other| stays(other) && member_of(state, other.id).is_some()) {
         return Err(RosterRefusal::LastNode { name }.into());
     }
     let held = replicas_in_the_way(state, node);
-    let held: Vec<_> = held.filter_map(|it| state.volume_of_group(it.group_id)).collect();
+    let held: Vec<_> = held.filter_map(|replica| state.volume_of_group(replica.group_id)).collect();
     if dead {
-        let pools = state.pools_on(node).filter(|it| it.state != PoolState::Lost);
+        let pools = state.pools_on(node).filter(|pool| pool.state != PoolState::Lost);
         let pools: Vec<Pool> = pools.copied().collect();
         pools.iter().try_for_each(|pool| state.check_can_be_abandoned(pool))?;
-        if let Some(new) = held.iter().find(|it| never_forms_without(state, it, node)) {
+        if let Some(new) = held.iter().find(|volume| never_forms_without(state, volume, node)) {
             return Err(RosterRefusal::CreationNeedsIt { name, volume: handle(new) }.into());
         }
         let has_place = |volume: &Volume| {
-            let is_free = |id| state.replicas_of(volume.group_id).all(|it| it.node != id);
+            let is_free = |id| state.replicas_of(volume.group_id).all(|replica| replica.node != id);
             let has_disk = |id| {
                 let mut pools = state.pools_on(id);
-                pools.any(|it| it.state != PoolState::Lost && check_disk(it, volume).is_ok())
+                pools.any(|pool| pool.state != PoolState::Lost && check_disk(pool, volume).is_ok())
             };
-            state.nodes().any(|it| it.duty == Duty::Serving && is_free(it.id) && has_disk(it.id))
+            state
+                .nodes()
+                .any(|node| node.duty == Duty::Serving && is_free(node.id) && has_disk(node.id))
         };
-        if let Some(wide) = held.iter().find(|it| !has_place(it)) {
+        if let Some(wide) = held.iter().find(|volume| !has_place(volume)) {
             return Err(RosterRefusal::NoSuccessor { name, volume: handle(wide) }.into());
         }
         for pool in pools {
@@ -167,14 +171,19 @@ fn remove(state: &mut ClusterState, node: NodeId) -> Outcome {
         return Outcome::done(false);
     }
     // Its pending deletions count as done.
-    for pool in state.pools_on(node).map(|it| it.id).collect::<Vec<_>>() {
+    for pool in state.pools_on(node).map(|pool| pool.id).collect::<Vec<_>>() {
         state.lose_pool(pool);
     }
     // What is left belongs to deleted volumes that wait for other nodes.
     for Replica { id, group_id, .. } in state.replicas_on(node).copied().collect::<Vec<_>>() {
         state.replicas.remove(&id);
         let volume = state.volume_groups[&group_id];
-        state.volumes.get_mut(&volume).expect("it has a group").replicas.retain(|it| *it != id);
+        state
+            .volumes
+            .get_mut(&volume)
+            .expect("it has a group")
+            .replicas
+            .retain(|other| *other != id);
     }
     state.pools.retain(|_, pool| pool.node != node);
     state.nodes.remove(&node);

@@ -98,7 +98,7 @@ pub fn is_removed(state: &ClusterState, node: NodeId) -> bool {
 
 /// Whether the node is being removed.
 pub fn is_leaving(state: &ClusterState, node: NodeId) -> bool {
-    state.node(node).is_some_and(|it| it.duty == Duty::Leaving)
+    state.node(node).is_some_and(|node| node.duty == Duty::Leaving)
 }
 
 /// The node's member of the cluster group, if the cluster has accepted its pool and not lost it.
@@ -110,14 +110,14 @@ pub fn member_of(state: &ClusterState, node: NodeId) -> Option<ReplicaId> {
 /// The replicas that keep a node from being removed: all but those that only await deletion.
 pub fn replicas_in_the_way(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Replica> {
     let is_going =
-        |it: &Replica| matches!(it.state, ReplicaState::Removing | ReplicaState::Removed);
-    state.replicas_on(node).filter(move |it| !is_going(it))
+        |replica: &Replica| matches!(replica.state, ReplicaState::Removing | ReplicaState::Removed);
+    state.replicas_on(node).filter(move |replica| !is_going(replica))
 }
 
 /// Whether the volume is being created, and has no majority without `node`. Its replicas can't
 /// move before it is ready.
 pub fn never_forms_without(state: &ClusterState, volume: &Volume, node: NodeId) -> bool {
-    let others = state.replicas_of(volume.group_id).filter(|it| it.node != node);
-    let left = others.filter(|it| it.state != ReplicaState::Lost).count();
+    let others = state.replicas_of(volume.group_id).filter(|replica| replica.node != node);
+    let left = others.filter(|replica| replica.state != ReplicaState::Lost).count();
     volume.phase == VolumePhase::Creating && left * 2 <= volume.replicas.len()
 }

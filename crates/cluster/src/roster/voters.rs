@@ -38,24 +38,32 @@ pub fn voters_among(nodes: usize) -> usize {
 /// The voters that a cluster of `nodes` staying nodes should have; `None` while too few members
 /// have caught up. Choosing again after the change gives the same voters.
 pub fn choose_voters(nodes: usize, members: &[Candidate<'_>]) -> Option<BTreeSet<ReplicaId>> {
-    let may_vote =
-        |it: &&Candidate| !it.is_leaving && (it.votes || it.is_caught_up && !it.is_unfit);
+    let may_vote = |candidate: &&Candidate| {
+        !candidate.is_leaving && (candidate.votes || candidate.is_caught_up && !candidate.is_unfit)
+    };
     let mut left: Vec<&Candidate> = members.iter().filter(may_vote).collect();
     let mut ranked: Vec<&Candidate> = Vec::new();
     while ranked.len() < voters_among(nodes) {
-        let rank = |it: &&Candidate| {
-            let neighbours = ranked.iter().filter(|other| other.zone == it.zone).count();
-            (it.is_unfit, neighbours, !it.votes, !it.is_caught_up, !it.leads, it.member)
+        let rank = |candidate: &&Candidate| {
+            let neighbours = ranked.iter().filter(|other| other.zone == candidate.zone).count();
+            (
+                candidate.is_unfit,
+                neighbours,
+                !candidate.votes,
+                !candidate.is_caught_up,
+                !candidate.leads,
+                candidate.member,
+            )
         };
         let Some(best) = left.iter().copied().min_by_key(rank) else { break };
-        left.retain(|it| it.node != best.node);
+        left.retain(|candidate| candidate.node != best.node);
         ranked.push(best);
     }
     ranked.truncate(voters_among(ranked.len()));
     // A learner that lags for a moment must not leave the state on a single voter's disk.
-    let now = members.iter().filter(|it| it.votes).count();
+    let now = members.iter().filter(|candidate| candidate.votes).count();
     let least = now.min(voters_among(nodes)).min(3);
-    (ranked.len() >= least).then(|| ranked.iter().map(|it| it.member).collect())
+    (ranked.len() >= least).then(|| ranked.iter().map(|candidate| candidate.member).collect())
 }
 
 #[cfg(test)]
@@ -80,7 +88,7 @@ mod tests {
     }
 
     fn choose(members: &[Candidate]) -> Option<BTreeSet<ReplicaId>> {
-        choose_voters(members.iter().filter(|it| !it.is_leaving).count(), members)
+        choose_voters(members.iter().filter(|candidate| !candidate.is_leaving).count(), members)
     }
 
     #[test]
@@ -100,7 +108,7 @@ mod tests {
         ] {
             let chosen = choose(&members(words)).unwrap_or_default();
             assert_eq!(
-                String::from_iter(chosen.iter().map(|it| it.0.to_string())),
+                String::from_iter(chosen.iter().map(|id| id.0.to_string())),
                 expected,
                 "{words}"
             );
@@ -114,7 +122,7 @@ mod tests {
         fn no_choice_is_undone_by_the_next(words in "Av( [ABC]v?[bul]?){0,9}") {
             let mut members = members(&words);
             if let Some(chosen) = choose(&members) {
-                members.iter_mut().for_each(|it| it.votes = chosen.contains(&it.member));
+                members.iter_mut().for_each(|candidate| candidate.votes = chosen.contains(&candidate.member));
                 prop_assert_eq!(choose(&members), Some(chosen));
             }
         }

@@ -55,7 +55,7 @@ impl FromStr for Traffic {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|it| it.name() == text);
+        let found = Self::ALL.into_iter().find(|traffic| traffic.name() == text);
         found.ok_or_else(|| format!("{text:?} is no kind of traffic: use peers, admin or hosts"))
     }
 }
@@ -99,7 +99,7 @@ entries!(Revocations(
 impl Rules {
     /// Whether no certificate of the identity counts.
     pub fn bars(&self, identity: &str) -> bool {
-        self.revoked.get(identity).is_some_and(|it| it.readmitted_from.is_none())
+        self.revoked.get(identity).is_some_and(|revocation| revocation.readmitted_from.is_none())
     }
 
     /// Whether the identity has a record, or there is room for one.
@@ -228,9 +228,9 @@ fn revoke(
         _ if !rules.can_revoke(&identity) => return Err(SecurityRefusal::TooMany),
         _ => {}
     }
-    let voters = state.nodes().filter(|it| it.votes).map(|it| identity_of_node(&it.name));
+    let voters = state.nodes().filter(|node| node.votes).map(|node| identity_of_node(&node.name));
     let voters = Vec::from_iter(voters);
-    let left = voters.iter().filter(|it| **it != identity && !rules.bars(it)).count();
+    let left = voters.iter().filter(|voter| **voter != identity && !rules.bars(voter)).count();
     if voters.contains(&identity) && 2 * left <= voters.len() {
         return Err(SecurityRefusal::LastMajority(identity));
     }

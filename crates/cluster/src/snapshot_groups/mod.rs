@@ -82,8 +82,10 @@ impl SnapshotGroups {
         /// Without its strings and members: every number at its longest, with tags and lengths.
         const GROUP_BYTES: usize = 76;
         const MEMBER_BYTES: usize = 42;
-        let strings = |it: &SnapshotGroup| it.name.len() + it.schedule.len();
-        self.all().map(|it| GROUP_BYTES + strings(it) + it.members.len() * MEMBER_BYTES).sum()
+        let strings = |group: &SnapshotGroup| group.name.len() + group.schedule.len();
+        self.all()
+            .map(|group| GROUP_BYTES + strings(group) + group.members.len() * MEMBER_BYTES)
+            .sum()
     }
 }
 
@@ -112,14 +114,15 @@ impl SnapshotGroup {
         &'a self,
         state: &'a ClusterState,
     ) -> impl Iterator<Item = (&'a Volume, &'a Snapshot)> {
-        let known = self.members.iter().filter_map(|it| state.snapshot(it.snapshot.snapshot()));
+        let known =
+            self.members.iter().filter_map(|member| state.snapshot(member.snapshot.snapshot()));
         known.filter(|(_, snapshot)| snapshot.group == Some(self.id))
     }
 
     /// Whether it was taken of exactly these volumes.
     pub fn is_of(&self, volumes: &[VolumeId]) -> bool {
         volumes.len() == self.members.len()
-            && self.members.iter().all(|it| volumes.contains(&it.volume.volume()))
+            && self.members.iter().all(|member| volumes.contains(&member.volume.volume()))
     }
 }
 
@@ -161,7 +164,7 @@ pub fn draft(state: &ClusterState, begin: &Begin) -> Result<Vec<Snapshot>, Refus
     for volume in begin.volumes.iter().map(|id| id.volume()) {
         let random = derive(begin.id, &volume.to_string()).snapshot();
         let hidden = state.draft_snapshot(volume, random, begin.at_ms)?;
-        if members.iter().any(|it| it.volume == volume) {
+        if members.iter().any(|member| member.volume == volume) {
             let name = state.volumes[&volume].name.clone();
             return Err(SnapshotGroupRefusal::VolumeTwice(name).into());
         }
@@ -171,7 +174,7 @@ pub fn draft(state: &ClusterState, begin: &Begin) -> Result<Vec<Snapshot>, Refus
         }
         members.push(Snapshot { group: Some(begin.id), ..hidden });
     }
-    members.sort_by_key(|it| it.volume);
+    members.sort_by_key(|member| member.volume);
     Ok(members)
 }
 
@@ -198,21 +201,23 @@ fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Refusal> 
         Some(_) => return Err(SnapshotGroupRefusal::NameTaken(name).into()),
         None => {}
     }
-    let as_reported = |(_, it): (&Volume, &Snapshot)| {
-        let (snapshot, sequence, at_ms) = (it.id.0.into(), it.sequence.0, it.created_at_ms);
-        (it.phase == SnapshotPhase::Ready).then_some(ConfirmedCut { snapshot, sequence, at_ms })
+    let as_reported = |(_, member): (&Volume, &Snapshot)| {
+        let (snapshot, sequence, at_ms) =
+            (member.id.0.into(), member.sequence.0, member.created_at_ms);
+        (member.phase == SnapshotPhase::Ready).then_some(ConfirmedCut { snapshot, sequence, at_ms })
     };
     let is_confirmed = |group: &&SnapshotGroup| {
         group.snapshots(state).map(as_reported).eq(cuts.iter().copied().map(Some))
             && schedule.as_ref().is_none_or(|seen| {
                 together::owing(state, seen)
-                    .is_some_and(|it| together::is_in_turn(state, it, group))
+                    .is_some_and(|schedule| together::is_in_turn(state, schedule, group))
             })
     };
     let Some(group) = state.snapshot_groups.pending.get(&id).filter(is_confirmed).cloned() else {
         return Err(SnapshotGroupRefusal::NotAsConfirmed(name).into());
     };
-    let (schedule, created_at_ms) = (schedule.map_or_default(|it| it.name), group.created_at_ms);
+    let (schedule, created_at_ms) =
+        (schedule.map_or_default(|seen| seen.name), group.created_at_ms);
     if let Some(owing) = state.backups.schedules().get(&schedule) {
         let is_for_backups = owing.repository.is_some();
         together::settle(state, &schedule, &group)?;
@@ -235,19 +240,22 @@ fn confirm(state: &mut ClusterState, command: Confirm) -> Result<bool, Refusal> 
 fn member_name(state: &ClusterState, group: &str, member: &Snapshot) -> String {
     let (plain, id) = (format!("{group}-{}", state.volumes[&member.volume].name), member.id);
     let start = &id.to_string()[..8];
-    let ends = [start.to_owned()].into_iter().chain((2_u64..).map(|it| format!("{start}-{it}")));
+    let ends =
+        [start.to_owned()].into_iter().chain((2_u64..).map(|number| format!("{start}-{number}")));
     let others = ends.map(|end| {
         let room = NAME_BYTES_MAX - end.len() - 1;
         format!("{}-{end}", &plain[..plain.len().min(room)])
     });
     let mut names = [plain.clone()].into_iter().chain(others);
-    names.find(|it| is_name(it) && state.snapshot_by_name(it).is_none()).expect("they never end")
+    names
+        .find(|name| is_name(name) && state.snapshot_by_name(name).is_none())
+        .expect("they never end")
 }
 
 /// Removes a pending group, and returns its members, which the caller must store anew.
 fn take_pending(state: &mut ClusterState, id: Id) -> Vec<Snapshot> {
     let Some(group) = state.snapshot_groups.pending.remove(&id) else { return Vec::new() };
-    group.snapshots(state).map(|(_, it)| it.clone()).collect()
+    group.snapshots(state).map(|(_, snapshot)| snapshot.clone()).collect()
 }
 
 fn abandon(state: &mut ClusterState, id: Id) -> bool {
@@ -298,13 +306,14 @@ pub(crate) fn check(state: &ClusterState) -> Result<(), StateProblem> {
             true => (group.members.len().max(1), Listing::Hidden),
             false => (1, Listing::Listed),
         };
-        let fitting = group.snapshots(state).filter(|(_, it)| it.listing == listing).count();
+        let fitting =
+            group.snapshots(state).filter(|(_, snapshot)| snapshot.listing == listing).count();
         if fitting < count {
             return Err(StateProblem::GroupMismatch);
         }
         members += fitting;
     }
-    match state.snapshots().filter(|(_, it)| it.group.is_some()).count() == members {
+    match state.snapshots().filter(|(_, snapshot)| snapshot.group.is_some()).count() == members {
         true => Ok(()),
         false => Err(StateProblem::GroupMismatch),
     }

@@ -80,7 +80,7 @@ impl ClusterState {
         leases.is_sorted_by(|a, b| a.host < b.host)
             && leases
                 .iter()
-                .all(|it| it.epoch.get() <= self.revision && check_host(&it.host).is_ok())
+                .all(|lease| lease.epoch.get() <= self.revision && check_host(&lease.host).is_ok())
             && leases.len() <= READERS_MAX
             && (leases.is_empty() || snapshot.is_readable())
     }
@@ -92,7 +92,7 @@ impl ClusterState {
             Some(base) => {
                 (base.volume, base.size_bytes) == (parent.id, snapshot.size_bytes)
                     && base.size_bytes <= volume.founded_bytes
-                    && [1, parent.founding_base().map_or(1, |it| it.depth + 1)]
+                    && [1, parent.founding_base().map_or(1, |base| base.depth + 1)]
                         .contains(&base.depth)
                     && snapshot.phase != SnapshotPhase::Cutting
             }
@@ -102,7 +102,8 @@ impl ClusterState {
                 VolumePhase::Deleting => true,
             },
         };
-        let mut serving = self.members_of(volume.group_id).filter(|it| it.state.may_serve());
+        let mut serving =
+            self.members_of(volume.group_id).filter(|replica| replica.state.may_serve());
         fits && serving.all(|replica| self.has_base_on(volume, replica.pool))
     }
 }

@@ -168,7 +168,8 @@ impl ClusterState {
     pub(crate) fn has_base_on(&self, volume: &Volume, pool: PoolId) -> bool {
         let Some(held) = volume.held() else { return true };
         let Some((parent, _)) = self.snapshot(held) else { return false };
-        self.members_of(parent.group_id).any(|it| it.pool == pool && it.state.may_serve())
+        self.members_of(parent.group_id)
+            .any(|replica| replica.pool == pool && replica.state.may_serve())
     }
 
     fn hold(&mut self, start: &Start) {
@@ -190,8 +191,10 @@ impl ClusterState {
             return;
         }
         let awaited = Start::Awaited(snapshot.id);
-        let waits = |it: &&Volume| it.ancestry.as_ref().is_some_and(|it| it.start == awaited);
-        let waiting: Vec<VolumeId> = self.volumes().filter(waits).map(|it| it.id).collect();
+        let waits = |volume: &&Volume| {
+            volume.ancestry.as_ref().is_some_and(|ancestry| ancestry.start == awaited)
+        };
+        let waiting: Vec<VolumeId> = self.volumes().filter(waits).map(|volume| volume.id).collect();
         let start = start_from(&self.volumes[&snapshot.volume], snapshot);
         for id in waiting {
             let clone = self.volumes.get_mut(&id).expect("it was found");
@@ -249,7 +252,7 @@ fn as_creation(
         return Err(SnapshotRefusal::CloneTooSmall { name, asked_bytes, source_bytes }.into());
     }
     let disks = parent.disks;
-    if let Some(asked) = command.disks.filter(|&it| disks != Some(it)) {
+    if let Some(asked) = command.disks.filter(|&class| disks != Some(class)) {
         return Err(DiskRefusal::NotTheSources { volume: name, asked, source_has: disks }.into());
     }
     let key = keys::of_clone(&name, parent, command.key)?;

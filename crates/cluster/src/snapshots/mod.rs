@@ -40,7 +40,8 @@ use crate::validate::check_snapshot_name;
 impl ClusterState {
     /// All snapshots, also hidden and deleted ones, by volume and then by id.
     pub fn snapshots(&self) -> impl Iterator<Item = (&Volume, &Snapshot)> {
-        self.volumes().flat_map(|volume| volume.snapshots.iter().map(move |it| (volume, it)))
+        self.volumes()
+            .flat_map(|volume| volume.snapshots.iter().map(move |snapshot| (volume, snapshot)))
     }
 
     /// One snapshot, also a hidden or deleted one.
@@ -103,7 +104,8 @@ impl ClusterState {
     pub fn check_fills(&self, id: VolumeId, absent: &[NodeId]) -> Result<(), Refusal> {
         let volume = self.usable(id)?;
         let is_excused = |node| self.level.has(Feature::OwnWrites) && absent.contains(&node);
-        for replica in self.replicas_of(volume.group_id).filter(|it| !is_excused(it.node)) {
+        for replica in self.replicas_of(volume.group_id).filter(|replica| !is_excused(replica.node))
+        {
             check_fill(volume, &self.pools[&replica.pool])?;
         }
         Ok(())
@@ -162,7 +164,7 @@ impl ClusterState {
         if before.is_none() {
             self.snapshot_volumes.insert(snapshot.id, snapshot.volume);
         }
-        match (before.is_some_and(|it| it.is_listed()), snapshot.is_listed()) {
+        match (before.is_some_and(|snapshot| snapshot.is_listed()), snapshot.is_listed()) {
             (false, true) => _ = self.snapshot_names.insert(snapshot.name, snapshot.id),
             (true, false) => _ = self.snapshot_names.remove(&snapshot.name),
             (false, false) | (true, true) => {}

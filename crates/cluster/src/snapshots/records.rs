@@ -193,7 +193,9 @@ impl Snapshots {
     /// All of them, in the order of their cuts.
     pub fn oldest_first(&self) -> Vec<&Snapshot> {
         let mut all: Vec<&Snapshot> = self.iter().collect();
-        all.sort_by_key(|it| (it.phase == SnapshotPhase::Cutting, it.sequence, it.revision));
+        all.sort_by_key(|snapshot| {
+            (snapshot.phase == SnapshotPhase::Cutting, snapshot.sequence, snapshot.revision)
+        });
         all
     }
 

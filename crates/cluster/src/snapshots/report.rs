@@ -42,7 +42,7 @@ impl ClusterState {
             }
             changed |= rewrites::release_unread_base(self, id);
         }
-        if ended && self.ready(id).is_some_and(|it| !it.headless) {
+        if ended && self.ready(id).is_some_and(|volume| !volume.headless) {
             // A recovery has brought back a volume that was deleted.
             self.behead(id);
             changed = true;
@@ -94,7 +94,9 @@ impl ClusterState {
     /// Drops a snapshot that the group has deleted. One that it should have is lost.
     fn note_absent(&mut self, id: VolumeId, revision: u64, snapshot: SnapshotId) -> bool {
         let record = self.ready(id).and_then(|volume| volume.snapshots.get(snapshot));
-        let Some(record) = record.filter(|it| it.revision <= revision) else { return false };
+        let Some(record) = record.filter(|snapshot| snapshot.revision <= revision) else {
+            return false;
+        };
         match record.phase {
             SnapshotPhase::Lost => return false,
             SnapshotPhase::Deleting => self.drop_snapshot(snapshot),

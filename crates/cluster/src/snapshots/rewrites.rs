@@ -94,7 +94,9 @@ impl Rewrites {
 
     /// The number of the rewrite that the volume's group is to run.
     pub fn open(&self) -> Option<u64> {
-        self.rolling_back().map(|it| it.number).or(self.flatten.map(|it| it.number))
+        self.rolling_back()
+            .map(|rollback| rollback.number)
+            .or(self.flatten.map(|flatten| flatten.number))
     }
 
     /// The volume is deleted.
@@ -104,7 +106,9 @@ impl Rewrites {
     }
 
     fn end_rollback(&mut self, phase: RollbackPhase) {
-        if let Some(last) = self.rollback.as_mut().filter(|it| it.phase == RollbackPhase::Running) {
+        if let Some(last) =
+            self.rollback.as_mut().filter(|rollback| rollback.phase == RollbackPhase::Running)
+        {
             last.phase = phase;
         }
     }
@@ -136,7 +140,9 @@ impl Volume {
         remedy: &'static str,
     ) -> Result<(), SnapshotRefusal> {
         let pools = state.replicas_of(self.group_id).map(|replica| &state.pools[&replica.pool]);
-        for pool in pools.filter(|it| it.state != PoolState::Lost && !absent.contains(&it.node)) {
+        for pool in
+            pools.filter(|pool| pool.state != PoolState::Lost && !absent.contains(&pool.node))
+        {
             let most = pool.space.capacity_bytes / 100 * percent;
             let room_bytes = most.saturating_sub(pool.space.used_bytes);
             if adds_bytes > room_bytes {
@@ -173,7 +179,7 @@ pub(crate) fn roll_back(
     let volume = state.usable(id)?;
     volume.check_no_standby()?;
     let (count, running) = (volume.rewrites.rollbacks(), volume.rewrites.rolling_back());
-    let is_same = |it: &Rollback| (it.to, it.skip_damaged) == (to, skip_damaged);
+    let is_same = |rollback: &Rollback| (rollback.to, rollback.skip_damaged) == (to, skip_damaged);
     let is_repeated = count.checked_sub(1) == Some(seen_rollbacks)
         && volume.rewrites.rollback.as_deref().is_some_and(is_same);
     if is_repeated || running.is_some_and(is_same) {
@@ -188,7 +194,8 @@ pub(crate) fn roll_back(
         return Err(Refusal::VolumeLeased { name, host, mode, asked: Leased::Rollback });
     }
     // A running rollback has left a mixture that is not worth keeping.
-    let mut kept_as = running.and_then(|it| it.kept_as.clone()).filter(|name| *name != to_name);
+    let mut kept_as =
+        running.and_then(|rollback| rollback.kept_as.clone()).filter(|name| *name != to_name);
     let number = volume.snapshot_revision + 1;
     if let Some(random) = command.keep.filter(|_| running.is_none()) {
         // The pools' fill does not matter: it holds only what has changed since an older snapshot.
@@ -255,8 +262,10 @@ pub(crate) fn flatten(
     command: &FlattenVolume,
 ) -> Result<Outcome, Refusal> {
     let volume = state.usable(command.volume)?;
-    let is_asked =
-        volume.rewrites.flatten.is_some_and(|it| it.skip_damaged || !command.skip_damaged);
+    let is_asked = volume
+        .rewrites
+        .flatten
+        .is_some_and(|flatten| flatten.skip_damaged || !command.skip_damaged);
     if is_asked || !volume.can_be_flattened() {
         return Ok(outcome(volume, false));
     }

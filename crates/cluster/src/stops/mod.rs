@@ -79,23 +79,25 @@ pub enum StopCommand {
 
 /// Whether the node may stop at any moment.
 pub fn in_maintenance(state: &ClusterState, node: NodeId) -> bool {
-    state.node(node).is_some_and(|it| it.maintenance.is_some())
+    state.node(node).is_some_and(|node| node.maintenance.is_some())
 }
 
 /// The leader that an administrator has chosen, while it has a replica.
 pub fn chosen_leader(state: &ClusterState, volume: &Volume) -> Option<NodeId> {
-    volume.chosen_leader.filter(|&id| state.replicas_of(volume.group_id).any(|it| it.node == id))
+    volume
+        .chosen_leader
+        .filter(|&id| state.replicas_of(volume.group_id).any(|replica| replica.node == id))
 }
 
 /// Whether a host of the node's name has a lease of the volume.
 pub fn is_used_on(state: &ClusterState, volume: &Volume, node: NodeId) -> bool {
-    state.node(node).is_some_and(|it| volume.lease(&it.name).is_some())
+    state.node(node).is_some_and(|node| volume.lease(&node.name).is_some())
 }
 
 /// The node that should lead: the chosen one, else a host's own, else one that differs from volume
 /// to volume.
 pub fn preferred_leader(state: &ClusterState, volume: &Volume) -> Option<NodeId> {
-    let mut nodes = Vec::from_iter(state.replicas_of(volume.group_id).map(|it| it.node));
+    let mut nodes = Vec::from_iter(state.replicas_of(volume.group_id).map(|replica| replica.node));
     nodes.sort_unstable();
     let local = nodes.iter().copied().find(|&node| is_used_on(state, volume, node));
     let turn = volume.group_id.0.checked_rem(nodes.len() as u64)?;
@@ -107,12 +109,12 @@ pub fn check_domain(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<()
     let find = |&node: &NodeId| state.node(node).ok_or(Refusal::UnknownNode { node });
     let asked: Vec<&Node> = nodes.iter().map(find).collect::<Result<_, _>>()?;
     let Some(first) = asked.first() else { return Ok(()) };
-    let is_apart = |it: &&Node| !domains::are_together(state, first, it);
+    let is_apart = |node: &&Node| !domains::are_together(state, first, node);
     let name = first.name.clone();
     if let Some(other) = asked.iter().copied().find(is_apart) {
         return Err(RosterRefusal::TwoDomains { name, other: other.name.clone() }.into());
     }
-    match state.nodes().filter(|it| it.maintenance.is_some()).find(is_apart) {
+    match state.nodes().filter(|node| node.maintenance.is_some()).find(is_apart) {
         Some(it) => Err(RosterRefusal::OtherInMaintenance { name, other: it.name.clone() }.into()),
         None => Ok(()),
     }
@@ -125,7 +127,11 @@ pub(crate) fn apply(state: &mut ClusterState, command: StopCommand) -> Result<Ou
         }
         StopCommand::End { node, until_ms } => {
             let record = state.nodes.get_mut(&node);
-            record.and_then(|it| it.maintenance.take_if(|it| it.until_ms == until_ms)).is_some()
+            record
+                .and_then(|node| {
+                    node.maintenance.take_if(|maintenance| maintenance.until_ms == until_ms)
+                })
+                .is_some()
         }
         StopCommand::Returned { pool, incarnation } => {
             note_return(state, pool, incarnation).is_some()
@@ -146,8 +152,12 @@ fn grant(
     lasts_ms: u64,
 ) -> Result<bool, Refusal> {
     check_domain(state, nodes)?;
-    let has_it =
-        |id| state.nodes[id].maintenance.as_ref().is_some_and(|it| it.until_ms == until_ms);
+    let has_it = |id| {
+        state.nodes[id]
+            .maintenance
+            .as_ref()
+            .is_some_and(|maintenance| maintenance.until_ms == until_ms)
+    };
     if nodes.iter().all(has_it) {
         return Ok(false);
     }
@@ -155,9 +165,11 @@ fn grant(
         return Err(RosterRefusal::StopOutdated.into());
     }
     for id in nodes {
-        let pools = state.pools_on(*id).filter(|it| it.state != PoolState::Lost);
-        let awaited =
-            pools.filter(|it| !state.is_emptied(it)).map(|it| (it.shard, it.incarnation)).collect();
+        let pools = state.pools_on(*id).filter(|pool| pool.state != PoolState::Lost);
+        let awaited = pools
+            .filter(|pool| !state.is_emptied(pool))
+            .map(|pool| (pool.shard, pool.incarnation))
+            .collect();
         let node = state.nodes.get_mut(id).expect("its domain was checked");
         node.maintenance = Some(Maintenance { until_ms, lasts_ms, awaited });
     }
@@ -174,15 +186,15 @@ pub(crate) fn outdate_checks(state: &mut ClusterState) {
 
 /// `None` if nothing has changed.
 fn note_return(state: &mut ClusterState, pool: PoolId, incarnation: u64) -> Option<()> {
-    let pool = state.pools.get(&pool).filter(|it| it.incarnation == incarnation)?;
+    let pool = state.pools.get(&pool).filter(|pool| pool.incarnation == incarnation)?;
     // A pool that has failed, is lost or was taken out may never report.
-    let working = state.pools_on(pool.node).filter(|it| it.state == PoolState::Ok);
+    let working = state.pools_on(pool.node).filter(|pool| pool.state == PoolState::Ok);
     let working =
-        BTreeSet::from_iter(working.filter(|it| !state.is_emptied(it)).map(|it| it.shard));
+        BTreeSet::from_iter(working.filter(|pool| !state.is_emptied(pool)).map(|pool| pool.shard));
     let maintenance = &mut state.nodes.get_mut(&pool.node)?.maintenance;
     let awaited = &mut maintenance.as_mut()?.awaited;
     awaited.get(&pool.shard).filter(|&&granted| granted != incarnation)?;
     awaited.retain(|shard, _| *shard != pool.shard && working.contains(shard));
-    maintenance.take_if(|it| it.awaited.is_empty());
+    maintenance.take_if(|maintenance| maintenance.awaited.is_empty());
     Some(())
 }

@@ -103,7 +103,8 @@ pub fn find<'a>(
     name_or_id: &str,
 ) -> Result<(&'a Volume, Trashed), TrashRefusal> {
     let id = uuid::Uuid::try_parse(name_or_id).ok().map(VolumeId);
-    let mut found = contents(state).filter(|(it, _)| Some(it.id) == id || it.name == name_or_id);
+    let mut found =
+        contents(state).filter(|(volume, _)| Some(volume.id) == id || volume.name == name_or_id);
     match (found.next(), found.next()) {
         (Some(one), None) => Ok(one),
         (Some(_), Some(_)) => Err(TrashRefusal::Ambiguous(name_or_id.to_owned())),
@@ -113,7 +114,7 @@ pub fn find<'a>(
 
 /// Whether a volume is neither live nor in the trash.
 pub fn is_purged(state: &ClusterState, id: VolumeId) -> bool {
-    state.volume(id).is_none_or(|it| !it.is_live() && it.trashed.is_none())
+    state.volume(id).is_none_or(|volume| !volume.is_live() && volume.trashed.is_none())
 }
 
 /// For how many seconds the trash keeps the volume: the longer of its own time and the cluster's.
@@ -138,7 +139,7 @@ pub(crate) fn take(state: &mut ClusterState, id: VolumeId) -> bool {
 /// Gives all volumes the longest time. The log that a recovery has lost may have restored some, and
 /// what it has saved is their last copy.
 pub(crate) fn hold_all(state: &mut ClusterState) {
-    for trashed in state.volumes.values_mut().filter_map(|it| it.trashed.as_mut()) {
+    for trashed in state.volumes.values_mut().filter_map(|volume| volume.trashed.as_mut()) {
         (trashed.left_seconds, trashed.counted_at) = (KEEP_DELETED_SECONDS_MAX, state.revision + 1);
     }
 }
@@ -154,12 +155,17 @@ pub(crate) fn apply(state: &mut ClusterState, command: TrashCommand) -> Result<O
         TrashCommand::Purge { volume, deleted_at } => {
             has(state, volume, deleted_at).then(|| state.destroy(volume)).is_some()
         }
-        TrashCommand::Count(all) => all.into_iter().filter_map(|it| count(state, it)).count() > 0,
+        TrashCommand::Count(all) => {
+            all.into_iter().filter_map(|elapsed| count(state, elapsed)).count() > 0
+        }
     }))
 }
 
 fn has(state: &ClusterState, id: VolumeId, deleted_at: u64) -> bool {
-    state.volume(id).and_then(|it| it.trashed).is_some_and(|it| it.deleted_at == deleted_at)
+    state
+        .volume(id)
+        .and_then(|volume| volume.trashed)
+        .is_some_and(|trashed| trashed.deleted_at == deleted_at)
 }
 
 fn restore(
@@ -189,7 +195,7 @@ fn restore(
 /// `None` if that time was counted before, or the volume has left the trash since.
 fn count(state: &mut ClusterState, elapsed: Elapsed) -> Option<()> {
     let trashed = state.volumes.get_mut(&elapsed.volume)?.trashed.as_mut();
-    let trashed = trashed.filter(|it| it.counted_at == elapsed.counted_at)?;
+    let trashed = trashed.filter(|trashed| trashed.counted_at == elapsed.counted_at)?;
     trashed.counted_at = state.revision + 1;
     trashed.left_seconds = trashed.left_seconds.saturating_sub(elapsed.seconds);
     if trashed.left_seconds == 0 {

@@ -32,7 +32,9 @@ impl Admin {
         seen.node_report(node).ok_or_else(|| failed("it does not answer".to_owned()))?;
         let mut groups = Vec::new();
         let waiting = seen.shards_in_doubt().chain(seen.unloaded().map(|(place, _)| place));
-        for NodeShard { shard, .. } in BTreeSet::from_iter(waiting.filter(|it| it.node == node)) {
+        for NodeShard { shard, .. } in
+            BTreeSet::from_iter(waiting.filter(|place| place.node == node))
+        {
             let ask = AcceptLossV1 { reason: reason.to_owned(), shard: Some(shard.0) };
             let accepted = match node == self.config.node {
                 true => self.answer_accept_loss(ask).await,

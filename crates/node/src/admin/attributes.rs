@@ -20,6 +20,6 @@ pub async fn modify(
 
 /// The part of a new volume's profile that can be stored. Its claim is no reason to refuse it.
 pub(super) fn storable(mut profile: Profile) -> Profile {
-    profile.claim.take_if(|it| !it.fits());
+    profile.claim.take_if(|claim| !claim.fits());
     profile
 }

@@ -43,8 +43,10 @@ pub(super) async fn page_of(
     since: Option<SnapshotId>,
     from: u64,
 ) -> Result<ChangedPage, AdminError> {
-    let volume =
-        admin.cluster_state().volume(snapshot.volume).map(|it| (it.group_id, it.name.clone()));
+    let volume = admin
+        .cluster_state()
+        .volume(snapshot.volume)
+        .map(|volume| (volume.group_id, volume.name.clone()));
     let (group_id, volume) = volume.ok_or(AdminError::SnapshotUnknown(snapshot.name.clone()))?;
     let ask = ChangedAskV1::new(snapshot.id, since, from.min(snapshot.size_bytes / BLOCK_SIZE_U64));
     let since = since.unwrap_or_default();

@@ -36,7 +36,7 @@ pub async fn adopt(admin: &Admin, name: &str) -> Result<KeyId, AdminError> {
         .filter(|(place, _)| place.shard == ShardId(0))
         .map(|(place, report)| (place.node, report.keys.iter().map(KeyV1::id).collect()))
         .collect();
-    let used = admin.cluster_state().keys().get(name).map(|it| it.id.clone());
+    let used = admin.cluster_state().keys().get(name).map(|key| key.id.clone());
     let key = choose(name, used.as_ref(), &held)?;
     if Some(&key) != used.as_ref() {
         admin.decide(Command::Key(KeyCommand::Use(key.clone()))).await?;
@@ -46,15 +46,17 @@ pub async fn adopt(admin: &Admin, name: &str) -> Result<KeyId, AdminError> {
 
 fn choose(name: &str, used: Option<&KeyId>, held: &Held) -> Result<KeyId, AdminError> {
     let lacking = |key: &KeyId| -> Vec<NodeId> {
-        let has = |keys: &[KeyId]| keys.iter().any(|it| it.fingerprint == key.fingerprint);
+        let has =
+            |keys: &[KeyId]| keys.iter().any(|candidate| candidate.fingerprint == key.fingerprint);
         held.iter().filter(|(_, keys)| !has(keys)).map(|(node, _)| *node).collect()
     };
-    let is_newer = |it: &&KeyId| it.name == name && used.is_none_or(|old| it.version > old.version);
+    let is_newer =
+        |key: &&KeyId| key.name == name && used.is_none_or(|old| key.version > old.version);
     let newer = || held.values().flatten().filter(is_newer);
-    if let Some(key) = newer().filter(|it| lacking(it).is_empty()).max() {
+    if let Some(key) = newer().filter(|key| lacking(key).is_empty()).max() {
         return Ok(key.clone());
     }
-    let key = used.or_else(|| newer().min_by_key(|it| lacking(it).len()));
+    let key = used.or_else(|| newer().min_by_key(|key| lacking(key).len()));
     let key = key.ok_or_else(|| Refusal::from(KeyRefusal::Unknown(name.to_owned())))?.clone();
     match lacking(&key) {
         nodes if nodes.is_empty() => Ok(key),
@@ -65,18 +67,18 @@ fn choose(name: &str, used: Option<&KeyId>, held: &Held) -> Result<KeyId, AdminE
 /// The key in use whose file has this fingerprint. Adopts a key that has no version in use yet.
 pub async fn copied(admin: &Admin, file_fingerprint: u64) -> Result<KeyId, AdminError> {
     let mut own = admin.config.keys.keys().into_iter();
-    let copied = own.rfind(|it| it.file_fingerprint() == file_fingerprint);
+    let copied = own.rfind(|key| key.file_fingerprint() == file_fingerprint);
     admin.hear_all().await?;
-    let all = Vec::from_iter(admin.cluster_state().keys().values().map(|it| it.id.clone()));
-    let Some(copied) = copied.map(|it| it.id().clone()) else {
+    let all = Vec::from_iter(admin.cluster_state().keys().values().map(|key| key.id.clone()));
+    let Some(copied) = copied.map(|key| key.id().clone()) else {
         let node = admin.config.node;
-        return Err(match all.into_iter().find(|it| it.fingerprint == file_fingerprint) {
+        return Err(match all.into_iter().find(|key| key.fingerprint == file_fingerprint) {
             Some(key) => AdminError::KeyMissing { key, nodes: vec![node] },
             None => AdminError::NoSuchKeyFile(node),
         });
     };
-    let same = all.iter().find(|it| it.fingerprint == copied.fingerprint);
-    let used = match same.or(all.iter().find(|it| it.name == copied.name)) {
+    let same = all.iter().find(|key| key.fingerprint == copied.fingerprint);
+    let used = match same.or(all.iter().find(|key| key.name == copied.name)) {
         Some(used) => used.clone(),
         None => adopt(admin, &copied.name).await?,
     };
@@ -107,7 +109,7 @@ pub async fn rewrap(admin: &Admin, volumes: Vec<VolumeId>) -> Result<(), AdminEr
 }
 
 fn has_reported(state: &ClusterState, id: VolumeId) -> bool {
-    state.volume(id).is_none_or(|it| it.snapshots_reported == it.snapshot_revision)
+    state.volume(id).is_none_or(|volume| volume.snapshots_reported == volume.snapshot_revision)
 }
 
 /// Begins to write a volume anew under a new data key, which `key` wraps, or else its present key.
@@ -119,28 +121,32 @@ pub async fn rekey(admin: &Admin, volume: &str, key: Option<&str>) -> Result<Vol
     let seen = admin.observe(Cover::All).await;
     let unheard = || AdminError::NotRead(known.name.clone(), "check its nodes".to_owned());
     let report = seen.measured_by(&known).ok_or_else(unheard)?;
-    let used = report.key.as_ref().map(|it| it.key.id().name);
-    let asked = known.encryption.as_ref().map(|it| &*it.key);
+    let used = report.key.as_ref().map(|key| key.key.id().name);
+    let asked = known.encryption.as_ref().map(|encryption| &*encryption.key);
     let key = key.or(asked).or(used.as_deref()).unwrap_or(DEFAULT_KEY).to_owned();
-    if report.key.as_ref().is_some_and(|it| it.is_full) {
+    if report.key.as_ref().is_some_and(|key| key.is_full) {
         return Err(AdminError::TooManyDataKeys(known.name));
     }
     // The old blocks can't be read without their key.
-    let lacks = |it: &&Replica| {
-        seen.report(it).and_then(|report| report.key.as_ref()).is_some_and(|key| key.is_missing)
+    let lacks = |replica: &&Replica| {
+        seen.report(replica)
+            .and_then(|report| report.key.as_ref())
+            .is_some_and(|key| key.is_missing)
     };
-    let nodes =
-        Vec::from_iter(seen.state.members_of(known.group_id).filter(lacks).map(|it| it.node));
+    let nodes = Vec::from_iter(
+        seen.state.members_of(known.group_id).filter(lacks).map(|replica| replica.node),
+    );
     if let Some(said) = report.key.as_ref().filter(|_| !nodes.is_empty()) {
         return Err(AdminError::KeyMissing { key: said.key.id(), nodes });
     }
     adopt(admin, &key).await?;
     let base = known.held().filter(|_| known.can_be_flattened());
-    let adds_bytes = base.and_then(|id| seen.state.snapshot(id)).map_or(0, |it| it.1.data_bytes);
+    let adds_bytes =
+        base.and_then(|id| seen.state.snapshot(id)).map_or(0, |snapshot| snapshot.1.data_bytes);
     let bytes = adds_bytes + stored_twice(&seen, &known) + promised_beside(&seen, &known);
     let adds = (bytes, SNAPSHOT_POOL_PERCENT_MAX);
     known.check_room(&seen.state, adds, &admin.absent(), REKEY_REMEDY).map_err(Refusal::from)?;
-    let (volume, seen) = (known.id, known.encryption.as_ref().map(|it| it.asked));
+    let (volume, seen) = (known.id, known.encryption.as_ref().map(|encryption| encryption.asked));
     let command = Command::Key(KeyCommand::Rekey(Rekey { volume, key, seen, adds_bytes }));
     let asked = admin.propose_about_volume(&command).await?;
     admin.cluster.until(&admin.env, LOGGED_MAX, |state| has_reported(state, volume)).await;
@@ -149,21 +155,23 @@ pub async fn rekey(admin: &Admin, volume: &str, key: Option<&str>) -> Result<Vol
 
 /// What a rekey adds to each pool of a volume because snapshots keep the old blocks.
 fn stored_twice(seen: &Observation, volume: &Volume) -> u64 {
-    let used = seen.measured_by(volume).and_then(|it| it.used_bytes);
+    let used = seen.measured_by(volume).and_then(|report| report.used_bytes);
     used.filter(|_| !volume.snapshots.is_empty()).unwrap_or(0)
 }
 
 /// The most that the running rekeys of other volumes add to one pool of `volume`.
 fn promised_beside(seen: &Observation, volume: &Volume) -> u64 {
     let is_running = |other: &&Volume| {
-        let said = seen.measured_by(other).and_then(|it| it.key.as_ref());
+        let said = seen.measured_by(other).and_then(|report| report.key.as_ref());
         let is_due = |asked| said.is_none_or(|said| said.has_old_blocks || said.asked < asked);
-        other.id != volume.id && other.encryption.as_ref().is_some_and(|it| is_due(it.asked))
+        other.id != volume.id
+            && other.encryption.as_ref().is_some_and(|encryption| is_due(encryption.asked))
     };
-    let pools = |it: &Volume| seen.state.members_of(it.group_id).map(|replica| replica.pool);
+    let pools =
+        |volume: &Volume| seen.state.members_of(volume.group_id).map(|replica| replica.pool);
     let mut promised = BTreeMap::from_iter(pools(volume).map(|pool| (pool, 0)));
     for other in seen.state.volumes().filter(is_running) {
-        let flattens = other.rewrites.flatten.as_ref().map_or(0, |it| it.adds_bytes);
+        let flattens = other.rewrites.flatten.as_ref().map_or(0, |flatten| flatten.adds_bytes);
         for pool in pools(other) {
             promised.entry(pool).and_modify(|sum| *sum += flattens + stored_twice(seen, other));
         }

@@ -77,7 +77,8 @@ impl Admin {
         ask: LeaseAsk,
     ) -> Result<(Volume, Lease), AdminError> {
         let owner = owner.at(self.cluster_state().level());
-        let is_free = || self.cluster_state().volume(volume).is_some_and(|it| it.leases.is_empty());
+        let is_free =
+            || self.cluster_state().volume(volume).is_some_and(|volume| volume.leases.is_empty());
         match self.grant_lease(owner.clone(), volume, ask.clone()).await {
             // The leader of a volume that was just recovered has ended this lease with the others.
             Err(AdminError::LeaseGone { .. }) if ask.seen_revision.is_none() && is_free() => {
@@ -113,7 +114,7 @@ impl Admin {
         // reports that even if this node's cluster state does not show it yet.
         let in_force = self.take_over_under(&volume, Some(lease.epoch)).await?;
         let known = self.cluster_state().volume(volume.id).cloned();
-        if in_force && known.is_some_and(|it| it.lease_of_epoch(lease.epoch).is_some()) {
+        if in_force && known.is_some_and(|volume| volume.lease_of_epoch(lease.epoch).is_some()) {
             Ok((volume, lease))
         } else {
             Err(AdminError::LeaseGone { volume: volume.name, host })

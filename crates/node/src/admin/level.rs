@@ -212,7 +212,8 @@ impl Admin {
             for member in members.all().filter(|_| self.groups.not_accepted().is_some()) {
                 let peer = Callee::shard(member.node.first_shard());
                 let said = self.links.ask(peer, &LevelAskV1::default(), CALL_MAX).await;
-                let level = said.map_or(Level::FIRST, |it| Level::from_number(it.cluster_level));
+                let level =
+                    said.map_or(Level::FIRST, |answer| Level::from_number(answer.cluster_level));
                 if level > self.pool.level() && level <= Level::NEWEST {
                     return level;
                 }
@@ -225,7 +226,7 @@ impl Admin {
     /// number may be a guess from the pool's place in the configuration.
     fn shard_to_record(&self) -> Option<ShardId> {
         let (state, own) = (self.cluster.state(), self.links.identity());
-        let known = state.pool(own.pool).filter(|it| it.state != PoolState::Lost)?;
+        let known = state.pool(own.pool).filter(|pool| pool.state != PoolState::Lost)?;
         (known.shard == own.shard && state.level().has(Feature::StoredShard)).then_some(own.shard)
     }
 
@@ -308,7 +309,8 @@ impl Admin {
 /// started last has run.
 async fn plan(admin: &Admin, pools: Level, without: &BTreeSet<NodeId>) -> (Rise, Duration) {
     let said = ask_all(admin, pools).await;
-    let youngest = said.values().flatten().map(|it| it.running_ms).min().unwrap_or_default();
+    let youngest =
+        said.values().flatten().map(|report| report.running_ms).min().unwrap_or_default();
     (admin.cluster_state().plan_rise(&said, without), Duration::from_millis(youngest))
 }
 

@@ -102,7 +102,7 @@ pub fn of_shard(admin: &Admin) -> LoadV1 {
     for (id, meter) in admin.hosts.meters().attached() {
         let [reads, writes] = meter.times.each_ref().map(|times| Some(commands(times)));
         let [iops_wait_us, throughput_wait_us] =
-            meter.throttled.each_ref().map(|it| micros(it.get()));
+            meter.throttled.each_ref().map(|wait| micros(wait.get()));
         volumes.insert(
             id,
             VolumeLoadV1 { reads, writes, iops_wait_us, throughput_wait_us, ..blank(id) },

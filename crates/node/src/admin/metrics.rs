@@ -224,7 +224,7 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
         let history_bytes = replica.history_bytes();
         total += history_bytes;
         if history_bytes > 0 || !volume.snapshots.is_empty() {
-            let listed = volume.snapshots.iter().filter(|it| it.is_listed()).count();
+            let listed = volume.snapshots.iter().filter(|snapshot| snapshot.is_listed()).count();
             gauge!("ballast_volume_snapshots", &labels).set(listed as f64);
             gauge!("ballast_volume_snapshot_bytes", &labels).set(history_bytes as f64);
             held.extend(replica.snapshot_bytes().into_iter().filter(|(_, bytes)| *bytes > 0));
@@ -243,9 +243,11 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
 fn trash(admin: &Admin, members: &[VolumeGroup]) {
     let state = admin.cluster.state();
     let replicas = members.iter().map(|member| member.group().replica());
-    let kept = replicas
-        .filter(|it| state.volume_of_group(it.group_id()).is_some_and(|it| it.trashed.is_some()));
-    gauge!("ballast_pool_trash_bytes").set(kept.map(|it| it.used_bytes()).sum::<u64>() as f64);
+    let kept = replicas.filter(|replica| {
+        state.volume_of_group(replica.group_id()).is_some_and(|volume| volume.trashed.is_some())
+    });
+    gauge!("ballast_pool_trash_bytes")
+        .set(kept.map(|replica| replica.used_bytes()).sum::<u64>() as f64);
 }
 
 /// Sets a replica's share of the reads, and on the leader how many replicas are lacking.
@@ -259,7 +261,7 @@ fn service(admin: &Admin, volume: &str, member: &VolumeGroup) {
     let Some(led) = led.filter(|_| admin.groups.is_followed(group)) else { return };
     // A group that sleeps does not notice that a node has gone.
     let there = group.caught_up().into_iter().filter_map(|id| state.replica(id));
-    let in_sync = there.filter(|it| admin.is_linked(it.node)).count() as u32;
+    let in_sync = there.filter(|replica| admin.is_linked(replica.node)).count() as u32;
     gauge!("ballast_volume_replicas_not_in_sync", &labels)
         .set(led.replica_count.saturating_sub(in_sync));
 }
@@ -277,7 +279,8 @@ fn space(admin: &Admin, volume: &str, member: &VolumeGroup) {
         gauge!("ballast_volume_used_bytes", &labels).set(replica.used_bytes() as f64);
     }
     for rebuild in admin.repair.rebuilds_of(replica.group_id()) {
-        let node = admin.cluster.state().replica(ReplicaId(rebuild.replica)).map(|it| it.node);
+        let node =
+            admin.cluster.state().replica(ReplicaId(rebuild.replica)).map(|replica| replica.node);
         let Some(node) = node else { continue };
         let labels = [("volume", volume.to_owned()), ("peer", peer_name(admin, node))];
         gauge!("ballast_rebuild_done_bytes", &labels).set(rebuild.done_bytes as f64);
@@ -289,7 +292,7 @@ fn pool(admin: &Admin) {
     let stats = admin.pool.stats();
     let space = stats.space;
     let report = admin.pool.space_report();
-    let condition = admin.cluster.state().pool(admin.pool.id()).map(|it| it.disk.condition);
+    let condition = admin.cluster.state().pool(admin.pool.id()).map(|pool| pool.disk.condition);
     for (name, value) in [
         ("ballast_pool_capacity_bytes", space.capacity),
         ("ballast_pool_size_bytes", space.total),
@@ -439,13 +442,13 @@ fn peers(admin: &Admin) {
     for peer in admin.members().peers() {
         let rests = ballast_cluster::stops::in_maintenance(&admin.cluster.state(), peer.node);
         gauge!("ballast_peer_maintenance", "peer" => peer.name.clone()).set(flag(rests));
-        let places = || dialled.iter().copied().filter(|it| it.node == peer.node);
+        let places = || dialled.iter().copied().filter(|place| place.node == peer.node);
         let is_up = |place| admin.links.peer(place).is_some();
         let up = places().any(is_up) || places().count() == 0 && admin.links.reaches(peer.node);
         gauge!("ballast_peer_link_up", "peer" => peer.name.clone()).set(flag(up));
         for (lane, name) in [(Lane::Data, "data"), (Lane::Control, "control")] {
-            let connections = places().filter_map(|it| admin.links.existing(it, lane));
-            let queued: usize = connections.map(|it| it.queued_bytes()).sum();
+            let connections = places().filter_map(|place| admin.links.existing(place, lane));
+            let queued: usize = connections.map(|connection| connection.queued_bytes()).sum();
             let labels = [("peer", peer.name.clone()), ("lane", name.to_owned())];
             gauge!("ballast_peer_queue_bytes", &labels).set(queued as f64);
         }

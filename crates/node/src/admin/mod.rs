@@ -274,10 +274,13 @@ impl Admin {
     /// This shard's own report.
     pub fn report(&self, cover: Cover) -> NodeReportV1 {
         let mut report = self.groups.report(cover);
-        for replica in report.replicas.iter_mut().filter(|it| it.group_id != GroupId::CLUSTER.0) {
+        for replica in
+            report.replicas.iter_mut().filter(|replica| replica.group_id != GroupId::CLUSTER.0)
+        {
             replica.rebuilds = self.repair.rebuilds_of(GroupId(replica.group_id));
             replica.stalls = self.repair.stalls_of(GroupId(replica.group_id));
-            let found = |it| self.repair.scrubs().of(it, ReplicaId(replica.replica)).len() as u64;
+            let found =
+                |finding| self.repair.scrubs().of(finding, ReplicaId(replica.replica)).len() as u64;
             let (differing, unrepaired) = (found(Finding::Differing), found(Finding::Unrepaired));
             let unserved = self.groups.unserved().count(GroupId(replica.group_id));
             (replica.differing, replica.unrepaired) = (differing, unrepaired.max(unserved));
@@ -291,18 +294,19 @@ impl Admin {
         let geometry = self.pool.segments().geometry();
         report.pool_unused = geometry.growth_to(disk.bytes);
         report.pool_outgrown = geometry.is_outgrown_by(disk.bytes);
-        report.write_micros = self.pool.symptoms().write_time.map(|it| it.as_micros() as u64);
+        report.write_micros = self.pool.symptoms().write_time.map(|time| time.as_micros() as u64);
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal().address;
         if cover == Cover::All && self.cluster.member().is_some() {
             let security = report.security.insert(self.config.security.report(report.wall_ms));
             security.exposure = Some(self.config.exposure.clone());
             let state = self.cluster_state();
-            let zones = state.backups().schedules().values().map(|it| it.zone.clone());
+            let zones = state.backups().schedules().values().map(|schedule| schedule.zone.clone());
             report.zones_missing = zones.filter(|zone| time_zone(zone).is_none()).collect();
         }
         if matches!(cover, Cover::All | Cover::NODE) && self.groups.place().shard == ShardId(0) {
-            report.keys = self.config.keys.keys().iter().map(|it| it.id().clone().into()).collect();
+            report.keys =
+                self.config.keys.keys().iter().map(|key| key.id().clone().into()).collect();
             report.key_problems = self.config.keys.problems();
         }
         report

@@ -47,7 +47,9 @@ impl Admin {
     ) -> Result<(), AdminError> {
         stops::check_domain(&seen.state, &nodes)?;
         let needing = seen.shortfalls(&nodes);
-        if let Some(worst) = needing.iter().min_by_key(|it| !it.lasts).filter(|_| !force) {
+        if let Some(worst) =
+            needing.iter().min_by_key(|shortfall| !shortfall.lasts).filter(|_| !force)
+        {
             return Err(AdminError::Needed(worst.clone()));
         }
         let lasts_ms = lasts.as_millis() as u64;
@@ -59,8 +61,8 @@ impl Admin {
 
     /// Ends a node's maintenance, if this node knows of one.
     pub async fn end_maintenance(&self, node: NodeId) -> Result<(), AdminError> {
-        let granted = self.cluster_state().node(node).and_then(|it| it.maintenance.clone());
-        let Some(until_ms) = granted.map(|it| it.until_ms) else { return Ok(()) };
+        let granted = self.cluster_state().node(node).and_then(|node| node.maintenance.clone());
+        let Some(until_ms) = granted.map(|maintenance| maintenance.until_ms) else { return Ok(()) };
         self.decide(Command::Stop(StopCommand::End { node, until_ms })).await
     }
 
@@ -76,20 +78,21 @@ impl Admin {
             seen.check_is_dead(node)?;
         }
         let can_be_voided =
-            |it: &Node| self.cluster.state().security().can_revoke(&identity_of_node(&it.name));
+            |node: &Node| self.cluster.state().security().can_revoke(&identity_of_node(&node.name));
         if self.config.security.certificates().is_some()
             && !self.cluster.state().node(node).is_none_or(can_be_voided)
         {
             return Err(Refusal::from(SecurityRefusal::TooMany).into());
         }
         self.change_roster(RosterCommand::Leave { node, dead: dead.is_some() }).await?;
-        let is_removed = self.cluster.until(&self.env, patience, |it| roster::is_removed(it, node));
+        let is_removed =
+            self.cluster.until(&self.env, patience, |state| roster::is_removed(state, node));
         // This node may hear of its own removal only by being refused.
         let mut stopping = self.stopping.subscribe();
         tokio::select! {
             biased;
             is_removed = is_removed => Ok(is_removed),
-            _ = stopping.wait_for(|&it| it) => Ok(node == self.config.node && self.refused().is_some()),
+            _ = stopping.wait_for(|&is_stopping| is_stopping) => Ok(node == self.config.node && self.refused().is_some()),
         }
     }
 

@@ -32,8 +32,8 @@ impl Admin {
         let plan = async |volume: Volume| {
             // A node can take a new replica only when it has deleted that of the last change.
             let is_deleted = |state: &ClusterState| {
-                let all = state.volumes().flat_map(|it| &it.changes.dropped);
-                !all.filter_map(|&id| state.replica(id)).any(|it| self.is_linked(it.node))
+                let all = state.volumes().flat_map(|volume| &volume.changes.dropped);
+                !all.filter_map(|&id| state.replica(id)).any(|replica| self.is_linked(replica.node))
             };
             self.cluster.until(&self.env, DELETION_MAX, is_deleted).await;
             plan_up(&self.observe_for_change(&volume).await, volume.id, wish, with_source)
@@ -107,8 +107,10 @@ fn plan_up(
     // A source that has enough replicas is not what is missing, and must not lose any.
     let would_help = |source: &&Volume| match wish {
         Wish::Count(count) => source.replica_count < count,
-        Wish::Move { from, .. } => seen.counted(source).any(|it| it.node == from),
-        Wish::Place { from, .. } => seen.counted(source).any(|it| seen.state.place_of(it) == from),
+        Wish::Move { from, .. } => seen.counted(source).any(|replica| replica.node == from),
+        Wish::Place { from, .. } => {
+            seen.counted(source).any(|replica| seen.state.place_of(replica) == from)
+        }
     };
     match (planned, changes::source_of(&seen.state, volume).filter(would_help)) {
         (Err(Refusal::Change(it)), Some(source)) if with_source && it.needs_source() => {

@@ -173,7 +173,7 @@ impl Admin {
     /// to refuse it; they are looked for only if a pool would.
     pub(super) async fn before_snapshot(&self, id: VolumeId, limit: Duration) -> Vec<NodeId> {
         let is_shallow =
-            |state: &ClusterState| state.volume(id).is_none_or(|it| it.depth() < BASES_MAX);
+            |state: &ClusterState| state.volume(id).is_none_or(|volume| volume.depth() < BASES_MAX);
         self.cluster.until(&self.env, limit, is_shallow).await;
         let tight = {
             let state = self.cluster_state();
@@ -191,16 +191,20 @@ impl Admin {
     async fn uncounted(&self, volume: &Volume) -> Vec<NodeId> {
         let reports = self.reports_on(Cover::Group(volume.group_id)).await;
         let members = || reports.values().flat_map(|node| &node.replicas);
-        let leaders =
-            members().filter(|it| it.group_id == volume.group_id.0 && it.role() == Role::Leader);
-        let leader = leaders.max_by_key(|it| it.term).filter(|it| it.says_in_sync(it));
+        let leaders = members()
+            .filter(|report| report.group_id == volume.group_id.0 && report.role() == Role::Leader);
+        let leader =
+            leaders.max_by_key(|report| report.term).filter(|report| report.says_in_sync(report));
         let state = self.cluster_state();
         let counts = |replica: &Replica| match leader {
-            Some(leader) => {
-                members().any(|it| it.replica == replica.id.0 && leader.says_in_sync(it))
-            }
+            Some(leader) => members()
+                .any(|member| member.replica == replica.id.0 && leader.says_in_sync(member)),
             None => reports.contains_key(&state.place_of(replica)),
         };
-        state.replicas_of(volume.group_id).filter(|it| !counts(it)).map(|it| it.node).collect()
+        state
+            .replicas_of(volume.group_id)
+            .filter(|replica| !counts(replica))
+            .map(|replica| replica.node)
+            .collect()
     }
 }

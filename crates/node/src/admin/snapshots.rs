@@ -97,14 +97,16 @@ impl Admin {
         // The reply may be ahead of this node's state.
         let is_over = |state: &ClusterState| {
             let Some(volume) = state.volume(volume) else { return true };
-            let is_cutting = |it: &Snapshot| it.is_listed() && it.phase == SnapshotPhase::Cutting;
+            let is_cutting = |snapshot: &Snapshot| {
+                snapshot.is_listed() && snapshot.phase == SnapshotPhase::Cutting
+            };
             let is_heard = volume.snapshot_revision >= asked.revision;
             is_heard && !volume.snapshots.get(asked.id).is_some_and(is_cutting)
         };
         if !self.until_snapshots(volume, end.since(self.env.now()), is_over).await {
             return Err(AdminError::SnapshotNotReady(name.to_owned()));
         }
-        match self.cluster_state().snapshot(asked.id).filter(|(_, it)| it.is_listed()) {
+        match self.cluster_state().snapshot(asked.id).filter(|(_, snapshot)| snapshot.is_listed()) {
             Some((_, snapshot)) if snapshot.is_readable() => Ok(snapshot.clone()),
             Some(_) => Err(AdminError::Refused(SnapshotRefusal::Lost { name: asked.name }.into())),
             None => Err(AdminError::SnapshotUnknown(asked.name)),
@@ -138,7 +140,7 @@ impl Admin {
         self.propose_done(&Command::DeleteSnapshot { snapshot: id, force }).await?;
         // Until then it counts against the volume's limit.
         let is_over = |state: &ClusterState| {
-            state.snapshot(id).is_none_or(|(_, it)| it.phase != SnapshotPhase::Deleting)
+            state.snapshot(id).is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Deleting)
         };
         self.until_snapshots(volume, DELETE_MAX, is_over).await;
         Ok(true)
@@ -184,7 +186,8 @@ impl Admin {
         // The lease may just have been granted through another node.
         self.hear_all().await?;
         let known = self.find_snapshot(name_or_id)?;
-        let held = known.lease(host).is_some_and(|it| epoch.is_none_or(|epoch| epoch == it.epoch));
+        let held =
+            known.lease(host).is_some_and(|lease| epoch.is_none_or(|epoch| epoch == lease.epoch));
         let (snapshot, host) = (known.id, host.to_owned());
         let seen_revision = Some(self.cluster_state().revision());
         self.propose_done(&Command::ReleaseSnapshotLease { snapshot, host, epoch, seen_revision })
@@ -364,8 +367,9 @@ pub(super) fn names(asked: &str, name: &str, id: impl ToString) -> bool {
 /// that snapshot already.
 fn volume_to_cut(state: &ClusterState, volume: &str, name: &str) -> Result<VolumeId, AdminError> {
     let owner = state.snapshot_by_name(name).map(|(owner, _)| owner);
-    let found = state.find_volume(volume).or(owner.filter(|it| names(volume, &it.name, it.id)));
-    found.map(|it| it.id).ok_or_else(|| AdminError::VolumeUnknown(volume.to_owned()))
+    let found =
+        state.find_volume(volume).or(owner.filter(|owner| names(volume, &owner.name, owner.id)));
+    found.map(|volume| volume.id).ok_or_else(|| AdminError::VolumeUnknown(volume.to_owned()))
 }
 
 /// The source that a request for the clone `name` means. A deleted one counts only if that clone
@@ -376,9 +380,11 @@ fn source_to_clone(
     name: &str,
 ) -> Result<Source, AdminError> {
     let found = match asked {
-        CloneSource::Snapshot(it) => find_snapshot(state, it).map(|it| Source::Snapshot(it.id)),
+        CloneSource::Snapshot(it) => {
+            find_snapshot(state, it).map(|snapshot| Source::Snapshot(snapshot.id))
+        }
         CloneSource::Volume(it) => {
-            let found = state.find_volume(it).map(|it| Source::Volume(it.id));
+            let found = state.find_volume(it).map(|volume| Source::Volume(volume.id));
             found.ok_or_else(|| AdminError::VolumeUnknown(it.clone()))
         }
     };

@@ -25,8 +25,10 @@ pub async fn restore(
         }
         Err(refusal) => {
             // A volume that only has the name may be a new, empty one.
-            let is_restored = |it: &Volume| {
-                it.is_live() && it.name != name_or_id && name.is_none_or(|name| name == it.name)
+            let is_restored = |volume: &Volume| {
+                volume.is_live()
+                    && volume.name != name_or_id
+                    && name.is_none_or(|name| name == volume.name)
             };
             let live = admin.find_volume(name_or_id).ok();
             return live.filter(is_restored).ok_or(Refusal::from(refusal).into());

@@ -68,7 +68,8 @@ fn layers<'a>(
             Some(it) => return Err(format!("snapshot {} is not cut yet, or is lost", it.id)),
             None => {}
         }
-        let (blocks, upto) = (bytes.div_ceil(BLOCK_SIZE_U64), snapshot.map(|it| it.sequence));
+        let (blocks, upto) =
+            (bytes.div_ceil(BLOCK_SIZE_U64), snapshot.map(|snapshot| snapshot.sequence));
         layers.push(Layer { group_id: volume.group_id, blocks, upto });
         let depth = upto.map_or(volume.depth(), |cut| volume.depth_at(cut));
         let Some(base) = volume.base().filter(|_| depth > 0) else { return Ok(layers) };

@@ -94,7 +94,7 @@ impl Admin {
         end: Instant,
     ) -> Result<Volume, AdminError> {
         let is_over = |state: &ClusterState| {
-            state.volume(new.id).is_none_or(|it| it.phase_for_users() == VolumePhase::Ready)
+            state.volume(new.id).is_none_or(|volume| volume.phase_for_users() == VolumePhase::Ready)
         };
         self.cluster.until(&self.env, end.since(self.env.now()), is_over).await;
         match self.cluster_state().volume(new.id).filter(|volume| !volume.is_deleted()) {
@@ -209,7 +209,8 @@ impl Admin {
     ) -> Result<Volume, AdminError> {
         match self.cluster.propose(command).await? {
             Reply::Volume(volume) => {
-                let known = self.cluster_state().volume(volume.id).map(|it| it.snapshots.clone());
+                let known =
+                    self.cluster_state().volume(volume.id).map(|volume| volume.snapshots.clone());
                 Ok(Volume { snapshots: known.unwrap_or_default(), ..volume })
             }
             Reply::Refused(refusal) => Err(refusal.into()),
@@ -220,8 +221,9 @@ impl Admin {
     /// Hands a volume's lead to a node and waits until it leads.
     pub async fn move_leader(&self, name_or_id: &str, node: NodeId) -> Result<(), AdminError> {
         let volume = self.find_any_volume(name_or_id).await?;
-        let has_one =
-            || self.cluster_state().replicas_of(volume.group_id).any(|it| it.node == node);
+        let has_one = || {
+            self.cluster_state().replicas_of(volume.group_id).any(|replica| replica.node == node)
+        };
         if !has_one() {
             // A move may just have ended.
             self.hear_all().await?;

@@ -66,17 +66,18 @@ async fn run_schedules(upkeep: &Upkeep) {
     let all = Vec::from_iter(upkeep.cluster.state().backups().schedules().values().cloned());
     for schedule in all {
         let now_ms = upkeep.env.wall_ms();
-        let (done_ms, at_ms) = match schedule.calendar().map(|it| it.due(schedule.done_ms, now_ms))
-        {
-            // Only the time that was due is done, so each that was missed fires too.
-            Some(Due::Now) if upkeep.env.is_planted(PlantedBug::MissedTimesAllFire) => {
-                let due_ms = schedule.calendar().and_then(|it| it.after(schedule.done_ms));
-                (due_ms.unwrap_or(now_ms), Some(now_ms))
-            }
-            Some(Due::Now) => (now_ms, Some(now_ms)),
-            Some(Due::Rewind) => (now_ms, None),
-            Some(Due::Later(_)) | None => continue,
-        };
+        let (done_ms, at_ms) =
+            match schedule.calendar().map(|calendar| calendar.due(schedule.done_ms, now_ms)) {
+                // Only the time that was due is done, so each that was missed fires too.
+                Some(Due::Now) if upkeep.env.is_planted(PlantedBug::MissedTimesAllFire) => {
+                    let due_ms =
+                        schedule.calendar().and_then(|calendar| calendar.after(schedule.done_ms));
+                    (due_ms.unwrap_or(now_ms), Some(now_ms))
+                }
+                Some(Due::Now) => (now_ms, Some(now_ms)),
+                Some(Due::Rewind) => (now_ms, None),
+                Some(Due::Later(_)) | None => continue,
+            };
         if backups::schedules::run(&upkeep.admin, &schedule, done_ms, at_ms).await.is_err() {
             return;
         }
@@ -85,15 +86,17 @@ async fn run_schedules(upkeep: &Upkeep) {
 
 fn expired_snapshots(upkeep: &Upkeep, rounds: &mut Rounds) -> Vec<Command> {
     let state = upkeep.cluster.state();
-    let has_some = state.backups().schedules().values().any(|it| it.repository.is_none());
+    let has_some =
+        state.backups().schedules().values().any(|schedule| schedule.repository.is_none());
     if !has_some || rounds.tidy_at == Some(state.revision()) {
         return Vec::new();
     }
-    let volumes = state.volumes().filter(|it| it.is_live() && !it.snapshots.is_empty());
-    let single = volumes.flat_map(|it| schedules::expired(&state, it));
+    let volumes = state.volumes().filter(|volume| volume.is_live() && !volume.snapshots.is_empty());
+    let single = volumes.flat_map(|volume| schedules::expired(&state, volume));
     let single = single.map(|snapshot| Command::DeleteSnapshot { snapshot, force: false });
-    let of_snapshots = state.backups().schedules().values().filter(|it| it.repository.is_none());
-    let groups = of_snapshots.flat_map(|it| together::expired(&state, it));
+    let of_snapshots =
+        state.backups().schedules().values().filter(|schedule| schedule.repository.is_none());
+    let groups = of_snapshots.flat_map(|schedule| together::expired(&state, schedule));
     let groups = groups.map(|id| SnapshotGroupCommand::Delete(Delete { id, force: false }).into());
     let commands = Vec::from_iter(single.chain(groups).take(BACKUP_UPKEEP_COMMANDS_MAX));
     rounds.tidy_at = commands.is_empty().then(|| state.revision());
@@ -102,9 +105,10 @@ fn expired_snapshots(upkeep: &Upkeep, rounds: &mut Rounds) -> Vec<Command> {
 
 fn idle_series(upkeep: &Upkeep) -> Vec<Command> {
     let (state, now_ms) = (upkeep.cluster.state(), upkeep.env.wall_ms());
-    let busy = BTreeSet::from_iter(state.backups().open().map(|it| (&it.repository, it.series)));
-    let idle = orphans::checked(&state).filter(|(_, _, it)| {
-        it.visited_ms.abs_diff(now_ms) >= IDLE_MS && !busy.contains(&(&it.repository, it.id))
+    let busy = BTreeSet::from_iter(state.backups().open().map(|job| (&job.repository, job.series)));
+    let idle = orphans::checked(&state).filter(|(_, _, series)| {
+        series.visited_ms.abs_diff(now_ms) >= IDLE_MS
+            && !busy.contains(&(&series.repository, series.id))
     });
     let check = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, name, series)| Job {
         id: backups::new_id(&upkeep.admin),
@@ -122,8 +126,8 @@ fn idle_series(upkeep: &Upkeep) -> Vec<Command> {
 /// The other site goes on until one of these backups has succeeded, so none waits for a schedule.
 fn failed_takeovers(upkeep: &Upkeep) -> Vec<Command> {
     let state = upkeep.cluster.state();
-    let busy = BTreeSet::from_iter(state.backups().open().filter_map(|it| it.volume));
-    let idle = standby::takeovers(&state).filter(|(it, _)| !busy.contains(&it.id.0.into()));
+    let busy = BTreeSet::from_iter(state.backups().open().filter_map(|job| job.volume));
+    let idle = standby::takeovers(&state).filter(|(volume, _)| !busy.contains(&volume.id.0.into()));
     let ask = idle.take(BACKUP_UPKEEP_COMMANDS_MAX).map(|(volume, series)| {
         let job = Job {
             id: backups::new_id(&upkeep.admin),
@@ -142,7 +146,7 @@ fn failed_takeovers(upkeep: &Upkeep) -> Vec<Command> {
 async fn settled_doubt(upkeep: &Upkeep, turn: u64) -> Option<Command> {
     let (job, volume): (Job, Volume) = {
         let state = upkeep.cluster.state();
-        let is_in_doubt = |job: &&Job| job.restore().is_some_and(|it| it.is_in_doubt);
+        let is_in_doubt = |job: &&Job| job.restore().is_some_and(|restore| restore.is_in_doubt);
         let all = Vec::from_iter(state.backups().open().filter(is_in_doubt));
         let job = all[(turn as usize).checked_rem(all.len())?];
         (job.clone(), state.volume(job.volume?.volume())?.clone())
@@ -150,7 +154,7 @@ async fn settled_doubt(upkeep: &Upkeep, turn: u64) -> Option<Command> {
     let asked = timeout(&upkeep.env, LEADER_MAX, restored::ask(&upkeep.groups, &volume));
     let (outcome, problem) = match asked.await?.ok()?.is_restored {
         false => (Outcome::Failed, "the cluster was recovered before it had ended: restore again"),
-        true if job.restore().is_some_and(|it| it.skips_damaged) => (
+        true if job.restore().is_some_and(|restore| restore.skips_damaged) => (
             Outcome::Damaged,
             "the cluster was recovered, and no longer knows which blocks were lost",
         ),

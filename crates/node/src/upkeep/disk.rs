@@ -50,7 +50,7 @@ impl Upkeep {
                 Condition::Sound => is_slow.then_some(Condition::Slow),
                 Condition::Slow => has_recovered.then_some(Condition::Sound),
             };
-            let class = self.admin.disk().class.filter(|&it| pool.disk.class != Some(it));
+            let class = self.admin.disk().class.filter(|&class| pool.disk.class != Some(class));
             let change = class.map(DiskChange::Class).or(found.map(DiskChange::Condition));
             if let Some(change) = change.or(self.new_replica_limit(&pool)) {
                 // A later round tries again.
@@ -66,7 +66,8 @@ impl Upkeep {
         let (state, own) = (self.cluster.state(), self.pool.replicas());
         let mut most = self.pool.budget().replicas;
         if own.len() * 2 >= most {
-            let uncounted = own.iter().filter(|it| state.replica(it.id()).is_none()).count();
+            let uncounted =
+                own.iter().filter(|replica| state.replica(replica.id()).is_none()).count();
             most = most.saturating_sub(uncounted);
         }
         (state.level().has(Feature::ReplicaLimits) && most != pool.disk.replicas_max())

@@ -61,17 +61,19 @@ async fn begin(upkeep: &Upkeep) {
 fn plan(upkeep: &Upkeep) -> Option<(Erased, Vec<Replica>)> {
     let (state, pool) = (upkeep.cluster.state(), upkeep.pool.id());
     let erasures = state.erasures();
-    let due = erasures.volumes().filter(|&it| erasures.due_since(it, pool).is_some());
-    let mut due: BTreeMap<VolumeId, Vec<Replica>> = due.map(|it| (it, Vec::new())).collect();
+    let due = erasures.volumes().filter(|&volume| erasures.due_since(volume, pool).is_some());
+    let mut due: BTreeMap<VolumeId, Vec<Replica>> =
+        due.map(|volume| (volume, Vec::new())).collect();
     if due.is_empty() {
         return None;
     }
     for replica in upkeep.pool.replicas() {
-        due.entry(replica.descriptor().volume).and_modify(|it| it.push(replica));
+        due.entry(replica.descriptor().volume).and_modify(|replicas| replicas.push(replica));
     }
     let mut revision = state.revision();
     due.retain(|&volume, replicas| {
-        let is_ready = replicas.iter().all(|it| needs_no_plain_version(upkeep, &state, it));
+        let is_ready =
+            replicas.iter().all(|replica| needs_no_plain_version(upkeep, &state, replica));
         if !is_ready && let Some(since) = erasures.due_everywhere_since(volume, pool) {
             revision = revision.min(since - 1);
         }
@@ -83,9 +85,9 @@ fn plan(upkeep: &Upkeep) -> Option<(Erased, Vec<Replica>)> {
 
 fn needs_no_plain_version(upkeep: &Upkeep, state: &ClusterState, replica: &Replica) -> bool {
     let member = upkeep.groups.volume_group(replica.group_id());
-    let member = member.filter(|it| it.group().replica().id() == replica.id());
-    let plain_until = member.and_then(|it| it.state().plain_until());
-    plain_until.is_some_and(|it| !replica.may_keep_state_before(it))
+    let member = member.filter(|member| member.group().replica().id() == replica.id());
+    let plain_until = member.and_then(|member| member.state().plain_until());
+    plain_until.is_some_and(|sequence| !replica.may_keep_state_before(sequence))
         && !awaits_end_of_base(upkeep, state, replica)
 }
 
@@ -93,7 +95,9 @@ fn needs_no_plain_version(upkeep: &Upkeep, state: &ClusterState, replica: &Repli
 fn awaits_end_of_base(upkeep: &Upkeep, state: &ClusterState, replica: &Replica) -> bool {
     let descriptor = replica.descriptor();
     let Some(base) = descriptor.base else { return false };
-    let stays = state.snapshot(base.snapshot).is_some_and(|it| it.1.phase == SnapshotPhase::Ready);
-    state.volume(descriptor.volume).is_some_and(|it| it.base().is_some())
+    let stays = state
+        .snapshot(base.snapshot)
+        .is_some_and(|snapshot| snapshot.1.phase == SnapshotPhase::Ready);
+    state.volume(descriptor.volume).is_some_and(|volume| volume.base().is_some())
         || !stays && upkeep.pool.holder_of(&base).is_some()
 }

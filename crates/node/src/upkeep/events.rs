@@ -51,7 +51,9 @@ impl Upkeep {
             self.env.sleep(ROUND).await;
             let now = self.conditions();
             told.retain(|subject, _| now.contains_key(subject));
-            for (subject, &condition) in now.iter().filter(|(key, it)| last.get(*key) == Some(it)) {
+            for (subject, &condition) in
+                now.iter().filter(|(key, condition)| last.get(*key) == Some(condition))
+            {
                 let is_news = told.insert(subject.clone(), condition) != Some(condition);
                 if is_news && self.admin.is_ready() && self.leads_cluster() {
                     recorder.record(&self, format!("{subject} {condition}")).await;
@@ -63,7 +65,7 @@ impl Upkeep {
 
     fn conditions(&self) -> Conditions {
         let (state, mut all) = (self.cluster.state(), Conditions::new());
-        for node in state.nodes().filter(|it| it.state == NodeState::Active) {
+        for node in state.nodes().filter(|node| node.state == NodeState::Active) {
             all.insert(format!("node {}", node.name), self.condition(node));
             for pool in state.pools_on(node.id) {
                 let condition = match pool.state {

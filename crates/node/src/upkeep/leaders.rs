@@ -45,7 +45,7 @@ impl Upkeep {
     /// The groups that are led here, those in use first.
     fn led(&self) -> Vec<Group> {
         let mut led = self.groups.all();
-        led.retain(|it| it.leading_term().is_some());
+        led.retain(|group| group.leading_term().is_some());
         led.sort_by_key(Group::is_asleep);
         led
     }
@@ -64,10 +64,11 @@ impl Upkeep {
     async fn shed_leads(&self, shed: &mut BTreeMap<GroupId, Instant>) {
         shed.retain(|_, at| self.env.now().since(*at) < SHED_PAUSE);
         let mut led = self.led();
-        led.retain(|it| !shed.contains_key(&it.replica().group_id()));
-        self.hand_over_each(&led, |it| self.heir(it).filter(|&to| self.should_lead(to))).await;
-        let given = led.iter().filter(|it| it.leading_term().is_none());
-        shed.extend(given.map(|it| (it.replica().group_id(), self.env.now())));
+        led.retain(|group| !shed.contains_key(&group.replica().group_id()));
+        self.hand_over_each(&led, |group| self.heir(group).filter(|&to| self.should_lead(to)))
+            .await;
+        let given = led.iter().filter(|group| group.leading_term().is_none());
+        shed.extend(given.map(|group| (group.replica().group_id(), self.env.now())));
     }
 
     pub(crate) async fn run_leaders(self: Rc<Self>) {
@@ -85,7 +86,7 @@ impl Upkeep {
             for place in returns.note(self.env.now(), self.presences()) {
                 let all = self.groups.volume_groups().into_iter();
                 let theirs = all.filter(|member| self.owes(member, place));
-                owed.extend(theirs.map(|it| (it.group().replica().group_id(), place)));
+                owed.extend(theirs.map(|member| (member.group().replica().group_id(), place)));
             }
             // A stall counts at once, because the cluster may be unable to record it.
             if self.should_lead(self.groups.place()) && !self.pool.is_stalled() {
@@ -110,34 +111,37 @@ impl Upkeep {
 
     fn presences(&self) -> Vec<(NodeShard, Presence)> {
         let state = self.cluster.state();
-        let pools = state.partners_of(self.pool.id()).filter(|it| it.state != PoolState::Lost);
+        let pools = state.partners_of(self.pool.id()).filter(|pool| pool.state != PoolState::Lost);
         let of = |pool: &Pool| Presence {
             incarnation: pool.incarnation,
             // Formatting opens the pool of shard 0 once, to create the cluster group's replica.
             may_have_restarted: pool.boot_counter > if pool.shard.0 == 0 { 2 } else { 1 },
             may_lead: self.should_lead(pool.place()),
         };
-        pools.map(|it| (it.place(), of(it))).collect()
+        pools.map(|pool| (pool.place(), of(pool))).collect()
     }
 
     /// The other shards that could lead now.
     fn heirs(&self, group: &Group) -> Vec<NodeShard> {
         let (caught_up, members) = (group.caught_up(), group.replica().last_membership());
         let mut others = self.groups.other_members(group);
-        others.retain(|(_, id)| caught_up.contains(id) && members.voter_ids().any(|it| it == id.0));
+        others.retain(|(_, id)| {
+            caught_up.contains(id) && members.voter_ids().any(|voter| voter == id.0)
+        });
         let places = others.into_iter().map(|(place, _)| place);
-        places.filter(|&it| it.node != self.config.node && self.may_lead(it)).collect()
+        places.filter(|&place| place.node != self.config.node && self.may_lead(place)).collect()
     }
 
     fn heir(&self, group: &Group) -> Option<NodeShard> {
         let (mut heirs, member) =
             (self.heirs(group), self.groups.volume_group(group.replica().group_id()));
-        if heirs.iter().any(|&it| self.should_lead(it)) {
-            heirs.retain(|&it| self.should_lead(it));
+        if heirs.iter().any(|&place| self.should_lead(place)) {
+            heirs.retain(|&place| self.should_lead(place));
         }
-        let wanted = member.iter().flat_map(|it| [self.followed_writer(it), self.preferred(it)]);
+        let wanted =
+            member.iter().flat_map(|member| [self.followed_writer(member), self.preferred(member)]);
         let any = self.env.random_u64().checked_rem(heirs.len() as u64)?;
-        let found = wanted.flatten().find_map(|node| heirs.iter().find(|it| it.node == node));
+        let found = wanted.flatten().find_map(|node| heirs.iter().find(|heir| heir.node == node));
         Some(*found.unwrap_or(&heirs[any as usize]))
     }
 
@@ -170,7 +174,7 @@ impl Upkeep {
             if cost >= HAND_OVERS_MAX {
                 return true;
             }
-            let member = self.groups.volume_group(id).filter(|it| self.owes(it, place));
+            let member = self.groups.volume_group(id).filter(|member| self.owes(member, place));
             let Some(member) = member.filter(|_| self.should_lead(place)) else { return false };
             let is_behind = !self.heirs(member.group()).contains(&place);
             if !is_behind {
@@ -215,7 +219,8 @@ impl Upkeep {
                 None if rests => self.groups.recorded_places(id),
                 None => Vec::new(),
             };
-            let is_fit = |it: &NodeShard| it.node != self.config.node && self.may_lead(*it);
+            let is_fit =
+                |place: &NodeShard| place.node != self.config.node && self.may_lead(*place);
             if let Some(leader) = places.into_iter().find(is_fit) {
                 self.hosts.move_paths(id, leader.node).await;
             }

@@ -103,6 +103,6 @@ impl Upkeep {
     }
 
     fn leads_cluster(&self) -> bool {
-        self.cluster.group().is_some_and(|it| self.groups.is_followed(it))
+        self.cluster.group().is_some_and(|group| self.groups.is_followed(group))
     }
 }

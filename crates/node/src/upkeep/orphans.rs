@@ -26,7 +26,7 @@ pub(crate) async fn run_orphans(upkeep: Rc<Upkeep>) {
     loop {
         env.sleep(ROUND).await;
         let repositories = cluster.state().backups().repositories().clone();
-        next.retain(|id, _| repositories.values().any(|it| it == id));
+        next.retain(|id, _| repositories.values().any(|known| known == id));
         for (name, id) in repositories {
             let is_due = next.get(&id).is_none_or(|at| at.is_some_and(|at| at <= env.now()))
                 && cluster.state().level().has(Feature::OrphanSeries)

@@ -54,10 +54,11 @@ impl Upkeep {
                 false => Vec::new(),
             };
             awaited = self.ahead_of_queue(&moves);
-            let to_reduce = moves.iter().filter(|it| rank == 0 && it.turn == Turn::AfterVerifying);
-            self.to_reduce.set(to_reduce.map(|it| it.volume).collect());
-            moves.retain(|it| it.motive != Motive::Asked && it.turn.is_near());
-            watch.seen.is_balancing = moves.iter().any(|it| it.motive == Motive::Balance);
+            let to_reduce =
+                moves.iter().filter(|planned| rank == 0 && planned.turn == Turn::AfterVerifying);
+            self.to_reduce.set(to_reduce.map(|planned| planned.volume).collect());
+            moves.retain(|planned| planned.motive != Motive::Asked && planned.turn.is_near());
+            watch.seen.is_balancing = moves.iter().any(|planned| planned.motive == Motive::Balance);
             let rounds = if rank == 0 && !moves.is_empty() { 1 } else { QUIET_ROUNDS };
             rounds_left = rounds * (1 + self.cluster.state().volumes().count() / VOLUMES_PER_ROUND);
         }
@@ -73,7 +74,8 @@ impl Upkeep {
                 return self.env.sleep(left).await;
             }
             let is_half_done = |state: &ClusterState| {
-                awaited.iter().filter(|&&it| is_changing(state, it)).count() * 2 <= awaited.len()
+                awaited.iter().filter(|&&volume| is_changing(state, volume)).count() * 2
+                    <= awaited.len()
             };
             if self.cluster.until(&self.env, left, is_half_done).await {
                 *awaited = self.ahead_of_queue(&self.plan_and_propose(recorder).await);
@@ -83,69 +85,79 @@ impl Upkeep {
 
     /// The volumes whose moves keep others in the queue, if this node is the first to plan.
     fn ahead_of_queue(&self, moves: &[Move]) -> Vec<VolumeId> {
-        if moves.iter().all(|it| it.turn != Turn::Queued) || self.rank() > 0 {
+        if moves.iter().all(|planned| planned.turn != Turn::Queued) || self.rank() > 0 {
             return Vec::new();
         }
         let state = self.cluster.state();
-        moves.iter().map(|it| it.volume).filter(|&it| is_changing(&state, it)).collect()
+        moves
+            .iter()
+            .map(|planned| planned.volume)
+            .filter(|&volume| is_changing(&state, volume))
+            .collect()
     }
 
     /// The partners that this shard does not hear, and on shard 0 also the nodes.
     fn silent(&self) -> BTreeSet<NodeShard> {
         let (state, mut all) = (self.cluster.state(), linking::partners(&self.groups));
         all.extend(
-            state.nodes().filter(|_| self.shard == ShardId(0)).map(|it| it.id.first_shard()),
+            state.nodes().filter(|_| self.shard == ShardId(0)).map(|node| node.id.first_shard()),
         );
-        all.retain(|&it| !self.links.is_up(it));
+        all.retain(|&place| !self.links.is_up(place));
         all
     }
 
     /// What administrators and failing disks have asked of the planner.
     fn requests(&self) -> (bool, Vec<Duty>, Vec<PoolId>, Vec<Goal>) {
         let state = self.cluster.state();
-        let leaving = state.pools().filter(|it| it.disk.is_leaving());
-        let duties = state.nodes().map(|it| it.duty).collect();
-        let goals = state.volumes().filter(|it| it.has_goal()).map(|it| it.goal).collect();
-        (state.is_planner_paused(), duties, leaving.map(|it| it.id).collect(), goals)
+        let leaving = state.pools().filter(|pool| pool.disk.is_leaving());
+        let duties = state.nodes().map(|node| node.duty).collect();
+        let goals =
+            state.volumes().filter(|volume| volume.has_goal()).map(|volume| volume.goal).collect();
+        (state.is_planner_paused(), duties, leaving.map(|pool| pool.id).collect(), goals)
     }
 
     /// How many nodes with a lower id could plan.
     fn rank(&self) -> usize {
         let state = self.cluster.state();
-        let pools = state.pools().filter(|it| it.shard == ShardId(0) && it.state == PoolState::Ok);
-        pools.filter(|it| it.node < self.config.node && self.admin.is_linked(it.node)).count()
+        let pools =
+            state.pools().filter(|pool| pool.shard == ShardId(0) && pool.state == PoolState::Ok);
+        pools.filter(|pool| pool.node < self.config.node && self.admin.is_linked(pool.node)).count()
     }
 
     /// Whether it is worth asking for reports.
     fn may_have_work(&self, watch: &WatchV1) -> bool {
         let (state, patience) = (self.cluster.state(), self.config.patience);
-        let is_over =
-            |seconds, limit: Option<Duration>| limit.is_some_and(|it| seconds >= it.as_secs());
+        let is_over = |seconds, limit: Option<Duration>| {
+            limit.is_some_and(|limit| seconds >= limit.as_secs())
+        };
         let is_going = |pool: &&Pool| {
             let silence = watch.silent_seconds.get(&pool.node.first_shard().number());
-            let duty = state.node(pool.node).map(|it| it.duty);
+            let duty = state.node(pool.node).map(|node| node.duty);
             matches!(duty, Some(Duty::Draining | Duty::Leaving))
                 || pool.state != PoolState::Ok
                 || pool.disk.is_leaving()
-                || silence.is_some_and(|&it| is_over(it, patience.failed_pool()))
+                || silence.is_some_and(|&seconds| is_over(seconds, patience.failed_pool()))
         };
         let places = BTreeSet::from_iter(state.pools().map(Pool::place)).len();
         let is_due = is_over(watch.settled_seconds, patience.balance())
-            || state.pools().filter(is_going).any(|it| state.replica_count_of(it.id) > 0);
-        let mut movable = state.volumes().filter(|it| it.replicas.len() < places);
+            || state.pools().filter(is_going).any(|pool| state.replica_count_of(pool.id) > 0);
+        let mut movable = state.volumes().filter(|volume| volume.replicas.len() < places);
         let shares_node = |volume: &Volume| {
             let mut nodes = BTreeSet::new();
-            !state.replicas_of(volume.group_id).all(|it| nodes.insert(it.node))
+            !state.replicas_of(volume.group_id).all(|replica| nodes.insert(replica.node))
         };
         let is_moved =
-            |volume: &Volume| volume.change().is_some_and(|it| it.motive != Motive::Asked);
-        let is_awaited =
-            |it: &Replica| it.state == ReplicaState::Creating && self.admin.is_linked(it.node);
+            |volume: &Volume| volume.change().is_some_and(|change| change.motive != Motive::Asked);
+        let is_awaited = |replica: &Replica| {
+            replica.state == ReplicaState::Creating && self.admin.is_linked(replica.node)
+        };
         let lacks_replica = |volume: &Volume| {
             volume.phase == VolumePhase::Ready && state.replicas_of(volume.group_id).any(is_awaited)
         };
         state.volumes().any(Volume::has_goal)
-            || movable.any(|it| is_due || is_moved(it) || shares_node(it) || lacks_replica(it))
+            || movable.any(|volume| {
+                is_due || is_moved(volume) || shares_node(volume) || lacks_replica(volume)
+            })
     }
 
     async fn plan_and_propose(&self, recorder: &mut Recorder) -> Vec<Move> {
@@ -165,7 +177,7 @@ impl Upkeep {
 }
 
 fn is_changing(state: &ClusterState, volume: VolumeId) -> bool {
-    state.volume(volume).is_some_and(|it| it.change().is_some())
+    state.volume(volume).is_some_and(|volume| volume.change().is_some())
 }
 
 fn in_words(state: &ClusterState, one: &Move) -> String {
@@ -179,8 +191,8 @@ fn in_words(state: &ClusterState, one: &Move) -> String {
         );
     }
     let name = |place: NodeShard| {
-        let node = state.node(place.node).map_or("", |it| &it.name);
-        match state.pools_on(place.node).all(|it| it.shard == place.shard) {
+        let node = state.node(place.node).map_or("", |node| &node.name);
+        match state.pools_on(place.node).all(|pool| pool.shard == place.shard) {
             true => node.to_owned(),
             false => format!("{node} ({})", place.shard),
         }

@@ -67,15 +67,16 @@ impl Upkeep {
         let (own, mut caught_up) = (self.links.identity(), self.readiness.caught_up.borrow_mut());
         // An older copy of the state may lack replicas.
         let is_known =
-            seen.state.pool(own.pool).is_some_and(|it| it.incarnation == own.incarnation);
+            seen.state.pool(own.pool).is_some_and(|pool| pool.incarnation == own.incarnation);
         if !is_known && !own.is_stand_in {
             return Err(NotInSync::Pool(self.shard));
         }
         let (now, before) = (self.env.now(), self.readiness.leaderless.take());
         let mut behind = Vec::new();
-        for volume in seen.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
-            let is_here = |it: &&Replica| {
-                it.pool == own.pool || own.is_stand_in && seen.state.place_of(it) == own.place()
+        for volume in seen.state.volumes().filter(|volume| volume.phase == VolumePhase::Ready) {
+            let is_here = |replica: &&Replica| {
+                replica.pool == own.pool
+                    || own.is_stand_in && seen.state.place_of(replica) == own.place()
             };
             let Some(replica) = seen.counted(volume).find(is_here) else { continue };
             caught_up.extend(seen.is_good(replica).then_some(volume.group_id));
@@ -88,7 +89,8 @@ impl Upkeep {
                 behind.push(volume);
             }
         }
-        let votes = own.member.is_some() && seen.state.node(own.node).is_some_and(|it| it.votes);
+        let votes =
+            own.member.is_some() && seen.state.node(own.node).is_some_and(|node| node.votes);
         match behind.first() {
             Some(first) => Err(NotInSync::Replicas { count: behind.len(), first: handle(first) }),
             None if votes && !seen.is_member_in_sync(own.node) => Err(NotInSync::Voter),
@@ -101,7 +103,9 @@ impl Upkeep {
             self.config.nvme_listen.is_some() && self.env.now().since(self.opened) < PATHS_MAX;
         let all = self.groups.volume_groups();
         let mut written = all.iter().filter(|member| member.state().writer().is_some());
-        match may_come && written.any(|it| !self.hosts.has_path(it.group().replica().group_id())) {
+        match may_come
+            && written.any(|member| !self.hosts.has_path(member.group().replica().group_id()))
+        {
             true => Err(NotInSync::Paths),
             false => Ok(()),
         }

@@ -45,7 +45,9 @@ impl Upkeep {
             resting.retain(|_, until| *until > start);
             let next = self.to_reduce.take().into_iter().find(|id| !resting.contains_key(id));
             let volume = next.and_then(|id| self.cluster.state().volume(id).cloned());
-            let Some((count, volume)) = volume.and_then(|it| Some((it.goal.replicas?, it))) else {
+            let Some((count, volume)) =
+                volume.and_then(|volume| Some((volume.goal.replicas?, volume)))
+            else {
                 continue;
             };
             let what = match reduce(&self, &volume, count).await {
@@ -61,7 +63,8 @@ impl Upkeep {
 
 async fn reduce(upkeep: &Upkeep, volume: &Volume, count: u32) -> Result<(), Obstacle> {
     let admin = &upkeep.admin;
-    let is_same = |it: &&Volume| (it.goal, &it.replicas) == (volume.goal, &volume.replicas);
+    let is_same =
+        |current: &&Volume| (current.goal, &current.replicas) == (volume.goal, &volume.replicas);
     let mut next = (!upkeep.env.is_planted(PlantedBug::ReducedUnverified)).then_some(0);
     while let Some(from) = next {
         let found = admin.verify_volume(&volume.id.to_string(), from).await?;

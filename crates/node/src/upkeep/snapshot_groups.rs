@@ -32,7 +32,7 @@ pub(super) struct Rounds {
 
 pub(super) async fn round(upkeep: &Upkeep, Rounds { pending, owed }: &mut Rounds) {
     let state = upkeep.cluster.state().clone();
-    let owing = state.backups().schedules().values().filter(|it| it.owes_group());
+    let owing = state.backups().schedules().values().filter(|schedule| schedule.owes_group());
     let mut running = std::mem::take(owed);
     for schedule in owing.filter(|_| upkeep.leads_cluster()) {
         let (key, env) = ((schedule.name.clone(), schedule.revision), &upkeep.env);
@@ -42,7 +42,7 @@ pub(super) async fn round(upkeep: &Upkeep, Rounds { pending, owed }: &mut Rounds
     }
     drop(running);
     let counted = |id| (id, pending.get(&id).map_or(1, |rounds| rounds.saturating_add(1)));
-    *pending = state.snapshot_groups().pending().map(|it| counted(it.id)).collect();
+    *pending = state.snapshot_groups().pending().map(|id| counted(id.id)).collect();
     for (&id, _) in pending.iter().filter(|(_, rounds)| **rounds > PENDING_ROUNDS) {
         let abandon = SnapshotGroupCommand::Abandon(id).into();
         if !upkeep.leads_cluster() || upkeep.cluster.propose(&abandon).await.is_err() {

@@ -48,8 +48,11 @@ impl Upkeep {
 }
 
 fn due(state: &ClusterState, later: &BTreeMap<VolumeId, Instant>) -> Vec<Volume> {
-    let follows = |it: &&Volume| it.is_live() && it.following().is_some_and(|it| !it.is_in_doubt);
-    let is_due =
-        |it: &&Volume| !later.contains_key(&it.id) && standby::job_of(state, it.id).is_none();
+    let follows = |volume: &&Volume| {
+        volume.is_live() && volume.following().is_some_and(|standby| !standby.is_in_doubt)
+    };
+    let is_due = |volume: &&Volume| {
+        !later.contains_key(&volume.id) && standby::job_of(state, volume.id).is_none()
+    };
     state.volumes().filter(follows).filter(is_due).cloned().collect()
 }

@@ -33,7 +33,7 @@ pub(super) struct TrashClock {
 impl Upkeep {
     /// How many seconds each volume in the trash has left. Ask shard 0.
     pub fn trash_seconds_left(&self) -> BTreeMap<VolumeId, u64> {
-        uncounted(self).into_iter().map(|(it, left)| (it.volume, left)).collect()
+        uncounted(self).into_iter().map(|(elapsed, left)| (elapsed.volume, left)).collect()
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn round(upkeep: &Upkeep, recorder: &mut Recorder) {
     tick(upkeep);
     let mut due = uncounted(upkeep);
     // Once one time is long, all go with it, so that many volumes share a command.
-    let are_all_due = due.iter().any(|(it, _)| it.seconds >= COUNT_SECONDS);
+    let are_all_due = due.iter().any(|(elapsed, _)| elapsed.seconds >= COUNT_SECONDS);
     due.retain(|&(_, left)| are_all_due || left == 0);
     for some in
         due.chunks(TRASH_COUNTS_MAX).filter(|_| upkeep.admin.is_ready() && upkeep.leads_cluster())
@@ -54,9 +54,9 @@ pub(super) async fn round(upkeep: &Upkeep, recorder: &mut Recorder) {
 async fn commit(upkeep: &Upkeep, due: &[(Elapsed, u64)], recorder: &mut Recorder) {
     let named = |id| Some((id, upkeep.cluster.state().volume(id)?.name.clone()));
     let over = Vec::from_iter(
-        due.iter().filter(|(_, left)| *left == 0).filter_map(|(it, _)| named(it.volume)),
+        due.iter().filter(|(_, left)| *left == 0).filter_map(|(elapsed, _)| named(elapsed.volume)),
     );
-    let count = TrashCommand::Count(due.iter().map(|&(it, _)| it).collect());
+    let count = TrashCommand::Count(due.iter().map(|&(elapsed, _)| elapsed).collect());
     // The next round tries again.
     let _ = upkeep.cluster.propose(&Command::Trash(count)).await;
     for (id, name) in over {
@@ -98,7 +98,7 @@ fn uncounted(upkeep: &Upkeep) -> Vec<(Elapsed, u64)> {
     let (clock, state) = (upkeep.trash_clock.borrow(), upkeep.cluster.state());
     let of = |volume, Trashed { counted_at, left_seconds, .. }| {
         let seconds =
-            clock.since.get(&counted_at).map_or(0, |&it| clock.seconds.saturating_sub(it));
+            clock.since.get(&counted_at).map_or(0, |&since| clock.seconds.saturating_sub(since));
         (Elapsed { volume, counted_at, seconds }, left_seconds.saturating_sub(seconds))
     };
     trash::contents(&state).map(|(volume, trashed)| of(volume.id, trashed)).collect()

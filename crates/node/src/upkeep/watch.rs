@@ -19,9 +19,11 @@ impl Watch {
     pub(super) fn tick(&mut self, state: &ClusterState, silent: impl Iterator<Item = NodeShard>) {
         let before = std::mem::take(&mut self.seen.silent_seconds);
         let numbers = silent.map(NodeShard::number);
-        self.seen.silent_seconds =
-            numbers.map(|it| (it, before.get(&it).map_or(0, |seconds| seconds + 1))).collect();
-        let now = state.nodes().map(|it| (it.id, domains::of(it).map(str::to_owned))).collect();
+        self.seen.silent_seconds = numbers
+            .map(|number| (number, before.get(&number).map_or(0, |seconds| seconds + 1)))
+            .collect();
+        let now =
+            state.nodes().map(|node| (node.id, domains::of(node).map(str::to_owned))).collect();
         let is_same = std::mem::replace(&mut self.domains, now) == self.domains;
         self.seen.settled_seconds = if is_same { self.seen.settled_seconds + 1 } else { 0 };
     }

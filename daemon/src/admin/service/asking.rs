@@ -99,7 +99,7 @@ impl Service {
     /// The cluster's status, with the time at which each reason first appeared.
     pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
         let watcher = self.watcher.clone();
-        Ok(self.status_report().await?.study(move |mut it| watcher.status(&mut it)).await)
+        Ok(self.status_report().await?.study(move |mut seen| watcher.status(&mut seen)).await)
     }
 
     pub(super) async fn status_report(&self) -> Result<StatusReport, Status> {

@@ -56,7 +56,7 @@ impl Backups for Service {
     ) -> Answered<api::JobResponse> {
         let api::CreateBackupRequest { request_id: id, source, repository, new_series } =
             request.get_ref().clone();
-        let (of, source) = match source.and_then(|it| it.source) {
+        let (of, source) = match source.and_then(|source| source.source) {
             Some(Source::Volume(it)) => (it.clone(), CloneSource::Volume(it)),
             Some(Source::Snapshot(it)) => (it.clone(), CloneSource::Snapshot(it)),
             None => return Err(Status::invalid_argument("name a volume or a snapshot to back up")),
@@ -208,7 +208,9 @@ impl Backups for Service {
             request.into_inner().name,
         );
         let existed = ask(self, async move |admin| backups::forget(admin, &name).await).await;
-        Ok(Response::new(api::ExistedResponse { existed: change.came_to_if(existed, |it| *it)? }))
+        Ok(Response::new(api::ExistedResponse {
+            existed: change.came_to_if(existed, |existed| *existed)?,
+        }))
     }
 
     async fn list_jobs(
@@ -219,7 +221,7 @@ impl Backups for Service {
             Ok(jobs::shown(admin, admin.cluster_state().backups().jobs().cloned()))
         };
         let mut jobs = ask(self, list).await?;
-        jobs.sort_unstable_by_key(|it| it.number);
+        jobs.sort_unstable_by_key(|job| job.number);
         Ok(Response::new(api::ListJobsResponse { jobs }))
     }
 
@@ -265,7 +267,7 @@ impl Backups for Service {
                 .backups()
                 .schedules()
                 .values()
-                .map(|it| shown(admin, it))
+                .map(|schedule| shown(admin, schedule))
                 .collect())
         };
         Ok(Response::new(api::ListSchedulesResponse { schedules: ask(self, list).await? }))
@@ -280,7 +282,9 @@ impl Backups for Service {
             request.into_inner().name,
         );
         let existed = ask(self, async move |admin| schedules::delete(admin, &name).await).await;
-        Ok(Response::new(api::ExistedResponse { existed: change.came_to_if(existed, |it| *it)? }))
+        Ok(Response::new(api::ExistedResponse {
+            existed: change.came_to_if(existed, |existed| *existed)?,
+        }))
     }
 
     async fn run_schedule(

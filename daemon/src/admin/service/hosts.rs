@@ -26,7 +26,8 @@ fn is_leased(volume: &Volume, host: &str) -> bool {
 }
 
 fn is_copy(state: &ClusterState, volume: &Volume, host: &str) -> bool {
-    api_origin(state, volume).is_some_and(|it| volume.name == replay_copy(&it.volume_id, host))
+    api_origin(state, volume)
+        .is_some_and(|origin| volume.name == replay_copy(&origin.volume_id, host))
 }
 
 /// Whether the sender is no host, or `allows` it. Only a refusal needs the cluster's newest state,
@@ -60,7 +61,9 @@ pub(super) async fn sees(
 ) -> Result<bool, Status> {
     let id = volume.id;
     is_allowed(service, Visitor::of(request), move |state, host, _| {
-        state.volume(id).is_some_and(|it| is_leased(it, host) || is_copy(state, it, host))
+        state
+            .volume(id)
+            .is_some_and(|volume| is_leased(volume, host) || is_copy(state, volume, host))
     })
     .await
 }
@@ -84,7 +87,7 @@ pub(super) async fn check_clone(
             return false;
         };
         let (name, is_own) =
-            (replay_copy(id, host), by_id(state, id).is_some_and(|it| is_leased(it, host)));
+            (replay_copy(id, host), by_id(state, id).is_some_and(|volume| is_leased(volume, host)));
         is_own && asked == api::CreateVolumeRequest { name, source, ..Default::default() }
     };
     let is_allowed = is_allowed(service, visitor, allows).await?;
@@ -105,7 +108,7 @@ pub(super) async fn check_copy(
             is_newest && uuid::Uuid::try_parse(&id).is_ok() && state.find_any_volume(&id).is_none()
         };
         holder.as_ref().is_none_or(|holder| holder == host)
-            && by_id(state, &id).map_or_else(is_gone, |it| is_copy(state, it, host))
+            && by_id(state, &id).map_or_else(is_gone, |volume| is_copy(state, volume, host))
     };
     let is_allowed = is_allowed(service, visitor, allows).await?;
     is_allowed.ok_or_else(|| refuse(visitor, "lease and delete only its replay copies"))
@@ -129,8 +132,9 @@ pub(super) async fn check_lease(
 ) -> Result<(), Status> {
     let id = id.to_owned();
     let allows = move |state: &ClusterState, host: &str, _| {
-        let mut leases = by_id(state, &id).into_iter().flat_map(|it| &it.leases);
-        leases.any(|it| it.host == host && epoch.is_none_or(|epoch| it.epoch.get() == epoch))
+        let mut leases = by_id(state, &id).into_iter().flat_map(|volume| &volume.leases);
+        leases
+            .any(|lease| lease.host == host && epoch.is_none_or(|epoch| lease.epoch.get() == epoch))
     };
     if is_allowed(service, visitor, allows).await? {
         return Ok(());
@@ -148,9 +152,10 @@ pub(super) async fn status(
     let Some(host) = visitor.caller.host().map(str::to_owned) else { return Ok(status) };
     let own = service.ask(async move |node: Node| {
         let (state, mut objects) = (node.admin().cluster_state(), BTreeSet::new());
-        for volume in state.volumes().filter(|it| is_leased(it, &host)) {
+        for volume in state.volumes().filter(|volume| is_leased(volume, &host)) {
             objects.insert(volume.name.clone());
-            objects.extend(state.replicas_of(volume.group_id).map(|it| it.pool.to_string()));
+            objects
+                .extend(state.replicas_of(volume.group_id).map(|replica| replica.pool.to_string()));
         }
         objects
     });

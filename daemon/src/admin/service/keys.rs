@@ -50,7 +50,7 @@ pub(super) async fn before_creation(
 pub(super) async fn list(service: &Service, brief: bool) -> Result<api::ListKeysResponse, Status> {
     service.check_has_joined().await?;
     let seen = service.status_report_of(if brief { Cover::NODE } else { Cover::All }).await?;
-    Ok(seen.study(|it| status::keys::list(&it)).await)
+    Ok(seen.study(|seen| status::keys::list(&seen)).await)
 }
 
 pub(super) async fn confirm(
@@ -87,8 +87,9 @@ pub(super) async fn rewrap(
     let done = async {
         let (key, end) = (adopt(service, &name).await?, Instant::now() + REWRAP_CALL);
         let seen = service.status_report().await?;
-        let old = wrapped_before(&seen, &key).into_iter().filter(|it| it.group_id.0 >= from);
-        let old = Vec::from_iter(old.map(|it| (it.group_id.0, it.id)));
+        let old =
+            wrapped_before(&seen, &key).into_iter().filter(|volume| volume.group_id.0 >= from);
+        let old = Vec::from_iter(old.map(|volume| (volume.group_id.0, volume.id)));
         for (nth, some) in old.chunks(REWRAPS_MAX).enumerate() {
             if nth > 0 && Instant::now() > end {
                 return Ok(api::RewrapKeyResponse { version: key.version, next: Some(some[0].0) });
@@ -110,7 +111,7 @@ pub(super) async fn rekey(
     check_is_for_volumes(&key)?;
     let change = service.event(&request, "rekey volume", &volume);
     let rekey = async move |node: Node| {
-        let key = Some(&*key).filter(|it| !it.is_empty());
+        let key = Some(&*key).filter(|key| !key.is_empty());
         keys::rekey(node.admin(), &volume, key).await.map_err(errors::status)
     };
     let volume = change.came_to(service.ask(rekey).await.flatten())?;

@@ -19,7 +19,7 @@ pub(super) async fn remove_node(
         let id = service.ask(async move |node| nodes::find(&node, &name).await).await??;
         let seen = match dead {
             true => Some(
-                service.status_report_after(|it| nodes::waits_for_election(it, id)).await?.seen,
+                service.status_report_after(|seen| nodes::waits_for_election(seen, id)).await?.seen,
             ),
             false => None,
         };
@@ -34,8 +34,9 @@ pub(super) async fn replace_pool(
 ) -> Result<Response<api::ReplacePoolResponse>, Status> {
     let api::ReplacePoolRequest { node, force, reason, .. } = request.get_ref();
     let what = if *force { "abandon pool by force" } else { "abandon pool" };
-    let status_report =
-        service.status_report_after(|it| pools::waits_for_election(it, request.get_ref())).await?;
+    let status_report = service
+        .status_report_after(|seen| pools::waits_for_election(seen, request.get_ref()))
+        .await?;
     let asked = pools::to_replace(&status_report, request.get_ref());
     let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
     let change = service.event(&request, what, format!("{pool} of {node}").trim());
@@ -63,8 +64,9 @@ pub(super) async fn level(
             // The error lists the nodes, because `node list` is refused during a migration.
             let find = |name: &String| {
                 let state = node.admin().cluster_state();
-                state.find_node(name).map(|it| it.id).ok_or_else(|| {
-                    let known = Vec::from_iter(state.nodes().map(|it| it.name.as_str())).join(", ");
+                state.find_node(name).map(|node| node.id).ok_or_else(|| {
+                    let known =
+                        Vec::from_iter(state.nodes().map(|node| node.name.as_str())).join(", ");
                     Status::not_found(format!("there is no node {name:?}: the nodes are {known}"))
                 })
             };

@@ -63,7 +63,7 @@ pub(super) async fn release(
         shard.ask(|node| leases::release(node, volume, request)).await.map_err(unavailable)?
     };
     let released = released.await;
-    change.came_to_if(released, |it| it.released).map(Response::new)
+    change.came_to_if(released, |response| response.released).map(Response::new)
 }
 
 pub(super) async fn set_content(
@@ -80,7 +80,9 @@ pub(super) async fn set_content(
         shard.ask(|node| leases::set_content(node, volume, request)).await.map_err(unavailable)?
     };
     match change {
-        Some(change) => change.came_to_if(answered.await, |it| !it.refused).map(Response::new),
+        Some(change) => {
+            change.came_to_if(answered.await, |response| !response.refused).map(Response::new)
+        }
         None => answered.await.map(Response::new),
     }
 }

@@ -26,7 +26,8 @@ pub(super) async fn accept(
         let seen = node.admin().observe(Cover::All).await;
         let of = seen.state.find_node(&name).ok_or_else(|| node_unknown(&name))?.id;
         let groups = node.admin().accept_loss(&seen, of, &reason).await.map_err(status)?;
-        let is_of_map = |id: &GroupId| seen.unloaded().any(|(at, it)| (at.node, it) == (of, *id));
+        let is_of_map =
+            |id: &GroupId| seen.unloaded().any(|(at, group)| (at.node, group) == (of, *id));
         let names = |of_maps: bool| {
             let ids = groups.iter().filter(|id| is_of_map(id) == of_maps);
             ids.filter_map(|&id| seen.state.volume_of_group(id)).map(handle).collect()
@@ -34,6 +35,7 @@ pub(super) async fn accept(
         let cluster_group = groups.contains(&GroupId::CLUSTER);
         Ok(api::AcceptLossResponse { volumes: names(false), cluster_group, maps: names(true) })
     };
-    let has_changed = |it: &api::AcceptLossResponse| *it != api::AcceptLossResponse::default();
+    let has_changed =
+        |response: &api::AcceptLossResponse| *response != api::AcceptLossResponse::default();
     change.came_to_if(service.ask(accept).await.flatten(), has_changed)
 }

@@ -80,16 +80,18 @@ pub(super) fn wanted(
         return Err(status(refusal.into()));
     }
     let mut moves = seen.moves();
-    moves.retain(|it| drained.is_none_or(|node| it.places(&seen.state).any(|it| it.node == node)));
+    moves.retain(|planned| {
+        drained.is_none_or(|node| planned.places(&seen.state).any(|place| place.node == node))
+    });
     let pool = retired.and_then(|id| seen.state.pool(id));
-    moves.retain(|it| pool.is_none_or(|pool| it.concerns(&seen.state, pool)));
+    moves.retain(|planned| pool.is_none_or(|pool| planned.concerns(&seen.state, pool)));
     if !request.volume.is_empty() {
         let own = seen
             .state
             .find_any_volume(&request.volume)
             .ok_or_else(|| volume_unknown(&request.volume))?;
-        let chain = || std::iter::successors(Some(own), |it| source_of(&seen.state, it));
-        moves.retain(|one| chain().any(|it| it.id == one.volume));
+        let chain = || std::iter::successors(Some(own), |volume| source_of(&seen.state, volume));
+        moves.retain(|one| chain().any(|volume| volume.id == one.volume));
     }
     Ok(seen.plan(&moves))
 }

@@ -37,7 +37,7 @@ fn shown(admin: &Admin, it: NamedBackup) -> api::NamedBackup {
         time_ms: it.time_ms,
         size_bytes: it.size_bytes,
         ready: outcome == Some(Outcome::Done),
-        failed: outcome.is_some_and(|it| it != Outcome::Done),
+        failed: outcome.is_some_and(|outcome| outcome != Outcome::Done),
         problem,
     }
 }
@@ -87,5 +87,5 @@ pub(super) async fn delete(
     let handle = handle(&request)?;
     let change = service.event(&request, "delete backups", &handle.to_string());
     let existed = patiently(service, async move |admin| named::delete(admin, handle).await).await;
-    Ok(api::ExistedResponse { existed: change.came_to_if(existed, |it| *it)? })
+    Ok(api::ExistedResponse { existed: change.came_to_if(existed, |existed| *existed)? })
 }

@@ -32,7 +32,7 @@ pub(super) async fn mute(
     request: Request<api::MuteStatusRequest>,
 ) -> Result<api::MuteStatusResponse, Status> {
     let api::MuteStatusRequest { code, seconds } = request.get_ref().clone();
-    let is_word = code.bytes().all(|it| it.is_ascii_lowercase() || it == b'-');
+    let is_word = code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
     if !is_word || !(1..=NOTICE_NAME_BYTES_MAX).contains(&code.len()) {
         return Err(Status::invalid_argument(format!(
             "{code:?} is no code: give a REASON of `ballastctl status`, such as pool-nearly-full"

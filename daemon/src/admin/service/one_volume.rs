@@ -73,7 +73,7 @@ pub(super) async fn get(
         return hosts::existence(&found, &name).map(Response::new);
     }
     let status_report = service.status_report_of(replicas::cover_of(&found)).await?;
-    let volume = status_report.state.find_any_volume(&name).filter(|it| it.id == found.id);
+    let volume = status_report.state.find_any_volume(&name).filter(|volume| volume.id == found.id);
     let volume = volume.ok_or_else(|| volume_unknown(&name))?;
     Ok(Response::new(api::GetVolumeResponse {
         volume: Some(with_conditions(&status_report, volume)),
@@ -100,7 +100,7 @@ pub(super) async fn delete(
         shard.ask(check).await.map_err(unavailable)?.map_err(errors::status)?;
         service.ask(|node| volumes::delete(node, request)).await?
     };
-    change.came_to_if(deleted.await, |it| it.deleted)
+    change.came_to_if(deleted.await, |response| response.deleted)
 }
 
 pub(super) async fn modify(

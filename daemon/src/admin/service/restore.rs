@@ -40,7 +40,7 @@ pub(super) async fn begin(
     let (name, named) = (new.name.clone(), asked.backup.clone());
     let known = ask(service, async move |admin| {
         let volume = backups::restored_already(admin, &name, &named).await?;
-        Ok(volume.map(|it| (it, requests::storable(&admin.cluster_state(), once))))
+        Ok(volume.map(|volume| (volume, requests::storable(&admin.cluster_state(), once))))
     });
     let made = match known.await {
         Ok(Some((volume, _))) if asked.standby && volume.following().is_none() => {
@@ -51,7 +51,7 @@ pub(super) async fn begin(
         }
         Ok(Some((volume, once))) => check_same(&volume, &new, asked.plain)
             .and_then(|()| {
-                check_request(&volume, once).map_err(|it| status(Refusal::from(it).into()))
+                check_request(&volume, once).map_err(|error| status(Refusal::from(error).into()))
             })
             .map(|()| (volume, true)),
         Ok(None) => create(service, id, asked, new).await.map(|volume| (volume, false)),
@@ -73,8 +73,8 @@ fn check_same(
     new: &api::CreateVolumeRequest,
     is_plain: bool,
 ) -> Result<(), Status> {
-    let key = volume.encryption.as_ref().map_or("", |it| it.key.as_str());
-    let disks = volume.disks.map_or_default(|it| it.to_string());
+    let key = volume.encryption.as_ref().map_or("", |encryption| encryption.key.as_str());
+    let disks = volume.disks.map_or_default(|class| class.to_string());
     let differences = [
         ("size", ![0, volume.size_bytes].contains(&new.size_bytes)),
         ("number of replicas", ![0, volume.replica_count].contains(&new.replicas)),

@@ -28,16 +28,16 @@ pub(super) async fn get(
         api::NodeSecurity {
             node: node.name.clone(),
             answers: seen.node_report(node.id).is_some(),
-            expires_at_ms: certificate.map(|it| it.expires.saturating_mul(1000)),
+            expires_at_ms: certificate.map(|certificate| certificate.expires.saturating_mul(1000)),
             requires,
             plain_hosts,
-            plain: plain.into_iter().map(|(traffic, it)| (traffic, it.connections)).collect(),
+            plain: plain.into_iter().map(|(traffic, usage)| (traffic, usage.connections)).collect(),
         }
     };
-    let revocation = |(identity, it): (&String, &Revocation)| api::Revocation {
+    let revocation = |(identity, revocation): (&String, &Revocation)| api::Revocation {
         identity: identity.clone(),
-        at_ms: it.at_ms,
-        readmitted_from_ms: it.readmitted_from.map(|second| second.saturating_mul(1000)),
+        at_ms: revocation.at_ms,
+        readmitted_from_ms: revocation.readmitted_from.map(|second| second.saturating_mul(1000)),
     };
     let rules = seen.state.security();
     Ok(api::GetSecurityResponse {
@@ -99,9 +99,10 @@ pub(super) async fn revoke(
 
 async fn check_may_stop(service: &Service, name: &str) -> Result<(), Status> {
     let seen = service.fresh_status_report().await?;
-    let nodes =
-        BTreeSet::from_iter(seen.state.nodes().filter(|it| it.name == name).map(|it| it.id));
-    match nodes.is_empty() || seen.study(move |it| it.shortfalls(&nodes).is_empty()).await {
+    let nodes = BTreeSet::from_iter(
+        seen.state.nodes().filter(|node| node.name == name).map(|node| node.id),
+    );
+    match nodes.is_empty() || seen.study(move |seen| seen.shortfalls(&nodes).is_empty()).await {
         true => Ok(()),
         false => Err(Status::failed_precondition(format!(
             "node/{name} is not revoked, because volumes or the cluster would stop without it: see \
@@ -120,7 +121,8 @@ pub(super) async fn readmit(
     let readmit = async move |node: Node| {
         security::readmit(node.admin(), &identity, since).await.map_err(errors::status)
     };
-    let was_revoked = change.came_to_if(service.ask(readmit).await.flatten(), |it| *it)?;
+    let was_revoked =
+        change.came_to_if(service.ask(readmit).await.flatten(), |was_revoked| *was_revoked)?;
     Ok(api::ReadmitResponse { was_revoked })
 }
 

@@ -24,31 +24,36 @@ type Answered<T> = Result<Response<T>, Status>;
 fn shown(state: &ClusterState, group: &SnapshotGroup) -> api::SnapshotGroup {
     let mut members = Vec::from_iter(group.snapshots(state));
     members.sort_by_key(|(volume, _)| (&volume.name, volume.id));
-    let clones = Clones::of(state, members.iter().map(|(_, it)| *it));
-    let all = group.members.iter().map(|it| it.snapshot.snapshot());
-    let deleted = all.filter(|id| members.iter().all(|(_, it)| it.id != *id));
+    let clones = Clones::of(state, members.iter().map(|(_, snapshot)| *snapshot));
+    let all = group.members.iter().map(|member| member.snapshot.snapshot());
+    let deleted = all.filter(|id| members.iter().all(|(_, snapshot)| snapshot.id != *id));
     api::SnapshotGroup {
         id: group.id.uuid().to_string(),
         name: group.name.clone(),
         created_at_ms: group.created_at_ms,
-        snapshots: members.iter().map(|(volume, it)| clones.snapshot(volume, it)).collect(),
+        snapshots: members
+            .iter()
+            .map(|(volume, snapshot)| clones.snapshot(volume, snapshot))
+            .collect(),
         deleted_snapshot_ids: deleted.map(|id| id.to_string()).collect(),
     }
 }
 
 /// The groups after the one named `after`.
 fn page(state: &ClusterState, after: &str, size: u32) -> api::ListSnapshotGroupsResponse {
-    let mut rest = state.snapshot_groups().listed().skip_while(|it| *it.name <= *after);
+    let mut rest = state.snapshot_groups().listed().skip_while(|group| *group.name <= *after);
     let (mut groups, mut names) = (Vec::new(), 0);
     while (size == 0 || groups.len() < size as usize)
         && names < PAGE_NAMES_MAX
         && let Some(group) = rest.next()
     {
-        let more = group.snapshots(state).map(|(_, it)| it.clones as usize + it.leases.len());
+        let more = group
+            .snapshots(state)
+            .map(|(_, snapshot)| snapshot.clones as usize + snapshot.leases.len());
         names += group.members.len() + more.sum::<usize>();
         groups.push(shown(state, group));
     }
-    let next_page_token = rest.next().and(groups.last()).map(|it| it.name.clone());
+    let next_page_token = rest.next().and(groups.last()).map(|group| group.name.clone());
     api::ListSnapshotGroupsResponse { groups, next_page_token: next_page_token.unwrap_or_default() }
 }
 
@@ -70,7 +75,7 @@ impl SnapshotGroups for Service {
             let group = Some(shown(&admin.cluster_state(), &group));
             Ok(api::CreateSnapshotGroupResponse { group, existed: effort.is_none() })
         });
-        change.came_to_if(created.await, |it| !it.existed).map(Response::new)
+        change.came_to_if(created.await, |response| !response.existed).map(Response::new)
     }
 
     async fn get_snapshot_group(
@@ -117,12 +122,14 @@ impl SnapshotGroups for Service {
         let change = Change::asked(&request, what, &group);
         let deleted = ask(self, async move |admin| {
             let group = snapshot_groups::delete(admin, &group, force).await?;
-            let (state, members) = (admin.cluster_state(), group.iter().flat_map(|it| &it.members));
-            let staying = members.filter_map(|it| Some(state.snapshot(it.snapshot.snapshot())?.1));
+            let (state, members) =
+                (admin.cluster_state(), group.iter().flat_map(|group| &group.members));
+            let staying =
+                members.filter_map(|member| Some(state.snapshot(member.snapshot.snapshot())?.1));
             let clones = Clones::of(&state, staying).all();
             Ok(api::DeleteSnapshotGroupResponse { deleted: group.is_some(), clones })
         });
-        change.came_to_if(deleted.await, |it| it.deleted).map(Response::new)
+        change.came_to_if(deleted.await, |response| response.deleted).map(Response::new)
     }
 }
 
@@ -141,7 +148,7 @@ mod tests {
     /// Adds the group `g-NUMBER` of all volumes.
     fn add_group(state: &mut ClusterState, number: u128) {
         let (id, mut cuts) = (Uuid::from_u128(number).into(), Vec::new());
-        let volumes = state.volumes().map(|it| it.id.0.into()).collect();
+        let volumes = state.volumes().map(|volume| volume.id.0.into()).collect();
         state.apply(SnapshotGroupCommand::Begin(Begin { id, volumes, ..Begin::default() }).into());
         for member in state.snapshot_groups().get(id).unwrap().members.clone() {
             let volume = state.volume(member.volume.volume()).unwrap();
@@ -180,7 +187,7 @@ mod tests {
             let api::ListSnapshotGroupsResponse { groups, next_page_token } =
                 page(&state, after, size);
             assert_eq!((&*groups[0].name, groups.len(), &*next_page_token), (first, count, token));
-            assert!(groups[0].snapshots.is_sorted_by_key(|it| &it.volume));
+            assert!(groups[0].snapshots.is_sorted_by_key(|snapshot| &snapshot.volume));
         }
     }
 }

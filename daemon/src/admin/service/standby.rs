@@ -41,7 +41,7 @@ pub(super) async fn promote(
         Ok((admin.find_volume(&volume)?, job, time_ms))
     });
     let (volume, job, time_ms) = change.came_to_if(step.await, |(_, job, _)| {
-        force || job.as_ref().is_some_and(|it| it.kind == "promote")
+        force || job.as_ref().is_some_and(|job| job.kind == "promote")
     })?;
     Ok(api::PromoteVolumeResponse { volume: Some(service.shown(&volume).await?), job, time_ms })
 }
@@ -57,8 +57,9 @@ pub(super) async fn follow(
     let asked = FollowAsk { volume, backups, is_plain: plain, replaces: replace, max_age_seconds };
     let volume = ask(service, async move |admin| standby::follow(admin, asked).await);
     let volume = change.came_to(volume.await)?;
-    let is_kept = volume.standby().and_then(|it| it.whole).is_some_and(|it| it.is_kept);
-    let kept_as = volume.whole_snapshot().filter(|_| is_kept).map(|it| it.name.clone());
+    let is_kept =
+        volume.standby().and_then(|standby| standby.whole).is_some_and(|whole| whole.is_kept);
+    let kept_as = volume.whole_snapshot().filter(|_| is_kept).map(|snapshot| snapshot.name.clone());
     let volume = Some(service.shown(&volume).await?);
     Ok(api::FollowBackupsResponse { volume, kept_as: kept_as.unwrap_or_default() })
 }

@@ -76,6 +76,7 @@ async fn observe(
         return Err(Status::invalid_argument("no node is named: see `ballastctl node list`"));
     }
     let status_report = service.fresh_status_report().await?;
-    let nodes = names.iter().map(|it| find_node(&status_report, it)).collect::<Result<_, _>>()?;
+    let nodes =
+        names.iter().map(|name| find_node(&status_report, name)).collect::<Result<_, _>>()?;
     Ok((status_report, nodes))
 }

@@ -22,7 +22,7 @@ impl Surveys for Service {
     ) -> Result<Response<api::GetSurveyResponse>, Status> {
         self.check_has_joined().await?;
         let (watcher, caller) = (self.watcher.clone(), &Visitor::of(&request).caller);
-        let found = self.status_report().await?.study(move |it| survey(it, &watcher)).await?;
+        let found = self.status_report().await?.study(move |seen| survey(seen, &watcher)).await?;
         Ok(Response::new(api::GetSurveyResponse {
             caller: caller.to_string(),
             allowed_calls: roles::calls_of(caller.role()).map(str::to_owned).collect(),
@@ -33,26 +33,26 @@ impl Surveys for Service {
 
 fn survey(mut seen: StatusReport, watcher: &Watcher) -> Result<api::GetSurveyResponse, Status> {
     let status = watcher.status(&mut seen);
-    let troubled = BTreeSet::from_iter(status.reasons.iter().map(|it| it.object.clone()));
+    let troubled = BTreeSet::from_iter(status.reasons.iter().map(|reason| reason.object.clone()));
     let brief = |volume| {
         // Conditions are reasons, and finding none again would take as long as all the rest.
         if !troubled.contains(&handle(volume)) && seen.redundancy(volume) == Redundancy::Ok {
             return without_conditions(&seen, volume);
         }
         let mut shown = with_conditions(&seen, volume);
-        shown.conditions.iter_mut().for_each(|it| it.message = String::new());
+        shown.conditions.iter_mut().for_each(|condition| condition.message = String::new());
         shown
     };
-    let rebuilding = seen.state.replicas().filter(|it| seen.rebuild(it).is_some());
+    let rebuilding = seen.state.replicas().filter(|replica| seen.rebuild(replica).is_some());
     let needs = seen.needs().into_iter().map(|(node, (groups, first))| {
         (node.0, api::Need { groups: count(groups), example: first.to_string() })
     });
     let mut survey = api::GetSurveyResponse {
         status: Some(status),
-        nodes: seen.state.nodes().map(|it| seen.node(it)).collect(),
+        nodes: seen.state.nodes().map(|node| seen.node(node)).collect(),
         pools: pools::list(&seen, &api::ListPoolsRequest::default())?.pools,
-        volumes: seen.state.volumes().filter(|it| !it.is_deleted()).map(brief).collect(),
-        rebuilding: rebuilding.map(|it| seen.replica(it)).collect(),
+        volumes: seen.state.volumes().filter(|volume| !volume.is_deleted()).map(brief).collect(),
+        rebuilding: rebuilding.map(|replica| seen.replica(replica)).collect(),
         needed_nodes: needs.collect(),
         ..Default::default()
     };

@@ -22,9 +22,12 @@ pub(super) async fn list(
     let left = service.ask(async |node: Node| node.upkeep().trash_seconds_left()).await?;
     let list = move |seen: StatusReport| {
         let left = BTreeMap::from_iter(left.into_iter().map(|(id, left)| (id.to_string(), left)));
-        let page = volumes::page(&seen, request.get_ref(), |it| it.trashed.is_some())?;
-        let one = |it: api::Volume| {
-            Some(api::TrashedVolume { seconds_left: *left.get(&it.id)?, volume: Some(it) })
+        let page = volumes::page(&seen, request.get_ref(), |volume| volume.trashed.is_some())?;
+        let one = |trashed: api::Volume| {
+            Some(api::TrashedVolume {
+                seconds_left: *left.get(&trashed.id)?,
+                volume: Some(trashed),
+            })
         };
         Ok(api::ListTrashResponse {
             volumes: page.volumes.into_iter().filter_map(one).collect(),
@@ -41,11 +44,11 @@ pub(super) async fn restore(
 ) -> Result<api::RestoreVolumeResponse, Status> {
     let api::RestoreVolumeRequest { volume, name } = request.get_ref().clone();
     let mut change = service.event(&request, "restore volume", format!("{volume} {name}").trim());
-    let (keeps_name, name) = (name.is_empty(), Some(name).filter(|it| !it.is_empty()));
+    let (keeps_name, name) = (name.is_empty(), Some(name).filter(|name| !name.is_empty()));
     let restore =
         async move |node: Node| trash::restore(node.admin(), &volume, name).await.map_err(status);
     let restored = service.ask(restore).await.flatten();
-    restored.iter().filter(|_| keeps_name).for_each(|it| change.name(it));
+    restored.iter().filter(|_| keeps_name).for_each(|volume| change.name(volume));
     let volume = change.came_to(restored)?;
     Ok(api::RestoreVolumeResponse { volume: Some(service.shown(&volume).await?) })
 }
@@ -59,7 +62,7 @@ pub(super) async fn purge(
         let purged = trash::purge(node.admin(), &request.get_ref().volume).await.map_err(status)?;
         Ok(purged.map_or_default(|id| volumes::remains(&node.admin().cluster_state(), id)))
     };
-    change.came_to_if(service.ask(purge).await.flatten(), |it| it.deleted)
+    change.came_to_if(service.ask(purge).await.flatten(), |response| response.deleted)
 }
 
 pub(super) async fn keep_all(

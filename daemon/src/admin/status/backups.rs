@@ -22,17 +22,22 @@ fn degraded(code: &str, object: &str, message: String) -> api::HealthReason {
 
 pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let (state, now_ms) = (&seen.state, seen.wall_ms());
-    reasons
-        .extend(schedules::overdue(state, now_ms).into_iter().map(|it| overdue(state, it, now_ms)));
-    for volume in state.volumes().filter(|it| it.is_live()) {
+    reasons.extend(
+        schedules::overdue(state, now_ms).into_iter().map(|late| overdue(state, late, now_ms)),
+    );
+    for volume in state.volumes().filter(|volume| volume.is_live()) {
         volume.series().iter().for_each(|series| of_series(volume, series, reasons));
     }
-    reasons.extend(orphans::of_no_live_volume(state).filter_map(|it| of_left_series(it.1, it.2)));
+    reasons.extend(
+        orphans::of_no_live_volume(state).filter_map(|orphan| of_left_series(orphan.1, orphan.2)),
+    );
     reasons.extend(standby::behind(state, now_ms).into_iter().map(behind));
     reasons.extend(standby::takeovers(state).map(takeover));
     for node in state.nodes() {
-        let missing = seen.node_report(node.id).map_or_default(|it| &it.zones_missing[..]);
-        for it in state.backups().schedules().values().filter(|it| missing.contains(&it.zone)) {
+        let missing = seen.node_report(node.id).map_or_default(|report| &report.zones_missing[..]);
+        for it in
+            state.backups().schedules().values().filter(|schedule| missing.contains(&schedule.zone))
+        {
             let message = format!(
                 "schedule {} does not run while node {} leads the cluster, because that node lacks \
                  the time zone {}: install or update its package tzdata, and restart it",
@@ -41,7 +46,9 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             reasons.push(degraded("schedule-failing", &it.name, message));
         }
     }
-    for schedule in state.backups().schedules().values().filter(|it| !it.problem.is_empty()) {
+    for schedule in
+        state.backups().schedules().values().filter(|schedule| !schedule.problem.is_empty())
+    {
         let (name, problem) = (&schedule.name, &schedule.problem);
         let what =
             schedule.together.as_ref().map_or("left a volume out", |_| "made no whole group");
@@ -56,9 +63,10 @@ fn overdue(
     now_ms: u64,
 ) -> api::HealthReason {
     let repository = schedule.repository.as_deref().unwrap_or_default();
-    let is_its = |it: &&Job| it.repository == repository && it.volume == Some(volume.id.0.into());
-    let series = volume.series().iter().find(|it| it.repository == repository);
-    let why = match (state.backups().open().find(is_its), series.map(|it| &it.problem)) {
+    let is_its =
+        |job: &&Job| job.repository == repository && job.volume == Some(volume.id.0.into());
+    let series = volume.series().iter().find(|series| series.repository == repository);
+    let why = match (state.backups().open().find(is_its), series.map(|series| &series.problem)) {
         (Some(Job { number, problem, .. }), _) if !problem.is_empty() => {
             format!("job {number} waits: {problem}")
         }
@@ -71,8 +79,11 @@ fn overdue(
         }
         (None, _) => format!("`ballastctl schedule run {}` makes one now", schedule.name),
     };
-    let last = good_ms.map_or("no good backup".to_owned(), |it| {
-        format!("no good backup of the last {}", show_seconds(now_ms.saturating_sub(it) / 1000))
+    let last = good_ms.map_or("no good backup".to_owned(), |good_ms| {
+        format!(
+            "no good backup of the last {}",
+            show_seconds(now_ms.saturating_sub(good_ms) / 1000)
+        )
     });
     let message = format!(
         "volume {} has {last} in {repository}, although schedule {} was due; {why}",
@@ -134,7 +145,7 @@ fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReas
         );
         reasons.push(degraded("backup-damaged", name, message));
     }
-    if let Some(test) = series.test.as_ref().filter(|it| !it.problem.is_empty()) {
+    if let Some(test) = series.test.as_ref().filter(|test| !test.problem.is_empty()) {
         let message = format!(
             "the restore test of volume {name} from {repository} has failed, and is repeated after \
              the schedule's next backup: {}",
@@ -147,8 +158,9 @@ fn of_series(volume: &Volume, series: &Series, reasons: &mut Vec<api::HealthReas
 /// Jobs that do not go on, and schedules that volumes name and the cluster lacks.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     let (state, ok) = (&seen.state, api::ClusterHealth::Ok);
-    let served = state.backups().open().filter(|it| it.holder.is_some() || !it.problem.is_empty());
-    let served = BTreeSet::from_iter(served.map(|it| &it.repository));
+    let served =
+        state.backups().open().filter(|job| job.holder.is_some() || !job.problem.is_empty());
+    let served = BTreeSet::from_iter(served.map(|job| &job.repository));
     let waiting = backups::due(state).filter_map(|job| {
         let is_old = seen.wall_ms().saturating_sub(job.asked_ms) > UNTAKEN_MS_MAX;
         let problem = match job.problem.as_str() {
@@ -165,10 +177,10 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
             format!("job {} for {} waits: {problem}", job.number, job.name),
         ))
     });
-    let named = state.volumes().filter(|it| it.is_live());
-    let named =
-        named.flat_map(|volume| volume.profile.schedules.iter().map(move |it| (volume, it)));
-    let lacking = named.filter(|(_, it)| !state.backups().schedules().contains_key(*it)).map(|(volume, name)| {
+    let named = state.volumes().filter(|volume| volume.is_live());
+    let named = named
+        .flat_map(|volume| volume.profile.schedules.iter().map(move |schedule| (volume, schedule)));
+    let lacking = named.filter(|(_, schedule)| !state.backups().schedules().contains_key(*schedule)).map(|(volume, name)| {
         let message = format!(
             "volume {} names the schedule {name}, which does not exist: make it with `ballastctl \
              schedule create {name}`, or drop the name with `schedule delete {name}`",

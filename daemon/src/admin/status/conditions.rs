@@ -26,10 +26,12 @@ pub fn health_of(seen: &StatusReport, volume: &Volume) -> api::VolumeHealth {
 /// The worst effect among a volume's conditions. A volume that serves nothing is unavailable, also
 /// if its data is lost.
 fn health(volume: &Volume, conditions: &[api::VolumeCondition]) -> api::VolumeHealth {
-    let has = |effect| conditions.iter().any(|it| it.effect() == effect);
+    let has = |effect| conditions.iter().any(|condition| condition.effect() == effect);
     if volume.phase_for_users() != VolumePhase::Ready {
         api::VolumeHealth::Unspecified
-    } else if has(Effect::Inaccessible) || conditions.iter().any(|it| it.code == UNAVAILABLE) {
+    } else if has(Effect::Inaccessible)
+        || conditions.iter().any(|condition| condition.code == UNAVAILABLE)
+    {
         api::VolumeHealth::Unavailable
     } else if has(Effect::DataLoss) {
         api::VolumeHealth::DataLoss
@@ -51,10 +53,10 @@ fn conditions(seen: &StatusReport, volume: &Volume) -> Vec<api::VolumeCondition>
 
 /// Data counts as lost only if no replica that is away could have it.
 fn effect(seen: &StatusReport, volume: &Volume, code: &str) -> Effect {
-    let mut kept = seen.counted(volume).filter(|it| it.state != ReplicaState::Lost);
+    let mut kept = seen.counted(volume).filter(|replica| replica.state != ReplicaState::Lost);
     match code {
         UNAVAILABLE if kept.next().is_none() => Effect::DataLoss,
-        "blocks-damaged" if kept.all(|it| seen.report(it).is_some()) => Effect::DataLoss,
+        "blocks-damaged" if kept.all(|replica| seen.report(replica).is_some()) => Effect::DataLoss,
         "map-damaged" if all_maps_are_damaged(seen, volume) => Effect::DataLoss,
         UNAVAILABLE | "write-in-doubt" | "survivor-awaited" | "writes-wait" => Effect::Inaccessible,
         _ => Effect::Degraded,
@@ -76,7 +78,11 @@ mod tests {
         let replica = *seen.state.replicas().next().unwrap();
         let found = |seen: &StatusReport, code: &str| {
             let shown = with_conditions(seen, seen.state.volumes().next().unwrap());
-            shown.conditions.iter().find(|it| it.code == code).map(|it| it.effect())
+            shown
+                .conditions
+                .iter()
+                .find(|condition| condition.code == code)
+                .map(|condition| condition.effect())
         };
         let plain = || ReplicaReportV1 {
             group_id: replica.group_id.0,

@@ -17,14 +17,14 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
     let moves = std::cell::LazyCell::new(|| seen.moves());
     let (mut reasons, mut notes) = (Vec::new(), Vec::new());
     for pool in
-        seen.state.pools().filter(|it| it.state != PoolState::Lost && !seen.is_taken_out(it))
+        seen.state.pools().filter(|pool| pool.state != PoolState::Lost && !seen.is_taken_out(pool))
     {
         let about = |severity, code, message| api::HealthReason {
             node: pool.node.0,
             ..reason(severity, code, &pool.id.to_string(), message)
         };
         let (id, on) = (pool.id, seen.name_of(pool.node));
-        if seen.live_pool(pool).is_some_and(|it| it.disk_stalls) {
+        if seen.live_pool(pool).is_some_and(|report| report.disk_stalls) {
             let message = format!(
                 "the disk of pool {id} of {on} has not answered an operation for several seconds, \
                  so others lead: check the disk and its cable (docs/guide/pools.md)"
@@ -56,8 +56,10 @@ pub fn all(seen: &StatusReport) -> (Vec<api::HealthReason>, Vec<api::HealthReaso
 }
 
 fn progress(seen: &StatusReport, pool: &Pool, moves: &[Move]) -> String {
-    if replicas_in_the_way(&seen.state, pool.node).any(|it| it.pool == pool.id) {
-        return seen.plan(moves.iter().filter(|it| it.concerns(&seen.state, pool))).to_string();
+    if replicas_in_the_way(&seen.state, pool.node).any(|replica| replica.pool == pool.id) {
+        return seen
+            .plan(moves.iter().filter(|planned| planned.concerns(&seen.state, pool)))
+            .to_string();
     }
     // A first pool also has the node's vote.
     match seen.state.is_emptied(pool) {
@@ -69,8 +71,8 @@ fn progress(seen: &StatusReport, pool: &Pool, moves: &[Move]) -> String {
 fn slow(seen: &StatusReport, pool: &Pool) -> Option<String> {
     let (id, on) = (pool.id, seen.name_of(pool.node));
     (pool.disk.condition == Condition::Slow).then(|| {
-        let micros = seen.live_pool(pool).and_then(|it| it.write_micros);
-        let now = micros.map_or_default(|it| format!(" ({} ms now)", it / 1000));
+        let micros = seen.live_pool(pool).and_then(|report| report.write_micros);
+        let now = micros.map_or_default(|micros| format!(" ({} ms now)", micros / 1000));
         format!(
             "within the last hour the disk of pool {id} of {on} stalled, or its writes took much \
              longer than its partners'{now}, so others lead: check the disk, or retire it \
@@ -84,8 +86,8 @@ fn misplaced(seen: &StatusReport, pool: &Pool) -> Option<String> {
     let mut volumes = seen
         .state
         .volumes()
-        .filter(|it| !pool.disk.is_of(it.disks) && !it.goal.moves_to_class)
-        .filter(|it| seen.counted(it).any(|replica| replica.pool == pool.id));
+        .filter(|volume| !pool.disk.is_of(volume.disks) && !volume.goal.moves_to_class)
+        .filter(|volume| seen.counted(volume).any(|replica| replica.pool == pool.id));
     let (first, id, on) = (volumes.next()?, pool.id, seen.name_of(pool.node));
     Some(format!(
         "pool {id} of {on} has replicas that ask for another class of disks ({}), such as that of \
@@ -98,7 +100,7 @@ fn misplaced(seen: &StatusReport, pool: &Pool) -> Option<String> {
 }
 
 fn in_memory(seen: &StatusReport, pool: &Pool) -> Option<String> {
-    let live = seen.live_pool(pool).filter(|it| it.pool_in_memory)?;
+    let live = seen.live_pool(pool).filter(|report| report.pool_in_memory)?;
     let (path, on) = (&live.pool_path, seen.name_of(pool.node));
     Some(format!(
         "pool {path} of {on} lies in memory: all that it acknowledges is gone when its machine \
@@ -107,7 +109,8 @@ fn in_memory(seen: &StatusReport, pool: &Pool) -> Option<String> {
 }
 
 fn grown(seen: &StatusReport, pool: &Pool) -> Option<String> {
-    let live = seen.live_pool(pool).filter(|it| it.pool_unused > 0 || it.pool_outgrown)?;
+    let live =
+        seen.live_pool(pool).filter(|report| report.pool_unused > 0 || report.pool_outgrown)?;
     let (path, on) = (&live.pool_path, seen.name_of(pool.node));
     let what = match live.pool_unused {
         0 => "is larger than its pool can grow: to use all of it, replace the pool".to_owned(),

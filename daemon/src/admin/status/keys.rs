@@ -18,53 +18,56 @@ const EXAMPLES: usize = 3;
 
 /// The replicas of volumes that stay, unless they are lost.
 fn replicas(seen: &StatusReport) -> impl Iterator<Item = (&Volume, &Replica)> {
-    let volumes = seen.state.volumes().filter(|it| it.phase != VolumePhase::Deleting);
+    let volumes = seen.state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
     volumes.flat_map(|volume| {
         let members = seen.with_joining(volume);
-        members.filter(|it| it.state != ReplicaState::Lost).map(move |it| (volume, it))
+        members
+            .filter(|replica| replica.state != ReplicaState::Lost)
+            .map(move |replica| (volume, replica))
     })
 }
 
 /// The volumes that have a replica whose data keys an older version of `key` wraps, by group.
 pub fn wrapped_before<'a>(seen: &'a StatusReport, key: &KeyId) -> Vec<&'a Volume> {
     let is_old = |replica: &Replica| {
-        let used = seen.report(replica).and_then(|it| Some(it.key.as_ref()?.key.id()));
-        used.is_some_and(|it| it.name == key.name && it.version < key.version)
+        let used = seen.report(replica).and_then(|report| Some(report.key.as_ref()?.key.id()));
+        used.is_some_and(|used| used.name == key.name && used.version < key.version)
     };
     let old = replicas(seen).filter(|(_, replica)| is_old(replica));
-    BTreeMap::from_iter(old.map(|(it, _)| (it.group_id, it))).into_values().collect()
+    BTreeMap::from_iter(old.map(|(volume, _)| (volume.group_id, volume))).into_values().collect()
 }
 
 /// Whether only its replicas know that a volume is encrypted, as after a recovery.
 fn is_forgotten(seen: &StatusReport, volume: &Volume) -> bool {
-    let has_key = |replica| seen.report(replica).is_some_and(|it| it.key.is_some());
+    let has_key = |replica| seen.report(replica).is_some_and(|report| report.key.is_some());
     volume.encryption.is_none() && seen.with_joining(volume).any(has_key)
 }
 
 /// The answer to `ListKeys`.
 pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
-    let nodes = seen.state.nodes().filter_map(|it| Some((&it.name, seen.node_report(it.id)?)));
+    let nodes =
+        seen.state.nodes().filter_map(|node| Some((&node.name, seen.node_report(node.id)?)));
     let held: Vec<(&String, Vec<KeyId>)> =
-        nodes.map(|(name, it)| (name, it.keys.iter().map(KeyV1::id).collect())).collect();
-    let in_use = seen.state.keys().values().map(|it| &it.id);
+        nodes.map(|(name, report)| (name, report.keys.iter().map(KeyV1::id).collect())).collect();
+    let in_use = seen.state.keys().values().map(|key| &key.id);
     let known = held.iter().flat_map(|(_, keys)| keys).chain(in_use);
     let mut needs: BTreeMap<KeyId, BTreeSet<String>> =
         known.map(|key| (key.clone(), BTreeSet::new())).collect();
     let mut unheard = Vec::new();
     for (volume, replica) in replicas(seen) {
-        let said = seen.report(replica).and_then(|it| it.key.as_ref());
+        let said = seen.report(replica).and_then(|report| report.key.as_ref());
         if let Some(said) = said {
             needs.entry(said.key.id()).or_default().insert(handle(volume));
         }
         // A key that is asked for may yet be wrapped with any version.
-        let asked = volume.encryption.as_ref().map(|it| it.asked);
+        let asked = volume.encryption.as_ref().map(|encryption| encryption.asked);
         let asked = asked.or_else(|| is_forgotten(seen, volume).then_some(0));
         if asked.is_some_and(|asked| said.is_none_or(|said| said.asked < asked)) {
             unheard.push(seen.name_of(replica.node).to_owned());
         }
     }
-    let reports = seen.state.nodes().flat_map(|it| seen.reports_of(it.id));
-    for kept in reports.flat_map(|it| &it.kept_keys) {
+    let reports = seen.state.nodes().flat_map(|node| seen.reports_of(node.id));
+    for kept in reports.flat_map(|report| &report.kept_keys) {
         let volume = seen.state.volume_of_group(GroupId(kept.group_id));
         let name = volume.map_or_else(|| "the deleted source of a clone".to_owned(), handle);
         needs.entry(kept.key.id()).or_default().insert(name);
@@ -75,13 +78,13 @@ pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
         // A file may hold a needed key under another name.
         let all = needs.iter().filter(|(other, _)| is_same(other)).flat_map(|(_, volumes)| volumes);
         let volumes = BTreeSet::from_iter(all);
-        let used = seen.state.keys().values().find(|it| is_same(&it.id));
+        let used = seen.state.keys().values().find(|key| is_same(&key.id));
         api::Key {
             name: id.name.clone(),
             version: id.version,
             fingerprint: id.fingerprint,
             in_use: used.is_some(),
-            saved: used.is_some_and(|it| it.is_saved),
+            saved: used.is_some_and(|key| key.is_saved),
             missing_on: lacking.map(|(name, _)| (*name).clone()).collect(),
             volumes: count(volumes.len()),
             some_volumes: volumes.into_iter().take(EXAMPLES).cloned().collect(),
@@ -96,23 +99,24 @@ pub fn list(seen: &StatusReport) -> api::ListKeysResponse {
 }
 
 fn problems(seen: &StatusReport) -> impl Iterator<Item = (&String, &String)> {
-    let nodes = seen.state.nodes().filter_map(|it| Some((&it.name, seen.node_report(it.id)?)));
-    nodes.flat_map(|(name, report)| report.key_problems.iter().map(move |it| (name, it)))
+    let nodes =
+        seen.state.nodes().filter_map(|node| Some((&node.name, seen.node_report(node.id)?)));
+    nodes.flat_map(|(name, report)| report.key_problems.iter().map(move |problem| (name, problem)))
 }
 
 /// Adds a reason for each missing key, and for each rekey.
 pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let mut missing: BTreeMap<KeyId, (BTreeSet<NodeId>, BTreeSet<String>)> = BTreeMap::new();
     for (volume, replica) in replicas(seen) {
-        let said = seen.report(replica).and_then(|it| it.key.as_ref());
-        if let Some(said) = said.filter(|it| it.is_missing) {
+        let said = seen.report(replica).and_then(|report| report.key.as_ref());
+        if let Some(said) = said.filter(|said| said.is_missing) {
             let (nodes, volumes) = missing.entry(said.key.id()).or_default();
             nodes.insert(replica.node);
             volumes.insert(handle(volume));
         }
     }
     for (key, (nodes, volumes)) in missing {
-        let nodes = Vec::from_iter(nodes.into_iter().map(|it| seen.name_of(it))).join(", ");
+        let nodes = Vec::from_iter(nodes.into_iter().map(|node| seen.name_of(node))).join(", ");
         let more = if volumes.len() > EXAMPLES { ", ..." } else { "" };
         let some = Vec::from_iter(volumes.into_iter().take(EXAMPLES)).join(", ");
         let message = format!(
@@ -127,7 +131,10 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             message,
         ));
     }
-    let ready = seen.state.volumes().filter(|it| !it.headless && it.phase == VolumePhase::Ready);
+    let ready = seen
+        .state
+        .volumes()
+        .filter(|volume| !volume.headless && volume.phase == VolumePhase::Ready);
     reasons.extend(ready.filter_map(|volume| rekey(seen, volume)));
 }
 
@@ -162,19 +169,20 @@ fn rekey(seen: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
 /// The notes of a status.
 pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     let note = |code, object: &str, message| reason(api::ClusterHealth::Ok, code, object, message);
-    let used = seen.state.volumes().filter_map(|it| Some(&it.encryption.as_ref()?.key));
+    let used = seen.state.volumes().filter_map(|volume| Some(&volume.encryption.as_ref()?.key));
     let used = BTreeSet::from_iter(used).into_iter().filter_map(|name| seen.state.keys().get(name));
-    let unsaved = used.filter(|it| !it.is_saved).map(|it| {
+    let unsaved = used.filter(|key| !key.is_saved).map(|key| {
         let message = format!(
             "without the key {} its volumes are lost: keep a copy of its file away from the nodes, \
              then run `ballastctl key confirm COPY`",
-            it.id
+            key.id
         );
-        note("key-not-saved", &it.id.to_string(), message)
+        note("key-not-saved", &key.id.to_string(), message)
     });
     let unusable = problems(seen)
         .map(|(node, problem)| note("key-unusable", node, format!("node {node}: {problem}")));
-    let forgotten = seen.state.volumes().filter(|it| it.is_live() && is_forgotten(seen, it));
+    let forgotten =
+        seen.state.volumes().filter(|volume| volume.is_live() && is_forgotten(seen, volume));
     let forgotten = forgotten.map(|Volume { name, .. }| {
         let message = format!(
             "a recovery has lost the record that volume {name} is encrypted, and its leader \
@@ -188,10 +196,11 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
 
 /// One note for each pool that has plain data of encrypted volumes, and each reason.
 fn plain_data_notes(seen: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
-    let encrypted = seen.state.volumes().filter(|it| it.encryption.is_some()).map(|it| it.id);
+    let encrypted =
+        seen.state.volumes().filter(|volume| volume.encryption.is_some()).map(|volume| volume.id);
     let mut pools: BTreeMap<_, (u64, Vec<String>)> = BTreeMap::new();
     for id in BTreeSet::from_iter(encrypted.chain(seen.state.erasures().volumes())) {
-        for it in plain_data::of(seen, id).into_iter().flat_map(|it| it.pools) {
+        for it in plain_data::of(seen, id).into_iter().flat_map(|plain| plain.pools) {
             let entry = pools.entry((it.node_name, it.pool_id, it.waits_for));
             let (_, volumes) = entry.or_insert((it.left_bytes, Vec::new()));
             volumes.push(seen.state.volume(id).map_or_else(|| id.to_string(), handle));

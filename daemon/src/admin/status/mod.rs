@@ -148,7 +148,7 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 /// What a node waits for that has never heard from its cluster.
 fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
     let founder = status_report.members.first();
-    match founder.filter(|it| status_report.node_report(it.node).is_none()) {
+    match founder.filter(|contact| status_report.node_report(contact.node).is_none()) {
         Some(Contact { name, .. }) => format!(
             "this node has not joined a cluster yet, and a new cluster waits for {name}, the node with the \
              lowest id: start it"
@@ -165,8 +165,9 @@ fn counts(status_report: &StatusReport) -> api::Counts {
     let living = || state.volumes().filter(|volume| volume.is_live());
     let healths =
         Vec::from_iter(living().map(|volume| conditions::health_of(status_report, volume)));
-    let health =
-        |wanted: api::VolumeHealth| count(healths.iter().filter(|it| **it == wanted).count());
+    let health = |wanted: api::VolumeHealth| {
+        count(healths.iter().filter(|health| **health == wanted).count())
+    };
     let is_missing = |founder: &&Contact| state.node(founder.node).is_none();
     let missing = status_report.members.all().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
@@ -179,7 +180,7 @@ fn counts(status_report: &StatusReport) -> api::Counts {
         nodes_up: count(up),
         pools: count(known),
         pools_ok: count(
-            working().filter(|it| status_report.node_report(it.node).is_some()).count(),
+            working().filter(|pool| status_report.node_report(pool.node).is_some()).count(),
         ),
         volumes: count(shown),
         volumes_ok: health(api::VolumeHealth::Ok),

@@ -23,12 +23,14 @@ pub fn notes(seen: &StatusReport, notes: &mut Vec<api::HealthReason>) {
             notes.extend(repair(seen, node, &moves));
         }
     }
-    let waiting = seen.state.volumes().filter(|it| it.has_goal() && it.change().is_none());
+    let waiting =
+        seen.state.volumes().filter(|volume| volume.has_goal() && volume.change().is_none());
     notes.extend(waiting.filter_map(|volume| goal(seen, volume, &moves)));
 }
 
 fn goal(seen: &StatusReport, volume: &Volume, moves: &[Move]) -> Option<api::HealthReason> {
-    let next = moves.iter().find(|it| (it.volume, it.motive) == (volume.id, Motive::Goal));
+    let next =
+        moves.iter().find(|planned| (planned.volume, planned.motive) == (volume.id, Motive::Goal));
     let api::PlannedMove { volume: name, progress, .. } = seen.plan(next).moves.pop()?;
     let message =
         format!("volume {name} does not have the replicas that were asked for yet: {progress}");
@@ -36,7 +38,7 @@ fn goal(seen: &StatusReport, volume: &Volume, moves: &[Move]) -> Option<api::Hea
 }
 
 fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason {
-    let concerns = |one: &&Move| one.places(&seen.state).any(|it| it.node == node.id);
+    let concerns = |one: &&Move| one.places(&seen.state).any(|place| place.node == node.id);
     let (name, left) = (&node.name, seen.plan(moves.iter().filter(concerns)));
     let message = match roster::replicas_in_the_way(&seen.state, node.id).next() {
         Some(_) => format!("node {name} is being drained; {left}"),
@@ -46,10 +48,11 @@ fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason 
 }
 
 fn repair(seen: &StatusReport, node: &Node, moves: &[Move]) -> Option<api::HealthReason> {
-    let is_own = |one: &&Move| one.from.is_some_and(|it| it.node == node.id);
-    let own = || moves.iter().filter(is_own).filter(|it| it.motive == Motive::Repair);
+    let is_own = |one: &&Move| one.from.is_some_and(|place| place.node == node.id);
+    let own = || moves.iter().filter(is_own).filter(|planned| planned.motive == Motive::Repair);
     // Without a spare pool there is nothing to announce.
-    let first = own().find(|it| !matches!(it.turn, Turn::Held(Hold::NoPlace | Hold::NoLeader)))?;
+    let first = own()
+        .find(|planned| !matches!(planned.turn, Turn::Held(Hold::NoPlace | Hold::NoLeader)))?;
     let when = match &first.turn {
         Turn::Held(early @ Hold::Early(_)) => early.to_string(),
         Turn::Held(_) => "waits".to_owned(),

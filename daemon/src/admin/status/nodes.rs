@@ -53,13 +53,18 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
 pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     // Until it has joined, this node knows nothing about the others.
     let has_joined = status_report.state.node(status_report.own).is_some();
-    let known = status_report.members.all().filter(|it| has_joined || it.node == status_report.own);
+    let known = status_report
+        .members
+        .all()
+        .filter(|contact| has_joined || contact.node == status_report.own);
     for listed in known {
         let (name, id) = (&listed.name, listed.node);
         let (code, message) = match status_report.state.node(id) {
             None if id == status_report.own => {
-                let why =
-                    status_report.members.all().find_map(|it| refusal(status_report, it.node));
+                let why = status_report
+                    .members
+                    .all()
+                    .find_map(|contact| refusal(status_report, contact.node));
                 let why = why.unwrap_or("if that lasts, its log says why");
                 ("node-missing", format!("this node, {name}, has not joined yet: {why}"))
             }
@@ -181,7 +186,10 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
 /// What keeps a leaving node in the cluster, with the remedy.
 pub fn removal_waits_for(state: &ClusterState, node: NodeId) -> String {
     let mut held = roster::replicas_in_the_way(state, node);
-    match held.find_map(|it| state.volume_of_group(it.group_id)).map(|it| (it, handle(it))) {
+    match held
+        .find_map(|replica| state.volume_of_group(replica.group_id))
+        .map(|volume| (volume, handle(volume)))
+    {
         Some((new, volume)) if roster::never_forms_without(state, new, node) => format!(
             "`ballastctl volume delete {volume}`: that volume lost most of its disks before it \
              was ready; for a clone, see `creation-waits` in docs/guide/trouble.md before that"

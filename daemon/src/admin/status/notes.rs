@@ -40,7 +40,9 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
     }
     super::moves::notes(status_report, &mut notes);
     notes.extend(level(status_report));
-    notes.extend(status_report.state.volumes().filter_map(|it| creation_waits(status_report, it)));
+    notes.extend(
+        status_report.state.volumes().filter_map(|volume| creation_waits(status_report, volume)),
+    );
     let now = Provisioning::of(&status_report.state);
     let is_fault = status_report.overcommit_percent.is_some_and(|percent| now.is_beyond(percent));
     if now.is_beyond(100) && !is_fault {
@@ -51,7 +53,8 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
         );
         notes.push(reason(api::ClusterHealth::Ok, "thin-provisioned", "", message));
     }
-    notes.extend(status_report.state.volumes().filter_map(|it| changing(status_report, it)));
+    notes
+        .extend(status_report.state.volumes().filter_map(|volume| changing(status_report, volume)));
     notes.extend(trash_held(status_report));
     super::snapshots::notes(status_report, &mut notes);
     notes
@@ -59,7 +62,7 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
 
 /// Nothing else would tell why such a pool does not get the space of a deleted snapshot back.
 fn stray_clones(seen: &StatusReport, node: &Node) -> Option<api::HealthReason> {
-    let mut strays = seen.reports_of(node.id).flat_map(|it| &it.stray_clones);
+    let mut strays = seen.reports_of(node.id).flat_map(|report| &report.stray_clones);
     let (replica, clone) = strays.next()?;
     let more = Some(strays.count()).filter(|more| *more > 0);
     let message = format!(
@@ -74,8 +77,11 @@ fn stray_clones(seen: &StatusReport, node: &Node) -> Option<api::HealthReason> {
 
 /// A full pool never empties the trash, so whoever looks for space must hear of it.
 fn trash_held(seen: &StatusReport) -> Option<api::HealthReason> {
-    let held = |it: &Volume| Some(seen.measured_by(it)?.used_bytes? * u64::from(it.replica_count));
-    let each = Vec::from_iter(trash::contents(&seen.state).map(|(it, _)| held(it).unwrap_or(0)));
+    let held = |volume: &Volume| {
+        Some(seen.measured_by(volume)?.used_bytes? * u64::from(volume.replica_count))
+    };
+    let each =
+        Vec::from_iter(trash::contents(&seen.state).map(|(volume, _)| held(volume).unwrap_or(0)));
     let message = format!(
         "the trash holds deleted volumes ({}) with {} on all pools: see `ballastctl trash list`; \
          `trash purge` frees their space",
@@ -100,11 +106,11 @@ fn creation_waits(status_report: &StatusReport, volume: &Volume) -> Option<api::
     if volume.phase != VolumePhase::Creating {
         return None;
     }
-    let is_missing = |it: &&Replica| {
-        it.state == ReplicaState::Lost || status_report.node_report(it.node).is_none()
+    let is_missing = |replica: &&Replica| {
+        replica.state == ReplicaState::Lost || status_report.node_report(replica.node).is_none()
     };
     let missing = status_report.counted(volume).filter(is_missing);
-    let nodes = Vec::from_iter(missing.map(|it| status_report.name_of(it.node)));
+    let nodes = Vec::from_iter(missing.map(|replica| status_report.name_of(replica.node)));
     let name = handle(volume);
     let message = format!(
         "the new volume {name} waits for {}: if that does not return with its disk, delete the \

@@ -31,7 +31,7 @@ mod tests {
         let onsets = Onsets::default();
         let at = |now_ms, objects: &[&str]| -> Vec<u64> {
             let about =
-                |it: &&str| api::HealthReason { object: (*it).into(), ..Default::default() };
+                |name: &&str| api::HealthReason { object: (*name).into(), ..Default::default() };
             let reasons = objects.iter().map(about).collect();
             let mut status = api::GetStatusResponse { reasons, ..Default::default() };
             onsets.date(&mut status, now_ms);

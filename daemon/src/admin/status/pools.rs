@@ -20,8 +20,9 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
     let mut left = Vec::new();
     for volume in status_report.state.volumes() {
         let all: Vec<&Replica> = status_report.counted(volume).collect();
-        let is_lost = |it: &&&Replica| it.state == ReplicaState::Lost;
-        if !all.iter().any(|it| it.pool == pool.id && it.state == ReplicaState::Lost) {
+        let is_lost = |replica: &&&Replica| replica.state == ReplicaState::Lost;
+        if !all.iter().any(|replica| replica.pool == pool.id && replica.state == ReplicaState::Lost)
+        {
             continue;
         }
         match all.iter().filter(is_lost).count() {
@@ -125,8 +126,8 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
 
 fn failed(status_report: &StatusReport, pool: &Pool) -> String {
     let (id, on, shard) = (pool.id, status_report.name_of(pool.node), pool.shard);
-    let why = status_report.shard_report(pool.place()).filter(|it| it.is_stand_in);
-    let why = why.map_or_default(|it| format!(" ({})", it.pool_failure));
+    let why = status_report.shard_report(pool.place()).filter(|report| report.is_stand_in);
+    let why = why.map_or_default(|report| format!(" ({})", report.pool_failure));
     match status_report.is_silent(pool) && pool.state == PoolState::Ok {
         true => format!(
             "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
@@ -143,12 +144,15 @@ fn failed(status_report: &StatusReport, pool: &Pool) -> String {
 
 /// Describes a pool that can't hold the replicas that are to be rebuilt on it.
 pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
-    let is_unfilled = |it: &Replica| {
-        let Some(live) = status_report.report(it) else { return false };
-        live.cramped || live.role() == Role::Learner || status_report.rebuild(it).is_some()
+    let is_unfilled = |replica: &Replica| {
+        let Some(live) = status_report.report(replica) else { return false };
+        live.cramped || live.role() == Role::Learner || status_report.rebuild(replica).is_some()
     };
     // Usually all replicas are filled, and what follows looks up every volume of the pool.
-    status_report.state.replicas_on(pool.node).find(|it| it.pool == pool.id && is_unfilled(it))?;
+    status_report
+        .state
+        .replicas_on(pool.node)
+        .find(|replica| replica.pool == pool.id && is_unfilled(replica))?;
     let (holds, needs) = (pool.space.capacity_bytes, status_report.needed_bytes(pool));
     (needs > holds && status_report.needed_on(pool).any(is_unfilled)).then(|| {
         let disk = disk_for(needs.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT));

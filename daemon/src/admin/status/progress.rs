@@ -29,11 +29,12 @@ impl Progress {
     /// The volumes that have made no progress for long, and for how long.
     pub fn watch(&self, seen: &StatusReport, now: Instant) -> Vec<(VolumeId, Duration)> {
         let mut known = self.0.lock().expect("a panic ends the process");
-        let busy = seen.state.volumes().filter(|it| work(seen, it).is_some()).map(|volume| {
-            let mark = mark(seen, volume);
-            let same = known.get(&volume.id).filter(|(last, _)| *last == mark);
-            (volume.id, (mark, same.map_or(now, |it| it.1)))
-        });
+        let busy =
+            seen.state.volumes().filter(|volume| work(seen, volume).is_some()).map(|volume| {
+                let mark = mark(seen, volume);
+                let same = known.get(&volume.id).filter(|(last, _)| *last == mark);
+                (volume.id, (mark, same.map_or(now, |entry| entry.1)))
+            });
         *known = busy.collect();
         let lasts = known.iter().map(|(&id, (_, since))| (id, now.duration_since(*since)));
         lasts.filter(|(_, lasts)| *lasts >= STUCK_AFTER).collect()
@@ -46,23 +47,25 @@ fn work(seen: &StatusReport, volume: &Volume) -> Option<&'static str> {
     match volume.phase {
         VolumePhase::Creating => Some("creation"),
         VolumePhase::Deleting => Some("deletion"),
-        VolumePhase::Ready if replicas.any(|it| why_not_created(seen, it).is_some()) => {
+        VolumePhase::Ready if replicas.any(|replica| why_not_created(seen, replica).is_some()) => {
             Some("creation of a replica")
         }
         VolumePhase::Ready => volume
             .change()
-            .filter(|it| it.stage != Stage::MovingClones)
+            .filter(|change| change.stage != Stage::MovingClones)
             .map(|_| "change of replicas"),
     }
 }
 
 fn mark(seen: &StatusReport, volume: &Volume) -> Mark {
-    let leader = seen.leader(volume.group_id).map(|(_, it)| it);
+    let leader = seen.leader(volume.group_id).map(|(_, report)| report);
     let of = |replica: &Replica| {
-        let mut rebuilds = leader.into_iter().flat_map(|it| &it.rebuilds);
-        let copied = rebuilds.find(|it| it.replica == replica.id.0).map(|it| it.done_bytes);
+        let mut rebuilds = leader.into_iter().flat_map(|report| &report.rebuilds);
+        let copied = rebuilds
+            .find(|rebuild| rebuild.replica == replica.id.0)
+            .map(|rebuild| rebuild.done_bytes);
         let joins = seen.report(replica).filter(|_| volume.joining().contains(&replica.id));
-        (replica.state, copied, joins.map(|it| it.last_index))
+        (replica.state, copied, joins.map(|report| report.last_index))
     };
     (volume.changes.revision, seen.state.all_replicas_of(volume.group_id).map(of).collect())
 }
@@ -73,8 +76,9 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         let volume = seen.state.volume(id).expect("it was found in this state");
         let (name, lasts) = (handle(volume), show_seconds(lasts.as_secs()));
         let replicas = seen.state.all_replicas_of(volume.group_id);
-        let mut causes = Vec::from_iter(replicas.filter_map(|it| cause(seen, volume, it)));
-        causes.extend(seen.change(volume).map(|it| it.progress));
+        let mut causes =
+            Vec::from_iter(replicas.filter_map(|replica| cause(seen, volume, replica)));
+        causes.extend(seen.change(volume).map(|change| change.progress));
         if causes.is_empty() {
             causes.push("see the logs of its nodes".to_owned());
         }
@@ -98,7 +102,7 @@ fn cause(seen: &StatusReport, volume: &Volume, replica: &Replica) -> Option<Stri
         return Some(format!("{on} does not answer"));
     }
     let cause = format!("{on} can't create its replica: {}", why_not_created(seen, replica)?);
-    let nodes = seen.state.nodes().map(|it| it.id);
+    let nodes = seen.state.nodes().map(|node| node.id);
     let absent = Vec::from_iter(nodes.filter(|&node| seen.node_report(node).is_none()));
     Some(match other_pool(&seen.state, volume, replica, &absent) {
         Some(_) => cause,

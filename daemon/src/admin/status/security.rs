@@ -18,17 +18,21 @@ pub fn report_of(seen: &StatusReport, node: NodeId) -> Option<SecurityV1> {
 }
 
 fn reports(seen: &StatusReport) -> Vec<(&str, SecurityV1)> {
-    seen.state.nodes().filter_map(|it| Some((&*it.name, report_of(seen, it.id)?))).collect()
+    seen.state.nodes().filter_map(|node| Some((&*node.name, report_of(seen, node.id)?))).collect()
 }
 
 fn without_certificate<'a>(reports: &[(&'a str, SecurityV1)]) -> Vec<&'a str> {
-    reports.iter().filter(|(_, it)| it.certificate.is_none()).map(|(name, _)| *name).collect()
+    reports
+        .iter()
+        .filter(|(_, report)| report.certificate.is_none())
+        .map(|(name, _)| *name)
+        .collect()
 }
 
 /// In words, the connections that requiring TLS would close.
 fn plain_connections(reports: &[(&str, SecurityV1)], traffic: Traffic) -> Option<String> {
-    let all = || reports.iter().filter_map(|(_, it)| it.plain.get(traffic.name()));
-    let from = BTreeSet::from_iter(all().flat_map(|it| &it.from).map(String::as_str));
+    let all = || reports.iter().filter_map(|(_, report)| report.plain.get(traffic.name()));
+    let from = BTreeSet::from_iter(all().flat_map(|usage| &usage.from).map(String::as_str));
     all()
         .next()
         .map(|_| format!("there are plain connections from {}", Vec::from_iter(from).join(", ")))
@@ -40,9 +44,9 @@ pub fn obstacles(seen: &StatusReport, traffic: Traffic, force: bool) -> Vec<Stri
     let bare = without_certificate(&reports).join(", ");
     found.extend((!bare.is_empty()).then(|| format!("restart {bare} with the table [tls] first")));
     if !force && found.is_empty() {
-        let silent = seen.state.nodes().filter(|it| seen.node_report(it.id).is_none());
+        let silent = seen.state.nodes().filter(|node| seen.node_report(node.id).is_none());
         found.extend(
-            silent.map(|it| format!("{} does not answer, and may lack a certificate", it.name)),
+            silent.map(|node| format!("{} does not answer, and may lack a certificate", node.name)),
         );
         found.extend(plain_connections(&reports, traffic));
         let remedy = match traffic {
@@ -58,8 +62,8 @@ pub fn obstacles(seen: &StatusReport, traffic: Traffic, force: bool) -> Vec<Stri
 }
 
 fn lacks_nvme_key(seen: &StatusReport, node: NodeId) -> bool {
-    let mut keys = seen.node_report(node).into_iter().flat_map(|it| &it.keys);
-    report_of(seen, node).is_some_and(|it| it.takes_secrets)
+    let mut keys = seen.node_report(node).into_iter().flat_map(|report| &report.keys);
+    report_of(seen, node).is_some_and(|report| report.takes_secrets)
         && keys.all(|key| key.id().name != NVME_KEY)
 }
 
@@ -82,11 +86,12 @@ fn open_nodes(seen: &StatusReport) -> Vec<(&str, bool)> {
             report.requires || follows_rule && seen.state.security().required.contains(traffic)
         };
         let exposure = report.exposure.as_ref();
-        let is_reachable = |it: &Traffic| {
-            exposure.is_none_or(|all| all.reachable.iter().any(|of| of == it.name()))
+        let is_reachable = |traffic: &Traffic| {
+            exposure.is_none_or(|all| all.reachable.iter().any(|of| of == traffic.name()))
         };
-        let is_open = Traffic::ALL.iter().any(|it| is_reachable(it) && !is_required(it));
-        is_open.then(|| (&*node.name, exposure.is_none_or(|it| it.allows_plain)))
+        let is_open =
+            Traffic::ALL.iter().any(|traffic| is_reachable(traffic) && !is_required(traffic));
+        is_open.then(|| (&*node.name, exposure.is_none_or(|exposure| exposure.allows_plain)))
     });
     nodes.collect()
 }
@@ -117,7 +122,7 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
     let reports = reports(seen);
     let plain = plain_text(seen, &reports).into_iter();
     let mut notes = Vec::from_iter(plain.map(|(object, text)| note("plain-text", object, text)));
-    for (name, it) in reports.iter().filter(|(_, it)| !it.problem.is_empty()) {
+    for (name, it) in reports.iter().filter(|(_, report)| !report.problem.is_empty()) {
         let message = format!(
             "node {name} keeps its last certificate, and could not start now: {}",
             it.problem
@@ -128,7 +133,9 @@ pub fn notes(seen: &StatusReport) -> Vec<api::HealthReason> {
         notes.push(note("nvme-key-missing", &node.name, nvme_key_missing(&node.name)));
     }
     let now = seen.wall_ms() / 1000;
-    for (identity, &expires) in BTreeMap::from_iter(reports.iter().flat_map(|(_, it)| &it.due)) {
+    for (identity, &expires) in
+        BTreeMap::from_iter(reports.iter().flat_map(|(_, report)| &report.due))
+    {
         let when = match expires.checked_sub(now) {
             Some(left) => format!("expires in {}", show_seconds(left)),
             None => format!("has expired {} ago", show_seconds(now - expires)),
@@ -164,7 +171,7 @@ fn plain_text(seen: &StatusReport, reports: &[(&str, SecurityV1)]) -> Vec<(&'sta
     }
     let is_open = |traffic: &Traffic| {
         !seen.state.security().required.contains(traffic)
-            && reports.iter().any(|(_, it)| !it.requires)
+            && reports.iter().any(|(_, report)| !report.requires)
     };
     let open = Traffic::ALL.into_iter().filter(is_open).map(|traffic| {
         let who = match traffic {
@@ -176,11 +183,12 @@ fn plain_text(seen: &StatusReport, reports: &[(&str, SecurityV1)]) -> Vec<(&'sta
             plain_connections(reports, traffic).unwrap_or_else(|| "all have TLS now".to_owned());
         (traffic.name(), format!("{who} until `ballastctl cluster tls require {traffic}`; {now}"))
     });
-    let excused = BTreeSet::from_iter(reports.iter().flat_map(|(_, it)| &it.plain_hosts).cloned());
-    let excused = Some(Vec::from_iter(excused).join(", ")).filter(|it| !it.is_empty());
     let excused =
-        excused.map(|it| ("plain_hosts", format!("anybody in {it} may use volumes without TLS")));
-    let by_secret = reports.iter().any(|(_, it)| it.takes_secrets).then(|| {
+        BTreeSet::from_iter(reports.iter().flat_map(|(_, report)| &report.plain_hosts).cloned());
+    let excused = Some(Vec::from_iter(excused).join(", ")).filter(|hosts| !hosts.is_empty());
+    let excused = excused
+        .map(|hosts| ("plain_hosts", format!("anybody in {hosts} may use volumes without TLS")));
+    let by_secret = reports.iter().any(|(_, report)| report.takes_secrets).then(|| {
         ("authenticated", "NVMe hosts that connect by their secrets have no encryption".to_owned())
     });
     open.chain(excused).chain(by_secret).collect()

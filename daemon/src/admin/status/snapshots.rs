@@ -18,8 +18,12 @@ const CUTTING_MIN_MS: u64 = 30_000;
 /// Adds the status reasons for snapshots and bases.
 pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     bases(status_report, reasons);
-    reasons.extend(rewrites(status_report).filter(|it| it.severity() != api::ClusterHealth::Ok));
-    for (volume, snapshot) in status_report.state.snapshots().filter(|(_, it)| it.is_listed()) {
+    reasons.extend(
+        rewrites(status_report).filter(|reason| reason.severity() != api::ClusterHealth::Ok),
+    );
+    for (volume, snapshot) in
+        status_report.state.snapshots().filter(|(_, snapshot)| snapshot.is_listed())
+    {
         let (name, waits_ms) =
             (&snapshot.name, status_report.wall_ms().saturating_sub(snapshot.created_at_ms));
         let (code, message) = match snapshot.phase {
@@ -47,9 +51,13 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 
 /// Adds the notes on rollbacks and flattens that go on, and on space that a flatten would free.
 pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
-    notes.extend(rewrites(status_report).filter(|it| it.severity() == api::ClusterHealth::Ok));
+    notes.extend(
+        rewrites(status_report).filter(|reason| reason.severity() == api::ClusterHealth::Ok),
+    );
     let state = &status_report.state;
-    for clone in state.volumes().filter(|it| it.is_live() && it.rewrites.flatten.is_none()) {
+    for clone in
+        state.volumes().filter(|volume| volume.is_live() && volume.rewrites.flatten.is_none())
+    {
         let Some((_, base)) = clone.base().and_then(|base| state.snapshot(base.snapshot)) else {
             continue;
         };
@@ -77,24 +85,25 @@ pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
 
 /// One line for each volume that is being rolled back or flattened.
 fn rewrites(status_report: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
-    let open = status_report.state.volumes().filter(|it| it.rewrites.open().is_some());
+    let open = status_report.state.volumes().filter(|volume| volume.rewrites.open().is_some());
     open.map(|volume| {
         let leader = status_report.leader(volume.group_id);
-        rewrite(volume, leader.map(|(_, it)| api_progress(volume, it).unwrap_or_default()))
+        rewrite(volume, leader.map(|(_, report)| api_progress(volume, report).unwrap_or_default()))
     })
 }
 
 /// `progress` is `None` if the volume has no leader.
 fn rewrite(volume: &Volume, progress: Option<api::RewriteProgress>) -> api::HealthReason {
     let name = &volume.name;
-    let (code, what, command) = match volume.rewrites.rolling_back().map(|it| &it.to_name) {
-        Some(to) => (
-            "rolling-back",
-            format!("is being rolled back to snapshot {to}, and can't be used until then"),
-            format!("rollback {name} --to {to}"),
-        ),
-        None => ("flattening", "is being flattened".to_owned(), format!("flatten {name}")),
-    };
+    let (code, what, command) =
+        match volume.rewrites.rolling_back().map(|rollback| &rollback.to_name) {
+            Some(to) => (
+                "rolling-back",
+                format!("is being rolled back to snapshot {to}, and can't be used until then"),
+                format!("rollback {name} --to {to}"),
+            ),
+            None => ("flattening", "is being flattened".to_owned(), format!("flatten {name}")),
+        };
     let (severity, code, state) = match progress {
         None => {
             (api::ClusterHealth::Ok, code, "it waits for the volume to have a leader".to_owned())

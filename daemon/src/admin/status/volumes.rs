@@ -69,14 +69,15 @@ pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthR
 /// Describes a volume's missing or lagging replicas and their progress.
 fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
     let mut nodes = BTreeSet::new();
-    if let Some(second) = status_report.counted(volume).find(|it| !nodes.insert(it.node)) {
+    if let Some(second) = status_report.counted(volume).find(|replica| !nodes.insert(replica.node))
+    {
         let (name, on) = (handle(volume), status_report.name_of(second.node));
         return format!("volume {name} has two replicas on {on}: see `ballastctl plan`");
     }
     let describe = |replica: &Replica| {
         let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
-            _ if status_report.report(replica).is_some_and(|it| it.diverged) => "has diverged".to_owned(),
-            _ if status_report.report(replica).is_some_and(|it| it.outvoted) => {
+            _ if status_report.report(replica).is_some_and(|report| report.diverged) => "has diverged".to_owned(),
+            _ if status_report.report(replica).is_some_and(|report| report.outvoted) => {
                 "has blocks that the others contradict, and does not lead".to_owned()
             }
             _ if stall(status_report, replica).is_some() => "is behind, and gets no further".to_owned(),
@@ -84,13 +85,13 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
             _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
             (None, None) => "is away, and catches up by itself when its node is back".to_owned(),
             (None, Some(_)) if status_report.report(replica).is_none() => "does not run".to_owned(),
-            _ if status_report.report(replica).is_some_and(|it| it.map_lost) => {
+            _ if status_report.report(replica).is_some_and(|report| report.map_lost) => {
                 "has a damaged extent map".to_owned()
             }
             _ if rests_on_damaged_map(status_report, volume, replica.node) => {
                 "rests on a replica with a damaged extent map, and reads of the lost blocks fail there".to_owned()
             }
-            _ if status_report.report(replica).is_some_and(|it| it.base_missing) => {
+            _ if status_report.report(replica).is_some_and(|report| report.base_missing) => {
                 "waits for the replica of its source there".to_owned()
             }
             _ if volume.is_switching() => "does not count while the volume switches to other replicas".to_owned(),
@@ -99,7 +100,7 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
         };
         format!("its replica on {} {how}", status_report.name_of(replica.node))
     };
-    let lacking = status_report.counted(volume).filter(|it| !status_report.is_good(it));
+    let lacking = status_report.counted(volume).filter(|replica| !status_report.is_good(replica));
     let mut parts: Vec<String> = lacking.map(describe).collect();
     let (has, wanted) = (count(status_report.counted(volume).count()), volume.replica_count);
     if has < wanted {
@@ -113,7 +114,7 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
 /// What keeps a volume from being used.
 fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     let all: Vec<&Replica> = status_report.counted(volume).collect();
-    let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
+    let lost = all.iter().filter(|replica| replica.state == ReplicaState::Lost).count();
     let name = &handle(volume);
     if status_report.is_locked(volume) {
         return format!(
@@ -144,11 +145,12 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
             all.len()
         );
     }
-    let is_filling =
-        |it: &&&Replica| status_report.report(it).is_some_and(|it| it.role() == Role::Learner);
+    let is_filling = |replica: &&&Replica| {
+        status_report.report(replica).is_some_and(|report| report.role() == Role::Learner)
+    };
     let filling = all.iter().filter(is_filling).count();
-    let away = all.iter().filter(|it| status_report.report(it).is_none());
-    let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
+    let away = all.iter().filter(|replica| status_report.report(replica).is_none());
+    let away: Vec<&str> = away.map(|replica| status_report.name_of(replica.node)).collect();
     let (answer, all) = (all.len() - away.len(), all.len());
     if status_report.needs_stalled_voter(volume) {
         let start = away.iter().map(|node| format!("start {node}, or ")).collect::<String>();
@@ -185,8 +187,8 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
 /// A switch needs a majority of the old replicas and one of the new.
 fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> String {
     let members = status_report.with_joining(volume);
-    let away = members.filter(|it| status_report.report(it).is_none());
-    let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
+    let away = members.filter(|replica| status_report.report(replica).is_none());
+    let away: Vec<&str> = away.map(|replica| status_report.name_of(replica.node)).collect();
     let remedy = match away.is_empty() {
         true => "one is being chosen, which takes some seconds".to_owned(),
         false => format!("start {}, or see docs/guide/recover.md", away.join(" and ")),
@@ -200,12 +202,13 @@ fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> Strin
 /// Why a volume's replicas can't form a majority although all of them answer.
 fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'static str> {
     let kept = status_report.counted(volume);
-    let kept = kept.filter(|it| it.state != ReplicaState::Lost);
-    let live: Vec<&ReplicaReportV1> = kept.filter_map(|it| status_report.report(it)).collect();
-    let newest = live.iter().max_by_key(|it| it.last_index)?;
-    let is_left = |id: &&u64| live.iter().any(|it| it.replica == **id);
+    let kept = kept.filter(|replica| replica.state != ReplicaState::Lost);
+    let live: Vec<&ReplicaReportV1> =
+        kept.filter_map(|replica| status_report.report(replica)).collect();
+    let newest = live.iter().max_by_key(|report| report.last_index)?;
+    let is_left = |id: &&u64| live.iter().any(|report| report.replica == **id);
     let (voters, left) = (newest.voters.len(), newest.voters.iter().filter(is_left).count());
-    let filled = live.iter().filter(|it| it.role() != Role::Learner).count();
+    let filled = live.iter().filter(|report| report.role() != Role::Learner).count();
     // In a change of members the voters are those of both sets, which tell nothing of a majority.
     let are_gone = voters == volume.replica_count as usize && left * 2 <= voters;
     if are_gone || newest.last_index > 0 && filled * 2 <= live.len() && left < voters {
@@ -266,10 +269,10 @@ pub fn rests_on_damaged_map(status_report: &StatusReport, clone: &Volume, node: 
 /// Whether each replica of a volume has lost a part of its extent map, or rests on one that has.
 pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bool {
     let replicas = status_report.counted(volume);
-    let mut kept = replicas.filter(|it| it.state != ReplicaState::Lost).peekable();
-    let is_damaged = |it: &Replica| {
-        status_report.report(it).is_some_and(|live| live.map_lost)
-            || rests_on_damaged_map(status_report, volume, it.node)
+    let mut kept = replicas.filter(|replica| replica.state != ReplicaState::Lost).peekable();
+    let is_damaged = |replica: &Replica| {
+        status_report.report(replica).is_some_and(|live| live.map_lost)
+            || rests_on_damaged_map(status_report, volume, replica.node)
     };
     kept.peek().is_some() && kept.all(is_damaged)
 }
@@ -278,7 +281,7 @@ pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bo
 fn unloaded<'a>(seen: &'a StatusReport, volume: &'a Volume) -> impl Iterator<Item = &'a Replica> {
     seen.counted(volume).filter(|replica| {
         let report = seen.shard_report(seen.state.place_of(replica));
-        report.is_some_and(|it| it.unloaded.contains(&volume.group_id.0))
+        report.is_some_and(|report| report.unloaded.contains(&volume.group_id.0))
     })
 }
 
@@ -302,19 +305,23 @@ fn map_damaged(
     reasons: &mut Vec<api::HealthReason>,
 ) {
     let kept = status_report.counted(volume);
-    let kept = kept.filter(|it| it.state != ReplicaState::Lost);
+    let kept = kept.filter(|replica| replica.state != ReplicaState::Lost);
     let (damaged, others): (Vec<&Replica>, Vec<&Replica>) =
-        kept.partition(|it| status_report.report(it).is_some_and(|live| live.map_lost));
+        kept.partition(|replica| status_report.report(replica).is_some_and(|live| live.map_lost));
     if damaged.is_empty() {
         return;
     }
     let nodes = |replicas: &[&Replica]| {
-        replicas.iter().map(|it| status_report.name_of(it.node)).collect::<Vec<_>>().join(" and ")
+        replicas
+            .iter()
+            .map(|replica| status_report.name_of(replica.node))
+            .collect::<Vec<_>>()
+            .join(" and ")
     };
     let lost = "`ballastctl volume verify` and `snapshot verify` tell what is affected. Write the \
                 volume's lost blocks anew or restore it, and delete such snapshots; \
                 `ballast-inspect export` names the blocks and saves the rest (docs/guide/scrub.md)";
-    let remedy = if others.iter().any(|it| status_report.in_sync(it)) {
+    let remedy = if others.iter().any(|replica| status_report.in_sync(replica)) {
         "they are fetched from another replica; check the disk".to_owned()
     } else if !others.is_empty() {
         format!("they may be on {}: keep all nodes running, and replace no pool", nodes(&others))
@@ -339,13 +346,14 @@ fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
     }
     let (name, waits) = (&handle(volume), waits.as_secs());
     let mut replicas = status_report.counted(volume);
-    let is_too_small = |it: &&Replica| {
-        let pool = status_report.state.pool(it.pool).filter(|_| it.state != ReplicaState::Lost);
+    let is_too_small = |replica: &&Replica| {
+        let pool =
+            status_report.state.pool(replica.pool).filter(|_| replica.state != ReplicaState::Lost);
         pool.is_some_and(|pool| too_small(status_report, pool).is_some())
     };
     // A stopped node holds no write back, provided that the others are a majority.
-    let can_be_missed = |it: &&Replica| {
-        status_report.in_sync_without(volume, it.pool) * 2 > volume.replica_count as usize
+    let can_be_missed = |replica: &&Replica| {
+        status_report.in_sync_without(volume, replica.pool) * 2 > volume.replica_count as usize
     };
     let remedy = match replicas.find(is_too_small).filter(can_be_missed) {
         Some(it) => format!("stop {}, whose pool is too small", status_report.name_of(it.node)),
@@ -379,7 +387,7 @@ fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api
     }
     if unrepaired > 0 {
         let mut replicas = status_report.counted(volume);
-        let remedy = match replicas.all(|it| status_report.report(it).is_some()) {
+        let remedy = match replicas.all(|replica| status_report.report(replica).is_some()) {
             true => {
                 "no replica has them, so reads of them fail, also in snapshots and clones: \
                      `ballastctl volume verify` names them. If the volume can't read them, write them \

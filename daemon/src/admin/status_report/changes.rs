@@ -24,8 +24,8 @@ impl StatusReport {
         let progress = self.progress(volume, change);
         Some(api::ReplicaChange {
             stage: stage.into(),
-            joining_nodes: self.records(&change.add).map(|it| it.node.0).collect(),
-            leaving_nodes: self.records(&change.drop).map(|it| it.node.0).collect(),
+            joining_nodes: self.records(&change.add).map(|replica| replica.node.0).collect(),
+            leaving_nodes: self.records(&change.drop).map(|replica| replica.node.0).collect(),
             replicas: change.replica_count,
             blocked: progress.is_err(),
             progress: progress.unwrap_or_else(|blocked| blocked),

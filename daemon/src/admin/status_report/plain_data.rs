@@ -12,10 +12,11 @@ pub fn of(seen: &StatusReport, id: VolumeId) -> Option<api::PlainData> {
     let mut pools = pools_with_plain_data(&seen.state, id).peekable();
     pools.peek()?;
     let volume = seen.state.volume(id);
-    let snapshots = volume.map_or_default(|it| plain_snapshots(seen, it));
+    let snapshots = volume.map_or_default(|volume| plain_snapshots(seen, volume));
     let pools = pools.map(|pool| {
-        let has_replica =
-            |it: &Volume| seen.state.members_of(it.group_id).any(|it| it.pool == pool.id);
+        let has_replica = |volume: &Volume| {
+            seen.state.members_of(volume.group_id).any(|replica| replica.pool == pool.id)
+        };
         on_pool(seen, pool, !snapshots.is_empty() && volume.is_some_and(has_replica))
     });
     Some(api::PlainData { pools: pools.collect(), snapshots })
@@ -23,18 +24,22 @@ pub fn of(seen: &StatusReport, id: VolumeId) -> Option<api::PlainData> {
 
 /// Those that were taken before the first rekey had ended, by name or else by id.
 fn plain_snapshots(seen: &StatusReport, volume: &Volume) -> Vec<String> {
-    let said = seen.with_joining(volume).filter_map(|it| seen.report(it)?.key.as_ref());
-    let until = said.filter_map(|it| it.plain_until).max().unwrap_or(u64::MAX);
-    let is_plain = |it: &&Snapshot| it.phase == SnapshotPhase::Ready && it.sequence.0 < until;
-    let name = |it: &Snapshot| if it.name.is_empty() { it.id.to_string() } else { it.name.clone() };
+    let said = seen.with_joining(volume).filter_map(|replica| seen.report(replica)?.key.as_ref());
+    let until = said.filter_map(|said| said.plain_until).max().unwrap_or(u64::MAX);
+    let is_plain = |snapshot: &&Snapshot| {
+        snapshot.phase == SnapshotPhase::Ready && snapshot.sequence.0 < until
+    };
+    let name = |snapshot: &Snapshot| {
+        if snapshot.name.is_empty() { snapshot.id.to_string() } else { snapshot.name.clone() }
+    };
     volume.snapshots.iter().filter(is_plain).map(name).collect()
 }
 
 fn on_pool(seen: &StatusReport, pool: &Pool, has_snapshots: bool) -> api::PlainPool {
     use api::ErasurePhase::{Deferred, Running, Waiting};
     let report = seen.shard_report(pool.place());
-    let report = report.filter(|it| it.pool_failure.is_empty() && !it.is_stand_in);
-    let erasure = report.and_then(|it| it.erasure.as_ref()).filter(|_| !has_snapshots);
+    let report = report.filter(|report| report.pool_failure.is_empty() && !report.is_stand_in);
+    let erasure = report.and_then(|report| report.erasure.as_ref()).filter(|_| !has_snapshots);
     let (phase, waits_for) = match erasure {
         _ if has_snapshots => (Deferred, "snapshots still have plain blocks"),
         _ if !has_erasures(&seen.state) => (Deferred, "erasing needs feature level 7"),
@@ -47,7 +52,7 @@ fn on_pool(seen: &StatusReport, pool: &Pool, has_snapshots: bool) -> api::PlainP
         pool_id: pool.id.to_string(),
         node_name: seen.name_of(pool.node).to_owned(),
         phase: phase.into(),
-        left_bytes: erasure.map_or(0, |it| it.left_bytes),
+        left_bytes: erasure.map_or(0, |erasure| erasure.left_bytes),
         waits_for: waits_for.to_owned(),
     }
 }

@@ -12,7 +12,7 @@ impl StatusReport {
     /// The planner's moves, those that run first.
     pub fn moves(&self) -> Vec<Move> {
         let mut moves = planner::plan(self, self.patience);
-        moves.sort_by_key(|it| (it.turn != Turn::Runs, it.motive));
+        moves.sort_by_key(|planned| (planned.turn != Turn::Runs, planned.motive));
         moves
     }
 
@@ -21,7 +21,7 @@ impl StatusReport {
         let paused = self.state.is_planner_paused();
         let mut plan = api::GetPlanResponse { paused, ..Default::default() };
         let shard = |place: NodeShard| {
-            self.state.pools_on(place.node).any(|it| it.shard.0 > 0).then_some(place.shard.0)
+            self.state.pools_on(place.node).any(|pool| pool.shard.0 > 0).then_some(place.shard.0)
         };
         for one in moves {
             let volume = self.state.volume(one.volume).expect("the plan is of this state");
@@ -44,7 +44,8 @@ impl StatusReport {
                 new.and_then(|&id| self.rebuild(self.state.replica(id)?)).unwrap_or_default();
             plan.left_bytes += one.bytes.saturating_sub(copy.done_bytes).max(copy.left_bytes);
             plan.bytes_per_second += copy.bytes_per_second;
-            let with = one.from.map_or(1, |it| moving_with(&self.state, volume, it.node).len());
+            let with =
+                one.from.map_or(1, |place| moving_with(&self.state, volume, place.node).len());
             plan.moves.push(api::PlannedMove {
                 volume: handle(volume),
                 clones: with as u32 - 1,

@@ -59,10 +59,10 @@ impl Stored {
     /// but begins its ids with the nanoseconds that were left until the end of an `i64`.
     pub fn put_ms(&self) -> i64 {
         let (id, modified_ms) = (&self.version_id, self.last_modified.as_millisecond());
-        let is_such = id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_such = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let left = is_such.then(|| i64::from_str_radix(&id[..16], 16).ok()).flatten();
-        let put_ms = left.map(|it| (i64::MAX - it) / 1_000_000);
-        put_ms.filter(|it| (FIRST_PUT_MS..modified_ms).contains(it)).unwrap_or(modified_ms)
+        let put_ms = left.map(|left_ns| (i64::MAX - left_ns) / 1_000_000);
+        put_ms.filter(|ms| (FIRST_PUT_MS..modified_ms).contains(ms)).unwrap_or(modified_ms)
     }
 }
 
@@ -164,7 +164,7 @@ impl Bucket {
             }
             configuration => configuration?.rule,
         };
-        Ok(match rule.and_then(|it| it.default_retention) {
+        Ok(match rule.and_then(|rule| rule.default_retention) {
             Some(Retention { mode: Some(mode), days, years, .. }) if mode == COMPLIANCE => {
                 let of_years = years.unwrap_or(0).saturating_mul(365);
                 Locking::Compliance { days: days.unwrap_or(0).max(of_years) }
@@ -182,7 +182,7 @@ impl Bucket {
             let mut firsts = Vec::new();
             for mut version in page.version {
                 version.key = version.key.get(skipped..).unwrap_or_default().to_owned();
-                firsts.extend(oldest.take().filter(|it| it.key != version.key));
+                firsts.extend(oldest.take().filter(|oldest| oldest.key != version.key));
                 oldest = Some(version);
             }
             firsts.extend(oldest.take_if(|_| !page.is_truncated));
@@ -192,12 +192,13 @@ impl Bucket {
     }
 
     pub async fn first_version(self: &Arc<Self>, name: &str) -> Result<Option<Stored>> {
-        Ok(self.first_versions(name).try_next().await?.filter(|it| it.key == name))
+        Ok(self.first_versions(name).try_next().await?.filter(|version| version.key == name))
     }
 
     /// The names of the folders in a folder, also if all in them is deleted.
     pub async fn folders(self: &Arc<Self>, folder: &str) -> Result<Vec<String>> {
-        let name = |it: &Folder| Some(it.prefix.strip_suffix('/')?.rsplit('/').next()?.to_owned());
+        let name =
+            |folder: &Folder| Some(folder.prefix.strip_suffix('/')?.rsplit('/').next()?.to_owned());
         let pages = self.pages(&format!("{folder}/"), "&delimiter=%2F");
         let names = pages.map_ok(|page| page.common_prefixes.iter().filter_map(name).collect());
         names.try_concat().await
@@ -277,7 +278,7 @@ impl Bucket {
     }
 
     async fn send_once(&self, url: &str, body: Option<String>) -> Result<Bytes, Failed> {
-        let sum = body.as_ref().map(|it| STANDARD.encode(Md5::digest(it)));
+        let sum = body.as_ref().map(|body| STANDARD.encode(Md5::digest(body)));
         let mut request = HttpRequest::new(body.unwrap_or_default().into());
         let too_long = |_| Failed::Malformed("a name is too long for a request".to_owned());
         *request.uri_mut() = url.parse().map_err(too_long)?;
@@ -323,12 +324,12 @@ mod tests {
     fn against<T>(script: &[(&str, u16, &str)], work: impl AsyncFnOnce(Arc<Bucket>) -> T) -> T {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/acme", listener.local_addr().unwrap());
-        let answers = Vec::from_iter(script.iter().map(|it| (it.1, it.2.to_owned())));
+        let answers = Vec::from_iter(script.iter().map(|step| (step.1, step.2.to_owned())));
         let (tell, told) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             for ((status, body), stream) in answers.into_iter().zip(listener.incoming().flatten()) {
                 let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-                tell.send(lines.take_while(|it| !it.is_empty()).collect::<String>()).unwrap();
+                tell.send(lines.take_while(|line| !line.is_empty()).collect::<String>()).unwrap();
                 let head = format!("connection: close\r\ncontent-length: {}", body.len());
                 write!(&stream, "HTTP/1.1 {status} X\r\n{head}\r\n\r\n{body}").unwrap();
             }
@@ -367,8 +368,9 @@ mod tests {
         let first = format!("<L>{more}{x2}{x1}{y2}</L>");
         let last = format!("<L><IsTruncated>false</IsTruncated>{y1}</L>");
         let (top, next) = ("prefix=a%20b%2F ", "key-marker=a%20b%2Fy&version-id-marker=y%2B2");
-        let list = async |it: Arc<Bucket>| {
-            let versions = it.first_versions("").map_ok(|it| it.key + " " + &it.version_id);
+        let list = async |bucket: Arc<Bucket>| {
+            let versions =
+                bucket.first_versions("").map_ok(|version| version.key + " " + &version.version_id);
             versions.try_collect::<Vec<_>>().await
         };
         let found = against(&[(top, 200, &first), (next, 503, ""), (next, 200, &last)], list);
@@ -387,7 +389,8 @@ mod tests {
             let has = format!("<Retention><Mode>{mode}</Mode>{date}</Retention>");
             let get = "GET /acme/a%20b/x/y?retention=&versionId=1 ";
             let script = [("content-md5: ", 403, "AccessDenied"), (get, 200, &has)];
-            let kept = against(&script, async |it| it.keep(&version, 1_800_000_000_000).await);
+            let kept =
+                against(&script, async |bucket| bucket.keep(&version, 1_800_000_000_000).await);
             assert_eq!(kept.is_ok(), is_kept, "{mode} {year}: {kept:?}");
         }
     }
@@ -396,7 +399,7 @@ mod tests {
     fn a_default_retention_may_be_in_years() {
         let rule = "<C><Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Years>2</Years>\
                     </DefaultRetention></Rule></C>";
-        let found = against(&[("?object-lock=", 200, rule)], async |it| it.locking().await);
+        let found = against(&[("?object-lock=", 200, rule)], async |bucket| bucket.locking().await);
         assert_eq!(found.unwrap(), Locking::Compliance { days: 730 });
     }
 }

@@ -26,8 +26,9 @@ impl Findings {
     fn add(&mut self, series: SeriesId, catalog: &Catalog, only: Option<u32>, report: &Report) {
         self.bytes += report.bytes;
         self.damage.extend_from_slice(&report.damage);
-        let asked = catalog.backups.iter().filter(|it| only.is_none_or(|only| only == it.number));
-        for backup in asked.filter(|it| it.deleted_ms.is_none()) {
+        let asked =
+            catalog.backups.iter().filter(|backup| only.is_none_or(|only| only == backup.number));
+        for backup in asked.filter(|backup| backup.deleted_ms.is_none()) {
             let lost = report.lost.get(&backup.number).map_or(0, |blocks| blocks * BLOCK_SIZE_U64);
             self.backups.push((name_of(series, catalog), backup.number, lost.min(backup.size)));
         }
@@ -58,7 +59,7 @@ impl Findings {
 
     fn json(&self) -> Value {
         let backup = |(name, number, lost): &(String, u32, u64)| json!({ "name": name, "number": number, "lost_bytes": lost });
-        let damage = |it: &Damage| json!({ "object": it.name, "problem": it.problem.to_string() });
+        let damage = |damage: &Damage| json!({ "object": damage.name, "problem": damage.problem.to_string() });
         json!({
             "read_bytes": self.bytes,
             "backups": Vec::from_iter(self.backups.iter().map(backup)),
@@ -70,10 +71,13 @@ impl Findings {
 pub async fn verify(session: &Session, asked: &Verify) -> Result<Outcome, Failure> {
     let (repository, selector) = (&session.repository, asked.backup.as_ref());
     let mut findings = Findings { damage: repository.check().await?, ..Findings::default() };
-    for series in session.series(selector.map(|it| it.name.as_str())).await? {
+    for series in session.series(selector.map(|selector| selector.name.as_str())).await? {
         let newest = session.newest(series).await?;
-        let one = selector.filter(|it| !matches!(it.which, None | Some(Which::All)));
-        let only = one.map(|it| it.one(&newest.catalog, WORDS)).transpose()?.map(|it| it.number);
+        let one = selector.filter(|selector| !matches!(selector.which, None | Some(Which::All)));
+        let only = one
+            .map(|selector| selector.one(&newest.catalog, WORDS))
+            .transpose()?
+            .map(|backup| backup.number);
         let report = ballast_repository::verify(repository, series, &newest, only).await?;
         findings.add(series, &newest.catalog, only, &report);
     }

@@ -29,11 +29,12 @@ pub fn find(file: Option<&Path>) -> Result<AwsCredential, Failure> {
 
 fn gather(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
     // The library panics at what can't stand in a header.
-    let is_usable = |it: &String| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_usable =
+        |text: &String| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
     let [id, secret, token] = NAMES.map(|name| Some(value(name)?.trim().to_owned()));
     Some(AwsCredential {
         key_id: id.filter(is_usable)?,
-        secret_key: secret.filter(|it| !it.is_empty())?,
+        secret_key: secret.filter(|secret| !secret.is_empty())?,
         token: token.filter(is_usable),
     })
 }
@@ -42,7 +43,7 @@ fn gather(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
 fn parse(text: &str) -> Option<AwsCredential> {
     let (mut profiles, mut profile) = (BTreeMap::<_, BTreeMap<_, _>>::new(), "default");
     for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
-        if let Some(name) = line.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             profile = name.trim();
         } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
             let value = value.split_whitespace().next().unwrap_or_default();
@@ -61,7 +62,9 @@ mod tests {
 
     #[test]
     fn both_kinds_of_file_are_read() {
-        let read = |text: &str| parse(text).map(|it| format!("{} {}", it.key_id, it.secret_key));
+        let read = |text: &str| {
+            parse(text).map(|credential| format!("{} {}", credential.key_id, credential.secret_key))
+        };
         let lines = "aws_access_key_id = id # mine\r\n# note\r\naws_secret_access_key=a/b=\r\n";
         let other = "[other]\naws_access_key_id = no\naws_secret_access_key = no\n";
         for text in [

@@ -18,7 +18,7 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
         return Ok(Outcome::Whole);
     }
     let (mut writer, numbers) =
-        choose(session, selector, |it| asked.now || it.deleted_ms.is_none()).await?;
+        choose(session, selector, |backup| asked.now || backup.deleted_ms.is_none()).await?;
     let before = stored(writer.catalog());
     if selector.which == Some(Which::All) {
         writer.discard_unfinished();
@@ -27,7 +27,7 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
         writer.delete(*number, asked.now)?;
     }
     let catalog = session.finish(writer).await?;
-    let stays = catalog.backups.iter().any(|it| numbers.contains(&it.number));
+    let stays = catalog.backups.iter().any(|backup| numbers.contains(&backup.number));
     let rest = match (asked.now, stays) {
         (false, _) => "For a day, `ballast-backup undelete` can undo that.".to_owned(),
         (true, true) => {
@@ -40,7 +40,8 @@ pub async fn delete(session: &Session, asked: &Delete) -> Result<Outcome, Failur
 }
 
 pub async fn undelete(session: &Session, selector: &Selector) -> Result<Outcome, Failure> {
-    let (mut writer, numbers) = choose(session, selector, |it| it.deleted_ms.is_some()).await?;
+    let (mut writer, numbers) =
+        choose(session, selector, |backup| backup.deleted_ms.is_some()).await?;
     for number in &numbers {
         writer.undelete(*number)?;
     }
@@ -62,11 +63,11 @@ async fn choose(
         selector.several(&catalog, WORDS, is_meant)?.into_iter().cloned().collect();
     drop(catalog);
     let writer = session.writer(series, Purpose::Change).await?;
-    let is_listed = |it: &Backup| {
-        writer.catalog().backups.iter().any(|other| other.finished_by == it.finished_by)
+    let is_listed = |backup: &Backup| {
+        writer.catalog().backups.iter().any(|other| other.finished_by == backup.finished_by)
     };
     match chosen.iter().all(is_listed) {
-        true => Ok((writer, chosen.iter().map(|it| it.number).collect())),
+        true => Ok((writer, chosen.iter().map(|backup| backup.number).collect())),
         false => {
             Err(format!("{selector} has just been changed by another command: look again").into())
         }

@@ -80,7 +80,8 @@ impl Folder {
 
     /// Removes the files that writers below this generation were putting.
     pub fn remove_drafts(&self, series: SeriesId, below: Generation) {
-        let folders = [series.packs(), series.catalogs()].map(|it| fs::read_dir(self.0.join(it)));
+        let folders =
+            [series.packs(), series.catalogs()].map(|folder| fs::read_dir(self.0.join(folder)));
         for file in folders.into_iter().flatten().flatten().flatten() {
             let name = file.file_name().to_string_lossy().into_owned();
             let draft = name.split_once('#').filter(|(_, count)| count.parse::<u32>().is_ok());

@@ -50,7 +50,7 @@ impl ImageSource {
         let is_input = path == Path::new("-");
         let shown = if is_input { Path::new("standard input") } else { path };
         let input = || io::stdin().as_fd().try_clone_to_owned().map(File::from);
-        if path.to_str().is_some_and(|it| it.starts_with("nbd") && it.contains("://")) {
+        if path.to_str().is_some_and(|path| path.starts_with("nbd") && path.contains("://")) {
             return Err("a volume comes through a pipe: `nbdcopy URI - |`, and - with --size"
                 .to_owned()
                 .into());
@@ -95,7 +95,7 @@ impl ImageSource {
     /// Checks that all that was read is of one image.
     pub fn check_end(&mut self) -> Result<(), Error> {
         let has_more =
-            self.is_stream && self.file.read(&mut [0]).map_err(|it| self.failed(it))? > 0;
+            self.is_stream && self.file.read(&mut [0]).map_err(|error| self.failed(error))? > 0;
         let found = self.file.metadata().map_err(|error| self.failed(error))?;
         match (has_more, version(&found) == self.version) {
             (true, _) => {
@@ -142,7 +142,8 @@ impl ImageSource {
 
     /// The next bytes that are no hole, as far as the file system knows.
     fn next_data(&self, start: u64) -> Range<u64> {
-        let seek = |from: u64, to: Whence| lseek(&self.file, from as i64, to).map(|it| it as u64);
+        let seek =
+            |from: u64, to: Whence| lseek(&self.file, from as i64, to).map(|offset| offset as u64);
         match self.version.map(|_| seek(start, Whence::SeekData)) {
             Some(Ok(data)) => data..seek(data, Whence::SeekHole).unwrap_or(u64::MAX),
             Some(Err(Errno::ENXIO)) => u64::MAX..u64::MAX,
@@ -197,5 +198,7 @@ impl Source for ImageSource {
 }
 
 fn block_in(bytes: &Option<Bytes>, block: u64) -> &[u8] {
-    bytes.as_ref().map_or(&[0; BLOCK_SIZE], |it| &it[block as usize * BLOCK_SIZE..][..BLOCK_SIZE])
+    bytes
+        .as_ref()
+        .map_or(&[0; BLOCK_SIZE], |bytes| &bytes[block as usize * BLOCK_SIZE..][..BLOCK_SIZE])
 }

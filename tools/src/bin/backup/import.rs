@@ -14,8 +14,9 @@ use crate::session::{Machine, Purpose, Session};
 
 pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> {
     let (repository, name) = (&session.repository, &asked.name);
-    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_./".contains(it);
-    let begins_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "-_./".contains(character);
+    let begins_well = name.starts_with(|character: char| character.is_ascii_alphanumeric());
     if name.len() > NAME_BYTES_MAX || !begins_well || !name.chars().all(is_allowed) {
         let rule =
             format!("up to {NAME_BYTES_MAX} of a-z, A-Z, 0-9 and -_./, a letter or digit first");
@@ -33,22 +34,27 @@ pub async fn run(session: &Session, asked: &Import) -> Result<Outcome, Failure> 
     let mut writer = session.writer(series, Purpose::Add).await?;
     let catalog = writer.catalog();
     let last = catalog.backups.last().filter(|_| !asked.full);
-    source.last = last.map(|it| (Reader::new(repository, series, catalog, it.number), it.blocks()));
+    source.last = last
+        .map(|backup| (Reader::new(repository, series, catalog, backup.number), backup.blocks()));
     let request = Request {
         job: job(&source),
         name: name.clone(),
         time_ms,
         size: source.size,
-        since: last.map(|it| it.finished_by),
+        since: last.map(|backup| backup.finished_by),
         shape: Shape::default(),
         origin: None,
     };
-    if catalog.unfinished.as_ref().is_some_and(|it| it.job == request.job && it.position > 0) {
+    if catalog
+        .unfinished
+        .as_ref()
+        .is_some_and(|unfinished| unfinished.job == request.job && unfinished.position > 0)
+    {
         say("An import of this file was interrupted. What it has stored is used if it still fits.");
     }
     let backup = back_up(&mut writer, &request, &mut source).await?;
     source.check_end()?;
-    let is_suspect = writer.catalog().states().any(|it| it == (&backup, State::Suspect));
+    let is_suspect = writer.catalog().states().any(|entry| entry == (&backup, State::Suspect));
     if is_suspect && session.objects.locks().is_some() {
         warn("this backup builds on a damaged pack, so its lock may not keep it: import again");
     }

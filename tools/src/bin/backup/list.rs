@@ -13,7 +13,8 @@ use crate::session::Session;
 
 pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
     let (mut outcome, mut all, mut names) = (Outcome::Whole, Vec::new(), Vec::new());
-    for series in session.series(asked.name.as_ref().map(|it| it.name.as_str())).await? {
+    for series in session.series(asked.name.as_ref().map(|selector| selector.name.as_str())).await?
+    {
         let newest = session.newest(series).await?;
         outcome = outcome.max(Outcome::damaged_if(newest.lost().is_some()));
         let catalog = newest.catalog;
@@ -41,7 +42,7 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
     all.sort_by(|one, other| one.0.cmp(&other.0));
     // The first column must name the backup.
     for (name, row, record) in all.iter_mut() {
-        if names.iter().filter(|it| *it == name).count() > 1 {
+        if names.iter().filter(|other| *other == name).count() > 1 {
             row[0] = format!(
                 "{}@{} ({name})",
                 record["series"].as_str().unwrap_or_default(),
@@ -49,7 +50,8 @@ pub async fn run(session: &Session, asked: &List) -> Result<Outcome, Failure> {
             );
         }
     }
-    let (rows, records): (Vec<_>, Vec<_>) = all.into_iter().map(|(_, row, it)| (row, it)).unzip();
+    let (rows, records): (Vec<_>, Vec<_>) =
+        all.into_iter().map(|(_, row, record)| (row, record)).unzip();
     print(&match asked.output {
         Format::Json => format!("{:#}", json!({ "backups": records })),
         Format::Table => table(["BACKUP", "TIME", "SIZE", "ADDED", "STATE"], &rows),

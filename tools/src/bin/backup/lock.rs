@@ -68,22 +68,22 @@ impl View {
 
     pub async fn version_of(&self, name: &str) -> Result<Option<Stored>> {
         let remembered = || self.remembered.lock().expect("nobody panics with it");
-        if let Some(known) = remembered().iter().find(|it| it.key == name) {
+        if let Some(known) = remembered().iter().find(|version| version.key == name) {
             return Ok(Some(known.clone()));
         }
-        let found = self.bucket.first_version(name).await?.filter(|it| self.has(it));
+        let found = self.bucket.first_version(name).await?.filter(|version| self.has(version));
         let mut remembered = remembered();
         remembered.truncate(REMEMBERED_MAX - 1);
-        found.iter().for_each(|it| remembered.push_front(it.clone()));
+        found.iter().for_each(|version| remembered.push_front(version.clone()));
         Ok(found)
     }
 
     pub fn list(self: Arc<Self>, folder: &str) -> BoxStream<'static, Result<Listed>> {
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         let versions = self.bucket.first_versions(&prefix);
-        let listed = move |it: Stored| {
-            let name = it.key.strip_prefix(&prefix).filter(|_| self.has(&it));
-            future::ok(name.map(|name| Listed { name: name.to_owned(), bytes: it.size }))
+        let listed = move |version: Stored| {
+            let name = version.key.strip_prefix(&prefix).filter(|_| self.has(&version));
+            future::ok(name.map(|name| Listed { name: name.to_owned(), bytes: version.size }))
         };
         versions.try_filter_map(listed).boxed()
     }

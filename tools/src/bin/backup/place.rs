@@ -86,7 +86,9 @@ fn time_or_off(
     match text {
         None => Ok(Some(default)),
         Some("off") => Ok(None),
-        Some(text) => match parse_time(text).filter(|it| (1..=u32::MAX.into()).contains(it)) {
+        Some(text) => match parse_time(text)
+            .filter(|seconds| (1..=u32::MAX.into()).contains(seconds))
+        {
             Some(seconds) => Ok(Some(Duration::from_secs(seconds))),
             None => Err(format!("{key} {text:?}: write such as {example:?}, or \"off\"").into()),
         },
@@ -133,7 +135,10 @@ impl Place {
             as_of,
         } = options;
         let paths = [key_file, credentials_file, ca_file].map(Option::is_some);
-        if paths.into_iter().chain([url, endpoint, region, as_of].map(Option::is_some)).any(|it| it)
+        if paths
+            .into_iter()
+            .chain([url, endpoint, region, as_of].map(Option::is_some))
+            .any(|is_given| is_given)
         {
             let text = "the worker takes its repositories from a file, which gives them their names: \
                         see --config. The cluster's nodes are given by --cluster";
@@ -186,7 +191,8 @@ impl Place {
 
     pub fn rate(&self) -> Result<Option<u64>, Failure> {
         let parse = |text: &String| {
-            let bytes = parse_size(text.trim_end_matches("/s")).ok().filter(|it| *it >= RATE_MIN);
+            let bytes =
+                parse_size(text.trim_end_matches("/s")).ok().filter(|rate| *rate >= RATE_MIN);
             bytes.ok_or_else(|| {
                 format!("rate {text:?}: write such as \"200MiB\", at least 64KiB").into()
             })
@@ -209,8 +215,10 @@ impl Place {
 
     pub fn lock(&self) -> Result<Option<LockTime>, Failure> {
         let parse = |text: &String| {
-            let days = parse_time(text).filter(|it| it % 86_400 == 0).map(|it| it / 86_400);
-            match days.filter(|it| (1..=LOCK_DAYS_MAX).contains(it)) {
+            let days = parse_time(text)
+                .filter(|seconds| seconds % 86_400 == 0)
+                .map(|seconds| seconds / 86_400);
+            match days.filter(|days| (1..=LOCK_DAYS_MAX).contains(days)) {
                 Some(days) => Ok(LockTime { days: days as u32 }),
                 None => Err(Failure::Input(format!(
                     "lock {text:?}: write whole days such as \"30d\", at most {LOCK_DAYS_MAX}"
@@ -223,7 +231,7 @@ impl Place {
     /// In milliseconds since 1970.
     pub fn as_of(&self) -> Result<Option<i64>, Failure> {
         let parse = |text: &String| {
-            period(text).map(|it| it.start).ok_or_else(|| {
+            period(text).map(|period| period.start).ok_or_else(|| {
                 format!("as of {text:?}: write a time in UTC such as 2026-12-01T02:00Z").into()
             })
         };
@@ -264,7 +272,8 @@ impl Location {
         }
         if let Some(rest) = text.strip_prefix("s3://") {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-            let is_name = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
+            let is_name =
+                |character: char| character.is_ascii_alphanumeric() || "-._".contains(character);
             let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
             let is_bucket = !bucket.is_empty() && bucket.chars().all(is_name);
             return is_bucket.then_some(Self::S3 { bucket, prefix });
@@ -295,7 +304,7 @@ pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
 pub fn text_of(bytes: &[u8]) -> Zeroizing<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit));
-        units.map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+        units.map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
     };
     Zeroizing::new(match bytes {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
@@ -324,7 +333,7 @@ mod tests {
     fn the_time_to_give_way_has_a_unit_or_is_off() {
         let seconds = |text: Option<&str>| {
             let place = Place { give_way: text.map(str::to_owned), ..Place::default() };
-            place.give_way().map(|it| it.as_secs()).map_err(|it| it.to_string())
+            place.give_way().map(|time| time.as_secs()).map_err(|error| error.to_string())
         };
         assert_eq!([None, Some("10m"), Some("off")].map(seconds), [3_600, 600, 0].map(Ok));
         assert!(seconds(Some("soon")).unwrap_err().contains(r#"write such as "1h", or "off""#));

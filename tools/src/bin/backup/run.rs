@@ -59,12 +59,12 @@ pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Out
         .as_deref()
         .map(Certificates::open)
         .transpose()
-        .map_err(|it| it.to_string())?;
+        .map_err(|error| error.to_string())?;
     if let Some(own) = own.clone() {
         std::thread::spawn(move || follow_renewals(&own));
     }
-    let client =
-        Client::with_certificates(&asked.cluster, own).map_err(|it| format!("{it} (--cluster)"))?;
+    let client = Client::with_certificates(&asked.cluster, own)
+        .map_err(|error| format!("{error} (--cluster)"))?;
     let catch = |kind| signal(kind).map_err(|error| format!("can't catch signals: {error}"));
     let (mut terminate, mut interrupt) =
         (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
@@ -75,7 +75,7 @@ pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Out
         std::thread::spawn(move || {
             let places = places
                 .into_iter()
-                .map(|(name, it)| (name, Rc::new(it) as Rc<dyn ballast_worker::Place>));
+                .map(|(name, place)| (name, Rc::new(place) as Rc<dyn ballast_worker::Place>));
             let worker = Worker::new(
                 name,
                 Rc::new(Nodes(client)),
@@ -106,7 +106,7 @@ fn follow_renewals(own: &Certificates) {
         if own.reread() {
             log("the certificate is renewed");
         }
-        if let Some(problem) = own.problem().filter(|it| Some(it) != known.as_ref()) {
+        if let Some(problem) = own.problem().filter(|problem| Some(problem) != known.as_ref()) {
             log(&format!(
                 "the files in --tls-dir are not taken, and the last ones stay: {problem}"
             ));
@@ -122,7 +122,8 @@ fn name(asked: &Run) -> Result<String, Failure> {
     let host = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name =
         asked.name.clone().unwrap_or_else(|| host().trim().chars().take(NAME_CHARS_MAX).collect());
-    match (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(|it| it.is_ascii_graphic())
+    match (1..=NAME_CHARS_MAX).contains(&name.len())
+        && name.chars().all(|character| character.is_ascii_graphic())
     {
         true => Ok(name),
         false => Err(format!("give --name 1 to {NAME_CHARS_MAX} letters, digits or signs").into()),
@@ -154,7 +155,7 @@ impl Link for Nodes {
         };
         // A task is cancelled only when the program ends.
         let stopping = |_| CallError::Unanswered("the worker is stopping".to_owned());
-        asked.map(move |it| it.map_err(stopping)?.map_err(failed)).boxed_local()
+        asked.map(move |joined| joined.map_err(stopping)?.map_err(failed)).boxed_local()
     }
 }
 
@@ -209,7 +210,7 @@ impl ballast_worker::Place for Defined {
 
     fn open(&self, purpose: Purpose) -> LocalBoxFuture<'_, Result<Repository, String>> {
         let opened = async move {
-            let words = |it: Failure| it.at_url(&self.place.url).to_string();
+            let words = |failure: Failure| failure.at_url(&self.place.url).to_string();
             let session = Session::open(&self.place).await.map_err(words)?;
             if purpose == Purpose::Add {
                 session.objects.check_lock().await.map_err(words)?;
@@ -225,7 +226,7 @@ impl ballast_worker::Place for Defined {
     }
 
     fn tidy(&self, series: SeriesId, claimed: Generation) {
-        self.folder.iter().for_each(|it| it.remove_drafts(series, claimed));
+        self.folder.iter().for_each(|folder| folder.remove_drafts(series, claimed));
     }
 
     fn delay(&self, bytes: u64) -> Duration {

@@ -21,7 +21,7 @@ pub struct Machine;
 
 impl System for Machine {
     fn now_ms(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_millis() as u64)
+        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {

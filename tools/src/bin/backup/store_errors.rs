@@ -24,12 +24,12 @@ const REMEDIES: [(&str, &str); 12] = [
 ];
 
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    std::iter::successors(Some(error), |it| (*it).source())
+    std::iter::successors(Some(error), |error| (*error).source())
 }
 
 /// Whether no answer came, even after the library's retries.
 pub fn is_unanswered(error: &object_store::Error) -> bool {
-    causes(error).any(|it| it.is::<HttpError>())
+    causes(error).any(|cause| cause.is::<HttpError>())
 }
 
 /// What the server said, or else the first cause.
@@ -43,6 +43,6 @@ pub fn words(error: &(dyn Error + 'static), server: Option<&str>) -> String {
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
     let said: String = said.trim_end_matches(['.', ':']).chars().take(ANSWER_CHARS_MAX).collect();
     let remedy = REMEDIES.iter().find(|(words, _)| said.contains(words));
-    let server = server.map_or_default(|it| format!("{it}: "));
-    format!("{server}{said}{}", remedy.map_or_default(|(_, it)| format!("; {it}")))
+    let server = server.map_or_default(|server| format!("{server}: "));
+    format!("{server}{said}{}", remedy.map_or_default(|(_, remedy)| format!("; {remedy}")))
 }

@@ -108,7 +108,9 @@ impl Objects {
     ) -> Pending<()> {
         assert!(self.view.is_none(), "a view is read-only, which its users check");
         // Without this, a put would begin a new tree on the bare mount point.
-        if name.starts_with("series/") && self.folder.as_ref().is_some_and(|it| !it.has_label()) {
+        if name.starts_with("series/")
+            && self.folder.as_ref().is_some_and(|folder| !folder.has_label())
+        {
             let problem = "the file `repository` is gone: check that the folder is mounted, and if \
                            it is, run `ballast-backup repair`";
             let (name, problem) = (name.to_owned(), problem.to_owned());
@@ -124,7 +126,9 @@ impl Objects {
         request: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Pending<T> {
         let failed = self.failed(action, name);
-        tokio::spawn(request).map(|it| it.expect("no request panics").map_err(failed)).boxed_local()
+        tokio::spawn(request)
+            .map(|joined| joined.expect("no request panics").map_err(failed))
+            .boxed_local()
     }
 
     fn failed<E: std::error::Error + 'static>(
@@ -160,7 +164,11 @@ fn s3(
     }
     let mut options = ClientOptions::new().with_timeout(REQUEST_TIME_MAX);
     if let Some(region) = &place.region {
-        if region.is_empty() || !region.chars().all(|it| it.is_ascii_alphanumeric() || it == '-') {
+        if region.is_empty()
+            || !region
+                .chars()
+                .all(|character| character.is_ascii_alphanumeric() || character == '-')
+        {
             return Err(format!("{region:?} is no region: write such as eu-central-1").into());
         }
         builder = builder.with_region(region);
@@ -238,7 +246,7 @@ impl Store for Objects {
         if let Some(folder) = self.folder.clone() {
             let own = name.to_owned();
             let read = tokio::task::spawn_blocking(move || folder.read(&own, range));
-            return self.spawn("read", name, warn_if_slow(read.map(|it| it?)));
+            return self.spawn("read", name, warn_if_slow(read.map(|joined| joined?)));
         }
         let (store, key) = (self.for_the_rest.clone(), Key::from(name));
         if let Some(view) = self.view.clone() {
@@ -279,7 +287,7 @@ impl Store for Objects {
             }
         });
         // Some tools make an empty object for each folder.
-        let objects = listed.try_filter(|it| future::ready(!it.name.is_empty()));
+        let objects = listed.try_filter(|object| future::ready(!object.name.is_empty()));
         objects.map_err(self.failed("list the folder", folder)).boxed_local()
     }
 
@@ -291,7 +299,7 @@ impl Store for Objects {
                 return view.bucket.folders(key.as_ref()).await;
             }
             let found = store.list_with_delimiter(Some(&key)).await?.common_prefixes;
-            Ok(found.iter().filter_map(|it| Some(it.filename()?.to_owned())).collect())
+            Ok(found.iter().filter_map(|prefix| Some(prefix.filename()?.to_owned())).collect())
         })
     }
 
@@ -321,8 +329,11 @@ impl Locks for Objects {
 
     fn first_versions(&self, prefix: &str) -> LocalBoxStream<'static, Result<Version, StoreError>> {
         let firsts = self.lock.as_ref().expect(LOCKED).0.first_versions(prefix);
-        let firsts =
-            firsts.map_ok(|it| Version { name: it.key, id: it.version_id, bytes: it.size });
+        let firsts = firsts.map_ok(|stored| Version {
+            name: stored.key,
+            id: stored.version_id,
+            bytes: stored.size,
+        });
         firsts.map_err(self.failed("list the versions of", prefix)).boxed_local()
     }
 

@@ -32,7 +32,7 @@ fn decimal(number: &str) -> Option<(u64, u32)> {
     let digits = format!("{whole}{part}");
     digits
         .bytes()
-        .all(|it| it.is_ascii_digit())
+        .all(|byte| byte.is_ascii_digit())
         .then_some((digits.parse().ok()?, part.len() as u32))
 }
 

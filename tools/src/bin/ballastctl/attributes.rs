@@ -45,7 +45,7 @@ pub fn checked(it: Attribute) -> impl Fn(&str) -> Result<String, AttributeError>
 impl Flags {
     /// Those that are given, by the names of their attributes.
     pub fn given(&self) -> BTreeMap<String, String> {
-        let value = |it| match it {
+        let value = |attribute| match attribute {
             Iops => &self.iops,
             IopsPerGib => &self.iops_per_gib,
             Throughput => &self.throughput,
@@ -56,7 +56,7 @@ impl Flags {
         };
         Attribute::ALL
             .into_iter()
-            .filter_map(|it| Some((it.name().to_owned(), value(it).clone()?)))
+            .filter_map(|attribute| Some((attribute.name().to_owned(), value(attribute).clone()?)))
             .collect()
     }
 }
@@ -100,14 +100,14 @@ struct Condition {
 impl From<&v1::Volume> for Profile {
     fn from(it: &v1::Volume) -> Self {
         let limit = |v1::Limit { per_second, raised }| Limit { per_second, raised };
-        let condition = |it: &v1::VolumeCondition| {
-            let effect = match it.effect() {
+        let condition = |condition: &v1::VolumeCondition| {
+            let effect = match condition.effect() {
                 v1::Effect::Unspecified => "unknown",
                 v1::Effect::Degraded => "degraded",
                 v1::Effect::Inaccessible => "inaccessible",
                 v1::Effect::DataLoss => "data-loss",
             };
-            Condition { effect, code: it.code.clone(), message: it.message.clone() }
+            Condition { effect, code: condition.code.clone(), message: condition.message.clone() }
         };
         Self {
             attributes: it.attributes.clone(),
@@ -117,7 +117,7 @@ impl From<&v1::Volume> for Profile {
                 replicas,
                 moves_to_class,
             }),
-            claim: it.claim.as_ref().map(|it| format!("{}/{}", it.namespace, it.name)),
+            claim: it.claim.as_ref().map(|claim| format!("{}/{}", claim.namespace, claim.name)),
             conditions: it.conditions.iter().map(condition).collect(),
             in_trash: it.in_trash,
         }
@@ -125,23 +125,26 @@ impl From<&v1::Volume> for Profile {
 }
 
 fn joined(parts: impl IntoIterator<Item = String>) -> Option<String> {
-    Some(Vec::from_iter(parts).join(", ")).filter(|it| !it.is_empty())
+    Some(Vec::from_iter(parts).join(", ")).filter(|text| !text.is_empty())
 }
 
 impl Profile {
     /// Its limits in words, if it has any.
     pub fn limits(&self) -> Option<String> {
-        let raised = |it: Limit| if it.raised { " (raised to the lowest limit)" } else { "" };
-        let iops = self.iops_limit.map(|it| format!("{} IOPS{}", it.per_second, raised(it)));
-        let bytes =
-            self.throughput_limit.map(|it| format!("{}/s{}", show_size(it.per_second), raised(it)));
+        let raised = |limit: Limit| if limit.raised { " (raised to the lowest limit)" } else { "" };
+        let iops =
+            self.iops_limit.map(|limit| format!("{} IOPS{}", limit.per_second, raised(limit)));
+        let bytes = self
+            .throughput_limit
+            .map(|limit| format!("{}/s{}", show_size(limit.per_second), raised(limit)));
         let burst = self.attributes.get(Burst.name()).map(|times| format!(", bursts of {times}x"));
         Some(joined(iops.into_iter().chain(bytes))? + &burst.unwrap_or_default())
     }
 
     /// The worst effect of its conditions.
     pub fn worst(&self) -> Option<&'static str> {
-        let has = |effect: &&str| self.conditions.iter().any(|it| it.effect == *effect);
+        let has =
+            |effect: &&str| self.conditions.iter().any(|condition| condition.effect == *effect);
         ["data-loss", "inaccessible", "degraded"].into_iter().find(has)
     }
 
@@ -156,9 +159,12 @@ impl Profile {
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
         let fields = [
             ("Claim", self.claim.clone()),
-            ("Attributes", joined(self.attributes.iter().map(|(name, it)| format!("{name}={it}")))),
-            ("Limits", self.limits().map(|it| format!("{it} for each host"))),
-            ("Goal", self.goal_text().map(|it| it + " (`ballastctl plan`)")),
+            (
+                "Attributes",
+                joined(self.attributes.iter().map(|(name, setting)| format!("{name}={setting}"))),
+            ),
+            ("Limits", self.limits().map(|limits| format!("{limits} for each host"))),
+            ("Goal", self.goal_text().map(|goal| goal + " (`ballastctl plan`)")),
             (
                 "Trash",
                 self.in_trash.then(|| "`ballastctl trash restore` brings it back".to_owned()),
@@ -167,7 +173,7 @@ impl Profile {
         let troubles = self
             .conditions
             .iter()
-            .map(|it| ("Condition", format!("{}: {}", it.effect, it.message)));
+            .map(|condition| ("Condition", format!("{}: {}", condition.effect, condition.message)));
         fields.into_iter().filter_map(|(name, text)| Some((name, text?))).chain(troubles)
     }
 }

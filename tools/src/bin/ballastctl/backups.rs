@@ -191,7 +191,7 @@ pub async fn restore(
         max_age_seconds,
     };
     let v1::RestoreBackupResponse { volume, job, existed } =
-        client.restore_backup(request).await.map_err(|it| once.explain(it))?;
+        client.restore_backup(request).await.map_err(|status| once.explain(status))?;
     let (mut volume, mut damage) = (volume.ok_or(Failure::AnswerIncomplete("volume"))?, None);
     let existed = once.judge(&volume.id, existed)?;
     if let Some(job) = job.filter(|_| new.wait) {
@@ -215,7 +215,7 @@ async fn list(cli: &Cli, client: &Client, named: Option<String>) -> Result<Strin
     let mut asked = Vec::from_iter(named);
     if asked.is_empty() {
         let known = client.list_repositories(v1::ListRepositoriesRequest {}).await?.repositories;
-        asked.extend(known.into_iter().map(|it| it.name));
+        asked.extend(known.into_iter().map(|repository| repository.name));
         // With none, the node says how to get one.
         asked.extend(asked.is_empty().then(String::new));
     }
@@ -240,9 +240,14 @@ async fn list(cli: &Cli, client: &Client, named: Option<String>) -> Result<Strin
         }
     }
     let began: BTreeMap<_, _> =
-        all.iter().rev().map(|it| (it.series.clone(), it.time_ms)).collect();
-    all.sort_by_cached_key(|it| {
-        (it.repository.clone(), it.name.clone(), began[&it.series], it.series.clone())
+        all.iter().rev().map(|backup| (backup.series.clone(), backup.time_ms)).collect();
+    all.sort_by_cached_key(|backup| {
+        (
+            backup.repository.clone(),
+            backup.name.clone(),
+            began[&backup.series],
+            backup.series.clone(),
+        )
     });
     jobs::with_damage(show(cli, &Backups { backups: all }), known(problems.join("; ")))
 }
@@ -319,7 +324,7 @@ struct RestoreTest {
 }
 
 fn known(text: String) -> Option<String> {
-    Some(text).filter(|it| !it.is_empty())
+    Some(text).filter(|text| !text.is_empty())
 }
 
 impl From<v1::Backup> for Backup {
@@ -376,7 +381,7 @@ impl From<v1::VolumeBackups> for OfVolume {
             series: it.series.into_iter().map(series).collect(),
             schedules: it.schedules,
             restored_from: known(it.restored_from),
-            restored_number: Some(it.restored_number).filter(|it| *it > 0),
+            restored_number: Some(it.restored_number).filter(|number| *number > 0),
             restoring_job: it.restoring_job,
             standby: it.standby.map(Into::into),
         }
@@ -386,7 +391,7 @@ impl From<v1::VolumeBackups> for OfVolume {
 impl OfVolume {
     /// The cut of its newest good backup in any repository.
     pub fn last_ms(&self) -> Option<u64> {
-        self.series.iter().filter_map(|it| it.good_ms).max()
+        self.series.iter().filter_map(|series| series.good_ms).max()
     }
 
     /// The same in words.
@@ -397,18 +402,20 @@ impl OfVolume {
     /// Its lines in `volume show`.
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let job =
-            self.restoring_job.map(|it| format!(", not done yet: `ballastctl job wait {it}`"));
+            self.restoring_job.map(|job| format!(", not done yet: `ballastctl job wait {job}`"));
         let from = self.restored_from.as_ref().zip(self.restored_number);
-        let from =
-            from.map(|(it, number)| format!("{it} (number {number}){}", job.unwrap_or_default()));
+        let from = from.map(|(backup, number)| {
+            format!("{backup} (number {number}){}", job.unwrap_or_default())
+        });
         let mut all = match &self.standby {
             Some(standby) => standby.fields(),
-            None => Vec::from_iter(from.map(|it| ("From backup", it))),
+            None => Vec::from_iter(from.map(|text| ("From backup", text))),
         };
-        all.extend(known(self.schedules.join(", ")).map(|it| ("Schedules", it)));
+        all.extend(known(self.schedules.join(", ")).map(|names| ("Schedules", names)));
         all.extend(self.series.is_empty().then(|| ("Last backup", self.last())));
         for it in &self.series {
-            let problem = it.problem.as_ref().map(|it| format!("; the last attempt: {it}"));
+            let problem =
+                it.problem.as_ref().map(|problem| format!("; the last attempt: {problem}"));
             let good = it.good_ms.map_or("never".to_owned(), show_time);
             all.push((
                 "Last backup",
@@ -431,18 +438,21 @@ impl Answer for Backups {
         for it in &self.backups {
             series.entry((&it.repository, &it.name)).or_default().insert(&it.series);
         }
-        let row = |it: &Backup| {
+        let row = |backup: &Backup| {
             // The first column must name the backup.
-            let name =
-                if series[&(&it.repository, &it.name)].len() > 1 { &it.series } else { &it.name };
+            let name = if series[&(&backup.repository, &backup.name)].len() > 1 {
+                &backup.series
+            } else {
+                &backup.name
+            };
             [
-                format!("{}/{name}@{}", it.repository, it.number),
-                it.claim.as_ref().unwrap_or(&it.name).clone(),
-                show_time(it.time_ms),
-                show_size(it.size_bytes),
-                show_size(it.added_bytes),
-                if it.is_final { "final".to_owned() } else { it.state.clone() },
-                or_dash(it.schedule.as_ref()),
+                format!("{}/{name}@{}", backup.repository, backup.number),
+                backup.claim.as_ref().unwrap_or(&backup.name).clone(),
+                show_time(backup.time_ms),
+                show_size(backup.size_bytes),
+                show_size(backup.added_bytes),
+                if backup.is_final { "final".to_owned() } else { backup.state.clone() },
+                or_dash(backup.schedule.as_ref()),
             ]
         };
         let header = ["BACKUP", "VOLUME", "TIME", "SIZE", "ADDED", "STATE", "SCHEDULE"];
@@ -452,8 +462,12 @@ impl Answer for Backups {
 
 impl Answer for Repositories {
     fn text(&self) -> String {
-        let row = |it: &Repository| {
-            [it.name.clone(), it.id.clone(), or_dash(known(it.workers.join(", ")))]
+        let row = |repository: &Repository| {
+            [
+                repository.name.clone(),
+                repository.id.clone(),
+                or_dash(known(repository.workers.join(", "))),
+            ]
         };
         table(["NAME", "ID", "WORKERS"], &Vec::from_iter(self.repositories.iter().map(row)))
     }

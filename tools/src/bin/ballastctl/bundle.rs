@@ -29,7 +29,8 @@ pub async fn collect(cli: &Cli, client: &Client) -> Result<String, Failure> {
     for endpoint in client.endpoints()? {
         let node = afresh(cli, &Client::with_certificates([&endpoint], client.certificates())?);
         let parts = node.get_diagnostics(v1::GetDiagnosticsRequest {}).await;
-        let part = or_error(&endpoint, parts.map(|it| json!(it.parts)).map_err(Failure::from));
+        let part =
+            or_error(&endpoint, parts.map(|answer| json!(answer.parts)).map_err(Failure::from));
         nodes.insert(endpoint, part);
     }
     let mut cluster = Map::new();

@@ -68,7 +68,8 @@ pub async fn nvme(client: &Client, nodes: &[v1::Node], lease: &Lease) -> Option<
     let answer = client.get_volume(request).await.ok()?;
     let first = servers::first_node(&answer.volume?, lease.epoch);
     let paths = servers::nvme_paths(&lease.host, first, &answer.replicas, nodes)?;
-    let has_replica = |node: &&v1::Node| answer.replicas.iter().any(|it| it.node == node.id);
+    let has_replica =
+        |node: &&v1::Node| answer.replicas.iter().any(|replica| replica.node == node.id);
     for node in nodes.iter().filter(has_replica).filter(|node| node.nvme_address.is_empty()) {
         let name = &node.name;
         eprintln!(

@@ -44,7 +44,7 @@ pub async fn volume(
             {
                 tokio::time::sleep(WAIT_STEP).await;
             }
-            answer => break answer.map_err(|it| once.explain(it))?,
+            answer => break answer.map_err(|status| once.explain(status))?,
         }
     };
     let created = volume.ok_or(Failure::AnswerIncomplete("volume"))?;
@@ -96,7 +96,7 @@ pub async fn request(
         size_bytes: size.unwrap_or_default(),
         replicas: replicas.unwrap_or_default(),
         preferred_nodes: prefer.clone(),
-        disks: create.disks.map_or_default(|it| it.to_string()),
+        disks: create.disks.map_or_default(|disks| disks.to_string()),
         attributes: create.attributes.given(),
         claim: None,
         schedules: create.schedule.clone(),
@@ -112,7 +112,12 @@ async fn settled(client: &Client, mut volume: v1::Volume) -> v1::Volume {
     while volume.health() == v1::VolumeHealth::Degraded && Instant::now() < end {
         tokio::time::sleep(WAIT_STEP).await;
         let request = v1::GetVolumeRequest { volume: volume.id.clone(), fresh: false };
-        volume = client.get_volume(request).await.ok().and_then(|it| it.volume).unwrap_or(volume);
+        volume = client
+            .get_volume(request)
+            .await
+            .ok()
+            .and_then(|answer| answer.volume)
+            .unwrap_or(volume);
     }
     volume
 }
@@ -167,8 +172,9 @@ impl Seen {
         if self.is_copied {
             return "a full copy, because it is to have more replicas than its source".to_owned();
         }
-        let to_be_made = replicas.iter().filter(|it| it.state() == v1::ReplicaState::Creating);
-        let places: Vec<String> = to_be_made.map(|it| self.place(it.node)).collect();
+        let to_be_made =
+            replicas.iter().filter(|replica| replica.state() == v1::ReplicaState::Creating);
+        let places: Vec<String> = to_be_made.map(|replica| self.place(replica.node)).collect();
         match places.as_slice() {
             [] => "its replicas, which are made, to elect a leader".to_owned(),
             [one] => format!("its replica on {one}"),

@@ -77,9 +77,9 @@ impl Changes {
 
 impl Answer for Changes {
     fn text(&self) -> String {
-        let row = |it: &Extent| {
-            let kind = if it.hole { "hole" } else { "data" };
-            [it.offset_bytes.to_string(), it.length_bytes.to_string(), kind.to_owned()]
+        let row = |extent: &Extent| {
+            let kind = if extent.hole { "hole" } else { "data" };
+            [extent.offset_bytes.to_string(), extent.length_bytes.to_string(), kind.to_owned()]
         };
         let rows = Vec::from_iter(self.extents.iter().flatten().map(row));
         let list = if rows.is_empty() {

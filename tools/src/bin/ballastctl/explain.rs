@@ -53,14 +53,14 @@ impl Answer for Explanation {
             ("Health", self.volume.health.into()),
             ("Leader", or_dash(leader.map(|(node, why)| format!("{}: {why}", node_name(node))))),
         ]);
-        let row = |it: &Place| {
-            let in_sync = if it.in_sync { "yes" } else { "no" }.to_owned();
+        let row = |place: &Place| {
+            let in_sync = if place.in_sync { "yes" } else { "no" }.to_owned();
             [
-                it.node.clone(),
-                or_dash(it.zone.as_ref()),
-                or_dash(it.rack.as_ref()),
+                place.node.clone(),
+                or_dash(place.zone.as_ref()),
+                or_dash(place.rack.as_ref()),
                 in_sync,
-                it.why.into(),
+                place.why.into(),
             ]
         };
         let rows = Vec::from_iter(self.replicas.iter().map(row));
@@ -87,8 +87,8 @@ pub async fn run(cli: &Cli, client: &Client, command: &ExplainCommand) -> Result
 
 /// Where a volume's replicas are, and why.
 pub fn places(volume: &v1::Volume, replicas: &[v1::Replica], nodes: &[v1::Node]) -> Vec<Place> {
-    let node_of = |it: &v1::Replica| nodes.iter().find(|node| node.id == it.node);
-    replicas.iter().filter_map(|it| Some(place(volume, it, node_of(it)?))).collect()
+    let node_of = |replica: &v1::Replica| nodes.iter().find(|node| node.id == replica.node);
+    replicas.iter().filter_map(|replica| Some(place(volume, replica, node_of(replica)?))).collect()
 }
 
 /// The reasons and notes about a volume, its nodes and its pools.
@@ -100,8 +100,8 @@ pub fn reasons<'a>(
 ) -> impl Iterator<Item = &'a Reason> {
     status.reasons.iter().chain(&status.notes).filter(move |reason| {
         [&volume.name, &volume.id].contains(&&reason.object)
-            || places.iter().any(|it| it.node == reason.object)
-            || replicas.iter().any(|it| it.pool_id == reason.object)
+            || places.iter().any(|place| place.node == reason.object)
+            || replicas.iter().any(|replica| replica.pool_id == reason.object)
     })
 }
 
@@ -111,8 +111,8 @@ pub fn why_leader(
     replicas: &[v1::Replica],
     writers: &[v1::Writer],
 ) -> Option<&'static str> {
-    let leader = replicas.iter().find(|it| it.node == volume.leader_node)?;
-    Some(match writers.iter().any(|it| it.node == leader.node) {
+    let leader = replicas.iter().find(|replica| replica.node == volume.leader_node)?;
+    Some(match writers.iter().any(|writer| writer.node == leader.node) {
         _ if leader.chosen_to_lead => "a user chose it",
         true => "its host writes through that node",
         false => "its replicas elected it",
@@ -124,7 +124,7 @@ fn place(volume: &v1::Volume, replica: &v1::Replica, node: &v1::Node) -> Place {
         v1::ReplicaState::Filling => "it is moving there",
         _ if replica.chosen => "a user chose the node",
         _ if volume.shared_bytes.is_some() => "its source is there",
-        _ if volume.leases.iter().any(|it| it.host == node.name) => "its host is there",
+        _ if volume.leases.iter().any(|lease| lease.host == node.name) => "its host is there",
         _ => "the cluster chose the node, and may move it",
     };
     let [zone, rack] = [ZONE_LABEL, RACK_LABEL].map(|key| node.labels.get(key).cloned());

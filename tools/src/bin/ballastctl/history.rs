@@ -64,8 +64,10 @@ impl Answer for Checked {
 fn heads(list: v1::ListEventsResponse) -> Result<Vec<Head>, Failure> {
     let hash = ChainHash::try_from(list.earlier_hash);
     let mut hash = hash.map_err(|_| Failure::AnswerIncomplete("hash"))?;
-    let mut heads =
-        vec![Head::new(list.events.first().map_or(0, |it| it.number.saturating_sub(1)), &hash)];
+    let mut heads = vec![Head::new(
+        list.events.first().map_or(0, |event| event.number.saturating_sub(1)),
+        &hash,
+    )];
     for v1::Event { number, at_ms, by, text } in list.events {
         hash = Event { at_ms, by, text }.hash(number, &hash);
         heads.push(Head::new(number, &hash));
@@ -110,17 +112,17 @@ mod tests {
             change(&mut list);
             check(&heads(list).unwrap(), &kept)
         };
-        assert!(kept.number == 7 && after(|it| it.events[3].text.clear()).is_ok());
+        assert!(kept.number == 7 && after(|list| list.events[3].text.clear()).is_ok());
         for broken in [
-            after(|it| it.events[0].text.clear()),
-            after(|it| (it.events[1].by, it.events[1].text) = ("ab".into(), "".into())),
-            after(|it| it.events[2].at_ms += 1),
-            after(|it| drop(it.events.remove(1))),
-            after(|it| it.events.truncate(9)),
-            after(|it| it.earlier_hash[0] = 0),
+            after(|list| list.events[0].text.clear()),
+            after(|list| (list.events[1].by, list.events[1].text) = ("ab".into(), "".into())),
+            after(|list| list.events[2].at_ms += 1),
+            after(|list| drop(list.events.remove(1))),
+            after(|list| list.events.truncate(9)),
+            after(|list| list.earlier_hash[0] = 0),
         ] {
             assert_matches!(broken, Err(Failure::HistoryDiffers(7)));
         }
-        assert_matches!(after(|it| drop(it.events.drain(..4))), Err(Failure::HeadTooOld(7)));
+        assert_matches!(after(|list| drop(list.events.drain(..4))), Err(Failure::HeadTooOld(7)));
     }
 }

@@ -180,7 +180,9 @@ async fn stalled(client: &Client, job: &v1::Job) -> Option<String> {
         return Some(printable(&job.problem));
     }
     let known = client.list_repositories(v1::ListRepositoriesRequest {}).await.ok()?.repositories;
-    let has_none = known.iter().any(|it| it.name == job.repository && it.workers.is_empty());
+    let has_none = known
+        .iter()
+        .any(|repository| repository.name == job.repository && repository.workers.is_empty());
     has_none.then(|| {
         format!(
             "no worker for {} is connected to the node: start `ballast-backup run`",
@@ -200,7 +202,7 @@ impl From<v1::Job> for Job {
             v1::JobState::Failed => "failed",
             v1::JobState::Cancelled => "cancelled",
         };
-        let known = |text: String| Some(text).filter(|it| !it.is_empty());
+        let known = |text: String| Some(text).filter(|text| !text.is_empty());
         Self {
             number: it.number,
             kind: it.kind,
@@ -233,8 +235,9 @@ impl Job {
             "done" | "damaged" if self.size_bytes > 0 => format!("{copied} copied, {rate}/s"),
             "waiting" | "running" if self.size_bytes > 0 => {
                 let percent = u128::from(self.done_bytes) * 100 / u128::from(self.size_bytes);
-                let left =
-                    self.seconds_left.map(|it| format!(", {rate}/s, {} left", show_seconds(it)));
+                let left = self
+                    .seconds_left
+                    .map(|seconds| format!(", {rate}/s, {} left", show_seconds(seconds)));
                 format!("{percent}%, {copied} copied{}", left.unwrap_or_default())
             }
             "waiting" | "running" => self.state.to_owned(),
@@ -266,16 +269,16 @@ impl Answer for OneJob {
 
 impl Answer for Jobs {
     fn text(&self) -> String {
-        let row = |it: &Job| {
+        let row = |job: &Job| {
             [
-                it.number.to_string(),
-                it.kind.clone(),
-                it.name.clone(),
-                it.repository.clone(),
-                it.state.to_owned(),
-                show_time(it.asked_ms),
-                if it.size_bytes > 0 { it.progress() } else { "-".to_owned() },
-                or_dash(it.problem.as_ref()),
+                job.number.to_string(),
+                job.kind.clone(),
+                job.name.clone(),
+                job.repository.clone(),
+                job.state.to_owned(),
+                show_time(job.asked_ms),
+                if job.size_bytes > 0 { job.progress() } else { "-".to_owned() },
+                or_dash(job.problem.as_ref()),
             ]
         };
         let header = ["JOB", "KIND", "NAME", "REPOSITORY", "STATE", "ASKED", "PROGRESS", "PROBLEM"];

@@ -106,7 +106,7 @@ pub struct Encryption {
 
 impl From<v1::Encryption> for Encryption {
     fn from(v1::Encryption { key, key_version, rekeying, plain_data }: v1::Encryption) -> Self {
-        let key_version = Some(key_version).filter(|&it| it != 0);
+        let key_version = Some(key_version).filter(|&version| version != 0);
         Self { key, key_version, rekeying, plain_data: plain_data.map(PlainData::from) }
     }
 }
@@ -114,7 +114,7 @@ impl From<v1::Encryption> for Encryption {
 impl Encryption {
     /// Its line in `volume show`.
     pub fn text(&self) -> String {
-        let version = self.key_version.map_or_default(|it| format!(".{it}"));
+        let version = self.key_version.map_or_default(|version| format!(".{version}"));
         let state =
             if self.rekeying == Some(true) { "; older blocks are being rewritten" } else { "" };
         format!("with key {}{version}{state}", self.key)
@@ -153,12 +153,15 @@ impl Answer for Done {
             }
             Self::Rekeyed { volume } => {
                 let (name, encryption) = (&volume.name, volume.encryption.as_ref());
-                if encryption.and_then(|it| it.rekeying) != Some(false) || volume.flattening {
+                if encryption.and_then(|encryption| encryption.rekeying) != Some(false)
+                    || volume.flattening
+                {
                     return format!(
                         "volume {name} gets a new data key: see `ballastctl volume show {name}`\n"
                     );
                 }
-                let remains = match encryption.and_then(|it| it.plain_data.as_ref()) {
+                let remains = match encryption.and_then(|encryption| encryption.plain_data.as_ref())
+                {
                     Some(plain) => format!("Plain data remains {}.\n", plain.text()),
                     None if volume.snapshots > 0 => "Its snapshots keep their old key.\n".into(),
                     None => String::new(),
@@ -191,15 +194,15 @@ struct Key {
 
 impl From<v1::ListKeysResponse> for Keys {
     fn from(it: v1::ListKeysResponse) -> Self {
-        let key = |it: v1::Key| Key {
-            fingerprint: format!("{:016x}", it.fingerprint),
-            name: it.name,
-            version: it.version,
-            in_use: it.in_use,
-            saved: it.saved,
-            missing_on: it.missing_on,
-            volumes: it.volumes,
-            some_volumes: it.some_volumes,
+        let key = |key: v1::Key| Key {
+            fingerprint: format!("{:016x}", key.fingerprint),
+            name: key.name,
+            version: key.version,
+            in_use: key.in_use,
+            saved: key.saved,
+            missing_on: key.missing_on,
+            volumes: key.volumes,
+            some_volumes: key.some_volumes,
         };
         let v1::ListKeysResponse { keys, unheard_replicas, unheard_nodes, problems } = it;
         Self {
@@ -213,7 +216,8 @@ impl From<v1::ListKeysResponse> for Keys {
 
 impl Keys {
     fn row(&self, key: &Key) -> [String; 5] {
-        let is_newer = |it: &Key| it.in_use && it.name == key.name && it.version > key.version;
+        let is_newer =
+            |other: &Key| other.in_use && other.name == key.name && other.version > key.version;
         let state = match key {
             Key { in_use: true, saved: true, .. } => "in use",
             Key { in_use: true, .. } => "in use, no copy confirmed",
@@ -237,14 +241,14 @@ impl Keys {
 
 impl Answer for Keys {
     fn text(&self) -> String {
-        let rows = Vec::from_iter(self.keys.iter().map(|it| self.row(it)));
+        let rows = Vec::from_iter(self.keys.iter().map(|key| self.row(key)));
         let unheard = (self.unheard_replicas > 0).then(|| {
             let (count, nodes) = (self.unheard_replicas, self.unheard_nodes.join(", "));
             format!(
                 "Replicas on {nodes} ({count}) have not said which key they need: destroy none."
             )
         });
-        let lines = unheard.iter().chain(&self.problems).map(|it| printable(it) + "\n");
+        let lines = unheard.iter().chain(&self.problems).map(|line| printable(line) + "\n");
         table(["KEY", "FINGERPRINT", "STATE", "MISSING ON", "VOLUMES"], &rows)
             + &String::from_iter(lines)
     }
@@ -287,15 +291,15 @@ async fn rewrap(cli: &Cli, client: &Client, name: &str) -> Result<Done, Failure>
     let end = Instant::now() + FOLLOWERS_MAX;
     loop {
         let known = client().list_keys(v1::ListKeysRequest::default()).await?;
-        let mut versions = known.keys.iter().filter(|it| it.name == name);
-        if let Some(newer) = versions.clone().find(|it| it.version > answer.version) {
+        let mut versions = known.keys.iter().filter(|key| key.name == name);
+        if let Some(newer) = versions.clone().find(|key| key.version > answer.version) {
             let (version, nodes) = (newer.version, printable(&newer.missing_on.join(", ")));
             let why = format!("{name}.{version} is not in use, because it is missing on {nodes}");
             return Err(
                 tonic::Status::failed_precondition(why + ": give every node that file").into()
             );
         }
-        let is_needed = versions.any(|it| it.volumes > 0 && !it.in_use);
+        let is_needed = versions.any(|key| key.volumes > 0 && !key.in_use);
         if !is_needed && known.unheard_replicas == 0 {
             return Ok(Done::Rewrapped { rewrapped: format!("{name}.{}", answer.version) });
         }
@@ -312,7 +316,7 @@ pub async fn rekey(cli: &Cli, client: &Client, it: &Rekey) -> Result<String, Fai
     let mut volume = rewrites::get(cli, client, &id, true).await?;
     if it.wait {
         let is_over = |volume: &v1::Volume| {
-            let rekeying = volume.encryption.as_ref().and_then(|it| it.rekeying);
+            let rekeying = volume.encryption.as_ref().and_then(|encryption| encryption.rekeying);
             rekeying == Some(false) && !volume.flattening
                 || volume.phase() == v1::VolumePhase::Deleting
         };

@@ -77,13 +77,14 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
     let lease = Lease::from(lease.ok_or(Failure::AnswerIncomplete("lease"))?);
     let export = export_name(&lease.volume, lease.read_only, lease.epoch);
     let nodes = client.list_nodes(v1::ListNodesRequest {}).await.unwrap_or_default().nodes;
-    let own = volume.iter().flat_map(|it| &it.leases).find(|it| it.epoch == lease.epoch);
-    let server = server_among(&nodes, own.filter(|it| it.reader_node != 0));
+    let own =
+        volume.iter().flat_map(|volume| &volume.leases).find(|held| held.epoch == lease.epoch);
+    let server = server_among(&nodes, own.filter(|lease| lease.reader_node != 0));
     let nvme = connect::nvme(client, &nodes, &lease).await;
     let nvme_obstacle = connect::nvme_obstacle(&nodes);
     let uri = server.as_ref().map(|server| format!("nbd://{server}/{export}"));
     if let Some(server) = server.as_ref()
-        && nvme.as_ref().is_none_or(|it| it.secrets.is_none())
+        && nvme.as_ref().is_none_or(|nvme| nvme.secrets.is_none())
         && crate::security::hosts_need_tls(client).await
     {
         eprintln!(
@@ -106,9 +107,10 @@ pub async fn server(client: &Client) -> Option<Address> {
 fn server_among(nodes: &[v1::Node], reader: Option<&v1::Lease>) -> Option<Address> {
     let doubt =
         |node: &&v1::Node| (node.nbd_addresses.is_empty(), node.liveness() != v1::NodeLiveness::Up);
-    let distance =
-        |node: &v1::Node| reader.map(|it| (node.name != it.host, node.id != it.reader_node));
-    servers::of_node(nodes.iter().min_by_key(|it| (doubt(it), distance(it)))?, nodes)
+    let distance = |node: &v1::Node| {
+        reader.map(|lease| (node.name != lease.host, node.id != lease.reader_node))
+    };
+    servers::of_node(nodes.iter().min_by_key(|node| (doubt(node), distance(node)))?, nodes)
 }
 
 /// Ends a host's lease; returns what to print.
@@ -161,8 +163,9 @@ async fn at_revision<A>(
 
 /// Force is meant for the `holders` that the command found, and not for a host that came later.
 fn check_no_newcomer(holders: &[v1::Lease], now: &v1::Volume, host: &str) -> Result<(), Status> {
-    let is_new =
-        |it: &&v1::Lease| it.host != host && holders.iter().all(|old| old.epoch != it.epoch);
+    let is_new = |lease: &&v1::Lease| {
+        lease.host != host && holders.iter().all(|old| old.epoch != lease.epoch)
+    };
     let Some(lease) = now.leases.iter().find(is_new) else { return Ok(()) };
     Err(Status::failed_precondition(format!(
         "volume {:?} was not taken by force, because it was leased to host {:?} after this command \
@@ -173,7 +176,8 @@ fn check_no_newcomer(holders: &[v1::Lease], now: &v1::Volume, host: &str) -> Res
 
 /// Asks the user to confirm taking a volume from its `holders`.
 fn confirm_force(it: &AcquireLease, holders: &[v1::Lease]) -> Result<(), Failure> {
-    let (volume, hosts) = (&it.volume, Vec::from_iter(holders.iter().map(|it| it.host.clone())));
+    let (volume, hosts) =
+        (&it.volume, Vec::from_iter(holders.iter().map(|lease| lease.host.clone())));
     let hosts = if hosts.is_empty() { "none with a lease".to_owned() } else { some_names(&hosts) };
     match confirm::confirm_force(volume, &hosts, &it.host).map_err(Failure::Terminal)? {
         confirm::Answer::Yes => Ok(()),
@@ -287,15 +291,15 @@ impl Answer for Released {
 
 /// Leases, one per line.
 pub fn lease_table(leases: &[Lease]) -> String {
-    let row = |it: &Lease| {
+    let row = |lease: &Lease| {
         [
-            it.volume.clone(),
-            it.host.clone(),
-            it.mode.to_owned(),
-            it.access().to_owned(),
-            it.epoch.to_string(),
-            show_time(it.acquired_at_ms),
-            it.reason.clone().unwrap_or_else(|| "-".to_owned()),
+            lease.volume.clone(),
+            lease.host.clone(),
+            lease.mode.to_owned(),
+            lease.access().to_owned(),
+            lease.epoch.to_string(),
+            show_time(lease.acquired_at_ms),
+            lease.reason.clone().unwrap_or_else(|| "-".to_owned()),
         ]
     };
     let header = ["VOLUME", "HOST", "MODE", "ACCESS", "EPOCH", "ACQUIRED", "BY FORCE"];

@@ -34,7 +34,8 @@ pub struct Load {
 impl Load {
     /// What keeps it from going faster, in words.
     pub fn held_back(&self) -> Option<String> {
-        let crowd = |it: Crowd| format!("shares pool {} of {}", it.shard, node_name(it.node));
+        let crowd =
+            |crowd: Crowd| format!("shares pool {} of {}", crowd.shard, node_name(crowd.node));
         self.throttled.map(Throttled::text).or(self.held_back_by.map(crowd))
     }
 }
@@ -55,7 +56,7 @@ impl Throttled {
     fn of([iops_us, throughput_us]: [u64; 2], micros: f64) -> Option<Self> {
         let (waited, limit) = (iops_us, "iops").max((throughput_us, "throughput"));
         Some(Self { limit, share: (waited as f64 / micros).min(1.0) })
-            .filter(|it| it.share >= THROTTLED_MIN)
+            .filter(|throttled| throttled.share >= THROTTLED_MIN)
     }
 }
 
@@ -91,7 +92,7 @@ fn p99(buckets: &[u64], bounds: &[u64]) -> Option<Bucket> {
         within > 0 && within * 100 >= count * 99
     };
     buckets.iter().position(reaches).map(|at| Bucket {
-        above_us: at.checked_sub(1).and_then(|it| bounds.get(it)).copied().unwrap_or(0),
+        above_us: at.checked_sub(1).and_then(|below| bounds.get(below)).copied().unwrap_or(0),
         at_most_us: bounds.get(at).copied(),
     })
 }
@@ -130,14 +131,14 @@ struct Done {
 impl Done {
     /// Counts start anew with each attachment, so `before` may be missing or of an earlier one.
     fn add(&mut self, before: Option<&v1::CommandCounts>, after: &v1::CommandCounts) {
-        let before = before.filter(|it| {
-            let mut pairs = it.buckets.iter().zip(&after.buckets);
-            it.bytes <= after.bytes && pairs.all(|(old, new)| old <= new)
+        let before = before.filter(|before| {
+            let mut pairs = before.buckets.iter().zip(&after.buckets);
+            before.bytes <= after.bytes && pairs.all(|(old, new)| old <= new)
         });
-        self.bytes += after.bytes - before.map_or(0, |it| it.bytes);
+        self.bytes += after.bytes - before.map_or(0, |counts| counts.bytes);
         self.buckets.resize(after.buckets.len(), 0);
         for (at, (sum, new)) in self.buckets.iter_mut().zip(&after.buckets).enumerate() {
-            *sum += new - before.and_then(|it| it.buckets.get(at)).unwrap_or(&0);
+            *sum += new - before.and_then(|counts| counts.buckets.get(at)).unwrap_or(&0);
         }
     }
 
@@ -154,7 +155,8 @@ pub fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loa
     let mut crowds = BTreeMap::<&str, Crowd>::new();
     for now in &after.nodes {
         // A node that has restarted counts from zero again.
-        let is_same = |it: &&v1::NodeLoad| it.node == now.node && it.uptime_us < now.uptime_us;
+        let is_same =
+            |node: &&v1::NodeLoad| node.node == now.node && node.uptime_us < now.uptime_us;
         let Some(then) = before.nodes.iter().find(is_same) else {
             loads.silent_nodes.push(now.node);
             continue;
@@ -163,26 +165,30 @@ pub fn between(before: &v1::GetLoadResponse, after: &v1::GetLoadResponse) -> Loa
             loads.silent_nodes.push(now.node);
         }
         let micros = (now.uptime_us - then.uptime_us) as f64;
-        let old =
-            BTreeMap::from_iter(then.volumes.iter().map(|it| ((&it.volume_id, it.shard), it)));
+        let old = BTreeMap::from_iter(
+            then.volumes.iter().map(|load| ((&load.volume_id, load.shard), load)),
+        );
         let mut attached = BTreeMap::<_, ([Done; 2], [u64; 2])>::new();
-        for new in now.volumes.iter().filter(|it| then.shards.contains(&it.shard)) {
+        for new in now.volumes.iter().filter(|load| then.shards.contains(&load.shard)) {
             let old = old.get(&(&new.volume_id, new.shard));
-            let waited = new.turn_wait_us.saturating_sub(old.map_or(0, |it| it.turn_wait_us));
+            let waited = new.turn_wait_us.saturating_sub(old.map_or(0, |old| old.turn_wait_us));
             let crowd = Crowd { node: now.node, shard: new.shard, waiting: waited as f64 / micros };
-            if crowd.waiting >= crowds.get(&*new.volume_id).map_or(WAITING_MIN, |it| it.waiting) {
+            if crowd.waiting
+                >= crowds.get(&*new.volume_id).map_or(WAITING_MIN, |worst| worst.waiting)
+            {
                 crowds.insert(&new.volume_id, crowd);
             }
             let (Some(reads), Some(writes)) = (&new.reads, &new.writes) else { continue };
             let (done, waits) = attached.entry((&new.volume, &new.volume_id)).or_default();
-            done[0].add(old.and_then(|it| it.reads.as_ref()), reads);
-            done[1].add(old.and_then(|it| it.writes.as_ref()), writes);
-            waits[0] += new.iops_wait_us.saturating_sub(old.map_or(0, |it| it.iops_wait_us));
+            done[0].add(old.and_then(|old| old.reads.as_ref()), reads);
+            done[1].add(old.and_then(|old| old.writes.as_ref()), writes);
+            waits[0] += new.iops_wait_us.saturating_sub(old.map_or(0, |old| old.iops_wait_us));
             waits[1] +=
-                new.throughput_wait_us.saturating_sub(old.map_or(0, |it| it.throughput_wait_us));
+                new.throughput_wait_us.saturating_sub(old.map_or(0, |old| old.throughput_wait_us));
         }
         loads.volumes.extend(attached.into_iter().map(|((volume, volume_id), (done, waits))| {
-            let [reads, writes] = done.map(|it| it.rates(&after.bucket_bounds_us, micros / 1e6));
+            let [reads, writes] =
+                done.map(|done| done.rates(&after.bucket_bounds_us, micros / 1e6));
             let (volume, volume_id) = (volume.clone(), volume_id.clone());
             Load {
                 volume,

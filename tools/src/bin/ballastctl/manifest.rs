@@ -54,7 +54,7 @@ fn parse_claim(text: &str) -> Result<(String, String), &'static str> {
 
 fn parse_name(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty()
-        && text.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
     is_name.then(|| text.to_owned()).ok_or("a name in Kubernetes has a-z, 0-9, '-' and '.'")
 }
 
@@ -73,7 +73,7 @@ pub async fn run(cli: &Cli, client: &Client, it: &Manifest) -> Result<String, Fa
     if it.access_mode.is_some() || claim.access_modes.is_empty() {
         claim.access_modes = vec![it.access_mode.as_deref().unwrap_or("ReadWriteOnce").to_owned()];
     }
-    if !claim.block && claim.access_modes.iter().any(|it| it == "ReadWriteMany") {
+    if !claim.block && claim.access_modes.iter().any(|mode| mode == "ReadWriteMany") {
         return Err(Status::invalid_argument(
             "ReadWriteMany is only for raw devices: give --block",
         )
@@ -128,15 +128,20 @@ fn objects(volume: &v1::Volume, claim: &v1::Claim, reclaim_policy: &str) -> List
 
 impl Answer for List {
     fn text(&self) -> String {
-        self.items.iter().map(|it| format!("---{}\n", yaml(it, 0))).collect()
+        self.items.iter().map(|object| format!("---{}\n", yaml(object, 0))).collect()
     }
 }
 
 /// All but objects stay JSON in ASCII, which YAML reads as the same text whatever it says.
 fn yaml(value: &Value, indent: usize) -> String {
-    let field = |(key, it)| format!("\n{:indent$}{key}:{}", "", yaml(it, indent + 2));
-    let ascii =
-        |it: char| if it <= '~' { it.to_string() } else { format!("\\U{:08x}", u32::from(it)) };
+    let field = |(key, child)| format!("\n{:indent$}{key}:{}", "", yaml(child, indent + 2));
+    let ascii = |character: char| {
+        if character <= '~' {
+            character.to_string()
+        } else {
+            format!("\\U{:08x}", u32::from(character))
+        }
+    };
     match value {
         Value::Object(fields) => fields.iter().map(field).collect(),
         other => format!(" {other}").chars().map(ascii).collect(),

@@ -205,14 +205,14 @@ impl Answer for Unmapped {
 
 impl Answer for List {
     fn text(&self) -> String {
-        let row = |it: &Mapping| {
+        let row = |mapping: &Mapping| {
             [
-                it.volume.clone(),
-                it.device.clone().unwrap_or_else(|| "-".to_owned()),
-                it.size_bytes.map_or_else(|| "-".to_owned(), show_size),
-                if it.read_only { "read-only" } else { "read-write" }.to_owned(),
-                it.state.to_owned(),
-                it.host.clone(),
+                mapping.volume.clone(),
+                mapping.device.clone().unwrap_or_else(|| "-".to_owned()),
+                mapping.size_bytes.map_or_else(|| "-".to_owned(), show_size),
+                if mapping.read_only { "read-only" } else { "read-write" }.to_owned(),
+                mapping.state.to_owned(),
+                mapping.host.clone(),
             ]
         };
         let header = ["VOLUME", "DEVICE", "SIZE", "ACCESS", "STATE", "LEASED TO"];

@@ -57,7 +57,8 @@ pub async fn mute(cli: &Cli, client: &Client, command: &StatusCommand) -> Result
     };
     client.mute_status(v1::MuteStatusRequest { code: code.clone(), seconds }).await?;
     let status = client.get_status(v1::GetStatusRequest {}).await?;
-    if seconds > 0 && status.reasons.iter().chain(&status.notes).all(|it| it.code != *code) {
+    if seconds > 0 && status.reasons.iter().chain(&status.notes).all(|reason| reason.code != *code)
+    {
         eprintln!("warning: the status has no reason {code} now: check its spelling");
     }
     Ok(show(cli, &Muted { code, seconds }))
@@ -84,7 +85,7 @@ impl Event {
 
 impl Answer for Events {
     fn text(&self) -> String {
-        self.events.iter().map(|it| it.line() + "\n").collect()
+        self.events.iter().map(|event| event.line() + "\n").collect()
     }
 }
 

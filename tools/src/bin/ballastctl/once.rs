@@ -42,16 +42,16 @@ impl Once {
             Kind::Snapshot => {
                 let request = v1::GetSnapshotRequest { snapshot: asked, fresh, with_space: false };
                 let found = client.get_snapshot(request).await;
-                ("snapshot", found.map(|it| it.snapshot.map(|it| it.id)))
+                ("snapshot", found.map(|answer| answer.snapshot.map(|snapshot| snapshot.id)))
             }
             Kind::Group => {
                 let request = v1::GetSnapshotGroupRequest { group: asked, fresh };
                 let found = client.get_snapshot_group(request).await;
-                ("snapshot group", found.map(|it| it.group.map(|it| it.id)))
+                ("snapshot group", found.map(|answer| answer.group.map(|group| group.id)))
             }
             Kind::Volume => {
                 let found = client.get_volume(v1::GetVolumeRequest { volume: asked, fresh }).await;
-                ("volume", found.map(|it| it.volume.map(|it| it.id)))
+                ("volume", found.map(|answer| answer.volume.map(|volume| volume.id)))
             }
         };
         let older = match found {

@@ -31,11 +31,11 @@ struct PlainPool {
 
 impl From<v1::PlainData> for PlainData {
     fn from(v1::PlainData { snapshots, pools }: v1::PlainData) -> Self {
-        let pool = |it: v1::PlainPool| PlainPool {
-            pool: it.pool_id,
-            node: it.node_name,
-            left_bytes: Some(it.left_bytes).filter(|&it| it > 0),
-            waits_for: Some(it.waits_for).filter(|it| !it.is_empty()),
+        let pool = |plain: v1::PlainPool| PlainPool {
+            pool: plain.pool_id,
+            node: plain.node_name,
+            left_bytes: Some(plain.left_bytes).filter(|&bytes| bytes > 0),
+            waits_for: Some(plain.waits_for).filter(|text| !text.is_empty()),
         };
         Self { snapshots, pools: pools.into_iter().map(pool).collect() }
     }
@@ -48,9 +48,9 @@ impl PlainData {
             let snapshots = some_names(&self.snapshots);
             return format!("in the snapshots {snapshots}; the pools erase it once those are gone");
         }
-        let pool = |it: &PlainPool| {
-            let left = || format!("erasing, {} left", show_size(it.left_bytes.unwrap_or(0)));
-            format!("{} ({})", it.node, it.waits_for.clone().unwrap_or_else(left))
+        let pool = |pool: &PlainPool| {
+            let left = || format!("erasing, {} left", show_size(pool.left_bytes.unwrap_or(0)));
+            format!("{} ({})", pool.node, pool.waits_for.clone().unwrap_or_else(left))
         };
         format!("on the pools of {}", some_names(&Vec::from_iter(self.pools.iter().map(pool))))
     }
@@ -66,8 +66,10 @@ pub async fn wait(
     mut volume: v1::Volume,
 ) -> Result<v1::Volume, Failure> {
     let (line, mut erased_at) = (Line::new(), Instant::now());
-    while let Some(plain) = volume.encryption.as_ref().and_then(|it| it.plain_data.clone()) {
-        let has = |phase| plain.pools.iter().any(|it| it.phase() == phase);
+    while let Some(plain) =
+        volume.encryption.as_ref().and_then(|encryption| encryption.plain_data.clone())
+    {
+        let has = |phase| plain.pools.iter().any(|pool| pool.phase() == phase);
         if has(v1::ErasurePhase::Running) {
             erased_at = Instant::now();
         } else if !has(v1::ErasurePhase::Waiting) {

@@ -105,10 +105,11 @@ impl From<v1::GetPlanResponse> for Plan {
     fn from(it: v1::GetPlanResponse) -> Self {
         let summary = it.to_string();
         let v1::GetPlanResponse { moves, paused, left_bytes, bytes_per_second } = it;
-        let moves = moves.into_iter().map(|it| {
-            let [from_node, to_node] = [it.from_node, it.to_node].map(|id| (id != 0).then_some(id));
-            let v1::PlannedMove { volume, reason, bytes, running, blocked, progress, .. } = it;
-            let v1::PlannedMove { from_shard, to_shard, clones, .. } = it;
+        let moves = moves.into_iter().map(|planned| {
+            let [from_node, to_node] =
+                [planned.from_node, planned.to_node].map(|id| (id != 0).then_some(id));
+            let v1::PlannedMove { volume, reason, bytes, running, blocked, progress, .. } = planned;
+            let v1::PlannedMove { from_shard, to_shard, clones, .. } = planned;
             Move {
                 volume,
                 clones,
@@ -133,23 +134,24 @@ impl Answer for Plan {
         if self.moves.is_empty() {
             return format!("nothing is left to move\n{paused}");
         }
-        let row = |it: &Move| {
-            let ends = [(it.from_node, it.from_shard), (it.to_node, it.to_shard)];
+        let row = |planned: &Move| {
+            let ends =
+                [(planned.from_node, planned.from_shard), (planned.to_node, planned.to_shard)];
             let [from, to] = ends.map(|(node, shard)| {
                 let shard = shard.map_or_default(|number| format!(" (shard-{number})"));
                 or_dash(node.map(|id| node_name(id) + &shard))
             });
             [
-                match it.clones {
-                    0 => it.volume.clone(),
-                    1 => format!("{} (and 1 clone)", it.volume),
-                    clones => format!("{} (and {clones} clones)", it.volume),
+                match planned.clones {
+                    0 => planned.volume.clone(),
+                    1 => format!("{} (and 1 clone)", planned.volume),
+                    clones => format!("{} (and {clones} clones)", planned.volume),
                 },
-                it.reason.clone(),
+                planned.reason.clone(),
                 from,
                 to,
-                show_size(it.bytes),
-                it.progress.clone(),
+                show_size(planned.bytes),
+                planned.progress.clone(),
             ]
         };
         let rows = Vec::from_iter(self.moves.iter().map(row));
@@ -211,8 +213,8 @@ async fn follow(
             Ok(plan) => {
                 line.show(&plan.to_string());
                 // What waits for its turn behind a blocked move gets no further either.
-                let is_stuck = plan.moves.iter().any(|it| it.blocked)
-                    && plan.moves.iter().all(|it| it.blocked || !it.running);
+                let is_stuck = plan.moves.iter().any(|planned| planned.blocked)
+                    && plan.moves.iter().all(|planned| planned.blocked || !planned.running);
                 match is_stuck {
                     false => moved_at = Instant::now(),
                     true if is_patient => {}

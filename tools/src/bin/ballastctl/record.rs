@@ -360,10 +360,10 @@ impl VolumeDetail {
     /// Builds the record from a node's response about an existing volume.
     pub fn new(volume: v1::Volume, replicas: Vec<v1::Replica>, writers: Vec<v1::Writer>) -> Self {
         let volume = Volume::from(volume);
-        let writer = |it: v1::Writer| {
-            let lease = volume.leases.iter().find(|lease| lease.epoch == it.epoch);
+        let writer = |writer: v1::Writer| {
+            let lease = volume.leases.iter().find(|lease| lease.epoch == writer.epoch);
             let host = lease.map(|lease| lease.host.clone());
-            Writer { node: it.node, epoch: known(it.epoch), host }
+            Writer { node: writer.node, epoch: known(writer.epoch), host }
         };
         let writers = writers.into_iter().map(writer).collect();
         Self { replicas: replicas.into_iter().map(Replica::from).collect(), writers, volume }

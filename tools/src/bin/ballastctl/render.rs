@@ -71,23 +71,26 @@ impl Answer for VolumeDetail {
 
 impl Answer for Volumes {
     fn text(&self) -> String {
-        let row = |it: &Volume| {
+        let row = |volume: &Volume| {
             [
-                it.name.clone(),
-                show_size(it.size_bytes),
-                it.replicas.to_string(),
-                crate::rewrites::phase_of(it).to_owned(),
-                it.health.to_owned(),
-                or_dash(it.leader_node.map(node_name)),
-                it.id.clone(),
-                or_dash(it.used_bytes.map(show_size)),
-                it.snapshots.to_string(),
-                or_dash(it.snapshot_bytes.map(show_size)),
-                or_dash(it.shared_bytes.map(show_size)),
+                volume.name.clone(),
+                show_size(volume.size_bytes),
+                volume.replicas.to_string(),
+                crate::rewrites::phase_of(volume).to_owned(),
+                volume.health.to_owned(),
+                or_dash(volume.leader_node.map(node_name)),
+                volume.id.clone(),
+                or_dash(volume.used_bytes.map(show_size)),
+                volume.snapshots.to_string(),
+                or_dash(volume.snapshot_bytes.map(show_size)),
+                or_dash(volume.shared_bytes.map(show_size)),
                 or_dash(
-                    it.source.as_ref().and_then(|it| it.snapshot.as_ref().or(it.volume.as_ref())),
+                    volume
+                        .source
+                        .as_ref()
+                        .and_then(|source| source.snapshot.as_ref().or(source.volume.as_ref())),
                 ),
-                or_dash(it.backups.as_ref().map(|it| it.last())),
+                or_dash(volume.backups.as_ref().map(|backups| backups.last())),
             ]
         };
         let header = [
@@ -107,8 +110,9 @@ impl Answer for Volumes {
         ];
         let mut rows: Vec<_> = self.volumes.iter().map(row).collect();
         rows.sort_by_cached_key(|[name, ..]| natural_key(name));
-        let has_history = self.volumes.iter().any(|it| has_history(it) || it.source.is_some());
-        let has_backups = self.volumes.iter().any(|it| it.backups.is_some());
+        let has_history =
+            self.volumes.iter().any(|volume| has_history(volume) || volume.source.is_some());
+        let has_backups = self.volumes.iter().any(|volume| volume.backups.is_some());
         // The others would say nothing.
         some_columns(header, &rows, |name| match name {
             "SNAPSHOTS" | "HELD" | "SHARED" | "SOURCE" => has_history,
@@ -184,20 +188,20 @@ impl Answer for PoolReplaced {
 
 impl Answer for Nodes {
     fn text(&self) -> String {
-        let row = |it: &crate::record::Node| {
+        let row = |node: &crate::record::Node| {
             [
-                it.id.to_string(),
-                it.name.clone(),
-                it.liveness.to_owned(),
-                it.state.to_owned(),
-                it.peer_address.clone(),
-                it.pools.to_string(),
-                it.replicas.to_string(),
-                it.leaders.to_string(),
-                show_size(it.used_bytes),
-                show_size(it.capacity_bytes),
-                or_dash(it.version.as_ref()),
-                it.role.to_owned(),
+                node.id.to_string(),
+                node.name.clone(),
+                node.liveness.to_owned(),
+                node.state.to_owned(),
+                node.peer_address.clone(),
+                node.pools.to_string(),
+                node.replicas.to_string(),
+                node.leaders.to_string(),
+                show_size(node.used_bytes),
+                show_size(node.capacity_bytes),
+                or_dash(node.version.as_ref()),
+                node.role.to_owned(),
             ]
         };
         let header = [
@@ -250,7 +254,8 @@ impl Answer for Level {
                  --raise\n"
             );
         }
-        let in_the_way: String = in_the_way.iter().map(|it| format!("  {it}\n")).collect();
+        let in_the_way: String =
+            in_the_way.iter().map(|obstacle| format!("  {obstacle}\n")).collect();
         format!("level {level}; in the way of {next}:\n{in_the_way}")
     }
 }
@@ -286,15 +291,18 @@ impl Answer for Status {
 /// These lists one after another, behind an empty line. Unless `detail` is set, muted reasons are
 /// only named.
 pub fn reason_table(lists: &[&[Reason]], detail: bool) -> String {
-    let rows = Vec::from_iter(lists.iter().flat_map(|it| reason_rows(it, detail)));
+    let rows = Vec::from_iter(lists.iter().flat_map(|reasons| reason_rows(reasons, detail)));
     let mut text = match rows.is_empty() {
         true => String::new(),
         false => {
             format!("\n{}", table(["SEVERITY", "REASON", "OBJECT", "SINCE", "WHAT TO DO"], &rows))
         }
     };
-    let muted =
-        lists.iter().copied().flatten().filter_map(|it| Some((&it.code, it.muted_until_ms?)));
+    let muted = lists
+        .iter()
+        .copied()
+        .flatten()
+        .filter_map(|reason| Some((&reason.code, reason.muted_until_ms?)));
     for (code, until_ms) in BTreeSet::from_iter(muted) {
         text += &fields(&[("Muted", format!("{code}, until {}", show_time(until_ms)))]);
     }
@@ -315,9 +323,9 @@ pub fn reason_lines<'a>(
     reasons: impl IntoIterator<Item = &'a Reason>,
     detail: bool,
 ) -> Vec<ReasonLine> {
-    let shown = reasons.into_iter().filter(|it| detail || it.muted_until_ms.is_none());
+    let shown = reasons.into_iter().filter(|reason| detail || reason.muted_until_ms.is_none());
     let mut reasons = Vec::from_iter(shown);
-    reasons.sort_by_key(|it| !CAUSES.iter().any(|cause| it.code.starts_with(cause)));
+    reasons.sort_by_key(|reason| !CAUSES.iter().any(|cause| reason.code.starts_with(cause)));
     let mut kinds = BTreeMap::<_, Vec<&Reason>>::new();
     for &reason in &reasons {
         kinds.entry((reason.severity, &reason.code)).or_default().push(reason);
@@ -362,7 +370,7 @@ fn pools_in_one(alike: &[&Reason]) -> Option<String> {
         "pool-nearly-full" => "nearly full",
         _ => return None,
     };
-    let nodes: BTreeSet<u32> = alike.iter().map(|it| it.node).collect::<Option<_>>()?;
+    let nodes: BTreeSet<u32> = alike.iter().map(|reason| reason.node).collect::<Option<_>>()?;
     let nodes: Vec<String> = nodes.into_iter().map(node_name).collect();
     let (_, remedy) = first.message.split_once(": ")?;
     Some(format!("{what} on {}: {remedy}", nodes.join(", ")))
@@ -392,7 +400,7 @@ fn volume_fields(volume: &Volume) -> String {
     shown.extend(volume.disks.clone().map(|class| ("Disks", class)));
     if let Some(encryption) = &volume.encryption {
         shown.push(("Encrypted", encryption.text()));
-        shown.extend(encryption.plain_data.as_ref().map(|it| ("Plain data", it.text())));
+        shown.extend(encryption.plain_data.as_ref().map(|plain| ("Plain data", plain.text())));
     }
     if has_history(volume) {
         shown.push(("Snapshots", volume.snapshots.to_string()));
@@ -409,23 +417,23 @@ fn volume_fields(volume: &Volume) -> String {
     shown.extend(crate::rewrites::fields_of(volume));
     shown.extend(crate::replicas::field_of(volume));
     shown.extend(volume.profile.fields());
-    shown.extend(volume.backups.iter().flat_map(|it| it.fields()));
+    shown.extend(volume.backups.iter().flat_map(|backups| backups.fields()));
     fields(&shown)
 }
 
 fn replica_table(replicas: &[Replica]) -> String {
-    let row = |it: &Replica| {
+    let row = |replica: &Replica| {
         [
-            it.id.to_string(),
-            node_name(it.node),
-            it.state.to_owned(),
-            it.role.to_owned(),
-            or_dash(it.term),
-            or_dash(it.last_log_index),
-            or_dash(it.applied_index),
-            it.lag_bytes.map_or("-".to_owned(), show_size),
-            it.in_sync.map_or("-", |yes| if yes { "yes" } else { "no" }).to_owned(),
-            it.pool_id.clone(),
+            replica.id.to_string(),
+            node_name(replica.node),
+            replica.state.to_owned(),
+            replica.role.to_owned(),
+            or_dash(replica.term),
+            or_dash(replica.last_log_index),
+            or_dash(replica.applied_index),
+            replica.lag_bytes.map_or("-".to_owned(), show_size),
+            replica.in_sync.map_or("-", |yes| if yes { "yes" } else { "no" }).to_owned(),
+            replica.pool_id.clone(),
         ]
     };
     let header =
@@ -434,29 +442,29 @@ fn replica_table(replicas: &[Replica]) -> String {
 }
 
 fn writer_table(writers: &[Writer]) -> String {
-    let row = |it: &Writer| {
-        let lease = it.epoch.map_or("none".to_owned(), |epoch| epoch.to_string());
-        [node_name(it.node), lease, or_dash(it.host.as_ref())]
+    let row = |writer: &Writer| {
+        let lease = writer.epoch.map_or("none".to_owned(), |epoch| epoch.to_string());
+        [node_name(writer.node), lease, or_dash(writer.host.as_ref())]
     };
     let header = ["WRITTEN THROUGH", "UNDER LEASE", "HOST"];
     table(header, &writers.iter().map(row).collect::<Vec<_>>())
 }
 
 fn pool_table(pools: &[Pool]) -> String {
-    let row = |it: &Pool| {
+    let row = |pool: &Pool| {
         [
-            it.id.clone(),
-            node_name(it.node),
-            it.shard.to_string(),
-            it.state.to_owned(),
-            show_size(it.used_bytes),
-            show_size(it.capacity_bytes),
-            percent(it.used_bytes, it.capacity_bytes),
-            it.replicas.to_string(),
-            it.boot_counter.to_string(),
-            or_dash(it.path.as_ref()),
-            or_dash(it.class.as_ref()),
-            disk_of(it),
+            pool.id.clone(),
+            node_name(pool.node),
+            pool.shard.to_string(),
+            pool.state.to_owned(),
+            show_size(pool.used_bytes),
+            show_size(pool.capacity_bytes),
+            percent(pool.used_bytes, pool.capacity_bytes),
+            pool.replicas.to_string(),
+            pool.boot_counter.to_string(),
+            or_dash(pool.path.as_ref()),
+            or_dash(pool.class.as_ref()),
+            disk_of(pool),
         ]
     };
     let header = [

@@ -58,7 +58,7 @@ pub struct Set {
     #[arg(long, value_name = "COUNT")]
     replicas: Option<u32>,
     /// Move its replicas to this class of disks: nvme, ssd or hdd; or `any`
-    #[arg(long, value_name = "CLASS", value_parser = |it: &str| parse_disks(it).map(|_| it.to_owned()))]
+    #[arg(long, value_name = "CLASS", value_parser = |text: &str| parse_disks(text).map(|_| text.to_owned()))]
     disks: Option<String>,
     /// For a clone: first give as many to those of its sources that have fewer, and wait for that
     #[arg(long, conflicts_with_all = ["disks", "attributes"])]
@@ -163,7 +163,11 @@ pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure
         }
         let request = v1::GetPlanRequest { volume: id.clone(), ..Default::default() };
         let moves = afresh(cli, client).get_plan(request).await?.moves;
-        match moves.into_iter().filter(|it| it.blocked).max_by_key(|it| it.reason == "goal") {
+        match moves
+            .into_iter()
+            .filter(|planned| planned.blocked)
+            .max_by_key(|planned| planned.reason == "goal")
+        {
             Some(held) if moved_at.elapsed() >= cli.timeout => {
                 return Err(ChangeFailure::GoalWaits {
                     volume: seen.volume.name,
@@ -362,7 +366,8 @@ impl Change {
 /// The line of `volume show` about a change of replicas.
 pub fn field_of(volume: &Volume) -> Option<(&'static str, String)> {
     let cancelled = volume.change_cancelled.as_ref().map(|why| format!("cancelled, because {why}"));
-    let open = volume.change.as_ref().map(|it| format!("{}; {}", it.text(), it.progress));
+    let open =
+        volume.change.as_ref().map(|change| format!("{}; {}", change.text(), change.progress));
     Some(("Change", cancelled.or(open)?))
 }
 

@@ -337,10 +337,10 @@ impl Progress {
 /// A volume's phase in a list. One that is being rolled back is ready, but can't be used.
 pub fn phase_of(volume: &Volume) -> &'static str {
     let is_running = volume.rollback.as_ref().is_some_and(|last| last.phase == "running");
-    match volume.backups.as_ref().and_then(|it| it.restoring_job) {
+    match volume.backups.as_ref().and_then(|backups| backups.restoring_job) {
         Some(_) => "restoring",
         None if is_running => "rolling-back",
-        None => match volume.backups.as_ref().and_then(|it| it.standby.as_ref()) {
+        None => match volume.backups.as_ref().and_then(|backups| backups.standby.as_ref()) {
             Some(standby) if standby.demoted => "demoted",
             Some(_) => "standby",
             None => volume.phase,
@@ -351,14 +351,15 @@ pub fn phase_of(volume: &Volume) -> &'static str {
 /// The lines of `volume show` about rollbacks and flattening.
 pub fn fields_of(volume: &Volume) -> Vec<(&'static str, String)> {
     let rollback = volume.rollback.iter();
-    let rollback =
-        rollback.map(|it| ("Rollback", format!("to snapshot {}, {}", it.snapshot, it.phase)));
+    let rollback = rollback.map(|rollback| {
+        ("Rollback", format!("to snapshot {}, {}", rollback.snapshot, rollback.phase))
+    });
     let flattened = match volume.source.as_ref().filter(|source| source.flattened) {
         None => volume.flattening.then(|| "not yet: it is being copied".to_owned()),
         Some(source) if source.kept_by.is_empty() => Some("yes".to_owned()),
         Some(source) => Some(format!("yes; still read by {}", some_names(&source.kept_by))),
     };
-    let progress = volume.progress.iter().map(|it| ("Progress", it.text()));
+    let progress = volume.progress.iter().map(|progress| ("Progress", progress.text()));
     rollback.chain(flattened.map(|text| ("Flattened", text))).chain(progress).collect()
 }
 

@@ -22,7 +22,7 @@ pub enum ScheduleCommand {
         ballastctl schedule create hourly --cron '0 * * * *' --keep last=24 --volume db\n  \
         ballastctl schedule create nightly --cron '0 2 * * *' --zone Europe/Rome --to offsite \\\n      \
         --keep daily=7,weekly=4,monthly=12 --test-restore 30d --all")]
-    #[command(mut_arg("cron", |it| it.required(true)), mut_arg("keep", |it| it.required(true)))]
+    #[command(mut_arg("cron", |arg| arg.required(true)), mut_arg("keep", |arg| arg.required(true)))]
     Create {
         #[command(flatten)]
         settings: Settings,
@@ -77,7 +77,7 @@ pub struct Settings {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     all: Option<bool>,
     /// So often, restore a backup into a scratch volume and compare it: such as 30d; 0 for never
-    #[arg(long, value_name = "TIME", value_parser = |it: &str| parse_time(it).ok_or("write such as 12h or 30d"))]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text).ok_or("write such as 12h or 30d"))]
     test_restore: Option<u64>,
 }
 
@@ -106,7 +106,11 @@ pub async fn run(cli: &Cli, client: &Client, command: &ScheduleCommand) -> Resul
     let known = client.list_schedules(v1::ListSchedulesRequest {}).await?.schedules;
     let find = |name: &String| {
         let unknown = format!("there is no schedule {name:?}: see `ballastctl schedule list`");
-        known.iter().find(|it| it.name == *name).cloned().ok_or(Status::not_found(unknown))
+        known
+            .iter()
+            .find(|schedule| schedule.name == *name)
+            .cloned()
+            .ok_or(Status::not_found(unknown))
     };
     let set = async |settings: &Settings, schedule, leaving| {
         let joining = settings.volume.clone();
@@ -156,14 +160,16 @@ async fn run_now(cli: &Cli, client: &Client, schedule: v1::Schedule) -> Result<S
     let v1::Schedule { name, revision, .. } = schedule;
     let jobs = async || {
         let all = client.list_jobs(v1::ListJobsRequest {}).await?.jobs.into_iter();
-        Ok::<_, Status>(Vec::from_iter(all.filter(|it| it.schedule == name && it.kind == "backup")))
+        Ok::<_, Status>(Vec::from_iter(
+            all.filter(|job| job.schedule == name && job.kind == "backup"),
+        ))
     };
     let before = jobs().await?;
     let ran = client.run_schedule(v1::RunScheduleRequest { name: name.clone(), revision }).await?;
-    let mut problem = Some(ran.problem.clone()).filter(|it| !it.is_empty());
-    if problem.is_none() && before.iter().any(|it| it.ended_ms.is_none()) {
-        let last = before.last().map_or(0, |it| it.number);
-        let asked = jobs().await?.iter().filter(|it| it.number > last).count();
+    let mut problem = Some(ran.problem.clone()).filter(|problem| !problem.is_empty());
+    if problem.is_none() && before.iter().any(|job| job.ended_ms.is_none()) {
+        let last = before.last().map_or(0, |job| job.number);
+        let asked = jobs().await?.iter().filter(|job| job.number > last).count();
         problem = (asked < ran.volumes as usize).then(|| {
             format!(
                 "only {asked} of {} volumes have got a job, because jobs of an earlier run are still \
@@ -186,16 +192,25 @@ pub async fn warn_of_missing(client: &Client, names: &[String]) {
         return;
     }
     let Ok(known) = client.list_schedules(v1::ListSchedulesRequest {}).await else { return };
-    for name in names.iter().filter(|name| !known.schedules.iter().any(|it| it.name == **name)) {
+    for name in
+        names.iter().filter(|name| !known.schedules.iter().any(|schedule| schedule.name == **name))
+    {
         eprintln!("warning: there is no schedule {name:?} yet: see `ballastctl schedule list`");
     }
 }
 
 /// As the node has stored the one, and would store the other.
 fn is_same(old: &v1::Schedule, new: &v1::Schedule) -> bool {
-    let keep = |it: &v1::Schedule| it.keep.parse::<ballast_cluster::backups::Keep>().ok();
-    let rest = |it: &v1::Schedule| {
-        (it.zone.clone(), it.repository.clone(), it.all_volumes, it.test_seconds, it.together)
+    let keep =
+        |schedule: &v1::Schedule| schedule.keep.parse::<ballast_cluster::backups::Keep>().ok();
+    let rest = |schedule: &v1::Schedule| {
+        (
+            schedule.zone.clone(),
+            schedule.repository.clone(),
+            schedule.all_volumes,
+            schedule.test_seconds,
+            schedule.together,
+        )
     };
     old.cron.split_whitespace().eq(new.cron.split_whitespace())
         && (keep(old), rest(old)) == (keep(new), rest(new))
@@ -209,7 +224,7 @@ impl Settings {
             zone: self.zone.clone().unwrap_or(old.zone),
             keep: self.keep.clone().unwrap_or(old.keep),
             all_volumes: self.all.unwrap_or(old.all_volumes),
-            test_seconds: self.test_restore.or(old.test_seconds).filter(|it| *it > 0),
+            test_seconds: self.test_restore.or(old.test_seconds).filter(|seconds| *seconds > 0),
             ..old
         }
     }
@@ -230,7 +245,7 @@ impl From<v1::Schedule> for Schedule {
             next_ms,
             ..
         } = it;
-        let problem = Some(it.problem).filter(|it| !it.is_empty());
+        let problem = Some(it.problem).filter(|problem| !problem.is_empty());
         Self {
             name,
             cron,
@@ -249,24 +264,25 @@ impl From<v1::Schedule> for Schedule {
 
 impl Answer for Schedules {
     fn text(&self) -> String {
-        let row = |it: &Schedule| {
-            let makes = it.repository.as_ref().map(|it| format!("backups in {it}"));
+        let row = |schedule: &Schedule| {
+            let makes =
+                schedule.repository.as_ref().map(|repository| format!("backups in {repository}"));
             let makes = makes.unwrap_or("snapshots".to_owned());
             [
-                it.name.clone(),
-                it.cron.clone(),
-                it.zone.clone(),
-                makes + if it.together { ", together" } else { "" },
-                it.keep.clone(),
-                format!("{}{}", it.volumes, if it.all_volumes { " (all)" } else { "" }),
-                or_dash(it.test_seconds.map(show_seconds)),
-                or_dash(it.next_ms.map(show_time)),
+                schedule.name.clone(),
+                schedule.cron.clone(),
+                schedule.zone.clone(),
+                makes + if schedule.together { ", together" } else { "" },
+                schedule.keep.clone(),
+                format!("{}{}", schedule.volumes, if schedule.all_volumes { " (all)" } else { "" }),
+                or_dash(schedule.test_seconds.map(show_seconds)),
+                or_dash(schedule.next_ms.map(show_time)),
             ]
         };
         let header = ["NAME", "CRON", "ZONE", "MAKES", "KEEPS", "VOLUMES", "TESTS", "NEXT"];
-        let problem = |it: &Schedule| {
-            let what = if it.together { "made no whole group" } else { "left a volume out" };
-            Some(format!("{} {what}: {}\n", it.name, printable(it.problem.as_ref()?)))
+        let problem = |schedule: &Schedule| {
+            let what = if schedule.together { "made no whole group" } else { "left a volume out" };
+            Some(format!("{} {what}: {}\n", schedule.name, printable(schedule.problem.as_ref()?)))
         };
         let problems: String = self.schedules.iter().filter_map(problem).collect();
         table(header, &Vec::from_iter(self.schedules.iter().map(row))) + &problems

@@ -108,34 +108,42 @@ struct Revocation {
 }
 
 fn list(words: Vec<String>) -> String {
-    or_dash(Some(words.join(", ")).filter(|it| !it.is_empty()).as_ref())
+    or_dash(Some(words.join(", ")).filter(|text| !text.is_empty()).as_ref())
 }
 
 impl Security {
     fn requires(&self, traffic: Traffic) -> bool {
-        let mut answering = self.nodes.iter().filter(|it| it.answers).peekable();
-        self.required.iter().any(|it| it == traffic.name())
-            || answering.peek().is_some() && answering.all(|it| it.requires)
+        let mut answering = self.nodes.iter().filter(|node| node.answers).peekable();
+        self.required.iter().any(|name| name == traffic.name())
+            || answering.peek().is_some() && answering.all(|node| node.requires)
     }
 }
 
 impl Answer for Security {
     fn text(&self) -> String {
-        let node = |it: &Node| {
-            let until = if it.answers { "no certificate" } else { "no answer" }.to_owned();
+        let node = |node: &Node| {
+            let until = if node.answers { "no certificate" } else { "no answer" }.to_owned();
             [
-                it.node.clone(),
-                it.expires_at_ms.map_or(until, show_time),
-                if it.requires { "TLS" } else { "-" }.to_owned(),
+                node.node.clone(),
+                node.expires_at_ms.map_or(until, show_time),
+                if node.requires { "TLS" } else { "-" }.to_owned(),
                 list(
-                    it.plain.iter().map(|(traffic, count)| format!("{count} {traffic}")).collect(),
+                    node.plain
+                        .iter()
+                        .map(|(traffic, count)| format!("{count} {traffic}"))
+                        .collect(),
                 ),
-                list(it.plain_hosts.clone()),
+                list(node.plain_hosts.clone()),
             ]
         };
-        let revocation = |it: &Revocation| {
-            let counts = it.readmitted_from_ms.map(|ms| format!("issued from {}", show_time(ms)));
-            [it.identity.clone(), show_time(it.at_ms), counts.unwrap_or_else(|| "none".to_owned())]
+        let revocation = |revocation: &Revocation| {
+            let counts =
+                revocation.readmitted_from_ms.map(|ms| format!("issued from {}", show_time(ms)));
+            [
+                revocation.identity.clone(),
+                show_time(revocation.at_ms),
+                counts.unwrap_or_else(|| "none".to_owned()),
+            ]
         };
         let head = [
             ("Asked as", self.caller.clone()),
@@ -191,7 +199,7 @@ pub async fn tls(
 
 /// Whether hosts need TLS on every node that answers. False if that can't be found out.
 pub async fn hosts_need_tls(client: &Client) -> bool {
-    get(client).await.is_ok_and(|it| it.requires(Traffic::Hosts))
+    get(client).await.is_ok_and(|security| security.requires(Traffic::Hosts))
 }
 
 /// Why a revocation may keep out nobody.
@@ -200,7 +208,7 @@ async fn doubt(client: &Client, identity: &Identity) -> Option<String> {
     let request = v1::ListLeasesRequest { host: name.to_owned(), ..Default::default() };
     let lacks = match identity.role() {
         Role::Host if client.list_leases(request).await.ok()?.leases.is_empty() => "has no lease",
-        Role::Node if known.nodes.iter().all(|it| it.node != name) => "is not in the cluster",
+        Role::Node if known.nodes.iter().all(|node| node.node != name) => "is not in the cluster",
         _ if Traffic::ALL.into_iter().all(|traffic| known.requires(traffic)) => return None,
         _ => return Some("plain text is allowed, so its holder needs no certificate".to_owned()),
     };
@@ -216,7 +224,8 @@ pub async fn revoke(cli: &Cli, client: &Client, it: &Revoke) -> Result<String, F
 }
 
 pub async fn readmit(cli: &Cli, client: &Client, it: &Readmit) -> Result<String, Failure> {
-    let (readmitted, since_ms) = (it.identity.to_string(), it.since.map(|it| u64::from(it) * 1000));
+    let (readmitted, since_ms) =
+        (it.identity.to_string(), it.since.map(|seconds| u64::from(seconds) * 1000));
     let request = v1::ReadmitRequest { identity: readmitted.clone(), since_ms };
     let was_revoked = client.readmit(request).await?.was_revoked;
     Ok(show(cli, &Done::Readmitted { readmitted, was_revoked }))

@@ -68,7 +68,8 @@ pub async fn create(
     let once = Once::begin(client, Kind::Group, name, if_absent).await?;
     let (name, volumes, request_id) = (name.to_owned(), volumes.to_vec(), once.request_id.clone());
     let request = v1::CreateSnapshotGroupRequest { name, volumes, request_id };
-    let answer = client.create_snapshot_group(request).await.map_err(|it| once.explain(it))?;
+    let answer =
+        client.create_snapshot_group(request).await.map_err(|status| once.explain(status))?;
     let group = given(answer.group)?;
     let existed = once.judge(&group.id, answer.existed)?;
     Ok(show(cli, &Created { group, existed }))
@@ -134,7 +135,7 @@ impl From<v1::SnapshotGroup> for Group {
 impl Group {
     /// How many members can be restored.
     fn count(&self) -> String {
-        let ready = self.snapshots.iter().filter(|it| it.phase == "ready").count();
+        let ready = self.snapshots.iter().filter(|snapshot| snapshot.phase == "ready").count();
         match self.snapshots.len() + self.deleted_snapshot_ids.len() {
             taken if taken == ready => ready.to_string(),
             taken => format!("{ready} of {taken}"),
@@ -148,9 +149,9 @@ impl Group {
             ("Snapshots", self.count()),
             ("Created", show_time(self.created_at_ms)),
         ];
-        let row = |it: &Snapshot| {
-            let (size, phase) = (show_size(it.size_bytes), it.phase.to_owned());
-            [it.name.clone(), it.volume(), size, phase, it.id.clone()]
+        let row = |snapshot: &Snapshot| {
+            let (size, phase) = (show_size(snapshot.size_bytes), snapshot.phase.to_owned());
+            [snapshot.name.clone(), snapshot.volume(), size, phase, snapshot.id.clone()]
         };
         let rows = Vec::from_iter(self.snapshots.iter().map(row));
         let header = ["SNAPSHOT", "VOLUME", "SIZE", "PHASE", "ID"];
@@ -173,9 +174,15 @@ impl Answer for Detail {
 
 impl Answer for Groups {
     fn text(&self) -> String {
-        let row = |it: &Group| {
-            let volumes = some_names(&Vec::from_iter(it.snapshots.iter().map(Snapshot::volume)));
-            [it.name.clone(), it.count(), volumes, show_time(it.created_at_ms), it.id.clone()]
+        let row = |group: &Group| {
+            let volumes = some_names(&Vec::from_iter(group.snapshots.iter().map(Snapshot::volume)));
+            [
+                group.name.clone(),
+                group.count(),
+                volumes,
+                show_time(group.created_at_ms),
+                group.id.clone(),
+            ]
         };
         let rows = Vec::from_iter(self.groups.iter().map(row));
         table(["NAME", "SNAPSHOTS", "VOLUMES", "CREATED", "ID"], &rows)

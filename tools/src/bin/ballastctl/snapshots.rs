@@ -136,7 +136,8 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
             let (volume, name, request_id) =
                 (volume.clone(), name.clone(), once.request_id.clone());
             let request = v1::CreateSnapshotRequest { volume, name, request_id };
-            let answer = client.create_snapshot(request).await.map_err(|it| once.explain(it))?;
+            let answer =
+                client.create_snapshot(request).await.map_err(|status| once.explain(status))?;
             let snapshot = given(answer.snapshot)?;
             let existed = once.judge(&snapshot.id, answer.existed)?;
             Ok(show(cli, &Created { snapshot, existed }))
@@ -340,8 +341,9 @@ impl Answer for Detail {
         if leases.is_empty() {
             return self.snapshot.fields();
         }
-        let row =
-            |it: &Reader| [it.host.clone(), it.epoch.to_string(), show_time(it.acquired_at_ms)];
+        let row = |reader: &Reader| {
+            [reader.host.clone(), reader.epoch.to_string(), show_time(reader.acquired_at_ms)]
+        };
         let rows: Vec<_> = leases.iter().map(row).collect();
         format!("{}\n{}", self.snapshot.fields(), table(["READ BY", "EPOCH", "ACQUIRED"], &rows))
     }
@@ -349,17 +351,17 @@ impl Answer for Detail {
 
 impl Answer for Snapshots {
     fn text(&self) -> String {
-        let row = |it: &Snapshot| {
+        let row = |snapshot: &Snapshot| {
             [
-                or_dash(Some(&it.name).filter(|name| !name.is_empty())),
-                it.volume(),
-                show_size(it.size_bytes),
-                or_dash(it.held_bytes.map(show_size)),
-                it.phase.to_owned(),
-                it.clones.len().to_string(),
-                it.leases.len().to_string(),
-                show_time(it.created_at_ms),
-                it.id.clone(),
+                or_dash(Some(&snapshot.name).filter(|name| !name.is_empty())),
+                snapshot.volume(),
+                show_size(snapshot.size_bytes),
+                or_dash(snapshot.held_bytes.map(show_size)),
+                snapshot.phase.to_owned(),
+                snapshot.clones.len().to_string(),
+                snapshot.leases.len().to_string(),
+                show_time(snapshot.created_at_ms),
+                snapshot.id.clone(),
             ]
         };
         let header =

@@ -74,7 +74,7 @@ pub struct Follow {
 }
 
 pub fn parse_age(text: &str) -> Result<u64, &'static str> {
-    parse_time(text).filter(|it| *it > 0).ok_or("give a time such as 10m, 6h or 2d")
+    parse_time(text).filter(|seconds| *seconds > 0).ok_or("give a time such as 10m, 6h or 2d")
 }
 
 pub async fn run(cli: &Cli, client: &Client, command: &StandbyCommand) -> Result<String, Failure> {
@@ -99,7 +99,10 @@ pub async fn run(cli: &Cli, client: &Client, command: &StandbyCommand) -> Result
             let v1::FollowBackupsResponse { volume, kept_as } =
                 client.follow_backups(request).await?;
             let volume = volume.ok_or(Failure::AnswerIncomplete("volume"))?.into();
-            Ok(show(cli, &Following { volume, kept_as: Some(kept_as).filter(|it| !it.is_empty()) }))
+            Ok(show(
+                cli,
+                &Following { volume, kept_as: Some(kept_as).filter(|name| !name.is_empty()) },
+            ))
         }
     }
 }
@@ -109,7 +112,7 @@ async fn promote(
     client: &Client,
     request: v1::PromoteVolumeRequest,
 ) -> Result<String, Failure> {
-    let standby_of = |it: v1::Volume| it.backups.and_then(|it| it.standby);
+    let standby_of = |volume: v1::Volume| volume.backups.and_then(|backups| backups.standby);
     let mut standby = standby_of(rewrites::get(cli, client, &request.volume, true).await?);
     let (volume, time_ms) = loop {
         let answer = afresh(cli, client).promote_volume(request.clone()).await?;
@@ -117,21 +120,23 @@ async fn promote(
         let Some(job) = answer.job else {
             break (
                 volume,
-                answer
-                    .time_ms
-                    .or(standby.as_ref().filter(|_| !request.force).and_then(|it| it.time_ms)),
+                answer.time_ms.or(standby
+                    .as_ref()
+                    .filter(|_| !request.force)
+                    .and_then(|standby| standby.time_ms)),
             );
         };
         standby = standby_of(volume).or(standby);
         jobs::wait(cli, client, job).await?;
     };
-    let running = volume.rollback.as_ref().filter(|it| it.phase() == v1::RollbackPhase::Running);
-    let volume = match running.map(|it| it.number) {
+    let running =
+        volume.rollback.as_ref().filter(|rollback| rollback.phase() == v1::RollbackPhase::Running);
+    let volume = match running.map(|rollback| rollback.number) {
         Some(number) => rolled_back(cli, client, &volume.id, number).await?,
         None => volume,
     };
-    let mut series = volume.backups.iter().flat_map(|it| &it.series);
-    let has_left = standby.as_ref().is_some_and(|was| series.all(|it| it.id != was.series));
+    let mut series = volume.backups.iter().flat_map(|backups| &backups.series);
+    let has_left = standby.as_ref().is_some_and(|was| series.all(|series| series.id != was.series));
     Ok(show(
         cli,
         &Promoted {
@@ -152,8 +157,8 @@ async fn rolled_back(
     number: u64,
 ) -> Result<v1::Volume, Failure> {
     let is_over = |volume: &v1::Volume| {
-        let last = volume.rollback.as_ref().filter(|it| it.number >= number);
-        last.is_some_and(|it| it.phase() != v1::RollbackPhase::Running)
+        let last = volume.rollback.as_ref().filter(|rollback| rollback.number >= number);
+        last.is_some_and(|rollback| rollback.phase() != v1::RollbackPhase::Running)
     };
     let volume = rewrites::watch(cli, client, id, is_over).await?;
     match volume.rollback.as_ref().map(v1::Rollback::phase) {
@@ -197,7 +202,7 @@ impl From<v1::Standby> for Standby {
     fn from(it: v1::Standby) -> Self {
         let v1::Standby { repository, series, demoted, backup, time_ms, max_age_seconds, .. } = it;
         let [snapshot, problem] =
-            [it.snapshot, it.problem].map(|it| Some(it).filter(|it| !it.is_empty()));
+            [it.snapshot, it.problem].map(|text| Some(text).filter(|text| !text.is_empty()));
         Self { repository, series, demoted, backup, time_ms, snapshot, max_age_seconds, problem }
     }
 }
@@ -218,7 +223,7 @@ impl Standby {
         };
         let age = format!("{series}; behind after {}", show_seconds(self.max_age_seconds));
         let mut all = vec![("Standby of", age), ("Its data", data)];
-        all.extend(self.problem.clone().map(|it| ("Behind", it)));
+        all.extend(self.problem.clone().map(|problem| ("Behind", problem)));
         all
     }
 }
@@ -247,7 +252,7 @@ impl Answer for Promoted {
 impl Answer for Following {
     fn text(&self) -> String {
         let kept =
-            self.kept_as.as_ref().map(|it| format!("; what it held is kept as snapshot {it}"));
+            self.kept_as.as_ref().map(|name| format!("; what it held is kept as snapshot {name}"));
         format!("volume {} is a standby{}\n", self.volume.name, kept.unwrap_or_default())
     }
 }

@@ -98,8 +98,9 @@ pub struct WithLoad {
 
 impl Answer for WithLoad {
     fn text(&self) -> String {
-        let now =
-            self.held_back.map(|it| format!("\nHeld back by its {} of the time\n", it.text()));
+        let now = self
+            .held_back
+            .map(|throttled| format!("\nHeld back by its {} of the time\n", throttled.text()));
         self.detail.text() + &now.unwrap_or_default()
     }
 }
@@ -108,11 +109,11 @@ impl Answer for WithLoad {
 pub async fn held_back(cli: &Cli, client: &Client, volume: &Volume) -> Option<Throttled> {
     volume.profile.limits()?;
     let before = counters_now(cli, client).await.ok()?;
-    let mut all = before.nodes.iter().flat_map(|it| &it.volumes);
-    all.find(|it| it.volume_id == volume.id && it.reads.is_some())?;
+    let mut all = before.nodes.iter().flat_map(|node| &node.volumes);
+    all.find(|load| load.volume_id == volume.id && load.reads.is_some())?;
     tokio::time::sleep(GLANCE).await;
     let loads = between(&before, &counters_now(cli, client).await.ok()?).volumes;
-    loads.iter().filter(|it| it.volume_id == volume.id).find_map(|it| it.throttled)
+    loads.iter().filter(|load| load.volume_id == volume.id).find_map(|load| load.throttled)
 }
 
 async fn counters_now(cli: &Cli, client: &Client) -> Result<v1::GetLoadResponse, tonic::Status> {
@@ -184,7 +185,7 @@ impl Answer for Rows {
 
 impl Load {
     fn key(&self, order: Order) -> f64 {
-        let p99 = |rates: &Rates| rates.p99.map_or(-1.0, |it| it.above_us as f64);
+        let p99 = |rates: &Rates| rates.p99.map_or(-1.0, |bucket| bucket.above_us as f64);
         match order {
             Order::Throughput => self.reads.bytes_per_second + self.writes.bytes_per_second,
             Order::Iops => self.reads.per_second + self.writes.per_second,
@@ -209,7 +210,7 @@ pub async fn run(cli: &Cli, client: &Client, top: &Top) -> Result<String, Failur
         tokio::time::sleep(top.interval).await;
         let after = counters_now(cli, client).await?;
         let mut loads = between(&before, &after);
-        loads.volumes.retain(|it| only.is_none_or(|node| it.node == node));
+        loads.volumes.retain(|load| only.is_none_or(|node| load.node == node));
         loads.volumes.sort_by(|one, other| other.key(top.sort).total_cmp(&one.key(top.sort)));
         let loads = Rows::of(loads, &about);
         let text = match cli.output {
@@ -241,10 +242,10 @@ mod tests {
         let volume = v1::VolumeLoad { volume: "db".into(), ..Default::default() };
         let served = v1::VolumeLoad { reads: Some(reads), writes: Some(writes), ..volume.clone() };
         let follows = v1::VolumeLoad { turn_wait_us: waited_seconds * 1_000_000, ..volume };
-        let node = |(node, it)| v1::NodeLoad {
+        let node = |(node, load)| v1::NodeLoad {
             node,
             uptime_us: seconds * 1_000_000,
-            volumes: vec![it],
+            volumes: vec![load],
             shards: vec![0],
         };
         let nodes = [(1, served), (2, follows)].map(node).to_vec();
@@ -256,7 +257,7 @@ mod tests {
         let before = counters(10, [5, 5, 500], 7);
         let text = text_of(between(&before, &counters(12, [985, 20, 505], 13)));
         let cells = Vec::from_iter(text.lines().nth(1).unwrap().split("  ").map(str::trim));
-        let cells = Vec::from_iter(cells.into_iter().filter(|it| !it.is_empty()));
+        let cells = Vec::from_iter(cells.into_iter().filter(|cell| !cell.is_empty()));
         assert_eq!(
             cells,
             [

@@ -120,8 +120,8 @@ async fn list(client: &Client) -> Result<Trash, Status> {
     let (mut trash, mut page_token) = (Trash::default(), String::new());
     loop {
         let page = client.list_trash(v1::ListVolumesRequest { page_size: 0, page_token }).await?;
-        let one = |it: v1::TrashedVolume| {
-            Some(Trashed { volume: it.volume?.into(), seconds_left: it.seconds_left })
+        let one = |trashed: v1::TrashedVolume| {
+            Some(Trashed { volume: trashed.volume?.into(), seconds_left: trashed.seconds_left })
         };
         trash.volumes.extend(page.volumes.into_iter().filter_map(one));
         trash.time.keep_deleted_seconds = page.keep_deleted_seconds;
@@ -134,9 +134,9 @@ async fn list(client: &Client) -> Result<Trash, Status> {
 
 impl Trash {
     fn ids_of(&self, name_or_id: &str) -> Vec<String> {
-        let all = self.volumes.iter().map(|it| &it.volume);
-        all.filter(|it| it.name == name_or_id || it.id == name_or_id)
-            .map(|it| it.id.clone())
+        let all = self.volumes.iter().map(|trashed| &trashed.volume);
+        all.filter(|volume| volume.name == name_or_id || volume.id == name_or_id)
+            .map(|volume| volume.id.clone())
             .collect()
     }
 }

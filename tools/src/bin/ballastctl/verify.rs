@@ -79,13 +79,15 @@ impl Verified {
             *self.damaged.entry(it.node).or_default() += it.count;
         }
         let unmended = piece.unmended.into_iter();
-        let unmended = unmended.map(|it| Unmended { node: it.node, offset_bytes: it.offset_bytes });
+        let unmended = unmended
+            .map(|damage| Unmended { node: damage.node, offset_bytes: damage.offset_bytes });
         self.unmended.extend(unmended);
-        self.differing.extend(piece.differing.into_iter().map(|it| Differing {
-            offset_bytes: it.offset_bytes,
-            replicas: it.replicas.into_iter().map(Side::from).collect(),
+        self.differing.extend(piece.differing.into_iter().map(|difference| Differing {
+            offset_bytes: difference.offset_bytes,
+            replicas: difference.replicas.into_iter().map(Side::from).collect(),
         }));
-        self.left_out.extend(piece.left_out.into_iter().map(|it| (it.node, it.reason)));
+        self.left_out
+            .extend(piece.left_out.into_iter().map(|replica| (replica.node, replica.reason)));
         self.ok = self.unmended.is_empty() && self.differing.is_empty() && self.left_out.is_empty();
     }
 }
@@ -172,14 +174,16 @@ impl Verified {
         let left_out = self.left_out.iter();
         let left_out =
             left_out.map(|(node, reason)| [node_name(*node), format!("left out: {reason}")]);
-        let unmended = self.unmended.iter().map(|it| {
-            let what =
-                format!("damaged on {}, and no other replica could give it", node_name(it.node));
-            [format!("byte {}", it.offset_bytes), what]
+        let unmended = self.unmended.iter().map(|damage| {
+            let what = format!(
+                "damaged on {}, and no other replica could give it",
+                node_name(damage.node)
+            );
+            [format!("byte {}", damage.offset_bytes), what]
         });
-        let differing = self.differing.iter().map(|it| {
-            let sides: Vec<String> = it.replicas.iter().map(side).collect();
-            [format!("byte {}", it.offset_bytes), sides.join("; ")]
+        let differing = self.differing.iter().map(|difference| {
+            let sides: Vec<String> = difference.replicas.iter().map(side).collect();
+            [format!("byte {}", difference.offset_bytes), sides.join("; ")]
         });
         left_out.chain(unmended.take(LISTED)).chain(differing.take(LISTED)).collect()
     }

@@ -95,7 +95,7 @@ impl Copy {
 
     /// Whether only its snapshots are left.
     pub fn is_deleted(&self) -> bool {
-        self.volume.as_ref().is_ok_and(|it| it.snapshots.has_ended())
+        self.volume.as_ref().is_ok_and(|volume| volume.snapshots.has_ended())
     }
 
     /// The snapshot of that name or id; `None` for the volume itself.
@@ -163,8 +163,10 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
     };
     let volume = copy.volume.as_ref().map_err(Clone::clone)?;
     let snapshot = copy.select_snapshot(asked.snapshot.as_deref())?;
-    let volume =
-        &OfflineVolume { size: snapshot.map_or(volume.size, |it| it.size), ..volume.clone() };
+    let volume = &OfflineVolume {
+        size: snapshot.map_or(volume.size, |snapshot| snapshot.size),
+        ..volume.clone()
+    };
     let snapshot = snapshot.map(|kept| kept.id);
     let ciphers = ciphers_of(&copy.replica, keys::for_export(asked.keys.as_deref(), volume)?);
     let mut image = Image::create(path, volume.size, asked.force, ("pool", &asked.pool))?;

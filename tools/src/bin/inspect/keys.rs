@@ -10,7 +10,7 @@ const BY_VAULT: &str = "Vault has encrypted it, so decrypt it first (docs/guide/
 
 /// The keys in `folder`. Fails unless they include that of `volume`, if it has one.
 pub fn for_export(folder: Option<&Path>, volume: &OfflineVolume) -> Result<Arc<Keyring>, String> {
-    if let Some(folder) = folder.filter(|it| !it.is_dir()) {
+    if let Some(folder) = folder.filter(|folder| !folder.is_dir()) {
         return Err(format!(
             "{folder:?} is no folder: give --keys the one that has the keys' files"
         ));

@@ -97,13 +97,14 @@ fn print(out: &mut impl Write, cli: &Look, survey: &Survey) -> io::Result<()> {
     let shown: Vec<&Located> =
         survey.places.iter().filter(|place| cli.places || !place.whole).collect();
     if cli.output == "json" {
-        let place = |it: &&Located| -> Value {
+        let place = |place: &&Located| -> Value {
             json!({
-                "kind": it.kind.name(), "replica": it.replica.0, "family": it.group_id.0,
-                "offset": it.offset, "bytes": it.bytes, "whole": it.whole, "detail": it.detail,
+                "kind": place.kind.name(), "replica": place.replica.0, "family": place.group_id.0,
+                "offset": place.offset, "bytes": place.bytes, "whole": place.whole, "detail": place.detail,
             })
         };
-        let findings: Vec<String> = pool.findings.iter().map(|it| format!("{it:?}")).collect();
+        let findings: Vec<String> =
+            pool.findings.iter().map(|finding| format!("{finding:?}")).collect();
         let all = json!({
             "pool": info.pool.to_string(), "cluster": info.cluster.to_string(),
             "node": info.node.0, "boot_counter": info.boot_counter,

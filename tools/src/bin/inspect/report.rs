@@ -173,12 +173,12 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
             let volume = copy.volume.as_ref();
             json!({
                 "volume": copy.name(), "id": copy.id(), "replica": copy.replica.id().to_string(),
-                "size": volume.ok().map(|it| it.size), "problem": volume.err(),
+                "size": volume.ok().map(|volume| volume.size), "problem": volume.err(),
                 "deleted": copy.is_deleted(),
                 "snapshots": copy.snapshots.iter().map(
-                    |it| json!({"id": it.id.to_string(), "name": it.name, "size": it.size})
+                    |snapshot| json!({"id": snapshot.id.to_string(), "name": snapshot.name, "size": snapshot.size})
                 ).collect::<Vec<_>>(),
-                "last_entry": volume.ok().and_then(|it| it.last).map(
+                "last_entry": volume.ok().and_then(|volume| volume.last).map(
                     |id| json!({"term": term_of(&id), "index": id.index})
                 ),
             })

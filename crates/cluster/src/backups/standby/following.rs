@@ -23,10 +23,12 @@ pub(super) fn update(
     work: FollowWork,
 ) -> Result<bool, Refusal> {
     let volume = &state.volumes[&command.volume.volume()];
-    let Some(standby) = volume.following().filter(|it| !it.is_in_doubt) else { return Ok(false) };
-    let whole = standby.whole.and_then(|it| volume.snapshots.get(it.snapshot.snapshot()));
+    let Some(standby) = volume.following().filter(|standby| !standby.is_in_doubt) else {
+        return Ok(false);
+    };
+    let whole = standby.whole.and_then(|whole| volume.snapshots.get(whole.snapshot.snapshot()));
     // A job's lease would keep what the volume held from being cut.
-    let is_early = whole.is_some_and(|it| it.phase == SnapshotPhase::Cutting);
+    let is_early = whole.is_some_and(|snapshot| snapshot.phase == SnapshotPhase::Cutting);
     if is_early || job_of(state, volume.id).is_some() {
         return Ok(false);
     }
@@ -40,9 +42,9 @@ pub(super) fn update(
         Job { id: command.random, repository, series, asked_ms: command.at_ms, ..Job::default() };
     // What a job has met is over only when one is done; what a look has met, now.
     standby_mut(state, id)
-        .filter(|it| it.begun.is_empty())
+        .filter(|standby| standby.begun.is_empty())
         .into_iter()
-        .for_each(|it| it.problem.clear());
+        .for_each(|standby| standby.problem.clear());
     add(state, id, job, work);
     Ok(true)
 }
@@ -65,8 +67,9 @@ pub(super) fn cut(
     command: &StandbyCommand,
     epoch: u64,
 ) -> Result<bool, Refusal> {
-    let job = job_of(state, command.volume.volume()).filter(|it| it.is_held_under(epoch));
-    let uncut = job.and_then(|it| Some((it.number, it.follow().filter(|it| it.result.is_none())?)));
+    let job = job_of(state, command.volume.volume()).filter(|job| job.is_held_under(epoch));
+    let uncut = job
+        .and_then(|job| Some((job.number, job.follow().filter(|follow| follow.result.is_none())?)));
     let Some((number, work)) = uncut.map(|(number, work)| (number, work.clone())) else {
         return Ok(false);
     };
@@ -79,7 +82,7 @@ pub(super) fn cut(
 /// A job is not done without the snapshot of its result.
 pub(in crate::backups) fn judge(state: &ClusterState, job: &Job, finish: &mut Finish) {
     let Some(work) = job.follow() else { return };
-    let result = work.result.and_then(|it| state.snapshot(it.snapshot())).map(|it| it.1);
+    let result = work.result.and_then(|id| state.snapshot(id.snapshot())).map(|found| found.1);
     if finish.end.outcome() == Outcome::Done && !result.is_some_and(Snapshot::is_readable) {
         finish.end.set_outcome(Outcome::Failed);
         finish.problem = "the snapshot of its result was not cut: it is tried again".to_owned();
@@ -94,7 +97,7 @@ pub(in crate::backups) fn end(state: &mut ClusterState, job: &Job, work: &Follow
         if end.outcome() != Outcome::Cancelled {
             standby.problem.clone_from(&job.problem);
         }
-        return work.result.into_iter().for_each(|it| discard(state, it.snapshot()));
+        return work.result.into_iter().for_each(|id| discard(state, id.snapshot()));
     };
     let (before, whole) =
         (standby.whole, Whole { snapshot, time_ms: work.time_ms, is_kept: false });
@@ -107,9 +110,9 @@ pub(in crate::backups) fn end(state: &mut ClusterState, job: &Job, work: &Follow
     let series = jobs::series_of(state, Some(id), job).expect("a standby has one");
     series.last = Some(Last { backup: work.backup, snapshot });
     series.found.good_ms = Some(work.time_ms);
-    let backups = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut());
+    let backups = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut());
     backups.expect("it is a standby").restored_number = work.backup.number;
-    if let Some(before) = before.filter(|it| !it.is_kept) {
+    if let Some(before) = before.filter(|whole| !whole.is_kept) {
         discard(state, before.snapshot.snapshot());
     }
 }

@@ -32,7 +32,7 @@ impl Volume {
 
     /// The same if jobs write to it, so that its head is not for use.
     pub fn following(&self) -> Option<&Standby> {
-        self.standby().filter(|it| !it.is_demoted)
+        self.standby().filter(|standby| !standby.is_demoted)
     }
 
     /// The series that it follows, or has given up.
@@ -44,12 +44,12 @@ impl Volume {
     pub fn whole_snapshot(&self) -> Option<&Snapshot> {
         let snapshot = self.snapshots.get(self.following()?.whole?.snapshot.snapshot());
         // One from before the first write can't be rolled back to.
-        snapshot.filter(|it| it.is_readable() && it.sequence > Sequence(0))
+        snapshot.filter(|snapshot| snapshot.is_readable() && snapshot.sequence > Sequence(0))
     }
 
     /// The lease under which a job writes over a standby.
     pub fn filling_lease(&self) -> Option<Epoch> {
-        self.standby().and(self.lease(restores::HOST)).map(|it| it.epoch)
+        self.standby().and(self.lease(restores::HOST)).map(|lease| lease.epoch)
     }
 
     /// Refuses a standby, and a demoted volume.
@@ -69,7 +69,7 @@ impl Volume {
 /// The open job that updates or promotes the volume. It has at most one.
 pub fn job_of(state: &ClusterState, volume: VolumeId) -> Option<&Job> {
     let is_its = |job: &&Job| matches!(job.what(), Work::Follow(_) | Work::Promote(_));
-    state.backups.open().filter(is_its).find(|it| it.volume == Some(volume.0.into()))
+    state.backups.open().filter(is_its).find(|job| job.volume == Some(volume.0.into()))
 }
 
 /// Why a standby is behind.
@@ -85,12 +85,13 @@ pub enum Behind<'a> {
 
 /// The standbys that are behind, by the state alone.
 pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
-    let all = state.volumes().filter(|it| it.is_live());
+    let all = state.volumes().filter(|volume| volume.is_live());
     let all = all.filter_map(|volume| Some((volume, volume.following()?)));
     all.filter_map(|(volume, standby)| {
-        let of_job = job_of(state, volume.id).map(|it| &it.problem);
-        let problem = of_job.into_iter().chain([&standby.problem]).find(|it| !it.is_empty());
-        let since_ms = standby.whole.map_or(volume.created_at_ms, |it| it.time_ms);
+        let of_job = job_of(state, volume.id).map(|job| &job.problem);
+        let problem =
+            of_job.into_iter().chain([&standby.problem]).find(|problem| !problem.is_empty());
+        let since_ms = standby.whole.map_or(volume.created_at_ms, |whole| whole.time_ms);
         let why = match (problem, now_ms.saturating_sub(since_ms) / 1000) {
             _ if standby.is_in_doubt => Behind::InDoubt,
             (Some(problem), _) => Behind::Stuck(problem),
@@ -105,9 +106,13 @@ pub fn behind(state: &ClusterState, now_ms: u64) -> Vec<(&Volume, Behind<'_>)> {
 /// The volumes that were promoted by force and have yet to take that series over. Until then the
 /// other site does not know of it.
 pub fn takeovers(state: &ClusterState) -> impl Iterator<Item = (&Volume, &Series)> {
-    let all = state.volumes().filter(|it| it.is_live() && it.standby().is_none());
+    let all = state.volumes().filter(|volume| volume.is_live() && volume.standby().is_none());
     all.flat_map(|volume| {
-        volume.series().iter().filter(|it| it.takes_over).map(move |it| (volume, it))
+        volume
+            .series()
+            .iter()
+            .filter(|series| series.takes_over)
+            .map(move |series| (volume, series))
     })
 }
 
@@ -126,8 +131,9 @@ pub(super) fn apply(state: &mut ClusterState, command: StandbyCommand) -> Result
         Step::Force(forced) => switching::force(state, &command, forced),
         Step::Note(problem) => {
             let (standby, problem) = (standby_mut(state, volume.id), shortened(&problem));
-            Ok(standby
-                .is_some_and(|it| std::mem::replace(&mut it.problem, problem.clone()) != problem))
+            Ok(standby.is_some_and(|standby| {
+                std::mem::replace(&mut standby.problem, problem.clone()) != problem
+            }))
         }
     }
 }
@@ -163,7 +169,8 @@ fn cut_named(
         let (name, end) = (&state.volumes[&id].name, format!("-{word}-{number}"));
         format!("{}{end}", &name[..name.len().min(NAME_BYTES_MAX - end.len())])
     });
-    let name = names.find(|it| state.snapshot_by_name(it).is_none()).expect("the names never end");
+    let name =
+        names.find(|name| state.snapshot_by_name(name).is_none()).expect("the names never end");
     let snapshot = draft.id;
     state.ask_group(Snapshot { name, listing: Listing::Listed, ..draft });
     Ok(snapshot)
@@ -184,8 +191,8 @@ pub(crate) fn check_unneeded(
     let Some(standby) = volume.following().filter(|_| snapshot.phase != SnapshotPhase::Lost) else {
         return Ok(());
     };
-    let next = job_of(state, volume.id).and_then(|it| it.follow()?.result);
-    if [standby.whole.map(|it| it.snapshot), next].contains(&Some(snapshot.id.0.into())) {
+    let next = job_of(state, volume.id).and_then(|job| job.follow()?.result);
+    if [standby.whole.map(|whole| whole.snapshot), next].contains(&Some(snapshot.id.0.into())) {
         let (name, volume) = (snapshot.name.clone(), volume.name.clone());
         return Err(BackupRefusal::OfStandby { name, volume });
     }
@@ -195,7 +202,7 @@ pub(crate) fn check_unneeded(
 /// Ends a standby's job and its lease, so that it can be deleted as any volume. In the trash it
 /// stays a standby.
 pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
-    if state.volume(id).is_some_and(|it| it.is_live() && it.standby().is_some()) {
+    if state.volume(id).is_some_and(|volume| volume.is_live() && volume.standby().is_some()) {
         cancel_job(state, id, "its volume was deleted");
         restores::release(state.volumes.get_mut(&id).expect("it was found"));
     }
@@ -205,27 +212,29 @@ pub(crate) fn before_deletion(state: &mut ClusterState, id: VolumeId) {
 pub(crate) fn before_destruction(state: &mut ClusterState, id: VolumeId) {
     // One that a recovery has brought back goes without being deleted again.
     cancel_job(state, id, "its volume was deleted");
-    let Some(backups) = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut()) else {
+    let Some(backups) = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut())
+    else {
         return;
     };
-    let whole = backups.standby.take().and_then(|it| it.whole).filter(|it| !it.is_kept);
-    if let Some(snapshot) = whole.map(|it| it.snapshot).or(backups.promoted_to.take()) {
+    let whole =
+        backups.standby.take().and_then(|standby| standby.whole).filter(|whole| !whole.is_kept);
+    if let Some(snapshot) = whole.map(|whole| whole.snapshot).or(backups.promoted_to.take()) {
         state.volumes.get_mut(&id).expect("it was found").rewrites.abandon();
         discard(state, snapshot.snapshot());
     }
 }
 
 fn cancel_job(state: &mut ClusterState, volume: VolumeId, problem: &str) {
-    if let Some(job) = job_of(state, volume).map(|it| it.number) {
+    if let Some(job) = job_of(state, volume).map(|job| job.number) {
         jobs::cancel(state, job, problem);
     }
 }
 
 /// The log that a recovery has lost may have promoted any of them, and hosts may have written.
 pub(super) fn doubt_all(state: &mut ClusterState) {
-    let all = state.volumes().filter(|it| it.standby().is_some());
+    let all = state.volumes().filter(|volume| volume.standby().is_some());
     for (id, is_live, at_ms) in
-        Vec::from_iter(all.map(|it| (it.id, it.is_live(), it.created_at_ms)))
+        Vec::from_iter(all.map(|volume| (volume.id, volume.is_live(), volume.created_at_ms)))
     {
         let standby = standby_mut(state, id).expect("it was found");
         standby.is_in_doubt = !standby.is_demoted;
@@ -237,7 +246,8 @@ pub(super) fn doubt_all(state: &mut ClusterState) {
 /// Whether each standby has its series, and each of their jobs its standby.
 pub(super) fn are_sound(state: &ClusterState) -> bool {
     let has_standby = |job: &Job| {
-        let volume = job.volume.and_then(|it| state.volume(it.volume())).filter(|it| it.is_live());
+        let volume =
+            job.volume.and_then(|id| state.volume(id.volume())).filter(|volume| volume.is_live());
         match job.what() {
             Work::Follow(_) => volume.and_then(Volume::following).is_some(),
             Work::Promote(_) => volume.and_then(Volume::standby).is_some(),
@@ -245,5 +255,7 @@ pub(super) fn are_sound(state: &ClusterState) -> bool {
         }
     };
     state.backups.open().all(has_standby)
-        && state.volumes().all(|it| it.standby().is_some() == it.standby_series().is_some())
+        && state
+            .volumes()
+            .all(|volume| volume.standby().is_some() == volume.standby_series().is_some())
 }

@@ -37,7 +37,7 @@ fn backups_of(
 ) -> Vec<u64> {
     let is_its = |job: &&Job| job.volume == Some(volume.0.into()) && job.repository == repository;
     let is_such = |job: &&Job| matches!(job.what(), Work::Backup(work) if such(work));
-    state.backups.open().filter(is_its).filter(is_such).map(|it| it.number).collect()
+    state.backups.open().filter(is_its).filter(is_such).map(|job| job.number).collect()
 }
 
 pub(super) fn demote(
@@ -48,7 +48,10 @@ pub(super) fn demote(
     let id = command.volume.volume();
     let volume = &state.volumes[&id];
     check_unleased(volume)?;
-    if volume.standby().is_some_and(|it| !it.is_demoted || it.repository != repository) {
+    if volume
+        .standby()
+        .is_some_and(|standby| !standby.is_demoted || standby.repository != repository)
+    {
         volume.check_no_standby()?;
     }
     let job = Job {
@@ -63,10 +66,10 @@ pub(super) fn demote(
         return Ok(false);
     }
     // They would come after the final one.
-    for job in backups_of(state, (id, &repository), |it| it.snapshot.is_none()) {
+    for job in backups_of(state, (id, &repository), |work| work.snapshot.is_none()) {
         jobs::cancel(state, job, "its volume was demoted");
     }
-    let backups = state.volumes.get_mut(&id).and_then(|it| it.backups.as_mut());
+    let backups = state.volumes.get_mut(&id).and_then(|volume| volume.backups.as_mut());
     let standby = Standby { repository, is_demoted: true, ..Standby::default() };
     backups.expect("it has a series").standby = Some(standby);
     guard(state, id, command.at_ms);
@@ -82,21 +85,26 @@ pub(super) fn follow(
     let volume = &state.volumes[&id];
     state.backups.repository(&repository)?;
     check_unleased(volume)?;
-    let known = volume.series().iter().find(|it| (&it.repository, it.id) == (&repository, series));
-    let before = volume.following().filter(|it| !it.is_in_doubt || is_half_written).cloned();
-    let is_same = known.is_some() && before.as_ref().is_some_and(|it| it.repository == repository);
-    if is_same && before.as_ref().is_some_and(|it| it.problem.is_empty() && !it.is_in_doubt) {
+    let known =
+        volume.series().iter().find(|known| (&known.repository, known.id) == (&repository, series));
+    let before =
+        volume.following().filter(|standby| !standby.is_in_doubt || is_half_written).cloned();
+    let is_same =
+        known.is_some() && before.as_ref().is_some_and(|standby| standby.repository == repository);
+    if is_same
+        && before.as_ref().is_some_and(|standby| standby.problem.is_empty() && !standby.is_in_doubt)
+    {
         let age = &mut standby_mut(state, id).expect("it was found").max_age_seconds;
         return Ok(std::mem::replace(age, max_age_seconds) != max_age_seconds);
     }
     // A standby's head may be half written over. What it has of that is known only for its series.
-    let last = known.and_then(|it| it.last).filter(|_| is_same || before.is_none());
-    let found = Found { good_ms: known.and_then(|it| it.found.good_ms), damaged: 0 };
+    let last = known.and_then(|series| series.last).filter(|_| is_same || before.is_none());
+    let found = Found { good_ms: known.and_then(|series| series.found.good_ms), damaged: 0 };
     let (whole, begun) = match before {
         Some(it) => {
             // No catalog has this backup, which stands for those that the lost log has begun.
             let begun = if it.is_in_doubt { vec![BackupId::default()] } else { it.begun };
-            (it.whole.map(|it| Whole { is_kept: true, ..it }), begun)
+            (it.whole.map(|whole| Whole { is_kept: true, ..whole }), begun)
         }
         None => {
             let snapshot = cut_named(state, command, ("before-follow", 1))?.0.into();
@@ -107,13 +115,15 @@ pub(super) fn follow(
     for job in backups_of(state, (id, &repository), |_| true) {
         jobs::cancel(state, job, "its volume has become a standby");
     }
-    crate::backups::orphans::keep(state, id, |it| it.repository == repository && it.id != series);
+    crate::backups::orphans::keep(state, id, |other| {
+        other.repository == repository && other.id != series
+    });
     state.backups.orphans.remove(&(repository.clone(), series));
     let backups = state.volumes.get_mut(&id).expect("it was found").backups.get_or_insert_default();
-    let given_up = backups.standby.take().map(|it| it.repository);
-    backups
-        .series
-        .retain(|it| it.repository != repository && Some(&it.repository) != given_up.as_ref());
+    let given_up = backups.standby.take().map(|standby| standby.repository);
+    backups.series.retain(|series| {
+        series.repository != repository && Some(&series.repository) != given_up.as_ref()
+    });
     backups.series.push(Series {
         repository: repository.clone(),
         id: series,
@@ -145,7 +155,7 @@ pub(super) fn ask_to_promote(
         return Ok(false);
     };
     check_whole(volume)?;
-    if volume.standby().is_some_and(|it| it.is_in_doubt) {
+    if volume.standby().is_some_and(|standby| standby.is_in_doubt) {
         return Err(BackupRefusal::StandbyInDoubt(volume.name.clone()).into());
     }
     let (id, repository) = (command.random, series.repository.clone());
@@ -202,9 +212,10 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
     let backups = volume.backups.as_mut().expect("it is a standby");
     let Standby { repository, whole, .. } = backups.standby.take().expect("it is one");
     // One that shares no backup with the series would only replace it with other data.
-    let is_left =
-        |it: &Series| leaves_series || forced.is_some() && it.last.is_none() && whole.is_some();
-    for series in backups.series.iter_mut().filter(|it| it.repository == repository) {
+    let is_left = |series: &Series| {
+        leaves_series || forced.is_some() && series.last.is_none() && whole.is_some()
+    };
+    for series in backups.series.iter_mut().filter(|series| series.repository == repository) {
         if is_left(series) {
             // Without a record it would go back to the series of its own id, which may be this one.
             let id = schedules::derive(id.0.into(), &format!("series {revision} {at_ms}"));
@@ -215,9 +226,10 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
         (series.takes_over, series.is_taken_over) = (forced.is_some(), false);
         (series.problem, series.visited_ms) = (String::new(), at_ms);
     }
-    backups.promoted_to = whole.filter(|it| !it.is_kept && back_to.is_some()).map(|it| it.snapshot);
+    backups.promoted_to =
+        whole.filter(|whole| !whole.is_kept && back_to.is_some()).map(|whole| whole.snapshot);
     back_to.iter().for_each(|snapshot| rewrites::roll_back_unleased(volume, snapshot));
-    for job in backups_of(state, (id, &repository), |it| it.is_final) {
+    for job in backups_of(state, (id, &repository), |work| work.is_final) {
         jobs::cancel(state, job, "its volume was promoted");
     }
     after_rollback(state, id, at_ms);
@@ -228,12 +240,17 @@ fn promote(state: &mut ClusterState, id: VolumeId, at_ms: u64, forced: Option<Fo
 pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u64) {
     let volume = state.volumes.get_mut(&id).expect("the caller found it");
     let is_usable = volume.is_live() && volume.rewrites.rolling_back().is_none();
-    let Some(backups) = volume.backups.as_mut().filter(|it| is_usable && it.standby.is_none())
+    let Some(backups) =
+        volume.backups.as_mut().filter(|backups| is_usable && backups.standby.is_none())
     else {
         return;
     };
     let snapshot = backups.promoted_to.take();
-    let taken = backups.series.iter().filter(|it| it.takes_over).map(|it| it.repository.clone());
+    let taken = backups
+        .series
+        .iter()
+        .filter(|series| series.takes_over)
+        .map(|series| series.repository.clone());
     for repository in Vec::from_iter(taken) {
         if backups_of(state, (id, &repository), |_| true).is_empty() {
             let job = schedules::derive(id.0.into(), &format!("{repository} {}", state.revision));
@@ -242,5 +259,5 @@ pub(crate) fn after_rollback(state: &mut ClusterState, id: VolumeId, asked_ms: u
             jobs::add(state, jobs::of_volume(job, &state.volumes[&id]));
         }
     }
-    snapshot.into_iter().for_each(|it| discard(state, it.snapshot()));
+    snapshot.into_iter().for_each(|id| discard(state, id.snapshot()));
 }

@@ -26,12 +26,12 @@ pub(super) fn over() -> Answer {
 /// The job, if it is that worker's as far as this node knows.
 pub(super) async fn held(admin: &Admin, job: u64, epoch: u64) -> Result<Option<Job>, AdminError> {
     let find = |state: &ClusterState| {
-        state.backups().job(job).filter(|it| it.is_held_under(epoch)).cloned()
+        state.backups().job(job).filter(|held| held.is_held_under(epoch)).cloned()
     };
     let is_heard = |state: &ClusterState| {
-        let snapshot = find(state).and_then(|it| it.snapshot()).and_then(|id| state.snapshot(id));
+        let snapshot = find(state).and_then(|job| job.snapshot()).and_then(|id| state.snapshot(id));
         state.revision() >= epoch
-            && snapshot.is_none_or(|(_, it)| it.phase != SnapshotPhase::Cutting)
+            && snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
     };
     match admin.cluster.until(&admin.env, HEARD_MAX, is_heard).await {
         true => Ok(find(&admin.cluster_state())),
@@ -46,7 +46,7 @@ pub(super) fn last_of(state: &ClusterState, job: &Job) -> Option<Last> {
 
 pub(super) fn series_of<'a>(state: &'a ClusterState, job: &Job) -> Option<&'a Series> {
     let all = state.volume(job.volume?.volume())?.series();
-    all.iter().find(|it| (&it.repository, it.id) == (&job.repository, job.series))
+    all.iter().find(|series| (&series.repository, series.id) == (&job.repository, job.series))
 }
 
 fn snapshot_of(admin: &Admin, job: &Job) -> Result<(Volume, Snapshot), BackupError> {
@@ -60,7 +60,7 @@ fn volume_of(admin: &Admin, job: &Job, epoch: u64) -> Result<(Volume, Epoch), Ba
     let volume = job
         .volume
         .filter(|_| job.fills())
-        .and_then(|it| admin.cluster_state().volume(it.volume()).cloned());
+        .and_then(|volume| admin.cluster_state().volume(volume.volume()).cloned());
     volume.zip(Epoch::new(epoch)).ok_or(BackupError::Garbled)
 }
 
@@ -69,11 +69,11 @@ fn runs_of(page: &Page, size_bytes: u64, holes_max: u64) -> Result<ChangedPage, 
         let runs = page.runs.iter().filter(|run| run.is_data == is_data);
         runs.map(|run| run.blocks.end - run.blocks.start).sum::<u64>()
     };
-    let fits = |it: &ChangedPage| {
-        it.end <= size_bytes / BLOCK_SIZE_U64
-            && it.runs.len() <= JOB_CALL_RUNS_MAX
-            && count(it, true) <= JOB_CALL_BLOCKS_MAX
-            && count(it, false) <= holes_max
+    let fits = |page: &ChangedPage| {
+        page.end <= size_bytes / BLOCK_SIZE_U64
+            && page.runs.len() <= JOB_CALL_RUNS_MAX
+            && count(page, true) <= JOB_CALL_BLOCKS_MAX
+            && count(page, false) <= holes_max
     };
     page.unpack(0).filter(fits).ok_or(BackupError::Garbled)
 }
@@ -85,7 +85,7 @@ pub(super) async fn changes(admin: &Admin, ask: Changes) -> Result<Answer, Admin
     if ask.since_last && since.is_none() {
         return Ok(Answer::default());
     }
-    let since = since.map(|it| it.snapshot.snapshot());
+    let since = since.map(|last| last.snapshot.snapshot());
     match changed_blocks::page_of(admin, &snapshot, since, ask.from).await {
         Ok(page) if job.fills() && admin.env.is_planted(PlantedBug::LocalChangesKept) => {
             let page = ChangedPage { runs: Vec::new(), ..page };
@@ -119,7 +119,7 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
     };
     let restored = restored.await.map_err(|error| failed(&scratch, error))?;
     let mut restored = restored.blocks();
-    let differs = read.blocks().find(|right| restored.next() != Some(*right)).map(|it| it.0);
+    let differs = read.blocks().find(|right| restored.next() != Some(*right)).map(|block| block.0);
     Ok(Answer { blocks: Some(Blocks { differs, ..Blocks::default() }), ..Answer::default() })
 }
 
@@ -127,7 +127,7 @@ pub(super) async fn read(admin: &Admin, ask: Read) -> Result<Answer, AdminError>
 fn is_urgent_job_waiting(admin: &Admin, ask: &AskRate) -> bool {
     let state = admin.cluster_state();
     let waiting = admin.desk.urgent.free(admin.env.now(), backups::urgent(&state));
-    waiting.iter().any(|it| it.can_be_done_with(&ask.repositories, &ask.read_only))
+    waiting.iter().any(|job| job.can_be_done_with(&ask.repositories, &ask.read_only))
 }
 
 pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminError> {

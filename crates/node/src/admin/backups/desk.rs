@@ -92,7 +92,7 @@ impl Desk {
             (question.id, question.repository.clone(), oneshot::channel());
         {
             let mut questions = self.questions.borrow_mut();
-            questions.retain(|_, it| !it.tell.is_closed());
+            questions.retain(|_, open| !open.tell.is_closed());
             if questions.len() >= QUESTIONS_MAX {
                 return Err(BackupError::TooManyQuestions);
             }
@@ -101,7 +101,7 @@ impl Desk {
         self.changed.notify_waiters();
         let has_worker = || !self.workers_of(env.now(), &repository).is_empty();
         let fetched =
-            || self.questions.borrow().get(&id).is_none_or(|it| it.is_fetched).then_some(());
+            || self.questions.borrow().get(&id).is_none_or(|open| open.is_fetched).then_some(());
         // A worker that has arrived meanwhile gets its time, too.
         let is_fetched = self.until(env, ARRIVAL_MAX, fetched).await.is_some()
             || has_worker() && self.until(env, FETCHED_MAX - ARRIVAL_MAX, fetched).await.is_some();
@@ -124,7 +124,9 @@ impl Desk {
                 *name != worker && env.now().since(*at) < LISTENER_SILENCE_MAX
             });
             if listeners.len() < WORKERS_MAX {
-                let has = repositories.iter().map(|it| (it.clone(), !read_only.contains(it)));
+                let has = repositories
+                    .iter()
+                    .map(|repository| (repository.clone(), !read_only.contains(repository)));
                 listeners.insert(worker, (env.now(), has.collect()));
             }
         }
@@ -134,10 +136,12 @@ impl Desk {
         self.changed.notify_waiters();
         let new = || {
             let questions = self.questions.borrow();
-            let open = questions.values().filter(|it| !it.tell.is_closed()).map(|it| &it.question);
-            let new =
-                open.filter(|it| repositories.contains(&it.repository) && !known.contains(&it.id));
-            Some(Vec::from_iter(new.cloned())).filter(|it| !it.is_empty())
+            let open =
+                questions.values().filter(|open| !open.tell.is_closed()).map(|open| &open.question);
+            let new = open.filter(|question| {
+                repositories.contains(&question.repository) && !known.contains(&question.id)
+            });
+            Some(Vec::from_iter(new.cloned())).filter(|questions| !questions.is_empty())
         };
         self.until(env, WAIT_MAX, new).await.unwrap_or_default()
     }
@@ -166,8 +170,10 @@ impl Silence {
         let (before, mut heard) = (self.0.take(), self.0.borrow_mut());
         let is_free = |job: &&Job| {
             let Some(heard_at) = job.heard_at else { return true };
-            let since =
-                before.get(&job.number).filter(|it| it.0 == heard_at).map_or(now, |it| it.1);
+            let since = before
+                .get(&job.number)
+                .filter(|seen| seen.0 == heard_at)
+                .map_or(now, |seen| seen.1);
             heard.insert(job.number, (heard_at, since));
             now.since(since) >= JOB_SILENCE_MAX
         };

@@ -18,17 +18,21 @@ pub(in crate::admin) const GAUGES: [(&str, &str); 8] = [
 
 pub(in crate::admin) fn collect(admin: &Admin) {
     let state = admin.cluster_state();
-    let series = || state.volumes().filter(|it| it.is_live()).flat_map(|it| it.series());
-    let left = ballast_cluster::backups::orphans::of_no_live_volume(&state).map(|it| it.2);
-    let failing = state.backups().schedules().values().filter(|it| !it.problem.is_empty());
+    let series =
+        || state.volumes().filter(|volume| volume.is_live()).flat_map(|volume| volume.series());
+    let left = ballast_cluster::backups::orphans::of_no_live_volume(&state).map(|series| series.2);
+    let failing =
+        state.backups().schedules().values().filter(|schedule| !schedule.problem.is_empty());
     let counts = [
         schedules::overdue(&state, admin.env.wall_ms()).len(),
-        series().chain(left).map(|it| it.found.damaged as usize).sum(),
-        series().filter(|it| it.test.as_ref().is_some_and(|it| !it.problem.is_empty())).count(),
+        series().chain(left).map(|series| series.found.damaged as usize).sum(),
+        series()
+            .filter(|series| series.test.as_ref().is_some_and(|test| !test.problem.is_empty()))
+            .count(),
         failing.count(),
         state.backups().open().count(),
         standby::behind(&state, admin.env.wall_ms()).len(),
-        series().filter(|it| it.is_taken_over).count(),
+        series().filter(|series| series.is_taken_over).count(),
         standby::takeovers(&state).count(),
     ];
     for ((name, _), count) in GAUGES.into_iter().zip(counts) {

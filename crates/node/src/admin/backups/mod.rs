@@ -93,9 +93,9 @@ pub async fn back_up(
             let repository = repository(admin, to).await?.name;
             let (volume, snapshot) = match source {
                 CloneSource::Volume(name) => (admin.find_volume(name)?.id, None),
-                CloneSource::Snapshot(name) => {
-                    admin.find_snapshot(name).map(|it| (it.volume, Some(it.id.0.into())))?
-                }
+                CloneSource::Snapshot(name) => admin
+                    .find_snapshot(name)
+                    .map(|snapshot| (snapshot.volume, Some(snapshot.id.0.into())))?,
             };
             admin.state_room.check(&admin.cluster_state())?;
             if snapshot.is_none() {
@@ -115,7 +115,8 @@ pub async fn back_up(
 async fn until_cut(admin: &Admin, job: &Job) -> bool {
     let is_cut = |state: &ClusterState| {
         let snapshot = job.snapshot().and_then(|id| state.snapshot(id));
-        snapshot.is_none_or(|(_, it)| it.phase != ballast_cluster::SnapshotPhase::Cutting)
+        snapshot
+            .is_none_or(|(_, snapshot)| snapshot.phase != ballast_cluster::SnapshotPhase::Cutting)
     };
     let volume = job.volume.unwrap_or_default().volume();
     let is_cut_already = is_cut(&admin.cluster_state());
@@ -171,10 +172,10 @@ fn job_for(
     work: Work,
 ) -> Job {
     let state = admin.cluster_state();
-    let has_it = |it: &&Volume| {
-        it.own_series().any(|it| (&it.repository, it.id) == (&repository, series.id))
+    let has_it = |volume: &&Volume| {
+        volume.own_series().any(|known| (&known.repository, known.id) == (&repository, series.id))
     };
-    let volume = state.volumes().find(has_it).map(|it| it.id.0.into());
+    let volume = state.volumes().find(has_it).map(|volume| volume.id.0.into());
     Job {
         id,
         repository,
@@ -207,7 +208,7 @@ pub async fn edit(
     if !is_own && !force && edit != Edit::Undelete {
         return Err(BackupError::Foreign(series.name).into());
     }
-    let backups = series.backups.iter().map(|it| it.id).collect();
+    let backups = series.backups.iter().map(|backup| backup.id).collect();
     let work = EditWork { backups, edit: edit.into(), snapshots: Vec::new() };
     ask(admin, job_for(admin, id, (repository, &series), Work::Edit(work)), false).await
 }
@@ -265,7 +266,7 @@ pub async fn restored_already(
 ) -> Result<Option<Volume>, AdminError> {
     admin.hear_all().await?;
     let volume = admin.cluster_state().volume_by_name(name).cloned();
-    let checked = volume.iter().try_for_each(|it| backups::check_same(it, Some(named)));
+    let checked = volume.iter().try_for_each(|volume| backups::check_same(volume, Some(named)));
     checked.map_err(Refusal::from)?;
     Ok(volume)
 }
@@ -343,7 +344,7 @@ pub async fn job(admin: &Admin, number: u64, wait: Duration) -> Result<Job, Admi
     };
     let known = admin.surely(find).await?;
     let has_ended =
-        |state: &ClusterState| state.backups().job(number).is_none_or(|it| it.end.is_some());
+        |state: &ClusterState| state.backups().job(number).is_none_or(|job| job.end.is_some());
     admin.cluster.until(&admin.env, wait, has_ended).await;
     Ok(find(&admin.cluster_state()).unwrap_or(known))
 }

@@ -19,7 +19,7 @@ pub async fn create(
     admin.hear_all().await?;
     let known = || {
         let state = admin.cluster_state();
-        state.backups().named(name).map(|it| it.now(&state))
+        state.backups().named(name).map(|backup| backup.now(&state))
     };
     match known() {
         // Its volume may be deleted by now.
@@ -63,7 +63,7 @@ async fn ask(
 async fn own(admin: &Admin, handle: Handle) -> Result<Option<NamedBackup>, AdminError> {
     admin.hear_all().await?;
     let state = admin.cluster_state();
-    Ok(state.backups().named_by(handle).map(|it| it.now(&state)))
+    Ok(state.backups().named_by(handle).map(|backup| backup.now(&state)))
 }
 
 /// What is known of a backup. Once it is stored, only its repository can say that it still is.
@@ -72,7 +72,7 @@ async fn own(admin: &Admin, handle: Handle) -> Result<Option<NamedBackup>, Admin
 /// [`BackupError::Unknown`] if the repository lacks it, or another [`AdminError`].
 pub async fn find(admin: &Admin, handle: Handle) -> Result<NamedBackup, AdminError> {
     let own = own(admin, handle).await?;
-    if let Some(named) = own.clone().filter(|it| it.outcome != Some(Outcome::Done.into())) {
+    if let Some(named) = own.clone().filter(|backup| backup.outcome != Some(Outcome::Done.into())) {
         return Ok(named);
     }
     let (_, ListedSeries { mut backups, volume, .. }) =
@@ -83,7 +83,7 @@ pub async fn find(admin: &Admin, handle: Handle) -> Result<NamedBackup, AdminErr
         "stored" | "suspect" => (Outcome::Done, String::new()),
         _ => (Outcome::Damaged, format!("it is {state}: see docs/guide/backups.md")),
     };
-    let volume: Id = own.as_ref().map(|it| it.volume).or(volume).unwrap_or_default();
+    let volume: Id = own.as_ref().map(|backup| backup.volume).or(volume).unwrap_or_default();
     let (time_ms, size_bytes, outcome) = (cut.time_ms, cut.size_bytes, Some(outcome.into()));
     let own = own.unwrap_or_default();
     Ok(NamedBackup { handle, volume, outcome, problem, time_ms, size_bytes, ..own })

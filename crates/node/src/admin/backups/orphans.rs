@@ -21,7 +21,7 @@ pub(crate) async fn adopt(admin: &Admin, repository: &str) -> Result<(), AdminEr
         let known = orphans::known(&admin.cluster_state(), repository);
         for ListedSeries { id, name, cluster: owner, volume, backups, .. } in listing.series {
             // After a final backup, a check would interrupt the standby that takes the series over.
-            let needs_checks = !backups.is_empty() && !backups.iter().any(|it| it.is_final);
+            let needs_checks = !backups.is_empty() && !backups.iter().any(|backup| backup.is_final);
             if let Some(volume) = volume
                 && owner == Some(cluster)
                 && needs_checks

@@ -53,8 +53,9 @@ pub async fn set(
 /// it has made stays.
 pub async fn delete(admin: &Admin, name: &str) -> Result<bool, AdminError> {
     admin.hear_all().await?;
-    let is_named = admin.cluster_state().volumes().any(|it| it.profile.schedules.contains(name));
-    let revision = find(&admin.cluster_state(), name).map_or(0, |it| it.revision);
+    let is_named =
+        admin.cluster_state().volumes().any(|volume| volume.profile.schedules.contains(name));
+    let revision = find(&admin.cluster_state(), name).map_or(0, |schedule| schedule.revision);
     if revision == 0 && !is_named {
         return Ok(false);
     }
@@ -72,7 +73,8 @@ pub async fn run_now(admin: &Admin, name: &str, revision: u64) -> Result<Schedul
         run(admin, &schedule, schedule.done_ms, Some(admin.env.wall_ms())).await?;
     }
     let is_over = |state: &ClusterState| {
-        !find(state, name).is_ok_and(|it| it.owes_group() && it.problem.is_empty())
+        !find(state, name)
+            .is_ok_and(|schedule| schedule.owes_group() && schedule.problem.is_empty())
     };
     admin.cluster.until(&admin.env, GROUP_MAX, is_over).await;
     Ok(find(&admin.cluster_state(), name)?.clone())
@@ -92,7 +94,7 @@ pub(crate) async fn run(
         at_ms,
         random: VolumeId::from_random(admin.env.random_16()).0.into(),
         absent: absent(admin),
-        no_room: no_room.map_or_default(|it| it.to_string()),
+        no_room: no_room.map_or_default(|error| error.to_string()),
     };
     admin.decide(BackupCommand::Run(run).into()).await
 }

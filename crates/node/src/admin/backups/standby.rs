@@ -88,21 +88,23 @@ pub async fn follow(admin: &Admin, ask: FollowAsk) -> Result<Volume, AdminError>
     if newest.cut.is_encrypted && volume.encryption.is_none() && !ask.is_plain {
         return Err(BackupError::WouldBePlain(volume.name).into());
     }
-    let is_known =
-        volume.series().iter().any(|it| (&it.repository, it.id) == (&repository, series.id));
+    let is_known = volume
+        .series()
+        .iter()
+        .any(|known| (&known.repository, known.id) == (&repository, series.id));
     if !is_known && !ask.replaces {
         return Err(BackupError::Unrelated { volume: volume.name, series: series.name }.into());
     }
     check_unused(admin, &volume).await?;
-    let is_half_written = volume.standby().is_some_and(|it| it.is_in_doubt)
+    let is_half_written = volume.standby().is_some_and(|standby| standby.is_in_doubt)
         && restored::ask(&admin.groups, &volume).await?.is_half_written;
     let (series, max_age_seconds) = (series.id, ask.max_age_seconds);
     let followed = Followed { repository, series, max_age_seconds, is_half_written };
     take(admin, &volume, new_id(admin), Step::Follow(followed)).await?;
     let is_cut = |state: &ClusterState| {
-        let whole = state.volume(volume.id).and_then(|it| it.standby()?.whole);
-        let snapshot = whole.and_then(|it| state.snapshot(it.snapshot.snapshot()));
-        snapshot.is_none_or(|(_, it)| it.phase != SnapshotPhase::Cutting)
+        let whole = state.volume(volume.id).and_then(|volume| volume.standby()?.whole);
+        let snapshot = whole.and_then(|whole| state.snapshot(whole.snapshot.snapshot()));
+        snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
     };
     admin.until_snapshots(volume.id, CUT_MAX, is_cut).await;
     admin.find_volume(&volume.id.to_string())
@@ -139,7 +141,9 @@ pub async fn promote(admin: &Admin, volume: &str, how: How) -> Result<Promotion,
             || admin.env.is_planted(PlantedBug::PromotedHalfWay);
         let forced = Forced { keeps_head, leaves_series: how == How::Apart };
         take(admin, &volume, new_id(admin), Step::Force(forced)).await?;
-        return Ok(Promotion::Done(standby.whole.filter(|_| !keeps_head).map(|it| it.time_ms)));
+        return Ok(Promotion::Done(
+            standby.whole.filter(|_| !keeps_head).map(|whole| whole.time_ms),
+        ));
     }
     if standby.is_in_doubt {
         return Err(BackupRefusal::StandbyInDoubt(volume.name.clone()).into());
@@ -150,11 +154,11 @@ pub async fn promote(admin: &Admin, volume: &str, how: How) -> Result<Promotion,
         let (newest, state) = (series.backups.last(), admin.cluster_state().cluster());
         let is_own =
             (series.cluster, series.volume) == (Some(state.0.into()), Some(volume.id.0.into()));
-        if !is_own && !newest.is_some_and(|it| it.is_final) {
+        if !is_own && !newest.is_some_and(|backup| backup.is_final) {
             let (volume, is_demoted) = (volume.name.clone(), standby.is_demoted);
             return Err(BackupError::NotFinal { volume, is_demoted }.into());
         }
-        match newest.filter(|it| !(has(&volume, it) || is_own && standby.is_demoted)) {
+        match newest.filter(|backup| !(has(&volume, backup) || is_own && standby.is_demoted)) {
             Some(_) if standby.is_demoted => {
                 return Err(BackupError::MovedOn(volume.name.clone()).into());
             }
@@ -172,20 +176,24 @@ async fn look_up(admin: &Admin, volume: &Volume) -> Result<ListedSeries, AdminEr
 
 /// Whether that backup is all that the volume would be promoted with.
 fn has(volume: &Volume, backup: &ListedBackup) -> bool {
-    let is_whole = volume.following().is_none_or(|it| {
-        it.whole.is_some_and(|it| !it.is_kept) && volume.whole_snapshot().is_some()
+    let is_whole = volume.following().is_none_or(|standby| {
+        standby.whole.is_some_and(|whole| !whole.is_kept) && volume.whole_snapshot().is_some()
     });
     is_whole
-        && volume.standby_series().and_then(|it| it.last).is_some_and(|it| it.backup == backup.id)
+        && volume
+            .standby_series()
+            .and_then(|series| series.last)
+            .is_some_and(|last| last.backup == backup.id)
 }
 
 /// Asks for the job that takes that backup. A standby goes back in time only if it is told to.
 async fn update(admin: &Admin, volume: &Volume, newest: &ListedBackup) -> Result<(), AdminError> {
-    let is_taken = volume.standby().and_then(|it| it.whole).is_some_and(|it| !it.is_kept);
+    let is_taken =
+        volume.standby().and_then(|standby| standby.whole).is_some_and(|whole| !whole.is_kept);
     let Series { repository, id, last, .. } = volume.standby_series().expect("a standby has one");
     let last = last.filter(|_| is_taken);
-    let order = |it: ballast_cluster::backups::BackupId| (it.generation, it.number);
-    if let Some(last) = last.filter(|it| order(it.backup) > order(newest.id)) {
+    let order = |id: ballast_cluster::backups::BackupId| (id.generation, id.number);
+    if let Some(last) = last.filter(|last| order(last.backup) > order(newest.id)) {
         let (has, newest) = (last.backup.number, newest.id.number);
         return Err(BackupError::Older {
             volume: volume.name.clone(),
@@ -227,7 +235,7 @@ pub(crate) async fn keep_up(admin: &Admin, volume: &Volume) -> bool {
         Err::<_, AdminError>(error) => error.to_string(),
     };
     let is_well = problem.is_empty();
-    if volume.standby().is_some_and(|it| it.problem != problem) {
+    if volume.standby().is_some_and(|standby| standby.problem != problem) {
         // The next look says it again.
         let _unheard = take(admin, volume, new_id(admin), Step::Note(problem)).await;
     }
@@ -244,9 +252,9 @@ pub(super) async fn cut_result(
 ) -> Result<bool, AdminError> {
     take(admin, volume, new_id(admin), Step::Cut(epoch.get())).await?;
     let is_cut = |state: &ClusterState| {
-        let result = state.backups().job(job).and_then(|it| it.follow()?.result);
-        let snapshot = result.and_then(|it| state.snapshot(it.snapshot()));
-        snapshot.is_none_or(|(_, it)| it.phase != SnapshotPhase::Cutting)
+        let result = state.backups().job(job).and_then(|job| job.follow()?.result);
+        let snapshot = result.and_then(|id| state.snapshot(id.snapshot()));
+        snapshot.is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Cutting)
     };
     if !admin.until_snapshots(volume.id, CUT_MAX, is_cut).await {
         return Err(BackupError::NotCut { job }.into());

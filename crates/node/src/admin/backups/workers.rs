@@ -63,13 +63,18 @@ async fn register(admin: &Admin, Register { name, id }: Register) -> Result<Answ
 async fn offer(admin: &Admin, offer: Offer) -> Result<Answer, AdminError> {
     let first_free = |state: &ClusterState| {
         let free = admin.desk.due.free(admin.env.now(), backups::due(state));
-        let job = free.iter().find(|it| it.can_be_done_with(&offer.repositories, &offer.read_only));
-        job.map(|it| (it.number, it.heard_at))
+        let job =
+            free.iter().find(|job| job.can_be_done_with(&offer.repositories, &offer.read_only));
+        job.map(|job| (job.number, job.heard_at))
     };
     if !offer.takes {
         let end = admin.env.now().after(WAIT_MAX);
         while admin.env.now() < end {
-            if admin.cluster.until(&admin.env, LOOK_EVERY, |it| first_free(it).is_some()).await {
+            if admin
+                .cluster
+                .until(&admin.env, LOOK_EVERY, |state| first_free(state).is_some())
+                .await
+            {
                 return Ok(Answer { yes: true, ..Answer::default() });
             }
         }
@@ -93,14 +98,15 @@ async fn offer(admin: &Admin, offer: Offer) -> Result<Answer, AdminError> {
             .into(),
         )
         .await?;
-    let is_own =
-        |job: &Job| job.end.is_none() && job.holder.as_ref().is_some_and(|it| it.ticket == ticket);
+    let is_own = |job: &Job| {
+        job.end.is_none() && job.holder.as_ref().is_some_and(|holder| holder.ticket == ticket)
+    };
     let Some(job) = admin.cluster_state().backups().job(number).cloned().filter(is_own) else {
         return Ok(Answer::default());
     };
     if !until_cut(admin, &job).await {
         // It is due again once it is cut.
-        let (epoch, gives_up) = (job.holder.map_or(0, |it| it.epoch), Some(String::new()));
+        let (epoch, gives_up) = (job.holder.map_or(0, |holder| holder.epoch), Some(String::new()));
         report(admin, Report { job: number, epoch, progress: job.progress, gives_up }).await?;
         return Ok(Answer::default());
     }
@@ -113,7 +119,7 @@ async fn offer(admin: &Admin, offer: Offer) -> Result<Answer, AdminError> {
 /// `None` if the job has ended meanwhile.
 fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment> {
     let backups = state.backups();
-    backups.job(job.number).filter(|it| it.end.is_none())?;
+    backups.job(job.number).filter(|current| current.end.is_none())?;
     let cut = job.snapshot().and_then(|id| state.snapshot(id)).map(|(volume, snapshot)| Cut {
         size_bytes: snapshot.size_bytes,
         time_ms: snapshot.created_at_ms,
@@ -123,29 +129,33 @@ fn assignment(state: &ClusterState, job: Job, now_ms: u64) -> Option<Assignment>
             .profile
             .claim
             .as_ref()
-            .map_or(String::new(), |it| format!("{}/{}", it.namespace, it.name)),
+            .map_or(String::new(), |claim| format!("{}/{}", claim.namespace, claim.name)),
     });
     let schedule = match job.what() {
         Work::Backup(work) => backups.schedules().get(&work.schedule),
         _ => None,
     };
     // A schedule of that name may be another by now.
-    let schedule = schedule.filter(|it| it.repository.as_ref() == Some(&job.repository));
+    let schedule =
+        schedule.filter(|schedule| schedule.repository.as_ref() == Some(&job.repository));
     Some(Assignment {
         repository: backups.repository(&job.repository).ok()?,
         cluster: state.cluster().0.into(),
-        last: blocks::last_of(state, &job).map(|it| it.backup),
-        takes_over: blocks::series_of(state, &job).is_some_and(|it| it.takes_over),
+        last: blocks::last_of(state, &job).map(|last| last.backup),
+        takes_over: blocks::series_of(state, &job).is_some_and(|series| series.takes_over),
         is_orphan: backups.is_for_orphan(&job),
         cut,
-        keep: schedule.map(|it| it.keep),
-        gaps: schedule.and_then(|it| Some(it.together.as_ref()?.gaps())).unwrap_or_default(),
-        others: schedule.map_or_default(|it| backups::together::other_series(state, it, &job)),
-        zone: schedule.map_or_default(|it| it.zone.clone()),
+        keep: schedule.map(|schedule| schedule.keep),
+        gaps: schedule
+            .and_then(|schedule| Some(schedule.together.as_ref()?.gaps()))
+            .unwrap_or_default(),
+        others: schedule
+            .map_or_default(|schedule| backups::together::other_series(state, schedule, &job)),
+        zone: schedule.map_or_default(|schedule| schedule.zone.clone()),
         in_use: backups
             .open()
-            .filter(|it| it.series == job.series)
-            .filter_map(|it| Some(it.restore()?.backup))
+            .filter(|other| other.series == job.series)
+            .filter_map(|job| Some(job.restore()?.backup))
             .collect(),
         age_ms: now_ms.saturating_sub(job.asked_ms),
         job,
@@ -156,7 +166,7 @@ async fn report(admin: &Admin, report: Report) -> Result<Answer, AdminError> {
     let Report { job, epoch, .. } = report;
     admin.decide(BackupCommand::Report(report).into()).await?;
     let is_held =
-        admin.cluster_state().backups().job(job).is_some_and(|it| it.is_held_under(epoch));
+        admin.cluster_state().backups().job(job).is_some_and(|held| held.is_held_under(epoch));
     Ok(Answer { is_over: !is_held, ..Answer::default() })
 }
 
@@ -177,7 +187,8 @@ async fn finish(admin: &Admin, mut finish: Finish) -> Result<Answer, AdminError>
     }
     (finish.end.at_ms, finish.absent) = (Some(admin.env.wall_ms()), absent(admin));
     admin.decide(BackupCommand::Finish(finish).into()).await?;
-    if let Some(volume) = volume.filter(|_| work.is_some_and(|it| it.tested_by.is_none())) {
+    if let Some(volume) = volume.filter(|_| work.is_some_and(|restore| restore.tested_by.is_none()))
+    {
         release(admin, &volume).await;
     }
     Ok(Answer::default())
@@ -190,8 +201,8 @@ async fn is_filled(
     volume: &Volume,
     epoch: Epoch,
 ) -> Result<bool, AdminError> {
-    let declare = |it: &Option<Content>, recoveries| {
-        restored::declare(&admin.groups, volume, content(it.clone()), (epoch, recoveries))
+    let declare = |declared: &Option<Content>, recoveries| {
+        restored::declare(&admin.groups, volume, content(declared.clone()), (epoch, recoveries))
     };
     Ok(match job.what() {
         Work::Restore(work) => declare(&work.content, 0).await?,

@@ -49,10 +49,11 @@ pub(super) async fn attempt(
     };
     let is_cutting = |state: &ClusterState, member: &Member| {
         let known = state.snapshot(member.snapshot.snapshot());
-        known.is_some_and(|(_, it)| it.phase == SnapshotPhase::Cutting)
+        known.is_some_and(|(_, snapshot)| snapshot.phase == SnapshotPhase::Cutting)
     };
     for (member, volume) in members.iter().zip(&volumes) {
-        let (left, is_over) = (wanted.end.since(admin.env.now()), |it: &_| !is_cutting(it, member));
+        let (left, is_over) =
+            (wanted.end.since(admin.env.now()), |state: &_| !is_cutting(state, member));
         if !admin.cluster.until(&admin.env, left, is_over).await {
             return Err(AdminError::NotHeard(volume.name.clone()));
         }
@@ -79,16 +80,20 @@ async fn begin_then_hold(
             leaders.push(Leader::prepare(groups, volume, Some(begin.id)).await?);
         }
         let members = ask_for_cuts(admin, begin.clone(), wanted.end.since(admin.env.now())).await?;
-        let caught_up = join_all(leaders.iter().map(|it| it.catch_up(groups))).await;
-        if let Some(nth) = caught_up.iter().position(|&it| !it) {
+        let caught_up = join_all(leaders.iter().map(|leader| leader.catch_up(groups))).await;
+        if let Some(nth) = caught_up.iter().position(|&has_caught_up| !has_caught_up) {
             return Ok(Err(nth));
         }
         if admin.env.is_planted(PlantedBug::CutBeforeAllHold) {
-            let alone = async |(leader, it): (&Leader, &Member)| {
-                leader.hold(groups).await?.end_at_cut(groups, it.snapshot.snapshot()).await
+            let alone = async |(leader, member): (&Leader, &Member)| {
+                leader.hold(groups).await?.end_at_cut(groups, member.snapshot.snapshot()).await
             };
             let answers = join_all(leaders.iter().zip(&members).map(alone)).await;
-            return Ok(answers.into_iter().collect::<Option<_>>().map(|it| (members, it)).ok_or(0));
+            return Ok(answers
+                .into_iter()
+                .collect::<Option<_>>()
+                .map(|cuts| (members, cuts))
+                .ok_or(0));
         }
         match hold_all(admin, &leaders).await {
             Ok(holds) => Ok(cut_all(admin, &holds, members).await),
@@ -97,7 +102,7 @@ async fn begin_then_hold(
     };
     let outcome = outcome.await;
     if !matches!(outcome, Ok(Ok(_))) {
-        join_all(leaders.iter().map(|it| it.release(groups))).await;
+        join_all(leaders.iter().map(|leader| leader.release(groups))).await;
     }
     outcome
 }
@@ -110,7 +115,8 @@ async fn hold_then_begin(
     volumes: &[Volume],
 ) -> Result<Cuts, AdminError> {
     let groups = &*admin.groups;
-    let leaders = try_join_all(volumes.iter().map(|it| Leader::prepare(groups, it, None))).await?;
+    let leaders =
+        try_join_all(volumes.iter().map(|volume| Leader::prepare(groups, volume, None))).await?;
     if admin.env.is_planted(PlantedBug::CutBeforeAllHold) {
         ask_for_cuts(admin, begin.clone(), HOLD_MAX).await?;
     }
@@ -121,7 +127,7 @@ async fn hold_then_begin(
     match ask_for_cuts(admin, begin, HOLD_MAX).await {
         Ok(members) => Ok(cut_all(admin, &holds, members).await),
         Err(error) => {
-            join_all(holds.iter().map(|it| it.end(groups))).await;
+            join_all(holds.iter().map(|hold| hold.end(groups))).await;
             Err(error)
         }
     }
@@ -129,16 +135,18 @@ async fn hold_then_begin(
 
 /// Has all leaders hold. If one does not, ends the holds of the others and returns its number.
 async fn hold_all(admin: &Admin, leaders: &[Leader]) -> Result<Vec<Held>, usize> {
-    let holds = join_all(leaders.iter().map(|it| it.hold(&admin.groups))).await;
+    let holds = join_all(leaders.iter().map(|leader| leader.hold(&admin.groups))).await;
     let Some(missing) = holds.iter().position(Option::is_none) else {
         return Ok(holds.into_iter().flatten().collect());
     };
-    join_all(holds.iter().flatten().map(|it| it.end(&admin.groups))).await;
+    join_all(holds.iter().flatten().map(|hold| hold.end(&admin.groups))).await;
     Err(missing)
 }
 
 async fn cut_all(admin: &Admin, holds: &[Held], members: Vec<Member>) -> Cuts {
-    let cut = |(hold, it): (&Held, &Member)| hold.end_at_cut(&admin.groups, it.snapshot.snapshot());
+    let cut = |(hold, member): (&Held, &Member)| {
+        hold.end_at_cut(&admin.groups, member.snapshot.snapshot())
+    };
     let answers = join_all(holds.iter().zip(&members).map(cut)).await;
     let answer = |nth: usize| answers.get(nth).copied().flatten().ok_or(nth);
     Ok((members, (0..holds.len()).map(answer).collect::<Result<_, _>>()?))
@@ -152,21 +160,21 @@ async fn checked(
     Wanted { volumes, schedule, end, .. }: Wanted<'_>,
 ) -> Result<(Begin, Vec<Volume>), AdminError> {
     admin.state_room.check(&admin.cluster_state())?;
-    if let Some(name) = schedule.and_then(|it| it.repository.as_ref()) {
+    if let Some(name) = schedule.and_then(|schedule| schedule.repository.as_ref()) {
         // Or hosts would be held each minute, for a group that is then refused.
         admin.cluster_state().backups().repository(name).map_err(ballast_cluster::Refusal::from)?;
     }
     let limit = end.since(admin.env.now()) / 2;
-    let absent = join_all(volumes.iter().map(|&it| admin.before_snapshot(it, limit))).await;
+    let absent = join_all(volumes.iter().map(|&volume| admin.before_snapshot(volume, limit))).await;
     let mut absent = Vec::from_iter(absent.into_iter().flatten().map(|node| node.0));
     absent.sort_unstable();
     absent.dedup();
-    let volumes = volumes.iter().map(|it| it.0.into()).collect();
-    let is_for_backups = schedule.is_some_and(|it| it.repository.is_some());
+    let volumes = volumes.iter().map(|volume| volume.0.into()).collect();
+    let is_for_backups = schedule.is_some_and(|schedule| schedule.repository.is_some());
     let begin = Begin { id, volumes, at_ms: 0, absent, is_for_backups };
     let state = admin.cluster_state();
     let members = snapshot_groups::draft(&state, &begin)?;
-    Ok((begin, members.iter().filter_map(|it| state.volume(it.volume).cloned()).collect()))
+    Ok((begin, members.iter().filter_map(|member| state.volume(member.volume).cloned()).collect()))
 }
 
 /// Returns the members; none if this node has not heard of them within `limit`.
@@ -177,7 +185,7 @@ async fn ask_for_cuts(
 ) -> Result<Vec<Member>, AdminError> {
     let (id, at_ms) = (begin.id, admin.env.wall_ms());
     admin.decide(SnapshotGroupCommand::Begin(Begin { at_ms, ..begin }).into()).await?;
-    admin.cluster.until(&admin.env, limit, |it| it.snapshot_groups().get(id).is_some()).await;
+    admin.cluster.until(&admin.env, limit, |state| state.snapshot_groups().get(id).is_some()).await;
     let state = admin.cluster_state();
-    Ok(state.snapshot_groups().get(id).map_or_default(|it| it.members.clone()))
+    Ok(state.snapshot_groups().get(id).map_or_default(|group| group.members.clone()))
 }

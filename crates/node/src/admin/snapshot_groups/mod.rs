@@ -108,8 +108,9 @@ pub(crate) async fn take_owed(admin: &Admin, schedule: &Schedule) -> bool {
         let plain = format!("{}-{}", schedule.name, calendar::stamp(admin.env.wall_ms()));
         let numbered = (2_u64..).map(|number| format!("{plain}-{number}"));
         let mut names = [plain.clone()].into_iter().chain(numbered);
-        let name = names.find(|it| state.snapshot_groups().by_name(it).is_none());
-        let volumes = state.volumes().filter(|it| schedule.is_for(it)).map(|it| it.id);
+        let name = names.find(|candidate| state.snapshot_groups().by_name(candidate).is_none());
+        let volumes =
+            state.volumes().filter(|volume| schedule.is_for(volume)).map(|volume| volume.id);
         (name.expect("the names never end"), Vec::from_iter(volumes))
     };
     let end = admin.env.now().after(READY_MAX);
@@ -140,7 +141,7 @@ async fn take(admin: &Admin, wanted: Wanted<'_>) -> Result<(Id, Effort), AdminEr
         attempts += 1;
         let id = super::backups::new_id(admin);
         let outcome = cut_and_confirm(admin, id, wanted).await;
-        if admin.cluster_state().snapshot_groups().pending().any(|it| it.id == id) {
+        if admin.cluster_state().snapshot_groups().pending().any(|group| group.id == id) {
             // If this fails, the cluster group's leader does it later.
             let _ = admin.decide(SnapshotGroupCommand::Abandon(id).into()).await;
         }
@@ -171,13 +172,14 @@ async fn cut_and_confirm(admin: &Admin, id: Id, wanted: Wanted<'_>) -> Result<At
             // Another backup was cut in between, so these must be cut again.
             Err(AdminError::Refused(it)) if is_owed && it.code() == RefusalCode::Aborted => {
                 let state = admin.cluster_state();
-                let name = state.volume(volumes[0]).map(|it| it.name.clone());
+                let name = state.volume(volumes[0]).map(|volume| volume.name.clone());
                 return Ok(Attempt::Missed(name.unwrap_or_default()));
             }
             confirmed => confirmed?,
         }
         // The reply may be ahead of this node's state.
-        let is_heard = |it: &ClusterState| it.snapshot_groups().pending().all(|it| it.id != id);
+        let is_heard =
+            |state: &ClusterState| state.snapshot_groups().pending().all(|group| group.id != id);
         if !admin.cluster.until(&admin.env, end.since(admin.env.now()), is_heard).await {
             return Err(AdminError::NotHeard(volumes[0].to_string()));
         }
@@ -188,13 +190,14 @@ async fn cut_and_confirm(admin: &Admin, id: Id, wanted: Wanted<'_>) -> Result<At
 /// The volume that a request for the group `name` means. A deleted one counts only if that group
 /// has it.
 fn volume_to_cut(state: &ClusterState, asked: &str, name: &str) -> Result<VolumeId, AdminError> {
-    let members = state.snapshot_groups().by_name(name).into_iter().flat_map(|it| &it.members);
+    let members =
+        state.snapshot_groups().by_name(name).into_iter().flat_map(|group| &group.members);
     let is_meant = |id: &VolumeId| match state.volume(*id) {
         Some(volume) => names(asked, &volume.name, id),
         None => asked.eq_ignore_ascii_case(&id.to_string()),
     };
-    let found = state.find_volume(asked).map(|it| it.id);
-    let found = found.or_else(|| members.map(|it| it.volume.volume()).find(is_meant));
+    let found = state.find_volume(asked).map(|volume| volume.id);
+    let found = found.or_else(|| members.map(|member| member.volume.volume()).find(is_meant));
     found.ok_or_else(|| AdminError::VolumeUnknown(asked.to_owned()))
 }
 
@@ -227,8 +230,11 @@ pub async fn delete(
     admin.decide(SnapshotGroupCommand::Delete(Delete { id: group.id, force }).into()).await?;
     // Until then they count against their volumes' limits.
     let is_over = |state: &ClusterState| {
-        let mut left = group.members.iter().filter_map(|it| state.snapshot(it.snapshot.snapshot()));
-        left.all(|(_, it)| it.group.is_none() && it.phase != SnapshotPhase::Deleting)
+        let mut left =
+            group.members.iter().filter_map(|member| state.snapshot(member.snapshot.snapshot()));
+        left.all(|(_, snapshot)| {
+            snapshot.group.is_none() && snapshot.phase != SnapshotPhase::Deleting
+        })
     };
     admin.cluster.until(&admin.env, DELETE_MAX, is_over).await;
     Ok(Some(group))

@@ -87,8 +87,11 @@ impl Access {
             let cookie = format!("{COOKIE_NAME}={session}; Path={root}; HttpOnly; SameSite=Strict");
             return Ok(Entry::First(cookie));
         }
-        let cookies = request.headers().get_all(COOKIE).iter().filter_map(|it| it.to_str().ok());
-        let mut cookies = cookies.flat_map(|it| it.split(';')).filter_map(|it| it.split_once('='));
+        let cookies =
+            request.headers().get_all(COOKIE).iter().filter_map(|header| header.to_str().ok());
+        let mut cookies = cookies
+            .flat_map(|header| header.split(';'))
+            .filter_map(|cookie| cookie.split_once('='));
         match cookies.any(|(name, value)| name.trim() == COOKIE_NAME && is_same(value, session)) {
             true => Ok(Entry::Known(page)),
             false => Err(Denial::Token),
@@ -97,7 +100,7 @@ impl Access {
 
     /// Another name for 127.0.0.1 could be any site's, which may point it there.
     fn check_site(&self, method: &Method, headers: &HeaderMap) -> Result<(), Denial> {
-        let text = |name: &str| headers.get(name).map(|it| it.to_str().unwrap_or_default());
+        let text = |name: &str| headers.get(name).map(|header| header.to_str().unwrap_or_default());
         let host = text(HOST.as_str()).unwrap_or_default();
         // Browsers leave the default port out.
         let (name, port) = host.split_once(':').unwrap_or((host, "80"));

@@ -179,20 +179,24 @@ pub struct Subject {
 
 impl Subject {
     pub fn name(&self) -> Option<&str> {
-        let of_volumes =
-            self.snapshot.as_ref().map(|it| &it.name).or(self.volume.as_ref().map(|it| &it.name));
+        let of_volumes = self
+            .snapshot
+            .as_ref()
+            .map(|snapshot| &snapshot.name)
+            .or(self.volume.as_ref().map(|volume| &volume.name));
         of_volumes
-            .or(self.node.as_ref().map(|it| &it.name))
+            .or(self.node.as_ref().map(|node| &node.name))
             .or(self.backup.as_ref())
-            .map(|it| &**it)
+            .map(|name| &**name)
     }
 }
 
 impl Action {
     /// The action with that key, if the caller's role allows it.
     pub fn allowed(survey: &Survey, key: &str) -> Option<&'static Self> {
-        ALL.iter()
-            .find(|it| it.key == key && survey.allowed_calls.iter().any(|call| call == it.call))
+        ALL.iter().find(|action| {
+            action.key == key && survey.allowed_calls.iter().any(|call| call == action.call)
+        })
     }
 
     /// Asks anew, so that a name which has passed to another volume is never acted on.
@@ -207,7 +211,7 @@ impl Action {
             About::Cluster | About::Volume => {}
             About::Backup => subject.backup = Some(id.to_owned()),
             About::Node => {
-                let found = survey.nodes.iter().find(|it| it.id.to_string() == id);
+                let found = survey.nodes.iter().find(|node| node.id.to_string() == id);
                 let unknown = || tonic::Status::not_found(format!("there is no node {id:?}"));
                 subject.node = Some(found.ok_or_else(unknown)?.clone());
             }
@@ -222,7 +226,7 @@ impl Action {
         }
         if self.words.contains("VOLUME") {
             let found = client.get_volume(v1::GetVolumeRequest { volume, fresh: true }).await?;
-            subject.has_unleased_writer = found.writers.iter().any(|it| it.epoch == 0);
+            subject.has_unleased_writer = found.writers.iter().any(|writer| writer.epoch == 0);
             let found = Volume::from(found.volume.ok_or(Failure::AnswerIncomplete("volume"))?);
             if found.phase == "deleting" {
                 return Err(
@@ -241,7 +245,7 @@ impl Action {
 
     fn new_name(&self, name: &str) -> Result<String, String> {
         let check = if self.key == "snapshot" { check_snapshot_name } else { check_volume_name };
-        check(name).map(|()| name.to_owned()).map_err(|it| it.to_string())
+        check(name).map(|()| name.to_owned()).map_err(|error| error.to_string())
     }
 
     /// The command line and its text, or what is wrong with the form.
@@ -250,15 +254,17 @@ impl Action {
         for word in self.words.split(' ') {
             words.push(match word {
                 "NAME" => self.new_name(form.get("name"))?,
-                "VOLUME-ID" => value(subject.volume.as_ref().map_or("", |it| &it.id))?,
-                "SNAPSHOT-ID" => value(subject.snapshot.as_ref().map_or("", |it| &it.id))?,
-                "VOLUME" => value(subject.volume.as_ref().map_or("", |it| &it.name))?,
+                "VOLUME-ID" => value(subject.volume.as_ref().map_or("", |volume| &volume.id))?,
+                "SNAPSHOT-ID" => {
+                    value(subject.snapshot.as_ref().map_or("", |snapshot| &snapshot.id))?
+                }
+                "VOLUME" => value(subject.volume.as_ref().map_or("", |volume| &volume.name))?,
                 "SNAPSHOT" | "NODE" | "BACKUP" => value(subject.name().unwrap_or_default())?,
                 word => word.to_owned(),
             });
         }
         let length = words.len();
-        for Field { name, input, .. } in self.fields.iter().filter(|it| it.name != "name") {
+        for Field { name, input, .. } in self.fields.iter().filter(|field| field.name != "name") {
             match (input, form.get(name)) {
                 (Input::Optional(_) | Input::Switch, "") => {}
                 (Input::Switch, _) => words.push(format!("--{name}")),
@@ -268,7 +274,8 @@ impl Action {
         if self.key == "limits" && words.len() == length {
             return Err("Fill in at least one limit.".to_owned());
         }
-        let line = shlex::try_join(words.iter().map(|it| &**it)).map_err(|it| it.to_string())?;
+        let line =
+            shlex::try_join(words.iter().map(|word| &**word)).map_err(|error| error.to_string())?;
         // The rest of clap's message is about its usage.
         let first_line = |error: clap::Error| {
             error.to_string().lines().next().unwrap_or_default().replacen("error: ", "", 1)
@@ -292,11 +299,11 @@ mod tests {
 
     fn line(key: &str, form: &str) -> Result<String, String> {
         let volume = v1::Volume { name: "db".into(), id: "its-id".into(), ..Default::default() };
-        let action = ALL.iter().find(|it| it.key == key).unwrap();
+        let action = ALL.iter().find(|action| action.key == key).unwrap();
         let snapshot = v1::Snapshot { name: "s".into(), id: "s-id".into(), ..Default::default() };
         let snapshot = (action.about == About::Snapshot).then_some(snapshot);
         let subject = Subject { volume: Some(volume.into()), snapshot, ..Subject::default() };
-        action.command(&subject, &Query::parse(form.as_bytes())).map(|it| it.1)
+        action.command(&subject, &Query::parse(form.as_bytes())).map(|command| command.1)
     }
 
     #[test]

@@ -71,7 +71,7 @@ impl<T> Default for Kept<T> {
 impl<T: 'static> Kept<T> {
     fn entry(&self, key: &str) -> Rc<Entry<T>> {
         let mut all = self.0.borrow_mut();
-        let known = all.iter().position(|it| it.key == key).and_then(|nth| all.remove(nth));
+        let known = all.iter().position(|entry| entry.key == key).and_then(|nth| all.remove(nth));
         let (key, is_asking, last) = (key.to_owned(), false.into(), watch::Sender::new(None));
         let entry = known.unwrap_or_else(|| Rc::new(Entry { key, is_asking, last }));
         all.truncate(KEPT_MAX - 1);
@@ -85,19 +85,20 @@ impl<T: 'static> Kept<T> {
         rules: &Rules,
         question: impl Future<Output = Result<T, Status>> + 'static,
     ) -> Answer<T> {
-        let (entry, age_ms) = (self.entry(key), |it: &Last<T>| it.ended_ms.abs_diff(now_ms()));
+        let (entry, age_ms) = (self.entry(key), |last: &Last<T>| last.ended_ms.abs_diff(now_ms()));
         let mut last = entry.last.subscribe();
-        let is_old = |it: &Last<T>| {
+        let is_old = |last: &Last<T>| {
             // A long list of what changes all the time would else be read without a pause.
-            let has_changed = it.version != version && age_ms(it) >= it.took_ms;
-            let is_old_error = it.answer.is_err() && age_ms(it) >= ERROR_MS_MAX.max(it.took_ms);
-            has_changed || is_old_error || age_ms(it) >= rules.renewed_after_ms
+            let has_changed = last.version != version && age_ms(last) >= last.took_ms;
+            let is_old_error =
+                last.answer.is_err() && age_ms(last) >= ERROR_MS_MAX.max(last.took_ms);
+            has_changed || is_old_error || age_ms(last) >= rules.renewed_after_ms
         };
         if last.borrow().as_ref().is_none_or(is_old) && !entry.is_asking.replace(true) {
             let (entry, begun_ms) = (entry.clone(), now_ms());
             tokio::task::spawn_local(async move {
                 let answer =
-                    question.await.map(Rc::new).map_err(|it| Failure::from(it).to_string());
+                    question.await.map(Rc::new).map_err(|status| Failure::from(status).to_string());
                 let (ended_ms, took_ms) = (now_ms(), now_ms().abs_diff(begun_ms));
                 entry.is_asking.set(false);
                 entry.last.send_replace(Some(Last { version, ended_ms, took_ms, answer }));
@@ -107,8 +108,8 @@ impl<T: 'static> Kept<T> {
             let _ = tokio::time::timeout(PULSE, last.changed()).await;
         }
         let last = last.borrow();
-        let is_shown = |it: &&Last<T>| age_ms(it) <= rules.shown_ms + it.took_ms;
-        last.as_ref().filter(is_shown).map(|it| it.answer.clone())
+        let is_shown = |last: &&Last<T>| age_ms(last) <= rules.shown_ms + last.took_ms;
+        last.as_ref().filter(is_shown).map(|last| last.answer.clone())
     }
 }
 
@@ -146,10 +147,11 @@ impl Details {
                     ..Default::default()
                 };
                 let found = client.all_snapshots(request).await?;
-                let clones = found.iter().flat_map(|it| &it.clones).take(ROWS_MAX);
+                let clones = found.iter().flat_map(|snapshot| &snapshot.clones).take(ROWS_MAX);
                 let clones = clones.filter_map(|name| survey.volume(name));
-                let has_more = |it: &&Volume| it.snapshots > 0 || survey.is_source(&it.id);
-                ids.extend(clones.filter(has_more).map(|it| it.id.clone()));
+                let has_more =
+                    |volume: &&Volume| volume.snapshots > 0 || survey.is_source(&volume.id);
+                ids.extend(clones.filter(has_more).map(|volume| volume.id.clone()));
                 all.insert(volume, found);
                 ids.retain(|id| !all.contains_key(id));
             }
@@ -166,10 +168,10 @@ impl Details {
         seen: &Seen,
         backups: &str,
     ) -> Answer<v1::ListBackupsResponse> {
-        let is_about = |it: &&v1::Job| {
-            backups == it.repository || backups == format!("{}/{}", it.repository, it.series)
+        let is_about = |job: &&v1::Job| {
+            backups == job.repository || backups == format!("{}/{}", job.repository, job.series)
         };
-        let ended_ms = seen.jobs.iter().filter(is_about).filter_map(|it| it.ended_ms).max();
+        let ended_ms = seen.jobs.iter().filter(is_about).filter_map(|job| job.ended_ms).max();
         let client = client.clone();
         let mut request =
             v1::ListBackupsRequest { backups: backups.to_owned(), ..Default::default() };
@@ -181,7 +183,7 @@ impl Details {
                 all.warnings.extend(page.warnings);
                 request.page_token = page.next_page_token;
                 if request.page_token.is_empty() {
-                    all.backups.sort_by_key(|it| std::cmp::Reverse(it.time_ms));
+                    all.backups.sort_by_key(|backup| std::cmp::Reverse(backup.time_ms));
                     return Ok(all);
                 }
             }
@@ -203,7 +205,7 @@ mod tests {
             let first = Some(Ok(Rc::new(1)));
             assert_eq!(kept.get(("key", 1), &OF_LISTS, async { Ok(1) }).await, first);
             assert_eq!(kept.get(("key", 1), &OF_LISTS, async { Ok(0) }).await, first);
-            kept.entry("key").last.send_modify(|it| it.as_mut().unwrap().took_ms = 0);
+            kept.entry("key").last.send_modify(|last| last.as_mut().unwrap().took_ms = 0);
             let slow = async { Ok(slow.await.unwrap()) };
             assert_eq!(kept.get(("key", 2), &OF_LISTS, slow).await, first);
             assert_eq!(kept.get(("key", 3), &OF_LISTS, async { Ok(0) }).await, first);
@@ -220,7 +222,9 @@ mod tests {
     async fn a_question_that_failed_is_put_again_sooner_than_one_that_was_answered() {
         let (kept, key) = (Kept::default(), ("key", 1));
         let age = || {
-            kept.entry(key.0).last.send_modify(|it| it.as_mut().unwrap().ended_ms -= ERROR_MS_MAX);
+            kept.entry(key.0)
+                .last
+                .send_modify(|last| last.as_mut().unwrap().ended_ms -= ERROR_MS_MAX);
         };
         let test = async {
             let failed = kept.get(key, &OF_LISTS, async { Err(Status::not_found("away")) }).await;

@@ -10,7 +10,7 @@ const EARLY_SURVEYS_MAX: u64 = 4;
 
 /// By the wall clock, which unlike the monotonic one goes on while a laptop sleeps.
 pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_millis() as u64)
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
 #[derive(Default)]
@@ -64,7 +64,10 @@ mod tests {
         assert_eq!(requests(40_000, false).len(), 90);
         let changing = requests(40_000, true);
         assert_eq!((&changing[..6], changing.len()), (&[0, 1, 2, 3, 4, 40][..], 94));
-        assert_eq!([false, true].map(|it| requests(4, it).len()), [1800, 3600]);
+        assert_eq!(
+            [false, true].map(|always_changes| requests(4, always_changes).len()),
+            [1800, 3600]
+        );
     }
 
     #[test]

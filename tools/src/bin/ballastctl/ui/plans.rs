@@ -61,7 +61,9 @@ pub async fn plan(
         (key, Some(volume), _) => of_volume(key, volume, form),
         (key, None, _) => of_node(client, key, of, form).await?,
     };
-    if survey.volume(new).is_some_and(|it| it.phase != "deleting") && action.key != "snapshot" {
+    if survey.volume(new).is_some_and(|volume| volume.phase != "deleting")
+        && action.key != "snapshot"
+    {
         let warnings = vec![format!("There is a volume {new} already, so none is made.")];
         plan = Plan { warnings, ..Plan::default() };
     }
@@ -73,7 +75,7 @@ pub async fn plan(
 fn warnings(survey: &Survey, (action, subject): (&Action, &Subject), form: &Query) -> Vec<String> {
     let (volume, is_among) = (subject.volume.as_ref(), |keys: &[&str]| keys.contains(&action.key));
     let (replicas, nodes) = (form.get("replicas").parse().unwrap_or(0), survey.nodes.len());
-    let claim = volume.and_then(|it| it.profile.claim.as_ref());
+    let claim = volume.and_then(|volume| volume.profile.claim.as_ref());
     let claim = claim.filter(|_| is_among(&["grow", "limits", "replicas", "delete"]));
     let all = [
         (subject.has_unleased_writer && is_among(&["delete", "roll-back"]))
@@ -84,7 +86,7 @@ fn warnings(survey: &Survey, (action, subject): (&Action, &Subject), form: &Quer
                  claim instead, if it still exists."
             )
         }),
-        volume.filter(|it| it.health == "unavailable" && action.key != "delete").map(|_| {
+        volume.filter(|volume| volume.health == "unavailable" && action.key != "delete").map(|_| {
             "It is unavailable. What needs its data happens only when it is back.".to_owned()
         }),
         (replicas == 1).then(|| {
@@ -184,8 +186,8 @@ fn replicas(volume: &Volume, wanted: u32) -> Plan {
 }
 
 fn in_use(volume: &Volume) -> Vec<String> {
-    let hosts = Vec::from_iter(volume.leases.iter().map(|it| it.host.clone()));
-    let is_standby = volume.backups.as_ref().is_some_and(|it| it.standby.is_some());
+    let hosts = Vec::from_iter(volume.leases.iter().map(|lease| lease.host.clone()));
+    let is_standby = volume.backups.as_ref().is_some_and(|backups| backups.standby.is_some());
     let text = format!(
         "It is attached to {}. The cluster refuses until it is detached.",
         some_names(&hosts)
@@ -197,7 +199,7 @@ async fn delete(client: &Client, volume: &Volume) -> Result<Plan, Failure> {
     let request = v1::ListVolumesRequest { page_size: 1, page_token: String::new() };
     let of_all = client.list_trash(request).await?.keep_deleted_seconds;
     let own = volume.profile.attributes.get(Attribute::KeepDeleted.name());
-    let own = own.and_then(|it| Attribute::KeepDeleted.parse(it).ok()?).unwrap_or(0);
+    let own = own.and_then(|text| Attribute::KeepDeleted.parse(text).ok()?).unwrap_or(0);
     let name = &volume.name;
     let kept_seconds = if volume.phase == "ready" { own.max(of_all) } else { 0 };
     let mut plan = Plan::of([match kept_seconds {
@@ -236,15 +238,17 @@ async fn of_node(client: &Client, key: &str, node: &str, form: &Query) -> Result
             let moves = client.get_plan(request).await?;
             let blocked = "It does not become empty while a move is blocked. Each replica of a \
                            volume needs a node of its own.";
-            let warnings = moves.moves.iter().any(|it| it.blocked).then(|| blocked.to_owned());
+            let warnings =
+                moves.moves.iter().any(|planned| planned.blocked).then(|| blocked.to_owned());
             Plan { moves: Some(moves), warnings: Vec::from_iter(warnings), ..Plan::of([step]) }
         }
         "maintenance" => {
             let found =
                 client.check_stop(v1::CheckStopRequest { nodes: vec![node.to_owned()] }).await?;
             let in_the_way = found.in_the_way.iter().take(OVERVIEW_ROWS_MAX);
-            let warnings =
-                in_the_way.map(|it| format!("Not granted while this holds: {it}.")).collect();
+            let warnings = in_the_way
+                .map(|obstacle| format!("Not granted while this holds: {obstacle}."))
+                .collect();
             let plan = Plan::of([
                 format!(
                     "Node {node} hands its leaders over ({}), and may then be stopped.",

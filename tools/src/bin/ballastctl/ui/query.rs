@@ -12,7 +12,7 @@ impl Query {
 
     /// Without the spaces that pasting brings; empty if it is missing.
     pub fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", |it| it.trim())
+        self.0.get(name).map_or("", |text| text.trim())
     }
 
     pub fn with(&self, name: &str, value: &str) -> Self {

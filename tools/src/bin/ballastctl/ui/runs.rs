@@ -79,12 +79,13 @@ impl Runs {
     /// Whether that plan was shown with these terms. It is true only once.
     pub fn accept(&self, id: &str, terms: &Terms) -> bool {
         let mut offered = self.offered.borrow_mut();
-        let found = offered.iter().position(|it| it.0 == id).and_then(|nth| offered.remove(nth));
-        found.is_some_and(|it| it.1 == *terms)
+        let found =
+            offered.iter().position(|offer| offer.0 == id).and_then(|nth| offered.remove(nth));
+        found.is_some_and(|offer| offer.1 == *terms)
     }
 
     pub fn get(&self, id: &str) -> Option<Rc<Run>> {
-        self.begun.borrow().iter().find(|it| it.id == id).cloned()
+        self.begun.borrow().iter().find(|run| run.id == id).cloned()
     }
 }
 
@@ -94,7 +95,7 @@ pub(super) fn begin(site: &Rc<Site>, run: Run, cli: Cli) -> Option<()> {
     {
         let mut all = site.runs.begun.borrow_mut();
         if all.len() >= RUNS_MAX {
-            let ended = all.iter().position(|it| it.outcome.get().is_some())?;
+            let ended = all.iter().position(|run| run.outcome.get().is_some())?;
             all.remove(ended);
         }
         all.push_back(run.clone());

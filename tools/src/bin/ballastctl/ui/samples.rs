@@ -50,17 +50,17 @@ pub struct Samples {
 }
 
 fn sum(loads: &[&Load], bounds: &[u64]) -> Flows {
-    let sides: [fn(&Load) -> &Rates; 2] = [|it| &it.reads, |it| &it.writes];
+    let sides: [fn(&Load) -> &Rates; 2] = [|load| &load.reads, |load| &load.writes];
     sides.map(|side| {
         let Rates { per_second, bytes_per_second, p99, .. } =
-            Rates::sum(loads.iter().map(|it| side(it)), bounds);
+            Rates::sum(loads.iter().map(|load| side(load)), bounds);
         Flow { per_second, bytes_per_second, p99 }
     })
 }
 
 fn sum_by<K: Ord>(loads: &[&Load], bounds: &[u64], key: fn(&Load) -> K) -> BTreeMap<K, Flows> {
     let mut groups = BTreeMap::<K, Vec<&Load>>::new();
-    loads.iter().for_each(|it| groups.entry(key(it)).or_default().push(it));
+    loads.iter().for_each(|load| groups.entry(key(load)).or_default().push(load));
     groups.into_iter().map(|(key, some)| (key, sum(&some, bounds))).collect()
 }
 
@@ -68,7 +68,7 @@ impl Samples {
     /// Drops what is too old to be shown. A mean over the time in which no page was open would pass
     /// for the present load.
     pub fn expire(&mut self, now_ms: u64) {
-        self.all.retain(|it| it.at_ms <= now_ms && now_ms - it.at_ms <= PLOT_MS_MAX);
+        self.all.retain(|sample| sample.at_ms <= now_ms && now_ms - sample.at_ms <= PLOT_MS_MAX);
         if self.counters.take_if(|(current, _)| !current.contains(&now_ms)).is_some() {
             self.newest = None;
         }
@@ -81,21 +81,21 @@ impl Samples {
         let (after, follows_gap) = (Rc::new(counters), self.newest.is_none());
         let Some((_, before)) = self.counters.replace((current, after.clone())) else { return };
         let (loads, bounds) = (between(&before, &after), &after.bucket_bounds_us);
-        let is_busy = |it: &&Load| it.reads.per_second + it.writes.per_second > 0.0;
+        let is_busy = |load: &&Load| load.reads.per_second + load.writes.per_second > 0.0;
         let busy = Vec::from_iter(loads.volumes.iter().filter(is_busy));
-        let volumes = sum_by(&busy, bounds, |it| it.volume_id.clone());
+        let volumes = sum_by(&busy, bounds, |load| load.volume_id.clone());
         self.all.push_back(Rc::new(Sample {
             at_ms,
             follows_gap,
             cluster: sum(&busy, bounds),
             volumes,
         }));
-        let held = |it: &Load| {
-            let of_what = if it.throttled.is_some() { " of the time" } else { "" };
-            Some((it.volume_id.clone(), it.held_back()? + of_what))
+        let held = |load: &Load| {
+            let of_what = if load.throttled.is_some() { " of the time" } else { "" };
+            Some((load.volume_id.clone(), load.held_back()? + of_what))
         };
         self.newest = Some(Rc::new(Newest {
-            nodes: sum_by(&busy, bounds, |it| it.node),
+            nodes: sum_by(&busy, bounds, |load| load.node),
             held_back: loads.volumes.iter().filter_map(held).collect(),
             silent_nodes: loads.silent_nodes.clone(),
         }));
@@ -123,7 +123,7 @@ mod tests {
         samples.expire(60_000);
         assert!(samples.newest.is_none());
         [61, 63, 65].into_iter().for_each(|second| add(&mut samples, second));
-        let gaps = samples.all.iter().map(|it| (it.at_ms / 1000, it.follows_gap));
+        let gaps = samples.all.iter().map(|sample| (sample.at_ms / 1000, sample.follows_gap));
         assert!(gaps.eq([(3, true), (5, false), (63, true), (65, false)]));
         samples.expire(364_000);
         assert_eq!(samples.all.len(), 1);

@@ -43,9 +43,9 @@ impl Survey {
         let schedules = client.list_schedules(v1::ListSchedulesRequest {}).await;
         names::remember(&found.nodes);
         let status = record::Status::from(found.status.unwrap_or_default());
-        let lines = [&status.reasons, &status.notes].map(|it| reason_lines(it, false));
+        let lines = [&status.reasons, &status.notes].map(|reasons| reason_lines(reasons, false));
         let mut volumes: Vec<record::Volume> = all(found.volumes);
-        volumes.sort_by_cached_key(|it| natural_key(&it.name));
+        volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
         Ok(Self {
             at_ms,
             lines: lines.into_iter().flatten().collect(),
@@ -55,7 +55,7 @@ impl Survey {
             pools: all(found.pools),
             sources: volumes
                 .iter()
-                .filter_map(|it| it.source.as_ref()?.volume_id.clone())
+                .filter_map(|volume| volume.source.as_ref()?.volume_id.clone())
                 .collect(),
             volumes,
             rebuilding: found.rebuilding,
@@ -75,7 +75,8 @@ impl Survey {
 
     /// The volume with that id, or that name. One that is being deleted may share its name.
     pub fn volume(&self, wanted: &str) -> Option<&record::Volume> {
-        let found = self.volumes.iter().filter(|it| it.id == wanted || it.name == wanted);
-        found.min_by_key(|it| it.phase == "deleting")
+        let found =
+            self.volumes.iter().filter(|volume| volume.id == wanted || volume.name == wanted);
+        found.min_by_key(|volume| volume.phase == "deleting")
     }
 }

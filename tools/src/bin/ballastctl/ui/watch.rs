@@ -91,13 +91,14 @@ fn is_recent(at_ms: u64, most_ms: u64) -> bool {
 
 /// What a user must learn of at once, whatever that costs.
 fn outline(nodes: &[v1::Node]) -> impl Iterator<Item = impl PartialEq> {
-    let duty = |it: &v1::Node| (it.cordoned, it.draining, it.leaving, it.maintenance_until_ms);
-    nodes.iter().map(move |it| (it.id, it.liveness, it.capacity_bytes, duty(it)))
+    let duty =
+        |node: &v1::Node| (node.cordoned, node.draining, node.leaving, node.maintenance_until_ms);
+    nodes.iter().map(move |node| (node.id, node.liveness, node.capacity_bytes, duty(node)))
 }
 
 /// What changes with volumes and elections.
 fn counts(nodes: &[v1::Node]) -> impl Iterator<Item = (u32, u32)> {
-    nodes.iter().map(|it| (it.replicas, it.leaders))
+    nodes.iter().map(|node| (node.replicas, node.leaders))
 }
 
 impl Watch {
@@ -121,18 +122,24 @@ impl Watch {
         if !is_recent(self.wanted_ms.replace(now_ms()), WANTED_MS_MAX) {
             self.wake_up();
         }
-        let is_current = |it: &Latest| {
-            is_recent(it.failure.as_ref().map_or(it.seen.at_ms, |it| it.0), CURRENT_MS_MAX)
+        let is_current = |latest: &Latest| {
+            is_recent(
+                latest.failure.as_ref().map_or(latest.seen.at_ms, |failure| failure.0),
+                CURRENT_MS_MAX,
+            )
         };
-        let is_settled = |it: &Latest| is_current(it) && (it.failure.is_some() || !self.lags(it));
+        let is_settled = |latest: &Latest| {
+            is_current(latest) && (latest.failure.is_some() || !self.lags(latest))
+        };
         let end = self.woken_at.get() + LOOK_MAX;
         let _ = tokio::time::timeout_at(end, self.latest.subscribe().wait_for(is_settled)).await;
         let latest = self.latest.borrow();
         match &latest.failure {
             None if is_current(&latest) => Ok(latest.seen.clone()),
-            failure => {
-                Err(Silence { heard_ms: latest.seen.at_ms, why: failure.clone().map(|it| it.1) })
-            }
+            failure => Err(Silence {
+                heard_ms: latest.seen.at_ms,
+                why: failure.clone().map(|failure| failure.1),
+            }),
         }
     }
 
@@ -145,7 +152,8 @@ impl Watch {
     /// Ends when a round has failed, with its error.
     pub async fn failure(&self) -> Status {
         let mut latest = self.latest.subscribe();
-        let failed = latest.wait_for(|it| it.failure.is_some()).await.expect("it is the sender");
+        let failed =
+            latest.wait_for(|latest| latest.failure.is_some()).await.expect("it is the sender");
         failed.failure.clone().expect("it was awaited").1
     }
 
@@ -209,7 +217,7 @@ impl Watch {
             && rounds.load.is_due(now_ms())
             && let Ok(counters) = self.client.get_load(v1::GetLoadRequest {}).await
         {
-            let listed = counters.nodes.iter().map(|it| it.volumes.len()).sum::<usize>();
+            let listed = counters.nodes.iter().map(|node| node.volumes.len()).sum::<usize>();
             // The nodes look at idle volumes too.
             let items = (listed + survey.volumes.len()) as u64;
             rounds.load.note(now_ms(), items * LIST_MS_PER_ITEM);

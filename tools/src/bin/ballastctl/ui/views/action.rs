@@ -45,7 +45,11 @@ impl<'a> Asked<'a> {
             return Err(View { status: StatusCode::FORBIDDEN, ..View::refusal(&why) });
         };
         let subject = action.subject(&site.client, &seen.survey, form.get("of")).await;
-        Ok(Self { action, subject: subject.map_err(|it| View::refusal(&it.to_string()))?, form })
+        Ok(Self {
+            action,
+            subject: subject.map_err(|error| View::refusal(&error.to_string()))?,
+            form,
+        })
     }
 
     fn title(&self) -> String {
@@ -55,8 +59,11 @@ impl<'a> Asked<'a> {
 
     /// The page that it was begun from.
     fn back(&self) -> String {
-        let of_snapshot = self.subject.snapshot.as_ref().map(|it| &it.volume_id);
-        match (of_snapshot.or(self.subject.volume.as_ref().map(|it| &it.id)), self.action.about) {
+        let of_snapshot = self.subject.snapshot.as_ref().map(|snapshot| &snapshot.volume_id);
+        match (
+            of_snapshot.or(self.subject.volume.as_ref().map(|volume| &volume.id)),
+            self.action.about,
+        ) {
             (Some(id), _) => link("volume", &[("id", id)]),
             (None, About::Node) => "nodes".to_owned(),
             (None, About::Backup) => "backups".to_owned(),
@@ -85,7 +92,11 @@ impl<'a> Asked<'a> {
             }
         })?;
         let plan = plans::plan(&site.client, &seen.survey, (self.action, &self.subject), self.form);
-        Ok(Planned { cli, line, plan: plan.await.map_err(|it| View::refusal(&it.to_string()))? })
+        Ok(Planned {
+            cli,
+            line,
+            plan: plan.await.map_err(|error| View::refusal(&error.to_string()))?,
+        })
     }
 
     fn hidden(&self, names: impl IntoIterator<Item = &'static str>) -> Markup {
@@ -189,7 +200,9 @@ fn input(seen: &Seen, Field { name, label, input }: &Field, value: &str, is_firs
     };
     match *input {
         Input::Choice(values) => choice(values.to_vec()),
-        Input::Repository => choice(seen.survey.repositories.iter().map(|it| &*it.name).collect()),
+        Input::Repository => {
+            choice(seen.survey.repositories.iter().map(|repository| &*repository.name).collect())
+        }
         Input::Switch => {
             html! {
                 label.switch {
@@ -216,7 +229,7 @@ fn plan(
 ) -> View {
     let (Planned { line, plan, .. }, id) = (planned, site.runs.offer(planned.terms(seen)));
     let fields = asked.action.fields;
-    let names = ["do", "of"].into_iter().chain(fields.iter().map(|it| it.name));
+    let names = ["do", "of"].into_iter().chain(fields.iter().map(|field| field.name));
     let filled = Vec::from_iter(names.map(|name| (name, asked.form.get(name))));
     let body = html! {
         h1 { (text(&asked.title())) }
@@ -227,14 +240,14 @@ fn plan(
             @for warning in &plan.warnings { p.notice.warn { strong { "Note: " } (text(warning)) } }
             @if let Some(it) = &plan.moves {
                 @let moves = it.moves.iter().take(OVERVIEW_ROWS_MAX);
-                (work::list(seen, &Vec::from_iter(moves.map(|it| work::of_move(it, &[])))))
+                (work::list(seen, &Vec::from_iter(moves.map(|planned| work::of_move(planned, &[])))))
                 (more(it.moves.len(), OVERVIEW_ROWS_MAX, "node drain NODE --dry-run"))
                 (nothing(&it.to_string()))
             }
             h2 { "The same as a command" }
             pre #line { (text(line)) }
             (nothing("Give it the `--endpoint` and `--tls-dir` that this page has."))
-            (asked.hidden(fields.iter().map(|it| it.name)))
+            (asked.hidden(fields.iter().map(|field| field.name)))
             input type="hidden" name="id" value=(id);
             @if let Some(name) = &plan.to_type {
                 label {

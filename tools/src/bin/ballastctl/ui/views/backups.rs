@@ -25,8 +25,10 @@ const CODES: [&str; 7] =
 pub fn view(seen: &Seen) -> View {
     let status = &seen.survey.status;
     let all = status.reasons.iter().chain(&status.notes);
-    let lines =
-        reason_lines(all.filter(|it| CODES.iter().any(|code| it.code.starts_with(code))), true);
+    let lines = reason_lines(
+        all.filter(|reason| CODES.iter().any(|code| reason.code.starts_with(code))),
+        true,
+    );
     let body = html! {
         h1 { "Backups" }
         (card("overdue", "Overdue or in trouble", html! {
@@ -45,10 +47,16 @@ pub fn view(seen: &Seen) -> View {
 }
 
 fn repositories(seen: &Seen) -> Markup {
-    let row = |it: &v1::Repository| {
-        let workers =
-            if it.workers.is_empty() { badge("no worker") } else { text(&it.workers.join(", ")) };
-        [html! { a href=(link("repository", &[("name", &it.name)])) { (text(&it.name)) } }, workers]
+    let row = |repository: &v1::Repository| {
+        let workers = if repository.workers.is_empty() {
+            badge("no worker")
+        } else {
+            text(&repository.workers.join(", "))
+        };
+        [
+            html! { a href=(link("repository", &[("name", &repository.name)])) { (text(&repository.name)) } },
+            workers,
+        ]
     };
     match &seen.survey.repositories[..] {
         [] => {
@@ -59,8 +67,8 @@ fn repositories(seen: &Seen) -> Markup {
 }
 
 fn never(seen: &Seen) -> Markup {
-    let ready = seen.survey.volumes.iter().filter(|it| it.phase != "deleting");
-    let all = Vec::from_iter(ready.filter(|it| last_backup(it).is_none()));
+    let ready = seen.survey.volumes.iter().filter(|volume| volume.phase != "deleting");
+    let all = Vec::from_iter(ready.filter(|volume| last_backup(volume).is_none()));
     html! {
         @if all.is_empty() { (nothing("Every volume has a backup.")) } @else {
             ul.work {
@@ -84,16 +92,18 @@ fn never(seen: &Seen) -> Markup {
 }
 
 fn schedules(all: &[v1::Schedule]) -> Markup {
-    let row = |it: &v1::Schedule| {
-        let makes =
-            it.repository.as_ref().map_or("snapshots".to_owned(), |to| format!("backups to {to}"));
+    let row = |schedule: &v1::Schedule| {
+        let makes = schedule
+            .repository
+            .as_ref()
+            .map_or("snapshots".to_owned(), |to| format!("backups to {to}"));
         [
-            text(&it.name),
-            html! { (text(&makes)) @if it.together { ", together" } },
-            html! { code { (text(&it.cron)) } " " (text(&it.zone)) },
-            text(&it.keep),
-            html! { (count(it.volumes.into())) @if it.all_volumes { " (all)" } },
-            or_dash(it.next_ms.map(show_time)),
+            text(&schedule.name),
+            html! { (text(&makes)) @if schedule.together { ", together" } },
+            html! { code { (text(&schedule.cron)) } " " (text(&schedule.zone)) },
+            text(&schedule.keep),
+            html! { (count(schedule.volumes.into())) @if schedule.all_volumes { " (all)" } },
+            or_dash(schedule.next_ms.map(show_time)),
         ]
     };
     match all {
@@ -108,18 +118,18 @@ fn schedules(all: &[v1::Schedule]) -> Markup {
 fn jobs(seen: &Seen) -> Markup {
     let open = Vec::from_iter(work::jobs(seen).take(OVERVIEW_ROWS_MAX));
     let is_open =
-        |it: &&v1::Job| matches!(it.state(), v1::JobState::Waiting | v1::JobState::Running);
-    let row = |it: &v1::Job| {
-        let job = Job::from(it.clone());
+        |job: &&v1::Job| matches!(job.state(), v1::JobState::Waiting | v1::JobState::Running);
+    let row = |ended: &v1::Job| {
+        let job = Job::from(ended.clone());
         [
-            html! { (it.number) },
-            text(&format!("{} of {}", it.kind, it.name)),
+            html! { (ended.number) },
+            text(&format!("{} of {}", ended.kind, ended.name)),
             badge(job.state),
-            it.ended_ms.map_or(or_dash(None), |at_ms| ago(seen, at_ms)),
-            if it.problem.is_empty() { text(&job.progress()) } else { prose(&it.problem) },
+            ended.ended_ms.map_or(or_dash(None), |at_ms| ago(seen, at_ms)),
+            if ended.problem.is_empty() { text(&job.progress()) } else { prose(&ended.problem) },
         ]
     };
-    let ended = seen.jobs.iter().rev().filter(|it| !is_open(it)).take(OVERVIEW_ROWS_MAX);
+    let ended = seen.jobs.iter().rev().filter(|job| !is_open(job)).take(OVERVIEW_ROWS_MAX);
     let ended = Vec::from_iter(ended.map(row));
     html! {
         @if seen.jobs.is_empty() { (nothing("There has been no job.")) }
@@ -132,7 +142,7 @@ fn jobs(seen: &Seen) -> Markup {
 /// All backups in a repository, also those of volumes and clusters that are gone.
 pub(in crate::ui) async fn repository(site: &Site, seen: &Seen, query: &Query) -> View {
     let (name, search) = (query.get("name"), query.get("search"));
-    if !seen.survey.repositories.iter().any(|it| it.name == name) {
+    if !seen.survey.repositories.iter().any(|repository| repository.name == name) {
         return View::missing("The cluster knows no such repository.");
     }
     let stored = site.details.backups(&site.client, seen, name).await;
@@ -143,30 +153,30 @@ pub(in crate::ui) async fn repository(site: &Site, seen: &Seen, query: &Query) -
             label { "Volume or claim" input type="search" name="search" value=(search); }
         }
         (card("list", "Its backups",
-            answered(&stored, |it| list(seen, it, &search.to_lowercase()))))
+            answered(&stored, |stored| list(seen, stored, &search.to_lowercase()))))
     };
     View::live(name, body)
 }
 
 /// The newest of the backups whose volume or claim has `search` in its name.
 pub fn list(seen: &Seen, stored: &v1::ListBackupsResponse, search: &str) -> Markup {
-    let is_wanted = |it: &&v1::Backup| {
-        it.state != "deleted" && (it.name.contains(search) || it.claim.contains(search))
+    let is_wanted = |backup: &&v1::Backup| {
+        backup.state != "deleted" && (backup.name.contains(search) || backup.claim.contains(search))
     };
     let found = Vec::from_iter(stored.backups.iter().filter(is_wanted));
-    let row = |it: &&v1::Backup| {
+    let row = |backup: &&v1::Backup| {
         // Several series may have that name, but only one has the id.
-        let [name, id] =
-            [&it.name, &it.series].map(|of| format!("{}/{of}@{}", it.repository, it.number));
+        let [name, id] = [&backup.name, &backup.series]
+            .map(|of| format!("{}/{of}@{}", backup.repository, backup.number));
         [
             html! {
-                (text(&name)) @if !it.claim.is_empty() { " " span.faint { (text(&it.claim)) } }
+                (text(&name)) @if !backup.claim.is_empty() { " " span.faint { (text(&backup.claim)) } }
             },
-            text(&show_time(it.time_ms)),
-            text(&show_size(it.size_bytes)),
-            text(&show_size(it.added_bytes)),
+            text(&show_time(backup.time_ms)),
+            text(&show_size(backup.size_bytes)),
+            text(&show_size(backup.added_bytes)),
             html! {
-                div.line { (badge(&it.state)) (actions(&seen.survey, &["restore"], (&id, &name))) }
+                div.line { (badge(&backup.state)) (actions(&seen.survey, &["restore"], (&id, &name))) }
             },
         ]
     };

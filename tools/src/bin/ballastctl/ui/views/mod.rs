@@ -58,7 +58,7 @@ impl View {
 
 /// It takes the place of any view, so nothing old stays in sight.
 pub fn silence(Silence { heard_ms, why }: &Silence) -> View {
-    let is_refusal = why.as_ref().is_some_and(|it| it.code() != Code::Unavailable);
+    let is_refusal = why.as_ref().is_some_and(|status| status.code() != Code::Unavailable);
     let title = if is_refusal { "The cluster refuses this page" } else { "No node answers" };
     let body = html! {
         section #silence.notice.bad {
@@ -71,7 +71,7 @@ pub fn silence(Silence { heard_ms, why }: &Silence) -> View {
 }
 
 pub fn frame(page: &str, view: &View, seen: Option<&Seen>) -> Markup {
-    let health = seen.map_or("no answer", |it| it.survey.status.health);
+    let health = seen.map_or("no answer", |seen| seen.survey.status.health);
     html! {
         (DOCTYPE)
         html lang="en" {

@@ -17,9 +17,11 @@ use crate::ui::watch::Seen;
 
 pub fn view(seen: &Seen) -> View {
     let mut nodes = Vec::from_iter(&seen.survey.nodes);
-    nodes.sort_by_cached_key(|it| (it.labels.get(RACK_LABEL), natural_key(&it.name)));
+    nodes.sort_by_cached_key(|node| (node.labels.get(RACK_LABEL), natural_key(&node.name)));
     let mut zones = BTreeMap::<_, Vec<_>>::new();
-    nodes.into_iter().for_each(|it| zones.entry(it.labels.get(ZONE_LABEL)).or_default().push(it));
+    nodes
+        .into_iter()
+        .for_each(|node| zones.entry(node.labels.get(ZONE_LABEL)).or_default().push(node));
     let body = html! {
         h1 { "Nodes" }
         p.faint {
@@ -84,7 +86,7 @@ fn node(seen: &Seen, api: &v1::Node) -> Markup {
                 @if let Some(version) = &node.version { dt { "Version" } dd { (text(version)) } }
             }
             ul.pools {
-                @for it in survey.pools.iter().filter(|it| it.node == node.id) { (pool(it, is_up)) }
+                @for it in survey.pools.iter().filter(|pool| pool.node == node.id) { (pool(it, is_up)) }
             }
             (actions(survey, &keys, (&node.id.to_string(), &node.name)))
         }
@@ -92,7 +94,8 @@ fn node(seen: &Seen, api: &v1::Node) -> Markup {
 }
 
 fn load(seen: &Seen, node: u32) -> String {
-    let Some(newest) = seen.samples.newest.as_ref().filter(|it| !it.silent_nodes.contains(&node))
+    let Some(newest) =
+        seen.samples.newest.as_ref().filter(|newest| !newest.silent_nodes.contains(&node))
     else {
         return "not known".to_owned();
     };

@@ -17,7 +17,7 @@ pub fn view(seen: &Seen) -> View {
         h1 { "Overview" }
         (health(seen))
         (tiles(&seen.survey.status.counts))
-        (plot::all(seen, |it| it.cluster))
+        (plot::all(seen, |sample| sample.cluster))
         div.columns {
             (card("work", "Under way and planned", work::all(seen, None, OVERVIEW_ROWS_MAX)))
             (card("events", "Recent events", events(seen)))
@@ -28,8 +28,9 @@ pub fn view(seen: &Seen) -> View {
 
 fn health(seen: &Seen) -> Markup {
     let (status, lines) = (&seen.survey.status, &seen.survey.lines);
-    let muted = status.reasons.iter().chain(&status.notes).filter(|it| it.muted_until_ms.is_some());
-    let muted = Vec::from_iter(BTreeSet::from_iter(muted.map(|it| &*it.code))).join(", ");
+    let muted =
+        status.reasons.iter().chain(&status.notes).filter(|reason| reason.muted_until_ms.is_some());
+    let muted = Vec::from_iter(BTreeSet::from_iter(muted.map(|reason| &*reason.code))).join(", ");
     html! {
         section.card.(status.health) #causes {
             div.line {
@@ -78,7 +79,7 @@ fn tiles(counts: &Counts) -> Markup {
                     small { " of " (count(counts.volumes.into())) " ok" }
                 }
                 div.line {
-                    @for (number, word) in troubled.into_iter().filter(|it| it.0 > 0) {
+                    @for (number, word) in troubled.into_iter().filter(|trouble| trouble.0 > 0) {
                         a href="volumes?health=not+ok" { (count(number.into())) " " (word) }
                     }
                     span.faint { "Snapshots: " (count(counts.snapshots.into())) }

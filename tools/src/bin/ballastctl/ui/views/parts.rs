@@ -44,7 +44,7 @@ pub fn prose(message: &str) -> Markup {
 }
 
 pub fn or_dash(value: Option<String>) -> Markup {
-    value.map_or(html! { span.faint.none { "–" } }, |it| text(&it))
+    value.map_or(html! { span.faint.none { "–" } }, |words| text(&words))
 }
 
 pub fn ago(seen: &Seen, at_ms: u64) -> Markup {

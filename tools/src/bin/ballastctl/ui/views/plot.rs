@@ -53,15 +53,19 @@ const KINDS: [Kind; 3] = [
 /// To 1, 2 or 5 times a power of ten.
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
-    [1.0, 2.0, 5.0].map(|it| it * power).into_iter().find(|it| *it >= value).unwrap_or(10.0 * power)
+    [1.0, 2.0, 5.0]
+        .map(|factor| factor * power)
+        .into_iter()
+        .find(|rounded| *rounded >= value)
+        .unwrap_or(10.0 * power)
 }
 
 /// The three plots of what `of` takes from each sample.
 pub fn all(seen: &Seen, of: impl Fn(&Sample) -> Flows) -> Markup {
     let samples = &seen.samples;
-    let points = Vec::from_iter(samples.all.iter().map(|it| (&**it, of(it))));
-    let now = points.last().filter(|_| samples.newest.is_some()).map(|it| it.1);
-    let silent = samples.newest.iter().flat_map(|it| &it.silent_nodes);
+    let points = Vec::from_iter(samples.all.iter().map(|sample| (&**sample, of(sample))));
+    let now = points.last().filter(|_| samples.newest.is_some()).map(|point| point.1);
+    let silent = samples.newest.iter().flat_map(|newest| &newest.silent_nodes);
     let silent = Vec::from_iter(silent.copied().map(node_name));
     html! {
         div.plots { @for kind in &KINDS { (one(kind, &points, now, seen.at_ms)) } }
@@ -74,14 +78,14 @@ pub fn all(seen: &Seen, of: impl Fn(&Sample) -> Flows) -> Markup {
 fn one(kind: &Kind, points: &[(&Sample, Flows)], now: Option<Flows>, now_ms: u64) -> Markup {
     let values = points.iter().flat_map(|(_, flows)| flows).filter_map(kind.value);
     let (top, top_text) = (kind.top)(values.fold(0.0, f64::max));
-    let oldest_ms = points.first().map_or(0, |it| now_ms.saturating_sub(it.0.at_ms));
+    let oldest_ms = points.first().map_or(0, |point| now_ms.saturating_sub(point.0.at_ms));
     let span_ms = oldest_ms.next_multiple_of(60_000).clamp(60_000, PLOT_MS_MAX);
     let path = |side: usize| {
         let (mut path, mut is_drawing) = (String::new(), false);
         for (sample, flows) in points {
             let value = (kind.value)(&flows[side]);
             let x = WIDTH * (1.0 - now_ms.saturating_sub(sample.at_ms) as f64 / span_ms as f64);
-            match value.map(|it| HEIGHT * (1.0 - it / top)) {
+            match value.map(|amount| HEIGHT * (1.0 - amount / top)) {
                 Some(y) if is_drawing && !sample.follows_gap => path += &format!("L{x:.1} {y:.1}"),
                 // Without a length, a point that stands alone would not be drawn.
                 Some(y) => path += &format!("M{x:.1} {y:.1}h0.1"),
@@ -99,7 +103,7 @@ fn one(kind: &Kind, points: &[(&Sample, Flows)], now: Option<Flows>, now_ms: u64
                 @for (side, name) in ["read", "write"].into_iter().enumerate() {
                     span.key.(name) {
                         (name) " "
-                        strong { (now.map_or("…".to_owned(), |it| (kind.now)(&it[side]))) }
+                        strong { (now.map_or("…".to_owned(), |flows| (kind.now)(&flows[side]))) }
                     }
                 }
             }

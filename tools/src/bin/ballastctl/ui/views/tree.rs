@@ -17,8 +17,9 @@ pub fn view(seen: &Seen, volume: &Volume, all: &Snapshots) -> Markup {
 
 /// Newest first. Each clone is deeper than its source, so this ends.
 fn below(seen: &Seen, volume: &Volume, all: &Snapshots) -> Markup {
-    let is_shown =
-        |it: &&v1::Snapshot| it.phase() != v1::SnapshotPhase::Deleting || !it.clones.is_empty();
+    let is_shown = |snapshot: &&v1::Snapshot| {
+        snapshot.phase() != v1::SnapshotPhase::Deleting || !snapshot.clones.is_empty()
+    };
     let own = Vec::from_iter(all.get(&volume.id).into_iter().flatten().rev().filter(is_shown));
     html! {
         @if !own.is_empty() {
@@ -66,7 +67,7 @@ fn snapshot(seen: &Seen, it: &v1::Snapshot) -> Markup {
 
 fn clone(seen: &Seen, name: &str, source: &Volume, all: &Snapshots) -> Markup {
     // The lists are of two moments, between which a name may have passed to another volume.
-    let is_deeper = |it: &&Volume| depth(it) > depth(source);
+    let is_deeper = |volume: &&Volume| depth(volume) > depth(source);
     let Some(it) = seen.survey.volume(name).filter(is_deeper) else {
         return html! { div.line { span { "Clone " (text(name)) } } };
     };
@@ -84,5 +85,5 @@ fn clone(seen: &Seen, name: &str, source: &Volume, all: &Snapshots) -> Markup {
 }
 
 fn depth(volume: &Volume) -> u32 {
-    volume.source.as_ref().map_or(0, |it| it.depth)
+    volume.source.as_ref().map_or(0, |source| source.depth)
 }

@@ -27,9 +27,9 @@ pub(in crate::ui) async fn view(site: &Site, seen: &Seen, wanted: &str) -> View 
         );
     };
     let (details, client, id) = (&site.details, &site.client, &listed.id);
-    let series = listed.backups.iter().flat_map(|it| &it.series);
-    let names = Vec::from_iter(series.map(|it| format!("{}/{}", it.repository, it.id)));
-    let stored = join_all(names.iter().map(|it| details.backups(client, seen, it)));
+    let series = listed.backups.iter().flat_map(|backups| &backups.series);
+    let names = Vec::from_iter(series.map(|series| format!("{}/{}", series.repository, series.id)));
+    let stored = join_all(names.iter().map(|name| details.backups(client, seen, name)));
     let (found, snapshots, stored) =
         join3(details.volume(client, seen, id), details.snapshots(client, seen, id), stored).await;
     let keys = ["grow", "snapshot", "clone", "back-up", "limits", "replicas", "delete"];
@@ -38,13 +38,13 @@ pub(in crate::ui) async fn view(site: &Site, seen: &Seen, wanted: &str) -> View 
             h1 { span.faint { "Volume " } (text(&listed.name)) }
             @if listed.phase != "deleting" { (actions(&seen.survey, &keys, (id, ""))) }
         }
-        div #now { (answered(&found, |it| now(seen, it))) }
+        div #now { (answered(&found, |detail| now(seen, detail))) }
         (card("snapshots", "Snapshots and clones",
-            answered(&snapshots, |it| tree::view(seen, listed, it))))
+            answered(&snapshots, |snapshots| tree::view(seen, listed, snapshots))))
         (card("backups", "Backups", html! {
-            (facts(listed.backups.iter().flat_map(|it| it.fields())))
+            (facts(listed.backups.iter().flat_map(|backups| backups.fields())))
             @if listed.backups.is_none() { (nothing("It has never been backed up.")) }
-            @for answer in &stored { (answered(answer, |it| backups::list(seen, it, ""))) }
+            @for answer in &stored { (answered(answer, |stored| backups::list(seen, stored, ""))) }
         }))
     };
     View::live(&listed.name, body)
@@ -66,7 +66,7 @@ fn now(seen: &Seen, found: &v1::GetVolumeResponse) -> Markup {
             }
             @if !lines.is_empty() { (reasons(seen, &lines)) }
         }
-        (plot::all(seen, |it| it.volumes.get(&volume.id).copied().unwrap_or_default()))
+        (plot::all(seen, |sample| sample.volumes.get(&volume.id).copied().unwrap_or_default()))
         div.columns {
             (card("facts", "About it", about(seen, volume)))
             div.stack {
@@ -96,17 +96,21 @@ fn facts(all: impl IntoIterator<Item = (&'static str, String)>) -> Markup {
 
 fn about(seen: &Seen, it: &Volume) -> Markup {
     let held_back = seen.samples.newest.as_ref().map(|newest| newest.held_back.get(&it.id));
-    let held_back = held_back.map_or("not known yet", |it| it.map_or("nothing", |it| it));
-    let limits = it.profile.limits().map_or("none".to_owned(), |it| it + " for each host");
+    let held_back =
+        held_back.map_or("not known yet", |cause| cause.map_or("nothing", |cause| cause));
+    let limits = it.profile.limits().map_or("none".to_owned(), |limits| limits + " for each host");
     let all = [
         ("Claim", it.profile.claim.clone()),
         ("Size", Some(show_size(it.size_bytes))),
         ("Used", it.used_bytes.map(show_size)),
-        ("Snapshots' space", it.snapshot_bytes.filter(|it| *it > 0).map(show_size)),
+        ("Snapshots' space", it.snapshot_bytes.filter(|bytes| *bytes > 0).map(show_size)),
         ("Shared with source", it.shared_bytes.map(show_size)),
         ("Limits", Some(limits)),
         ("Held back by", Some(held_back.to_owned())),
-        ("Encrypted", Some(it.encryption.as_ref().map_or("no".to_owned(), |it| it.text()))),
+        (
+            "Encrypted",
+            Some(it.encryption.as_ref().map_or("no".to_owned(), |encryption| encryption.text())),
+        ),
         ("Disks", it.disks.clone()),
         ("Goal", it.profile.goal_text()),
         ("Created", Some(show_time(it.created_at_ms))),
@@ -130,7 +134,7 @@ fn about(seen: &Seen, it: &Volume) -> Markup {
 }
 
 fn hosts(seen: &Seen, VolumeDetail { volume, writers, .. }: &VolumeDetail) -> Markup {
-    let unleased = Vec::from_iter(writers.iter().filter(|it| it.host.is_none()));
+    let unleased = Vec::from_iter(writers.iter().filter(|writer| writer.host.is_none()));
     html! {
         @if volume.leases.is_empty() && unleased.is_empty() { (nothing("No host has it.")) } @else {
             ul.work {
@@ -141,7 +145,7 @@ fn hosts(seen: &Seen, VolumeDetail { volume, writers, .. }: &VolumeDetail) -> Ma
                             span { (lease.mode) @if lease.read_only { ", read-only" } }
                             span.faint { "attached " (ago(seen, lease.acquired_at_ms)) }
                         }
-                        @for it in writers.iter().filter(|it| it.epoch == Some(lease.epoch)) {
+                        @for it in writers.iter().filter(|writer| writer.epoch == Some(lease.epoch)) {
                             p { "Writes through " (text(&node_name(it.node))) "." }
                         }
                         @if let Some(reason) = &lease.reason {
@@ -159,7 +163,7 @@ fn hosts(seen: &Seen, VolumeDetail { volume, writers, .. }: &VolumeDetail) -> Ma
 
 fn replicas(replicas: &[Replica], places: &[Place]) -> Markup {
     let row = |place: &Place| {
-        let it = replicas.iter().find(|it| it.id == place.replica)?;
+        let it = replicas.iter().find(|replica| replica.id == place.replica)?;
         let state = match (it.state, it.in_sync) {
             ("ready", Some(true)) => "in sync",
             ("ready", Some(false)) => "behind",
@@ -169,8 +173,8 @@ fn replicas(replicas: &[Replica], places: &[Place]) -> Markup {
         let domain = Vec::from_iter(place.zone.iter().chain(&place.rack).cloned()).join(", ");
         Some([
             html! { a href={ "nodes#node-" (it.node) } { (text(&place.node)) } },
-            or_dash(Some(domain).filter(|it| !it.is_empty())),
-            or_dash(Some(it.role.to_owned()).filter(|it| it != "unknown")),
+            or_dash(Some(domain).filter(|domain| !domain.is_empty())),
+            or_dash(Some(it.role.to_owned()).filter(|role| role != "unknown")),
             html! { (badge(state)) @if let Some(copy) = &it.rebuild { " " (text(&copy.text)) } },
             text(place.why),
         ])

@@ -30,8 +30,8 @@ type Order = fn(&Volume, &Volume) -> Ordering;
 /// The survey is sorted by name, and the sort is stable.
 const COLUMNS: [(&str, Order); 8] = [
     ("Name", |_, _| Ordering::Equal),
-    ("Namespace", |a, b| claim(a).map(|it| it.0).cmp(&claim(b).map(|it| it.0))),
-    ("Claim", |a, b| claim(a).map(|it| it.1).cmp(&claim(b).map(|it| it.1))),
+    ("Namespace", |a, b| claim(a).map(|claim| claim.0).cmp(&claim(b).map(|claim| claim.0))),
+    ("Claim", |a, b| claim(a).map(|claim| claim.1).cmp(&claim(b).map(|claim| claim.1))),
     ("Health", |a, b| rank(a).cmp(&rank(b))),
     ("Size", |a, b| a.size_bytes.cmp(&b.size_bytes)),
     ("Used", |a, b| a.used_bytes.cmp(&b.used_bytes)),
@@ -45,7 +45,7 @@ fn claim(volume: &Volume) -> Option<(&str, &str)> {
 }
 
 fn rank(volume: &Volume) -> Option<usize> {
-    HEALTHS.iter().position(|it| *it == health_of(volume))
+    HEALTHS.iter().position(|health| *health == health_of(volume))
 }
 
 pub fn last_backup(volume: &Volume) -> Option<u64> {
@@ -56,25 +56,26 @@ pub fn last_backup(volume: &Volume) -> Option<u64> {
 fn chosen<'a>(volumes: &'a [Volume], query: &Query, now_ms: u64) -> Vec<&'a Volume> {
     let (search, namespace) = (query.get("search").to_lowercase(), query.get("namespace"));
     let (health, backup) = (query.get("health"), query.get("backup"));
-    let is_wanted = |it: &&Volume| {
-        let texts = [Some(&it.name), it.profile.claim.as_ref()];
-        let has = |word| texts.iter().flatten().any(|it| it.contains(word)) || it.id == word;
-        let age_ms = last_backup(it).map(|at_ms| now_ms.saturating_sub(at_ms));
+    let is_wanted = |volume: &&Volume| {
+        let texts = [Some(&volume.name), volume.profile.claim.as_ref()];
+        let has =
+            |word| texts.iter().flatten().any(|text| text.contains(word)) || volume.id == word;
+        let age_ms = last_backup(volume).map(|at_ms| now_ms.saturating_sub(at_ms));
         let has_age = match backup {
             "never" => age_ms.is_none(),
-            "within a day" => age_ms.is_some_and(|it| it <= DAY_MS),
+            "within a day" => age_ms.is_some_and(|age_ms| age_ms <= DAY_MS),
             "over a day ago" => age_ms > Some(DAY_MS),
             "over a week ago" => age_ms > Some(7 * DAY_MS),
             _ => true,
         };
         has_age
             && search.split_whitespace().all(has)
-            && (namespace.is_empty() || claim(it).is_some_and(|it| it.0 == namespace))
-            && (["", health_of(it)].contains(&health)
-                || health == "not ok" && health_of(it) != "ok")
+            && (namespace.is_empty() || claim(volume).is_some_and(|claim| claim.0 == namespace))
+            && (["", health_of(volume)].contains(&health)
+                || health == "not ok" && health_of(volume) != "ok")
     };
     let mut found = Vec::from_iter(volumes.iter().filter(is_wanted));
-    if let Some((_, order)) = COLUMNS.iter().find(|it| it.0 == query.get("sort")) {
+    if let Some((_, order)) = COLUMNS.iter().find(|column| column.0 == query.get("sort")) {
         found.sort_by(|a, b| order(a, b));
     }
     if query.get("order") == "descending" {
@@ -89,7 +90,7 @@ pub fn view(seen: &Seen, query: &Query) -> View {
     let pages = found.len().div_ceil(PAGE_ROWS).max(1);
     let page = query.get("page").parse().unwrap_or(1).clamp(1, pages);
     let rows = found.iter().skip((page - 1) * PAGE_ROWS).take(PAGE_ROWS);
-    let rows = Vec::from_iter(rows.map(|it| row(seen, it)));
+    let rows = Vec::from_iter(rows.map(|volume| row(seen, volume)));
     let turn = |page: usize| query.with("page", &page.to_string()).link("volumes");
     let body = html! {
         div.head { h1 { "Volumes" } (actions(&seen.survey, &["create"], ("", ""))) }
@@ -97,7 +98,7 @@ pub fn view(seen: &Seen, query: &Query) -> View {
         section.card #list aria-label="Volumes" {
             @if all.is_empty() { (nothing("There is no volume yet.")) }
             @else if rows.is_empty() { (nothing("No volume matches.")) }
-            @else { table.sorted { (header(query)) (body(COLUMNS.map(|it| it.0), &rows)) } }
+            @else { table.sorted { (header(query)) (body(COLUMNS.map(|column| column.0), &rows)) } }
         }
         nav.line aria-label="Pages" {
             span #found role="status" {
@@ -112,7 +113,7 @@ pub fn view(seen: &Seen, query: &Query) -> View {
 }
 
 fn filters(all: &[Volume], query: &Query) -> Markup {
-    let namespaces = BTreeSet::from_iter(all.iter().filter_map(claim).map(|it| it.0));
+    let namespaces = BTreeSet::from_iter(all.iter().filter_map(claim).map(|claim| claim.0));
     let choices = [
         ("namespace", "Namespace", Vec::from_iter(namespaces)),
         ("health", "Health", [&["not ok"], &HEALTHS[..]].concat()),
@@ -143,7 +144,7 @@ fn filters(all: &[Volume], query: &Query) -> Markup {
 }
 
 fn header(query: &Query) -> Markup {
-    let sorted_by = Some(query.get("sort")).filter(|it| !it.is_empty()).unwrap_or("Name");
+    let sorted_by = Some(query.get("sort")).filter(|column| !column.is_empty()).unwrap_or("Name");
     let order = if query.get("order") == "descending" { "descending" } else { "ascending" };
     html! {
         thead { tr {
@@ -160,8 +161,8 @@ fn header(query: &Query) -> Markup {
 fn row(seen: &Seen, it: &Volume) -> [Markup; 8] {
     [
         volume_link(&it.id, &it.name),
-        or_dash(claim(it).map(|it| it.0.to_owned())),
-        or_dash(claim(it).map(|it| it.1.to_owned())),
+        or_dash(claim(it).map(|claim| claim.0.to_owned())),
+        or_dash(claim(it).map(|claim| claim.1.to_owned())),
         html! { (badge(health_of(it))) @if phase_of(it) != "ready" { " " (badge(phase_of(it))) } },
         text(&show_size(it.size_bytes)),
         or_dash(it.used_bytes.map(show_size)),
@@ -216,7 +217,11 @@ mod tests {
             ("sort=nonsense&order=descending", "dcba"),
         ] {
             let found = chosen(&all, &Query::parse(query.as_bytes()), 10 * DAY_MS);
-            assert_eq!(String::from_iter(found.iter().map(|it| &*it.name)), names, "{query}");
+            assert_eq!(
+                String::from_iter(found.iter().map(|volume| &*volume.name)),
+                names,
+                "{query}"
+            );
         }
     }
 }

@@ -48,7 +48,7 @@ pub fn of_move(it: &v1::PlannedMove, rebuilding: &[v1::Replica]) -> Item {
             show_size(it.bytes)
         ),
         volume: it.volume.clone(),
-        share: copy.and_then(|it| it.share),
+        share: copy.and_then(|copy| copy.share),
         progress: it.progress.clone(),
         is_blocked: it.blocked,
     }
@@ -88,23 +88,30 @@ fn of_job(it: &v1::Job) -> Item {
 /// The open jobs, those that run first.
 pub fn jobs(seen: &Seen) -> impl Iterator<Item = Item> {
     let states = [v1::JobState::Running, v1::JobState::Waiting].into_iter();
-    states.flat_map(|state| seen.jobs.iter().filter(move |it| it.state() == state)).map(of_job)
+    states.flat_map(|state| seen.jobs.iter().filter(move |job| job.state() == state)).map(of_job)
 }
 
 /// All work, or one volume's. At most `most` items are shown.
 pub fn all(seen: &Seen, volume: Option<&str>, most: usize) -> Markup {
-    let (survey, is_wanted) = (&seen.survey, |name: &str| volume.is_none_or(|it| it == name));
-    let moves = survey.plan.iter().flat_map(|it| &it.moves).filter(|it| is_wanted(&it.volume));
-    let (running, planned): (Vec<_>, Vec<_>) = moves.partition(|it| it.running);
-    let repairs =
-        survey.rebuilding.iter().filter(|it| !running.iter().any(|one| is_of_move(it, one)));
+    let (survey, is_wanted) =
+        (&seen.survey, |name: &str| volume.is_none_or(|wanted| wanted == name));
+    let moves = survey
+        .plan
+        .iter()
+        .flat_map(|plan| &plan.moves)
+        .filter(|planned| is_wanted(&planned.volume));
+    let (running, planned): (Vec<_>, Vec<_>) = moves.partition(|planned| planned.running);
+    let repairs = survey
+        .rebuilding
+        .iter()
+        .filter(|replica| !running.iter().any(|one| is_of_move(replica, one)));
     let under_way = (repairs.filter_map(of_rebuild))
-        .chain(running.iter().map(|it| of_move(it, &survey.rebuilding)))
+        .chain(running.iter().map(|planned| of_move(planned, &survey.rebuilding)))
         .chain(survey.volumes.iter().filter_map(of_rewrite))
         .chain(jobs(seen));
-    let mut items = Vec::from_iter(under_way.filter(|it| is_wanted(&it.volume)));
+    let mut items = Vec::from_iter(under_way.filter(|work| is_wanted(&work.volume)));
     let count = items.len() + planned.len();
-    items.extend(planned.iter().take(most).map(|it| of_move(it, &[])));
+    items.extend(planned.iter().take(most).map(|planned| of_move(planned, &[])));
     items.truncate(most);
     html! {
         @if items.is_empty() { (nothing("Nothing is being repaired, moved or copied.")) }
