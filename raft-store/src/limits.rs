@@ -8,7 +8,8 @@ use ballast_block::limits::ENTRY_BLOCKS_MAX;
 /// fresh data go without the disk.
 pub const LOG_CACHE_BYTES_MAX: usize = 64 << 20;
 
-/// With fewer bytes for it, nothing is read ahead: windows would be dropped before they are used.
+/// If read-ahead's share of the read cache has fewer bytes than this, nothing is read ahead:
+/// windows would be dropped before they are used.
 pub const READ_AHEAD_BYTES_MIN: usize = 4 << 20;
 
 /// Bytes of one AppendEntries message: keeps the receive buffer small and control frames prompt.
@@ -84,8 +85,8 @@ pub const UNMERGED_ONE_IN: u64 = 64;
 /// How often a pool's keeper checks for work without being woken, in milliseconds.
 pub const KEEPER_PERIOD_MS: u64 = 1000;
 
-/// Their size at most, in bytes: some seconds of a disk. Until a pass ends, writers get no space
-/// back, and no checkpoint shortens the log that a restart replays.
+/// Bytes of the segments that the cleaner empties in one pass: some seconds of a disk. Until a pass
+/// ends, writers get no space back, and no checkpoint shortens the log that a restart replays.
 pub const CLEANER_VICTIMS_BYTES_MAX: u64 = 1 << 30;
 
 /// How long the cleaner skips a segment that it could not empty, in seconds: each attempt has to

@@ -13,7 +13,12 @@
 //! ```
 //!
 //! The stored form is frozen. A tag is never used again and never changes its type. Fields are only
-//! added, and `min_reader` keeps out a version that must not ignore a new one.
+//! added, and `min_reader` keeps out a version that must not ignore a new one. Older records lack a
+//! new field, so the field must be an `Option` or a list, use `omit_default`, or accept 0. A plain
+//! id, epoch or enum does not accept 0.
+//!
+//! The protobuf types are `bool`, `uint32`, `uint64`, `fixed64`, `string`, `bytes`, `enumeration`,
+//! `message`, and `map = "KEY, VALUE"`.
 //!
 //! | attribute | on | meaning |
 //! |---|---|---|
@@ -21,12 +26,12 @@
 //! | `(.., omit_default)` | a field | left out while the value is its type's default |
 //! | `(.., zero_is_none)` | an `Option` | `None` is stored as 0 |
 //! | `(.., with = F)` | a field or variant | converted by the [`Form`] `F`. Add `optional` or `repeated` if the record is |
-//! | `(1, uint64; 2, bool)` | a field | the field's record is a tuple, and each element has its own tag |
+//! | `(1, uint64; 2, bool)` | a field | the field's record is a tuple, and each element has its own tag. The first part names the whole field's conversion |
 //! | `(3..=8)` | a field | an enum's variants, with these tags, lie directly in this message |
 //! | `(skip)` | a field | not stored, and loaded as the default |
 //! | `(1)` | a variant | its number; if any variant has fields, the tag of a message of this one's fields |
 //! | `(1, uint64)` | a variant | tag and type of its only field. Without a field it is stored as `true` |
-//! | `(flatten)` | a struct | its record is the tuple of its fields' records |
+//! | `(flatten)` | a struct | its record is the tuple of its fields' records, so the order of the fields is frozen |
 //! | `(after_store = f, after_load = g)` | a type | `f` corrects the record; `g` completes or refuses the value |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +72,8 @@ pub(crate) trait Form<T> {
 /// An enum that is stored as a `oneof`. The derive macro implements this.
 pub(crate) trait StoredOneof: Sized {
     type Oneof;
+
+    const LAST_TAG: u32;
 
     fn store_case(&self) -> Self::Oneof;
 

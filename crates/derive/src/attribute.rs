@@ -93,6 +93,11 @@ impl Options {
     }
 }
 
+/// The tags of a `oneof`, as prost's attribute spells them.
+pub fn tag_list(tags: impl IntoIterator<Item = u32>) -> String {
+    Vec::from_iter(tags.into_iter().map(|tag| tag.to_string())).join(", ")
+}
+
 fn value<T: Parse>(input: ParseStream) -> Result<T> {
     input.parse::<Token![=]>()?;
     input.parse()

@@ -4,7 +4,7 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 use syn::{Error, Ident, Index, Member, Result, Type};
 
-use crate::attribute::Options;
+use crate::attribute::{Options, tag_list};
 
 /// The generated code for a type or a variant.
 pub struct Conversion {
@@ -41,6 +41,10 @@ impl Fields {
         for (member, field) in fields.members().zip(fields) {
             let mut options = Options::all(&field.attrs)?;
             options.resize_with(options.len().max(1), Options::default);
+            if options[1..].iter().any(|part| part.form.is_some()) {
+                let message = "a conversion applies to the whole field: name it in the first part";
+                return Err(Error::new_spanned(field, message));
+            }
             let binding = format_ident!("field_{}", member);
             match options[0].skip {
                 true => all.skipped.push(member),
@@ -145,8 +149,15 @@ impl Field {
             // prost takes only a plain path here.
             let alias = format_ident!("{record}Oneof");
             items.extend(quote!(type #alias = <#value as crate::stored::StoredOneof>::Oneof;));
-            let tags = options.tags.clone().into_iter().flatten().map(|tag| tag.to_string());
-            let (path, tags) = (alias.to_string(), Vec::from_iter(tags).join(", "));
+            let tags = options.tags.clone().into_iter().flatten();
+            let last_tag = tags.clone().max();
+            items.extend(quote!(
+                const _: () = assert!(
+                    <#value as crate::stored::StoredOneof>::LAST_TAG == #last_tag,
+                    "the field's range of tags must end at the last tag of its enum"
+                );
+            ));
+            let (path, tags) = (alias.to_string(), tag_list(tags));
             return Ok(quote!(#[prost(oneof = #path, tags = #tags)] #name: Option<#alias>,));
         }
         let kind = options.kind.as_ref();

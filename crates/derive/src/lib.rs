@@ -7,11 +7,13 @@
 mod attribute;
 mod fields;
 
+use std::collections::BTreeSet;
+
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 use syn::{Data, DataEnum, DeriveInput, Error, Ident, Result, Variant};
 
-use crate::attribute::Options;
+use crate::attribute::{Options, tag_list};
 use crate::fields::{Conversion, Fields};
 
 #[proc_macro_derive(Stored, attributes(stored))]
@@ -68,6 +70,9 @@ fn enumeration(data: &DataEnum) -> Result<Conversion> {
     let names = Vec::from_iter(data.variants.iter().map(|variant| &variant.ident));
     let number = |variant: &Variant| Options::one(&variant.attrs)?.first_tag(variant);
     let numbers = data.variants.iter().map(number).collect::<Result<Vec<_>>>()?;
+    if BTreeSet::from_iter(&numbers).len() < numbers.len() {
+        return Err(Error::new_spanned(&data.variants, "two variants have the same number"));
+    }
     let numbers = Vec::from_iter(numbers.into_iter().map(u32::cast_signed));
     Ok(Conversion {
         items: quote!(),
@@ -92,13 +97,14 @@ fn oneof(name: &Ident, data: &DataEnum) -> Result<Conversion> {
         let (case, options) = (&variant.ident, Options::one(&variant.attrs)?);
         let (prost, Conversion { items: own, record, pattern, store, load }) =
             oneof_case(name, variant, &options)?;
-        tags.push(options.first_tag(variant)?.to_string());
+        tags.push(options.first_tag(variant)?);
         items.extend(own);
         cases.extend(quote!(#prost #case(#record),));
         stores.extend(quote!(#pattern => #oneof::#case(#store),));
         loads.extend(quote!(#[allow(unused_variables)] #oneof::#case(record) => #load,));
     }
-    let (path, tags) = (oneof.to_string(), tags.join(", "));
+    let last_tag = tags.iter().copied().max();
+    let (path, tags) = (oneof.to_string(), tag_list(tags));
     items.extend(quote! {
         #[derive(PartialEq, prost::Oneof)]
         #[prost(skip_debug)]
@@ -113,6 +119,8 @@ fn oneof(name: &Ident, data: &DataEnum) -> Result<Conversion> {
 
         impl crate::stored::StoredOneof for #name {
             type Oneof = #oneof;
+
+            const LAST_TAG: u32 = #last_tag;
 
             fn store_case(&self) -> #oneof {
                 match self { #stores }

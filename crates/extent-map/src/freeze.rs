@@ -18,8 +18,8 @@ use crate::types::{FreedSink, MapError, PageAddress, PageIo};
 use crate::version::get32;
 use crate::{ExtentMap, turn};
 
-/// Runs are also rewritten when the oldest is this many generations old, because the low bytes of
-/// their generations must differ.
+/// Runs are rewritten at the latest when the oldest is this many generations old, because the low
+/// bytes of their generations must differ.
 const GENERATIONS_MAX: u32 = 200;
 
 /// A map as it stood when it was frozen. Its memory is shared with the map until either changes.

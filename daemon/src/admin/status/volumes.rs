@@ -151,7 +151,6 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     let filling = all.iter().filter(is_filling).count();
     let away = all.iter().filter(|replica| status_report.report(replica).is_none());
     let away: Vec<&str> = away.map(|replica| status_report.name_of(replica.node)).collect();
-    let (answer, all) = (all.len() - away.len(), all.len());
     if status_report.needs_stalled_voter(volume) {
         let start = away.iter().map(|node| format!("start {node}, or ")).collect::<String>();
         return format!(
@@ -165,6 +164,12 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
              `ballastd recover` (docs/guide/recover.md), and delete nothing"
         );
     }
+    without_leader(name, all.len(), filling, &away)
+}
+
+/// Why a volume with `all` replicas has no leader, given the learners and the silent nodes.
+fn without_leader(name: &str, all: usize, filling: usize, away: &[&str]) -> String {
+    let answer = all - away.len();
     match answer * 2 > all {
         true if (answer - filling) * 2 <= all && !away.is_empty() => format!(
             "{answer} of {all} replicas of volume {name} answer, {filling} of them not filled yet, and hosts wait: start {}, \

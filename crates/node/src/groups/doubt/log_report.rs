@@ -143,8 +143,12 @@ pub(crate) async fn answer_log_report(
     _ask: LogReportAskV1,
 ) -> Result<LogAnswerV1, PeerError> {
     let replica = groups.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
-    let members =
-        Vec::from_iter(known_members(groups, frame.group_id, replica.as_ref()).into_values());
+    // A successor on this pool knows the members too. For the cluster group, nothing else does.
+    let informant = replica.clone().or_else(|| {
+        let replicas = groups.pool.replicas().into_iter();
+        replicas.filter(|other| other.group_id() == frame.group_id).max_by_key(Replica::id)
+    });
+    let members = known_members(groups, frame.group_id, informant.as_ref()).into_values().collect();
     let is_kept =
         groups.cluster.state().replicas_of(frame.group_id).any(|one| one.state.may_serve());
     let log = match &replica {

@@ -35,7 +35,7 @@ pub const PLOT_MS_MAX: u64 = 300_000;
 /// The plans that can be confirmed, and the actions that are remembered or may run at once.
 pub const RUNS_MAX: usize = 64;
 
-/// Rows of any other list; it says how many more there are.
+/// Rows of a list that has no pages. The list says how many more there are.
 pub const ROWS_MAX: usize = 100;
 
 /// The same on the overview.
