@@ -2,6 +2,7 @@
 //! have rotted since.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use crate::store::{self, Machine, append, blocks, read, write};
@@ -14,6 +15,7 @@ use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::{EntryPayload, LogId, Vote, log_id};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
@@ -180,26 +182,49 @@ fn a_doubtful_entry_known_to_be_committed_counts_as_damaged() {
     });
 }
 
+/// A pool whose last write, an entry of replica 1, is damaged.
+async fn with_damaged_control_entry() -> Pool {
+    let env = MemoryEnv::default();
+    store::format(&env, &path()).await;
+    let (pool, _) = store::open(&env, &path()).await.unwrap();
+    pool.raise_level(Level::NEWEST).await.unwrap();
+    for id in [2, 1] {
+        let replica = pool.create_replica(store::descriptor(id)).await.unwrap();
+        replica.log().save_vote(&Vote::new(1, 3)).await.unwrap();
+        append(&replica, vec![write(0, 0, blocks(1, id))]).await.unwrap();
+    }
+    let body = Body::Control(vec![0xa5; 4096].into());
+    let control = EntryPayload::Normal(Command { origin: Origin::default(), body });
+    append(&pool.replica(ReplicaId(1)).unwrap(), vec![store::entry(1, control)]).await.unwrap();
+    let mut image = env.image(&path());
+    image.rot(image.place_of(&[0xa5; 4096]), 77);
+    store::open(&MemoryEnv::with_image(&path(), image), &path()).await.unwrap().0
+}
+
 #[test]
 fn a_damaged_control_entry_in_the_last_write_puts_only_its_replica_in_doubt() {
     run(async {
-        let env = MemoryEnv::default();
-        store::format(&env, &path()).await;
-        let (pool, _) = store::open(&env, &path()).await.unwrap();
-        pool.raise_level(Level::NEWEST).await.unwrap();
-        for id in [2, 1] {
-            let replica = pool.create_replica(store::descriptor(id)).await.unwrap();
-            replica.log().save_vote(&Vote::new(1, 3)).await.unwrap();
-            append(&replica, vec![write(0, 0, blocks(1, id))]).await.unwrap();
-        }
-        let body = Body::Control(vec![0xa5; 4096].into());
-        let control = EntryPayload::Normal(Command { origin: Origin::default(), body });
-        append(&pool.replica(ReplicaId(1)).unwrap(), vec![store::entry(1, control)]).await.unwrap();
-        let mut image = env.image(&path());
-        image.rot(image.place_of(&[0xa5; 4096]), 77);
-        let (pool, _) = store::open(&MemoryEnv::with_image(&path(), image), &path()).await.unwrap();
+        let pool = with_damaged_control_entry().await;
         let [hit, other] = [1, 2].map(|id| pool.replica(ReplicaId(id)).unwrap());
         assert_eq!(hit.last(), Some(log_id(1, 0)));
         assert!(hit.tail_doubt() != Health::Good && other.tail_doubt() == Health::Good);
+    });
+}
+
+#[test]
+fn an_entry_that_is_applied_and_not_yet_durable_ends_no_doubt() {
+    run(async {
+        let pool = with_damaged_control_entry().await;
+        let (replica, end) = (pool.replica(ReplicaId(1)).unwrap(), log_id(1, 1));
+        let _machine = Machine::new(pool.clone(), replica.clone());
+        let mut flush = pin!(append(&replica, vec![store::entry(1, EntryPayload::Blank)]));
+        assert!(flush.as_mut().now_or_never().is_none());
+        replica.apply_other(log_id(1, 0), None, None);
+        replica.apply_other(end, None, None);
+        replica.bound_tail(Some(end));
+        assert_ne!(replica.tail_doubt(), Health::Good);
+        flush.await.unwrap();
+        replica.bound_tail(Some(end));
+        assert_eq!(replica.tail_doubt(), Health::Good);
     });
 }

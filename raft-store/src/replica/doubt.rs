@@ -113,7 +113,10 @@ impl Replica {
     pub fn bound_tail(&self, end: Option<LogId>) {
         let Health::Suspect { term, end: known, .. } = self.tail_doubt() else { return };
         let end = known.map_or(end, |known| end.min(Some(known)));
-        let doubt = match self.durable().max(self.applied()) >= end {
+        // A follower may apply an entry of its log before the entry is durable. An applied entry
+        // beyond the log's end comes from a stored state.
+        let stored_state = self.applied().filter(|&applied| Some(applied) > self.last());
+        let doubt = match self.durable().max(stored_state) >= end {
             true => Health::Good,
             false if end == known => return,
             false => Health::Suspect { vote_lost: false, term, end },
