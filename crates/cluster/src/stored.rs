@@ -20,6 +20,9 @@
 //! The protobuf types are `bool`, `uint32`, `uint64`, `fixed64`, `string`, `bytes`, `enumeration`,
 //! `message`, and `map = "KEY, VALUE"`.
 //!
+//! The records of backups and snapshot groups derive `prost::Message` themselves, and are frozen in
+//! the same way.
+//!
 //! | attribute | on | meaning |
 //! |---|---|---|
 //! | `(1, uint64)` | a field | tag and protobuf type. An `Option` is optional, a `Vec` or `BTreeSet` repeated |

@@ -1,52 +1,81 @@
-//! The commands about repositories, jobs and schedules. Protobuf, frozen like all stored forms.
+//! The commands about repositories, jobs and schedules. Stored as declared: see `crate::stored`.
 
-use prost::{Message, Oneof};
+use prost::Message;
 
 use super::named::Release;
 use super::orphans::Orphan;
 use super::standby::StandbyCommand;
 use super::{CheckWork, End, Found, Holder, Id, Job, Progress, Schedule, Work};
-use crate::stored::{StateProblem, Stored};
+use crate::stored::{StateProblem, Stored, stored_as};
 
-#[derive(Clone, PartialEq, Eq, Oneof)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
+#[stored(after_load = BackupCommand::check_kind)]
 #[allow(clippy::large_enum_variant, reason = "a command has it in a box")]
 pub enum BackupCommand {
     /// Learns a repository's name.
-    #[prost(message, tag = "1")]
+    #[stored(1, message)]
     Register(Repository),
     /// Forgets a repository, and what the volumes have in it. Deletes nothing there.
-    #[prost(message, tag = "2")]
+    #[stored(2, message)]
     Forget(Repository),
     /// Adds a backup, an edit or a check.
-    #[prost(message, tag = "3")]
+    #[stored(3, message)]
     Ask(Ask),
     /// Gives a job to a worker.
-    #[prost(message, tag = "4")]
+    #[stored(4, message)]
     Take(Take),
     /// Notes a worker's word.
-    #[prost(message, tag = "5")]
+    #[stored(5, message)]
     Report(Report),
     /// Ends a job.
-    #[prost(message, tag = "6")]
+    #[stored(6, message)]
     Finish(Finish),
     /// Adds or changes a schedule.
-    #[prost(message, tag = "7")]
+    #[stored(7, message)]
     SetSchedule(SetSchedule),
     /// Deletes a schedule, and nothing that it has made.
-    #[prost(message, tag = "8")]
+    #[stored(8, message)]
     DeleteSchedule(Seen),
     /// Runs a schedule once.
-    #[prost(message, tag = "9")]
+    #[stored(9, message)]
     Run(Run),
     /// Forgets a named backup, cancels its job, and adds one that deletes it.
-    #[prost(message, tag = "10")]
+    #[stored(10, message)]
     Release(Release),
     /// Demotes or promotes a volume, or has it follow a series.
-    #[prost(message, tag = "11")]
+    #[stored(11, message)]
     Standby(StandbyCommand),
     /// Records a series of this cluster that a repository has, unless it is known. Since level 7.
-    #[prost(message, tag = "12")]
+    #[stored(12, message)]
     Adopt(Orphan),
+}
+
+stored_as!(
+    Ask,
+    Finish,
+    Orphan,
+    Release,
+    Report,
+    Repository,
+    Run,
+    Seen,
+    SetSchedule,
+    StandbyCommand,
+    Take
+);
+
+impl BackupCommand {
+    /// Refuses a decoded command whose job or step is of no kind that the command may have.
+    fn check_kind(self) -> Result<Self, StateProblem> {
+        let is_known = match &self {
+            Self::Ask(ask) => {
+                matches!(ask.job.work, Some(Work::Backup(_) | Work::Edit(_) | Work::Check(_)))
+            }
+            Self::Standby(command) => command.step.is_some(),
+            _ => true,
+        };
+        is_known.then_some(self).ok_or(StateProblem::UnknownNumber)
+    }
 }
 
 /// All that the cluster learns of one: no address, and no secret.
@@ -168,32 +197,4 @@ pub struct Run {
     /// Why the state takes no more snapshots or jobs; empty if it does.
     #[prost(string, tag = "6")]
     pub no_room: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct BackupRecord {
-    #[prost(oneof = "BackupCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
-    pub command: Option<BackupCommand>,
-}
-
-impl Stored for BackupCommand {
-    type Record = BackupRecord;
-
-    fn store(&self) -> BackupRecord {
-        BackupRecord { command: Some(self.clone()) }
-    }
-
-    fn load(record: BackupRecord) -> Result<Self, StateProblem> {
-        match record.command {
-            Some(Self::Ask(Ask { job: Job { work, .. }, .. }))
-                if !matches!(work, Some(Work::Backup(_) | Work::Edit(_) | Work::Check(_))) =>
-            {
-                Err(StateProblem::UnknownNumber)
-            }
-            Some(Self::Standby(StandbyCommand { step: None, .. })) | None => {
-                Err(StateProblem::UnknownNumber)
-            }
-            Some(command) => Ok(command),
-        }
-    }
 }

@@ -48,7 +48,7 @@ impl fmt::Display for Handle {
     }
 }
 
-/// What the cluster keeps of one. Protobuf, frozen like all stored forms.
+/// What the cluster keeps of one. Stored as declared: see `crate::stored`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct NamedBackup {
     #[prost(string, tag = "1")]

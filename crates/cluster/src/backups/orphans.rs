@@ -10,7 +10,7 @@ use super::{BackupRefusal, Id, Series, shortened};
 use crate::records::Volume;
 use crate::state::ClusterState;
 
-/// Such a series. Protobuf, frozen like all stored forms.
+/// Such a series. Stored as declared: see `crate::stored`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Orphan {
     /// The volume that has made it.

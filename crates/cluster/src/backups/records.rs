@@ -1,4 +1,4 @@
-//! What the state knows of backups. Protobuf, frozen like all stored forms.
+//! What the state knows of backups. Stored as declared: see `crate::stored`.
 
 use ballast_block::{ClusterId, SnapshotId, VolumeId};
 use prost::{Enumeration, Message, Oneof};

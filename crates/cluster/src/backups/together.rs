@@ -17,7 +17,7 @@ use crate::state::ClusterState;
 /// an older one count as whole again.
 const SCHEDULE_GAPS_MAX: usize = 64;
 
-/// What such a schedule remembers of its runs. Protobuf, frozen like all stored forms.
+/// What such a schedule remembers of its runs. Stored as declared: see `crate::stored`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Together {
     /// It has run, and the group is not taken yet.

@@ -1,9 +1,9 @@
-//! Groups of snapshots, and the commands about them. Protobuf, frozen like all stored forms.
+//! Groups of snapshots, and the commands about them. Stored as declared: see `crate::stored`.
 
-use prost::{Message, Oneof};
+use prost::Message;
 
 use crate::backups::{Id, Seen};
-use crate::stored::{StateProblem, Stored};
+use crate::stored::{Stored, stored_as};
 
 /// Snapshots of several volumes.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -38,24 +38,26 @@ pub struct Member {
     pub snapshot: Id,
 }
 
-#[derive(Clone, PartialEq, Eq, Oneof)]
+#[derive(Clone, Debug, PartialEq, Eq, Stored)]
 pub enum SnapshotGroupCommand {
     /// Asks for the members' cuts, as a pending group. All volumes must be holding their writes.
-    #[prost(message, tag = "1")]
+    #[stored(1, message)]
     Begin(Begin),
     /// Gives a pending group and its members their names.
-    #[prost(message, tag = "2")]
+    #[stored(2, message)]
     Confirm(Confirm),
     /// Deletes a group if it is still pending.
-    #[prost(message, tag = "3")]
+    #[stored(3, message)]
     Abandon(Id),
     /// Deletes all members of a listed group, or none.
-    #[prost(message, tag = "4")]
+    #[stored(4, message)]
     Delete(Delete),
     /// Notes why a schedule still owes its group.
-    #[prost(message, tag = "5")]
+    #[stored(5, message)]
     NoteProblem(NoteProblem),
 }
+
+stored_as!(Begin, Confirm, Delete, NoteProblem);
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Begin {
@@ -118,22 +120,4 @@ pub struct NoteProblem {
     pub schedule: Seen,
     #[prost(string, tag = "2")]
     pub problem: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct SnapshotGroupRecord {
-    #[prost(oneof = "SnapshotGroupCommand", tags = "1, 2, 3, 4, 5")]
-    pub command: Option<SnapshotGroupCommand>,
-}
-
-impl Stored for SnapshotGroupCommand {
-    type Record = SnapshotGroupRecord;
-
-    fn store(&self) -> SnapshotGroupRecord {
-        SnapshotGroupRecord { command: Some(self.clone()) }
-    }
-
-    fn load(record: SnapshotGroupRecord) -> Result<Self, StateProblem> {
-        record.command.ok_or(StateProblem::UnknownNumber)
-    }
 }

@@ -1,5 +1,5 @@
-//! What the state knows of a standby, and the commands about it. Protobuf, frozen like
-//! all stored forms.
+//! What the state knows of a standby, and the commands about it. Stored as declared: see
+//! `crate::stored`.
 
 use prost::{Message, Oneof};
 
