@@ -8,12 +8,14 @@ use ballast_cluster::LeaseMode;
 use ballast_cluster::health::Doubt;
 use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
+use ballast_raft_store::format::batch::may_be_header;
 use ballast_raft_store::replica::Health;
 use ballast_sim::ballast::{Act, POOL, Sizes};
 use ballast_sim::env::disk::DiskImage;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
 
+use crate::away::replace_disk;
 use crate::forgotten::holds;
 use crate::last_write::{
     BLOCK, LAST, image, lose_power, payload, rot, tear_a_write, tear_with, writer_at_2,
@@ -164,6 +166,40 @@ fn a_damaged_header_waits_for_the_members_that_joined_meanwhile() {
         scene.start_node(N3);
         scene.world.sleep_ms(10_000).await;
         assert_ne!(replica_on(N3).expect("it is kept").health(), Health::Good);
+        scene.end().await;
+    };
+    play(0, Sizes { nodes: 5, ..Sizes::default() }, None, move |scene| watched(scene, script));
+}
+
+/// The same for the cluster group: all other nodes get new disks while node 5 is away.
+#[test]
+fn a_damaged_header_in_the_cluster_group_is_compared_with_the_successors() {
+    let script = async |scene: Scene| {
+        scene.world.sleep_ms(5_000).await;
+        lose_power(&scene, &[N5]);
+        let disk = scene.world.disk(N5);
+        assert!(disk.rot_last(Path::new(POOL), 96, may_be_header).is_some());
+        let others = [N1, N2, N3, N4];
+        for node in others {
+            replace_disk(&scene, node).await;
+            scene.start_node(node);
+            scene.world.sleep_ms(20_000).await;
+        }
+        // Node 5 admits an unknown pool only after that pool's second start. The cuts prevent a
+        // leader, so node 5 keeps its old log and its old state.
+        others.iter().for_each(|&node| scene.machine(node).crash(Crash::Kill));
+        for (at, &node) in others.iter().enumerate() {
+            for &other in &others[at + 1..] {
+                scene.world.net().set_cut(&scene.world, node, other, true);
+            }
+            scene.start_node(node);
+        }
+        scene.world.sleep_ms(5_000).await;
+        scene.start_node(N5);
+        scene.world.sleep_ms(10_000).await;
+        let replicas = scene.node(N5).pool().replicas();
+        let member = replicas.iter().find(|replica| replica.group_id() == GroupId::CLUSTER);
+        assert_ne!(member.expect("it is kept").tail_doubt(), Health::Good);
         scene.end().await;
     };
     play(0, Sizes { nodes: 5, ..Sizes::default() }, None, move |scene| watched(scene, script));

@@ -143,12 +143,13 @@ pub(crate) async fn answer_log_report(
     _ask: LogReportAskV1,
 ) -> Result<LogAnswerV1, PeerError> {
     let replica = groups.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
-    // A successor on this pool knows the members too. For the cluster group, nothing else does.
-    let informant = replica.clone().or_else(|| {
+    // If the asked replica was replaced, the log of its successor names the members. The cluster's
+    // state lists no members of the cluster group.
+    let local = replica.clone().or_else(|| {
         let replicas = groups.pool.replicas().into_iter();
         replicas.filter(|other| other.group_id() == frame.group_id).max_by_key(Replica::id)
     });
-    let members = known_members(groups, frame.group_id, informant.as_ref()).into_values().collect();
+    let members = known_members(groups, frame.group_id, local.as_ref()).into_values().collect();
     let is_kept =
         groups.cluster.state().replicas_of(frame.group_id).any(|one| one.state.may_serve());
     let log = match &replica {
