@@ -50,7 +50,7 @@ slices_for() {
         deploy/grafana/*) echo sources ;;
         deploy/*) echo sources "${of_kubernetes[@]}" ;;
         benches/page.py) echo page ;;
-        tests/e2e/*backup*) echo processes kubernetes-backups ;;
+        tests/e2e/*backup*) echo processes csi kubernetes-backups ;;
         tests/e2e/tests/ui/*) echo processes ;;
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi conformance-groups ;;

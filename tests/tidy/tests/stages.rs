@@ -168,7 +168,8 @@ fn with_slices(script: &str) -> BTreeSet<String> {
 
 #[test]
 fn a_change_of_a_crate_calls_for_every_slice_that_is_built_from_it() {
-    let cases: [(&str, &[&str], &[&str]); 6] = [
+    let cases: [(&str, &[&str], &[&str]); 7] = [
+        ("tests/e2e/tests/csi_backups.rs", &["csi"], &["seeds"]),
         ("crates/api/proto/ballast/v1/admin.proto", &["csi", "kubernetes"], &["seeds", "fuzz"]),
         ("crates/cluster/src/lib.rs", &["processes", "seeds", "scale", "volumes"], &[]),
         ("crates/volume/src/removed.rs", &["processes", "fuzz", "long-run"], &[]),
