@@ -73,7 +73,7 @@ pub async fn change(
     };
     let changed = changed.map_err(status)?;
     let (volume_id, changing) = (changed.id.to_string(), changed.change().is_some());
-    Ok(api::ChangeReplicasResponse { volume_id, changing })
+    Ok(api::ChangeReplicasResponse { volume_id, changing, as_goal: false })
 }
 
 fn to_pool(

@@ -379,6 +379,7 @@ impl Admin for Fixture {
             volume: Some(world.volume(&volume)),
             replicas: world.replicas(&volume),
             writers: world.writers(&volume),
+            ..Default::default()
         };
         if let Some(command) = competing(&volume) {
             world.apply(command)?;

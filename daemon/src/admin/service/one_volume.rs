@@ -79,6 +79,7 @@ pub(super) async fn get(
         volume: Some(with_conditions(&status_report, volume)),
         replicas: status_report.replicas_of(volume),
         writers: status_report.writers_of(volume),
+        ..Default::default()
     }))
 }
 

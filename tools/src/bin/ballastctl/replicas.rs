@@ -266,8 +266,12 @@ async fn ask(
     wish: Wish,
     with_source: bool,
 ) -> Result<v1::ChangeReplicasResponse, Failure> {
-    let request =
-        v1::ChangeReplicasRequest { volume: volume.into(), wish: Some(wish), with_source };
+    let request = v1::ChangeReplicasRequest {
+        volume: volume.into(),
+        wish: Some(wish),
+        with_source,
+        skip_verify: false,
+    };
     Ok(afresh(cli, client).change_replicas(request).await?)
 }
 
@@ -336,6 +340,7 @@ impl From<v1::ReplicaChange> for Change {
     fn from(it: v1::ReplicaChange) -> Self {
         let stage = match it.stage() {
             v1::ChangeStage::Unspecified => "unknown",
+            v1::ChangeStage::Verifying => "verifying",
             v1::ChangeStage::Filling => "filling",
             v1::ChangeStage::MovingClones => "moving-clones",
             v1::ChangeStage::Switching => "switching",
