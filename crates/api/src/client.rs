@@ -9,14 +9,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ballast_secure::{Certificates, TlsError};
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::BinaryMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Status};
+use tonic_prost::ProstCodec;
 
-use crate::calls::Stub;
-use crate::endpoints::{EndpointError, Endpoints, Node};
-use crate::v1::admin_client::AdminClient;
-use crate::v1::surveys_client::SurveysClient;
+use crate::endpoints::{ANSWER_BYTES_MAX, EndpointError, Endpoints, Node};
+use crate::rpc::{self, Rpc};
 use crate::{probe, v1};
 
 /// What UNIMPLEMENTED means, in place of the server's empty message.
@@ -67,9 +68,6 @@ impl Client {
     }
 
     /// As [`Self::new`]. With a certificate, TCP always has TLS, whatever the endpoint begins with.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub fn with_certificates<S: AsRef<str>>(
         endpoints: impl IntoIterator<Item = S>,
         own: Option<Arc<Certificates>>,
@@ -113,9 +111,6 @@ impl Client {
     }
 
     /// Every volume, by name: all pages.
-    ///
-    /// # Errors
-    /// As the other calls.
     pub async fn all_volumes(&self) -> Result<Vec<v1::Volume>, Status> {
         let mut volumes = Vec::new();
         let mut page_token = String::new();
@@ -134,9 +129,6 @@ impl Client {
     }
 
     /// Every snapshot that `request` asks for: all pages from its token on.
-    ///
-    /// # Errors
-    /// As the other calls.
     pub async fn all_snapshots(
         &self,
         mut request: v1::ListSnapshotsRequest,
@@ -159,38 +151,25 @@ impl Client {
 
     /// The cluster's health. A node that has not joined knows nothing of it, so its answer is
     /// returned only if no other node has a better one.
-    ///
-    /// # Errors
-    /// As the other calls.
     pub async fn get_status(
         &self,
         request: v1::GetStatusRequest,
     ) -> Result<v1::GetStatusResponse, Status> {
         let ignorant = OnceLock::new();
-        let method = |mut admin: AdminClient<Channel>, request| {
-            let ignorant = &ignorant;
-            async move {
-                let answer = admin.get_status(request).await?;
-                if answer.get_ref().counts.is_none_or(|counts| counts.nodes_up > 0) {
-                    return Ok(answer);
-                }
-                ignorant.get_or_init(|| answer.into_inner());
-                Err(Status::unavailable("the node has not joined yet"))
+        let has_joined = |status: v1::GetStatusResponse| {
+            if status.counts.is_none_or(|counts| counts.nodes_up > 0) {
+                return Ok(status);
             }
+            ignorant.get_or_init(|| status);
+            Err(Status::unavailable("the node has not joined yet"))
         };
-        let answer = self.call(request, method).await;
+        let answer = self.call_until::<rpc::GetStatus>(request, has_joined).await;
         answer.or_else(|error| ignorant.into_inner().ok_or(error))
     }
 
     /// The whole cluster in one answer.
-    ///
-    /// # Errors
-    /// As the other calls.
     pub async fn get_survey(&self) -> Result<v1::GetSurveyResponse, Status> {
-        let method = |mut surveys: SurveysClient<Channel>, request| async move {
-            surveys.get_survey(request).await
-        };
-        self.call(v1::GetSurveyRequest {}, method).await
+        self.call::<rpc::GetSurvey>(v1::GetSurveyRequest {}).await
     }
 
     /// Creates a volume, or returns an identical existing one. A request with a source goes out as
@@ -208,25 +187,24 @@ impl Client {
         let asked = ballast_block::attributes::parse_all(&request.attributes);
         let schedules = request.schedules.clone();
         let has_attributes = asked.is_ok_and(|all| all.values().any(Option::is_some));
-        let method = move |mut admin: AdminClient<Channel>, request| async move {
-            if is_encrypted {
-                admin.create_encrypted_volume(request).await
-            } else if is_clone {
-                admin.clone_volume(request).await
-            } else {
-                admin.create_volume(request).await
-            }
+        let answer = if is_encrypted {
+            self.create_encrypted_volume(request).await?
+        } else if is_clone {
+            self.clone_volume(request).await?
+        } else {
+            self.call::<rpc::CreateVolume>(request).await?
         };
-        let answer: v1::CreateVolumeResponse = self.call(request, method).await?;
         let (name, how) = match &answer.volume {
-            Some(it) if !disks.is_empty() && it.disks.is_empty() => {
-                (&it.name, "on any disks, because the node is too old to know their classes")
+            Some(volume) if !disks.is_empty() && volume.disks.is_empty() => {
+                (&volume.name, "on any disks, because the node is too old to know their classes")
             }
-            Some(it) if has_attributes && it.attributes.is_empty() => {
-                (&it.name, "without attributes, because the node is too old to know them")
+            Some(volume) if has_attributes && volume.attributes.is_empty() => {
+                (&volume.name, "without attributes, because the node is too old to know them")
             }
-            Some(it) if !schedules.is_empty() && it.backups.is_none() && !answer.existed => {
-                (&it.name, "without schedules, because the node is too old to know them")
+            Some(volume)
+                if !schedules.is_empty() && volume.backups.is_none() && !answer.existed =>
+            {
+                (&volume.name, "without schedules, because the node is too old to know them")
             }
             _ => return Ok(answer),
         };
@@ -237,15 +215,9 @@ impl Client {
 
     /// Makes a new cluster of the first endpoint's node. No other is tried: a request whose answer
     /// was lost would then make a second cluster.
-    ///
-    /// # Errors
-    /// As the other calls.
     pub async fn create_cluster(&self) -> Result<v1::CreateClusterResponse, Status> {
         let first = self.with_endpoints(self.endpoints.only(None))?;
-        let method = |mut admin: AdminClient<Channel>, request| async move {
-            admin.create_cluster(request).await
-        };
-        first.call(v1::CreateClusterRequest {}, method).await
+        first.call::<rpc::CreateCluster>(v1::CreateClusterRequest {}).await
     }
 
     /// A client that asks only one of [`Self::endpoints`], over the same connection.
@@ -261,15 +233,21 @@ impl Client {
         Ok(Self { endpoints, asked_first: Arc::default(), ..self.clone() })
     }
 
-    pub(crate) async fn call<S: Stub, Q, A, F>(
+    /// Makes a call at one node after another, until one answers.
+    ///
+    /// # Errors
+    /// The status that a node returned, or `UNAVAILABLE` with each node's failure if none answered.
+    /// In that case the outcome is unknown, and a retry is safe.
+    pub async fn call<R: Rpc>(&self, request: R::Request) -> Result<R::Response, Status> {
+        self.call_until::<R>(request, Ok).await
+    }
+
+    /// As [`Self::call`], but `accept` may turn an answer into `UNAVAILABLE` to try the next node.
+    async fn call_until<R: Rpc>(
         &self,
-        request: Q,
-        method: impl Fn(S, Request<Q>) -> F,
-    ) -> Result<A, Status>
-    where
-        Q: Clone,
-        F: Future<Output = Result<Response<A>, Status>>,
-    {
+        request: R::Request,
+        accept: impl Fn(R::Response) -> Result<R::Response, Status>,
+    ) -> Result<R::Response, Status> {
         let nodes = self.endpoints.nodes().map_err(unusable)?;
         let first = self.asked_first.load(Ordering::Relaxed);
         let mut failures = Vec::new();
@@ -287,7 +265,7 @@ impl Client {
             if let Some(reason) = &self.reason {
                 request.metadata_mut().insert_bin(REASON_KEY, reason.clone());
             }
-            match self.in_time(method(S::over(node.channel.clone()), request)).await {
+            match self.in_time(send::<R>(node.channel.clone(), request)).await.and_then(&accept) {
                 Err(status) if is_no_answer(&status) => {
                     // It may have used up the deadline, and would do so in every call.
                     self.asked_first.store((index + 1) % nodes.len(), Ordering::Relaxed);
@@ -296,11 +274,9 @@ impl Client {
                 }
                 answer => {
                     self.asked_first.store(index, Ordering::Relaxed);
-                    return answer.map(Response::into_inner).map_err(|status| {
-                        match status.code() {
-                            Code::Unimplemented => Status::unimplemented(CALL_UNKNOWN),
-                            _ => status,
-                        }
+                    return answer.map_err(|status| match status.code() {
+                        Code::Unimplemented => Status::unimplemented(CALL_UNKNOWN),
+                        _ => status,
                     });
                 }
             }
@@ -334,6 +310,16 @@ impl Client {
         let answer = tokio::time::timeout_at(end.into(), asked).await;
         answer.unwrap_or_else(|_| Err(Status::deadline_exceeded(NO_ANSWER)))
     }
+}
+
+async fn send<R: Rpc>(
+    channel: Channel,
+    request: Request<R::Request>,
+) -> Result<R::Response, Status> {
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+    let answer = grpc.unary(request, PathAndQuery::from_static(R::PATH), ProstCodec::default());
+    Ok(answer.await?.into_inner())
 }
 
 /// Whoever writes the file may be about to correct it.

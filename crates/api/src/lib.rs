@@ -1,22 +1,23 @@
 //! The administration interface: the proto files, the client and server generated from them, and a
 //! client that finds a node that answers.
 //!
-//! Never converts to or from the types of other crates: `node` does, where it implements the
-//! service. Not on the write path. `docs/reference/api.md` is the page for users.
+//! Never converts to or from the types of other crates: `control` does, where it implements the
+//! calls. Not on the write path. `docs/reference/api.md` is the page for users.
 
 #![warn(missing_docs)]
 
-mod calls;
 pub mod client;
 mod connector;
 mod endpoints;
 pub use ballast_block::names;
 mod probe;
 mod rebuild;
+pub mod rpc;
 mod timeout;
 
 pub use client::Client;
 pub use endpoints::EndpointError;
+pub use rpc::reason_of;
 pub use timeout::timeout_of;
 
 /// Where root administers a node that has a certificate, unless its file names another socket.
