@@ -41,7 +41,6 @@ impl SalvagedPool {
         self.shared.streams.info()
     }
 
-    /// How its log ends.
     pub fn log_end(&self) -> LogEnd {
         self.log_end
     }

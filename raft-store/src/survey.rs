@@ -27,10 +27,8 @@ use crate::types::{EntryPayload, LogId, term_of};
 
 /// Memory for clean map pages while a map is walked, in bytes.
 const CACHE_BYTES: usize = 16 << 20;
-/// A kind of on-disk structure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One of the two superblocks.
     Superblock,
     /// The second copy of a vote.
     VoteSlot,
@@ -42,16 +40,13 @@ pub enum Kind {
     EntryNotCovered,
     /// Payload of a retained log entry that the checkpoint covers.
     EntryCovered,
-    /// Body of the last checkpoint.
     Checkpoint,
-    /// Page of an extent map.
     MapPage,
     /// Payload that an extent map refers to.
     Payload,
 }
 
 impl Kind {
-    /// Its name, for tools.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Superblock => "superblock",
@@ -70,7 +65,6 @@ impl Kind {
 /// One on-disk structure and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Located {
-    /// The kind of structure.
     pub kind: Kind,
     /// The owning replica; 0 for the pool's own structures.
     pub replica: ReplicaId,
@@ -82,11 +76,9 @@ pub struct Located {
     pub bytes: u64,
     /// Whether its checksum is right.
     pub whole: bool,
-    /// Human-readable details.
     pub detail: String,
 }
 
-/// The result of surveying a pool.
 pub struct Survey {
     /// What recovery would find.
     pub pool: Inspected,
@@ -95,9 +87,6 @@ pub struct Survey {
 }
 
 /// Surveys a pool. With `payload`, also reads and verifies every block that a map refers to.
-///
-/// # Errors
-/// [`OpenPoolError`]: the pool can't be opened either.
 pub async fn survey(env: &Env, path: &Path, payload: bool) -> Result<Survey, OpenPoolError>
 where
     AnyFile: 'static,
@@ -149,7 +138,9 @@ impl<F: File + 'static> Surveyor<F> {
             let block = self.read(offset, BLOCK_SIZE).await;
             let decoded = block.map(|block| crate::format::superblock::Superblock::decode(&block));
             let (whole, detail) = match decoded {
-                Some(Ok(it)) => (true, format!("copy {copy}, generation {}", it.generation)),
+                Some(Ok(superblock)) => {
+                    (true, format!("copy {copy}, generation {}", superblock.generation))
+                }
                 Some(Err(error)) => (false, format!("copy {copy}: {error}")),
                 None => (false, format!("copy {copy} can't be read")),
             };

@@ -1,5 +1,3 @@
-//! The types openraft is instantiated with, and short names for them.
-
 use std::fmt;
 
 use ballast_block::{NodeId, NodeShard, Sequence, ShardId};
@@ -22,7 +20,6 @@ openraft::declare_raft_types!(
 /// What Raft knows of a member beside its replica id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The node on which the replica lies.
     pub node: NodeId,
     /// Its shard there, unless that has the group's *home* number. Below feature level 6 all have.
     pub shard: Option<ShardId>,
@@ -84,21 +81,16 @@ type Term = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 /// Term and candidate, committed or not.
 pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-/// A log entry.
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
-/// What an entry carries.
 pub type EntryPayload = openraft::type_config::alias::EntryPayloadOf<TypeConfig>;
-/// A membership configuration.
 pub type Membership = openraft::Membership<u64, Member>;
 /// A membership and the entry that set it.
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 
-/// A log id from its parts.
 pub fn log_id(term: u64, index: u64) -> LogId {
     LogId { leader_id: Term::new(term), index }
 }
 
-/// The term of a log id.
 pub fn term_of(id: &LogId) -> u64 {
     id.leader_id.term
 }

@@ -73,7 +73,6 @@ impl<R> InFlight<R> {
         self.bytes + replies.remaining()
     }
 
-    /// Adds a command that may hold `cost` bytes.
     pub fn insert(&mut self, reply: R, cost: usize) -> CommandId {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -87,8 +86,6 @@ impl<R> InFlight<R> {
         CommandId { slot, number }
     }
 
-    /// Ends a command.
-    ///
     /// # Panics
     /// When the command is not in flight: a bug of the caller.
     pub fn remove(&mut self, id: CommandId) -> R {
@@ -102,16 +99,12 @@ impl<R> InFlight<R> {
     }
 
     /// What was kept for a command.
-    ///
-    /// # Panics
-    /// As [`InFlight::remove`].
     pub fn reply(&self, id: CommandId) -> &R {
         let pending = self.slots.get(id.slot).and_then(Option::as_ref);
         let pending = pending.filter(|pending| pending.number == id.number);
         &pending.expect("only commands in flight are asked for").reply
     }
 
-    /// How many commands are in flight.
     pub fn count(&self) -> usize {
         self.count
     }

@@ -12,7 +12,6 @@ pub struct Input {
 }
 
 impl Input {
-    /// A buffer of `bytes`.
     pub fn new(bytes: usize) -> Self {
         Self { memory: vec![0; bytes].into(), start: 0, end: 0 }
     }

@@ -54,7 +54,6 @@ impl RequestMemory {
         state.used + state.used_kept
     }
 
-    /// The number of connections waiting for memory.
     pub fn waiting(&self) -> usize {
         self.state.borrow().waiting.len()
     }

@@ -77,7 +77,6 @@ impl ReplyQueue {
         }
     }
 
-    /// Appends a part of a read.
     pub fn put_part(&mut self, part: ReadPart) {
         match part {
             ReadPart::Data(data) => self.put_data(data),

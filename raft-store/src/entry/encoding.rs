@@ -34,7 +34,6 @@ pub enum DecodeEntryError {
     /// Fewer bytes than the fields need.
     #[error("entry is cut short")]
     Short,
-    /// A kind that this version does not know.
     #[error("entry has unknown kind {0}")]
     UnknownKind(u8),
     /// Written by a newer version in a way that this one must not skip (hazard **unknown-entry**).
@@ -79,7 +78,8 @@ pub fn encode(entry: &Entry, out: &mut Vec<u8>) -> Option<WriteData> {
     out.put_u8(kind);
     out.put_u8(0);
     // A program of version 1 would ignore the key, and serve ciphertext.
-    let is_encrypted = matches!(&entry.payload, EntryPayload::Normal(it) if it.origin.key != 0);
+    let is_encrypted =
+        matches!(&entry.payload, EntryPayload::Normal(command) if command.origin.key != 0);
     out.put_u16_le(if kind == KIND_JOINED || is_encrypted { ENTRY_VERSION } else { 1 });
     out.put_u64_le(term_of(&entry.log_id));
     out.put_u64_le(entry.log_id.index);
@@ -167,9 +167,6 @@ pub struct Outline {
 /// `payload`: `Some(Memory)` when the bytes are at hand, `Some(Stored)` when they lie in the store
 /// (allowed for writes only), `None` when the header calls for none. The checksums of a write's
 /// payload are *not* checked here: its reader does, once.
-///
-/// # Errors
-/// [`DecodeEntryError`]; nothing is skipped silently.
 pub fn decode(mut header: &[u8], payload: Option<WriteData>) -> Result<Entry, DecodeEntryError> {
     let input = &mut header;
     let kind = u8_of(input)?;
@@ -194,9 +191,6 @@ pub fn decode(mut header: &[u8], payload: Option<WriteData>) -> Result<Entry, De
 }
 
 /// Reads an entry's outline from its header alone.
-///
-/// # Errors
-/// As [`decode`].
 pub fn outline(header: &[u8]) -> Result<Outline, DecodeEntryError> {
     const FIXED: usize = 20;
     const ORIGIN: usize = 52;
@@ -228,7 +222,6 @@ pub(crate) fn id_of(header: &[u8]) -> Result<LogId, DecodeEntryError> {
     Ok(log_id(u64_of(input)?, u64_of(input)?))
 }
 
-/// Whether an encoded header is that of a write.
 pub(crate) fn is_write(header: &[u8]) -> bool {
     matches!(header.first(), Some(&(KIND_WRITE | KIND_JOINED)))
 }
@@ -260,7 +253,8 @@ fn decode_body(
                 KIND_WRITE => Targets::One(decode_range(input)?),
                 _ => decode_joined(input)?,
             };
-            let crcs = decode_crcs(input, targets.ranges().map(|it| it.count as usize).sum())?;
+            let crcs =
+                decode_crcs(input, targets.ranges().map(|range| range.count as usize).sum())?;
             let data = payload.ok_or(DecodeEntryError::PayloadMismatch)?;
             if let WriteData::Memory(bytes) = &data
                 && bytes.len() != crcs.len() * BLOCK_SIZE
@@ -351,14 +345,11 @@ pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     let configs = membership.get_joint_config().iter();
     let configs = configs.map(|set| ConfigV1 { voters: set.iter().copied().collect() }).collect();
     let nodes = membership.nodes().map(|(&id, member)| (id, member.node.0)).collect();
-    let shards = membership.nodes().filter_map(|(&id, it)| Some((id, it.shard?.0))).collect();
+    let shards =
+        membership.nodes().filter_map(|(&id, member)| Some((id, member.shard?.0))).collect();
     prost::Message::encode_to_vec(&MembershipV1 { configs, nodes, shards })
 }
 
-/// The reverse of [`encode_membership`].
-///
-/// # Errors
-/// [`DecodeEntryError::FieldOutOfRange`] for anything else.
 pub fn decode_membership(bytes: Bytes) -> Result<Membership, DecodeEntryError> {
     let invalid = || DecodeEntryError::FieldOutOfRange("membership");
     let message: MembershipV1 = prost::Message::decode(bytes).map_err(|_| invalid())?;
@@ -438,7 +429,7 @@ mod tests {
 
     #[test]
     fn joined_writes_round_trip() {
-        let most: Vec<_> = (0..JOINED_WRITES_MAX as u64).map(|it| small(it, 0, it, 4)).collect();
+        let most: Vec<_> = (0..JOINED_WRITES_MAX as u64).map(|nth| small(nth, 0, nth, 4)).collect();
         for writes in [&[small(8, 7, 90, 2), small(6, 5, 3, 1)], &most[..]] {
             round_trip(EntryPayload::Normal(Command::join(writes, &BufferPool::default())));
         }

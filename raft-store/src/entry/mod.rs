@@ -24,7 +24,6 @@ use crate::limits::{JOINED_BLOCKS_MAX, JOINED_WRITES_MAX};
 pub struct Command {
     /// The proposer and its authority.
     pub origin: Origin,
-    /// The operation.
     pub body: Body,
 }
 
@@ -47,16 +46,13 @@ pub struct Origin {
     pub key: u32,
 }
 
-/// What a command does.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     /// Points blocks at new payload.
     Write {
-        /// Which blocks.
         targets: Targets,
         /// One CRC-32 per block, taken before the payload first left memory.
         crcs: Rc<[u32]>,
-        /// The payload, or a marker that it is in the store.
         data: WriteData,
     },
     /// Unmaps blocks: they read as zeroes.
@@ -88,7 +84,6 @@ pub struct JoinedWrite {
 }
 
 impl Targets {
-    /// The blocks of each write.
     pub fn ranges(&self) -> impl Iterator<Item = BlockRange> {
         let (one, joined) = match self {
             Targets::One(range) => (Some(*range), &[][..]),
@@ -101,7 +96,6 @@ impl Targets {
 /// Where the payload of a write is.
 #[derive(Clone, PartialEq)]
 pub enum WriteData {
-    /// In memory: block-aligned, with one block for each checksum.
     Memory(Payload),
     /// In the store, at the place that the log index has; only a sender to a peer resolves it.
     Stored,
@@ -147,7 +141,7 @@ impl Command {
 
     /// Whether both are small writes under the same authority, which [`Self::join`] accepts.
     pub fn can_join(&self, other: &Self) -> bool {
-        let authority = |it: &Self| Origin { request: 0, answered_below: 0, ..it.origin };
+        let authority = |command: &Self| Origin { request: 0, answered_below: 0, ..command.origin };
         self.small_write().is_some()
             && other.small_write().is_some()
             && authority(self) == authority(other)
@@ -192,7 +186,6 @@ impl Command {
         Self { origin, body: Body::Write { targets, crcs: crcs.into(), data } }
     }
 
-    /// A control command of Ballast itself.
     pub fn control(bytes: Bytes) -> Self {
         Self { origin: Origin::default(), body: Body::Control(bytes) }
     }
@@ -242,8 +235,8 @@ mod tests {
         else {
             panic!("{joined:?}")
         };
-        assert_eq!(writes.iter().map(|it| it.request).collect::<Vec<_>>(), [8, 6]);
-        assert_eq!(bytes.chunks(BLOCK_SIZE).map(|it| it[0]).collect::<Vec<_>>(), [8, 8, 6]);
+        assert_eq!(writes.iter().map(|write| write.request).collect::<Vec<_>>(), [8, 6]);
+        assert_eq!(bytes.chunks(BLOCK_SIZE).map(|block| block[0]).collect::<Vec<_>>(), [8, 8, 6]);
         assert!(block_crcs(bytes).eq(crcs.iter().copied()));
     }
 

@@ -26,7 +26,6 @@ const CRC_AT: usize = 92;
 const LIST_AT: usize = 96;
 const LISTED_BYTES: usize = 16;
 const RECORD_HEAD_BYTES: usize = 28;
-/// Version of the layout.
 const VERSION: u16 = 1;
 
 // The list of the previous batch never crowds out the largest record.
@@ -35,17 +34,14 @@ const _: () = assert!(
         <= BLOCK_SIZE
 );
 
-/// The fixed fields of a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchFields {
     pub stream: StreamId,
     /// First bytes of the pool's id.
     pub pool_tag: u64,
-    /// The segment that the batch lies in.
     pub segment: SegmentNumber,
     /// The segment reserved to follow it, if any: known even if the segment's header is lost.
     pub next: Option<SegmentNumber>,
-    /// The segment's generation.
     pub generation: u64,
     /// The segment's number within the stream.
     pub segment_sequence: u64,
@@ -67,9 +63,7 @@ pub struct BatchFields {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRecord {
     pub kind: RecordKind,
-    /// The owning replica.
     pub replica: ReplicaId,
-    /// The replica's operation number.
     pub op: u64,
     pub body: Bytes,
     /// First payload block, counted from the block after the header.
@@ -82,7 +76,6 @@ pub struct BatchRecord {
 /// A decoded batch header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// Its fixed fields.
     pub fields: BatchFields,
     /// The header's checksum, which the next batch repeats.
     pub crc: u32,
@@ -95,7 +88,6 @@ pub struct Batch {
 /// A block that is not a batch header that this version can use.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeBatchError {
-    /// The block lacks the magic number.
     #[error("no batch header")]
     NotABatch,
     /// The checksum does not hold.
@@ -125,7 +117,6 @@ pub fn may_be_header(block: &[u8]) -> bool {
     block.starts_with(&MAGIC.to_le_bytes())
 }
 
-/// Fills a header block record by record.
 #[derive(Debug)]
 pub struct BatchWriter {
     at: usize,
@@ -145,7 +136,6 @@ impl BatchWriter {
         Self { at: out.at(), records: 0, listed: previous.len() as u16 }
     }
 
-    /// Whether a record with a body of so many bytes fits.
     pub fn has_space(&self, body: usize) -> bool {
         self.at + RECORD_HEAD_BYTES + body <= BLOCK_SIZE
     }
@@ -170,7 +160,6 @@ impl BatchWriter {
         self.records += 1;
     }
 
-    /// Number of records so far.
     pub fn records(&self) -> u16 {
         self.records
     }

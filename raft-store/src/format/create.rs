@@ -18,12 +18,9 @@ use super::superblock::{
 };
 use super::{PoolGeometry, SegmentNumber};
 
-/// How to make a pool.
 #[derive(Clone, Debug)]
 pub struct FormatOptions {
-    /// The cluster that the pool belongs to.
     pub cluster: ClusterId,
-    /// The node that the pool belongs to.
     pub node: NodeId,
     /// `Some(bytes)`: create a regular file of that size, which must not exist.
     /// `None`: use an existing file or device as it is.
@@ -33,10 +30,8 @@ pub struct FormatOptions {
     pub overwrite_foreign: bool,
 }
 
-/// Formatting a pool was refused or failed.
 #[derive(Debug, Error)]
 pub enum FormatPoolError {
-    /// The disk returned an error.
     #[error("can't format pool: {0}")]
     Io(#[from] std::io::Error),
     /// The file holds a pool or the remains of one.
@@ -44,16 +39,10 @@ pub enum FormatPoolError {
         "{path} holds a Ballast pool: it is never formatted again. Check the path, and `cluster` \
          and `node` in the configuration"
     )]
-    HoldsPool {
-        /// The file or device.
-        path: String,
-    },
+    HoldsPool { path: String },
     /// The file holds other data.
     #[error("{path} is not empty; `ballastd format --overwrite-foreign` destroys what it holds")]
-    HoldsForeignData {
-        /// The file or device.
-        path: String,
-    },
+    HoldsForeignData { path: String },
     #[error("{} are too few for a pool; the minimum is {}", show_size(*size), show_size(*least))]
     TooSmall {
         /// Its size in bytes.
@@ -172,7 +161,6 @@ fn new_superblock(env: &Env, options: &FormatOptions, geometry: PoolGeometry) ->
     }
 }
 
-/// A superblock as a block to be written.
 pub(crate) fn encoded(superblock: &Superblock) -> Bytes {
     let mut block = AlignedBuf::zeroed(BLOCK_SIZE_U64 as usize);
     superblock.encode(&mut block);

@@ -1,5 +1,3 @@
-//! Little-endian fields of one block, and the checksum that covers it.
-
 use ballast_block::BLOCK_SIZE;
 use ballast_block::checksum::crc32;
 
@@ -10,7 +8,6 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// From byte `at` of `block`.
     pub(crate) fn new(block: &'a mut [u8], at: usize) -> Self {
         Self { block, at }
     }
@@ -49,7 +46,6 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// From byte `at` of `bytes`.
     pub(crate) fn new(bytes: &'a [u8], at: usize) -> Self {
         Self { bytes, at }
     }
@@ -112,7 +108,6 @@ pub(crate) fn check_block(block: &[u8], magic: u32, field: usize) -> Result<u32,
     if block_crc(block, field) == stored { Ok(stored) } else { Err(BlockProblem::Checksum) }
 }
 
-/// Why a block failed its check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BlockProblem {
     /// The magic number or the length is wrong.
@@ -128,7 +123,6 @@ pub(crate) fn digest_of(crcs: impl IntoIterator<Item = u32>) -> u32 {
     hasher.finalize()
 }
 
-/// The checksum of one block.
 pub(crate) fn crc_of_block(block: &[u8]) -> u32 {
     crc32(block)
 }

@@ -40,7 +40,6 @@ impl fmt::Display for SegmentNumber {
 pub struct PoolGeometry {
     /// Blocks of one segment, its header block included.
     pub segment_blocks: u32,
-    /// Number of segments.
     pub segments: u32,
 }
 
@@ -99,7 +98,6 @@ impl PoolGeometry {
         self.segment_bytes() < SEGMENT_BYTES_MAX && segments > SMALL_SEGMENTS_MAX.into()
     }
 
-    /// Length of a segment in bytes.
     pub fn segment_bytes(&self) -> u64 {
         u64::from(self.segment_blocks) * BLOCK_SIZE_U64
     }

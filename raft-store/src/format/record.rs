@@ -4,7 +4,6 @@ use std::fmt;
 
 use ballast_block::ReplicaId;
 
-/// One of the three streams of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum StreamId {
@@ -20,7 +19,6 @@ impl StreamId {
     /// All streams, in the order of their numbers.
     pub const ALL: [StreamId; 3] = [StreamId::Hot, StreamId::Cold, StreamId::Meta];
 
-    /// The stream with this number on disk.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|stream| *stream as u8 == number)
     }
@@ -79,7 +77,6 @@ impl RecordKind {
         RecordKind::Page,
     ];
 
-    /// The kind with this number on disk.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == number)
     }

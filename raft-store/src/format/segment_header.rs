@@ -14,10 +14,8 @@ const LIST_AT: usize = 96;
 const VERSION: u16 = 1;
 const CHECKPOINT_NUMBER: u8 = 4;
 
-/// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SegmentUse {
-    /// Batches of a stream.
     Stream(StreamId),
     /// A part of the body of a checkpoint.
     Checkpoint,
@@ -32,7 +30,6 @@ impl SegmentUse {
         }
     }
 
-    /// The use with this number on disk.
     pub fn from_number(number: u8) -> Option<Self> {
         if number == CHECKPOINT_NUMBER {
             return Some(SegmentUse::Checkpoint);
@@ -44,9 +41,7 @@ impl SegmentUse {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     pub pool: PoolId,
-    /// What the segment is used for.
     pub used_for: SegmentUse,
-    /// Its own number.
     pub segment: SegmentNumber,
     /// The segment reserved to follow it, if any.
     pub next: Option<SegmentNumber>,
@@ -62,13 +57,11 @@ pub struct SegmentHeader {
     pub previous: Vec<(ReplicaId, u64)>,
 }
 
-/// A block that is not a usable segment header.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("not a segment header of a version that this program reads")]
 pub struct NotASegmentHeader;
 
 impl SegmentHeader {
-    /// Encodes into one block.
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.previous.len() <= BATCH_REPLICAS_MAX);
         block.fill(0);
@@ -94,10 +87,6 @@ impl SegmentHeader {
         seal_block(block, CRC_AT);
     }
 
-    /// Decodes one block.
-    ///
-    /// # Errors
-    /// [`NotASegmentHeader`] for anything else, damaged ones too.
     pub fn decode(block: &[u8]) -> Result<Self, NotASegmentHeader> {
         check_block(block, MAGIC, CRC_AT).map_err(|_| NotASegmentHeader)?;
         Self::decode_fields(block).ok_or(NotASegmentHeader)

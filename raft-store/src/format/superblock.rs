@@ -104,10 +104,8 @@ pub struct Lineage {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Superblock {
-    /// The cluster that the pool belongs to.
     pub cluster: ClusterId,
     pub pool: PoolId,
-    /// The node that the pool belongs to.
     pub node: NodeId,
     pub geometry: PoolGeometry,
     pub features: Features,
@@ -133,7 +131,6 @@ pub struct Superblock {
 /// Bytes that are not a superblock that this version can use.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeSuperblockError {
-    /// Not a Ballast superblock.
     #[error("no Ballast superblock")]
     NotASuperblock,
     /// A Ballast superblock whose checksum fails.
@@ -150,7 +147,6 @@ pub enum DecodeSuperblockError {
 }
 
 impl Superblock {
-    /// Encodes into one block.
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.body.segments.len() <= CHECKPOINT_SEGMENTS_MAX);
         block.fill(0);
@@ -196,8 +192,6 @@ impl Superblock {
         seal_block(block, CRC_AT);
     }
 
-    /// Decodes one block.
-    ///
     /// # Errors
     /// [`DecodeSuperblockError`]. Unknown features are not an error here: the opener decides.
     pub fn decode(block: &[u8]) -> Result<Self, DecodeSuperblockError> {

@@ -33,14 +33,12 @@ impl SlotNumber {
     }
 }
 
-/// The contents of a vote slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoteSlot {
     /// First bytes of the pool's id.
     pub pool_tag: u64,
     /// Its own number.
     pub slot: SlotNumber,
-    /// The replica that voted.
     pub replica: ReplicaId,
     /// The replica's operation number of the vote record.
     pub op: u64,
@@ -48,7 +46,6 @@ pub struct VoteSlot {
     pub body: Bytes,
 }
 
-/// What a slot is found to hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotState {
     /// Never written by this pool.
@@ -58,7 +55,6 @@ pub enum SlotState {
     Damaged,
 }
 
-/// Why a block is not a valid vote slot.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeVoteSlotError {
     /// Not written yet.
@@ -70,7 +66,6 @@ pub enum DecodeVoteSlotError {
 }
 
 impl VoteSlot {
-    /// Encodes into one block.
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.body.len() <= VOTE_SLOT_BODY_BYTES_MAX);
         block.fill(0);
@@ -88,7 +83,6 @@ impl VoteSlot {
         seal_block(block, CRC_AT);
     }
 
-    /// Decodes one block.
     pub fn decode(block: &[u8]) -> Result<Self, DecodeVoteSlotError> {
         check_block(block, MAGIC, CRC_AT).map_err(|problem| match problem {
             BlockProblem::Magic => DecodeVoteSlotError::NotASlot,

@@ -13,9 +13,7 @@ use super::superblock::{DecodeSuperblockError, Superblock};
 /// What the superblock area of a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holds {
-    /// Nothing at all.
     Nothing,
-    /// Data that is not a pool.
     Foreign,
     /// A damaged pool, or one of a newer version. Its identity can't be read.
     Remains,
@@ -29,9 +27,6 @@ pub enum Holds {
 }
 
 /// Inspects a file, even while a node has it open. Writes nothing.
-///
-/// # Errors
-/// Any I/O error.
 pub async fn look(env: &Env, path: &Path) -> io::Result<Holds> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     Ok(what_it_holds(&start_of(&file).await?))

@@ -254,7 +254,6 @@ impl ReplicaInner {
     }
 }
 
-/// A purge failed.
 #[derive(Debug, Error)]
 pub(crate) enum PurgeError {
     #[error(transparent)]

@@ -43,7 +43,6 @@ pub(crate) struct PayloadCache {
 }
 
 impl PayloadCache {
-    /// An empty cache of at most `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Self {
             by_key: BTreeMap::new(),
@@ -55,12 +54,10 @@ impl PayloadCache {
         }
     }
 
-    /// Bytes held.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Bytes that it may hold.
     pub fn limit(&self) -> usize {
         self.limit
     }
@@ -98,7 +95,7 @@ impl PayloadCache {
             if place != key.place {
                 return;
             }
-            let in_use = self.victims(charge).position(|it| it.used_at.get() >= then);
+            let in_use = self.victims(charge).position(|cached| cached.used_at.get() >= then);
             if let Some(position) = in_use {
                 // The next offer is compared with others.
                 return self.order.rotate_left(position + 1);
@@ -110,9 +107,9 @@ impl PayloadCache {
     /// What would be evicted to make room for `charge` bytes.
     fn victims(&self, charge: usize) -> impl Iterator<Item = &Cached> {
         let mut bytes = self.bytes + charge;
-        self.order.iter().map(|key| &self.by_key[key]).take_while(move |it| {
+        self.order.iter().map(|key| &self.by_key[key]).take_while(move |cached| {
             let is_over = bytes > self.limit;
-            bytes -= it.charge;
+            bytes -= cached.charge;
             is_over
         })
     }

@@ -18,7 +18,6 @@ use crate::types::{Entry, EntryPayload, LogId, Vote, term_of};
 /// The terms that a log retains. Votes and append streams carry some 35 bytes for each.
 const TERMS_RETAINED_MAX: usize = 8 * TERMS_KEPT_MAX;
 
-/// A retained entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
     /// The entry; the payload of a write is `Stored`.
@@ -40,7 +39,6 @@ impl Slot {
         (u64::from(self.blocks) + 1) * BLOCK_SIZE_U64
     }
 
-    /// Whether the entry writes volume blocks.
     pub fn is_write(&self) -> bool {
         matches!(
             &self.entry.payload,
@@ -88,7 +86,6 @@ impl LogIndex {
         self.vote = Some(vote);
     }
 
-    /// The last entry purged.
     pub fn purged(&self) -> Option<LogId> {
         self.purged
     }
@@ -143,7 +140,6 @@ impl LogIndex {
         self.slots.front().map(|slot| slot.entry.log_id.index)
     }
 
-    /// Adds the next entry.
     pub fn push(&mut self, slot: Slot) {
         if let Some(last) = self.slots.back() {
             let (last, next) = (last.entry.log_id, slot.entry.log_id);
@@ -159,7 +155,6 @@ impl LogIndex {
         (offset < self.slots.len()).then_some(offset)
     }
 
-    /// The entry at `index`.
     pub fn get(&self, index: u64) -> Option<&Slot> {
         self.slots.get(self.offset(index)?)
     }

@@ -44,7 +44,6 @@ impl Clone for Log {
     }
 }
 
-/// `start..end` of any range of indexes.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(&start) => start,

@@ -73,7 +73,6 @@ const CLEANER_VICTIMS_MIN: u32 = 4;
 /// since the last checkpoint can't be freed or cleaned.
 const CHECKPOINT_LOG_ONE_IN: u32 = 32;
 
-/// The budget of one pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
     /// Live blocks, data and map, at which the pool is full.
@@ -110,7 +109,6 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// The budget for a pool with this geometry.
     pub fn new(geometry: PoolGeometry) -> Self {
         let segments = geometry.segments;
         let bytes = geometry.segment_bytes();
@@ -161,7 +159,6 @@ impl Budget {
 /// How scarce free segments are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pressure {
-    /// Enough.
     None,
     /// Under a quarter of the pool is free: the keeper cleans cheap segments.
     Low,

@@ -2,7 +2,6 @@
 
 use crate::pool::budget::{Budget, Pressure};
 
-/// One job of the keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chore {
     /// Merge a part of the largest delta.
@@ -20,7 +19,6 @@ pub(crate) enum Chore {
     Erase,
 }
 
-/// The figures of a pool that the choice depends on.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, any of which may hold")]
 pub(crate) struct Situation {

@@ -36,7 +36,6 @@ use crate::types::EntryPayload;
 /// wasted when a run does not fit.
 const RUN_ONE_IN: u32 = 16;
 
-/// The outcome of cleaning a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cleaned {
     /// No live data remains.
@@ -204,7 +203,10 @@ pub(super) fn writes_of(record: &BatchRecord) -> Option<(Writes, Vec<u32>)> {
             else {
                 return None;
             };
-            (targets.ranges().map(|it| (it.start, it.count as usize)).collect(), crcs.to_vec())
+            (
+                targets.ranges().map(|range| (range.start, range.count as usize)).collect(),
+                crcs.to_vec(),
+            )
         }
         RecordKind::Moved => {
             let moved = MovedV1::decode(&record.body[..]).ok()?;

@@ -11,7 +11,6 @@ use crate::limits::{DISCARD_BYTES_PER_SECOND, KEEPER_PERIOD_MS};
 use crate::pool::budget::Pressure;
 use crate::pool::shared::Shared;
 
-/// Runs until the pool stops.
 pub(crate) async fn discard(shared: Rc<Shared>) {
     if !shared.streams.wants_discards() {
         return;

@@ -37,7 +37,6 @@ const ERASE_IDLE_ROUNDS: u32 = 7;
 /// The longest pause between two such rounds, in seconds. Each costs a checkpoint.
 const ERASE_RETRY_SECONDS_MAX: u64 = 30;
 
-/// How far a pool's erasure has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Erasure {
     /// What [`Pool::begin_erasure`] was given.
@@ -62,7 +61,6 @@ pub enum ErasureObstacle {
     Space,
 }
 
-/// A pool's erasure, apart from the set of unerased segments.
 #[derive(Default)]
 pub(crate) struct Eraser {
     purpose: RefCell<Option<Bytes>>,
@@ -113,9 +111,10 @@ impl Pool {
         // The cleaner would copy a version that is replaced but not freed yet (hazard
         // **plain-remains**).
         if !shared.streams.env().is_planted(PlantedBug::ErasedBeforeMerge) {
-            replicas.iter().for_each(|it| it.inner.map().prune_changes());
+            replicas.iter().for_each(|replica| replica.inner.map().prune_changes());
         }
-        let is_unpruned = |it: &Replica| !it.inner.is_dropped() && it.inner.needs_pruning();
+        let is_unpruned =
+            |replica: &Replica| !replica.inner.is_dropped() && replica.inner.needs_pruning();
         while replicas.iter().any(is_unpruned) || shared.unused_maps.exist() {
             shared.check()?;
             if shared.unused_maps.can_be_freed() {
@@ -143,14 +142,12 @@ impl Pool {
         Some(Erasure { purpose, left_bytes, obstacle })
     }
 
-    /// Forgets an erasure that is complete.
     pub fn forget_erasure(&self) {
         assert_eq!(self.segments().unerased_count(), 0, "the erasure is complete");
         self.shared().eraser.purpose.take();
     }
 }
 
-/// Runs until the pool stops.
 pub(crate) async fn erase(shared: Rc<Shared>) {
     let (eraser, segments) = (&shared.eraser, shared.streams.segments());
     let env = shared.streams.env();
@@ -201,7 +198,8 @@ async fn overwrite(shared: &Shared, segment: SegmentNumber) -> Result<(), PoolFa
     let bytes = shared.streams.segments().bytes_of(segment);
     // If the file system does not answer, all is written.
     let unwritten = shared.streams.next_unwritten(bytes.clone()).await.ok().flatten();
-    let from = unwritten.filter(|it| it.start == bytes.start).map_or(bytes.start, |it| it.end);
+    let from =
+        unwritten.filter(|range| range.start == bytes.start).map_or(bytes.start, |range| range.end);
     let zeroes = AlignedBuf::zeroed(PREWRITE_STEP_BYTES as usize).freeze();
     for offset in (from..bytes.end).step_by(zeroes.len()) {
         let zeroes = zeroes.slice(..zeroes.len().min((bytes.end - offset) as usize));
@@ -237,7 +235,7 @@ impl Shared {
             self.eraser.purge_before.set(self.log_age().saturating_sub(beyond).max(1));
         }
         let mut victims = segments.unerased_victims();
-        stuck.retain(|segment, _| victims.iter().any(|it| it.segment == *segment));
+        stuck.retain(|segment, _| victims.iter().any(|victim| victim.segment == *segment));
         victims.truncate(self.budget.victims as usize + stuck.len());
         // Half of the free space stays for hosts.
         let spare = (segments.counts().free_normal / 2).max(1);

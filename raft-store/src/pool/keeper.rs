@@ -33,7 +33,6 @@ pub(super) type Stuck = BTreeMap<SegmentNumber, (u32, Instant)>;
 
 const STUCK_FOR: Duration = Duration::from_secs(CLEANER_STUCK_SECONDS);
 
-/// Runs until the pool stops.
 pub(crate) async fn keep(shared: Rc<Shared>) {
     let (mut stuck, mut stuck_unerased) = (Stuck::new(), Stuck::new());
     let env = shared.streams.env().clone();

@@ -21,13 +21,10 @@ use crate::replica::staged::ResyncState;
 use crate::stream::StreamPosition;
 use crate::types::LogId;
 
-/// Why an entry in a checkpoint or record could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unread {
-    /// The payload is damaged.
     #[error("its payload can't be read: {0}")]
     Payload(String),
-    /// The entry can't be decoded.
     #[error(transparent)]
     Entry(DecodeEntryError),
 }
@@ -74,7 +71,9 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     replica.inherited.recall(Hidden::decode(&saved.hidden), saved.flattened.map(Sequence));
 
     replica.records.note_op(saved.op);
-    replica.resync.recall(saved.resyncs, Some(Sequence(saved.resynced_upto)).filter(|it| it.0 > 0));
+    replica
+        .resync
+        .recall(saved.resyncs, Some(Sequence(saved.resynced_upto)).filter(|upto| upto.0 > 0));
     (one.recorded_suspicion, one.recorded_tail_doubt) = (saved.suspect, saved.tail_doubt);
     *replica.applied.terms() = saved.terms.unwrap_or_default();
     replica.damage.set_doubtful_since(saved.doubtful.map(Into::into));

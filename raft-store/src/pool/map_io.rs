@@ -15,7 +15,6 @@ use bytes::Bytes;
 use crate::pool::reclaim::Leaks;
 use crate::stream::{RecordHead, RecordKind, SpaceClass, StreamId, StreamSet};
 
-/// The disk as maps see it.
 pub(crate) struct MapIo {
     streams: StreamSet,
     leaks: Rc<Leaks>,
@@ -24,7 +23,6 @@ pub(crate) struct MapIo {
     shared: RefCell<BTreeMap<Place, u128>>,
 }
 
-/// The blocks of a page.
 pub(crate) fn blocks_of(at: PageAddress) -> (Place, u32) {
     let within = (at.offset % BLOCK_SIZE_U64) as u32;
     (Place(at.offset / BLOCK_SIZE_U64), (within + at.length).div_ceil(BLOCK_SIZE as u32))

@@ -136,7 +136,6 @@ impl Pool {
         &self.inner.shared
     }
 
-    /// The pool's id.
     pub fn id(&self) -> PoolId {
         self.shared().streams.info().pool
     }
@@ -199,7 +198,6 @@ impl Pool {
         in_turn.take(most).map(|(_, inner)| Replica { inner: inner.clone() }).collect()
     }
 
-    /// How many replicas it has.
     pub fn replica_count(&self) -> usize {
         self.shared().replicas.borrow().len()
     }
@@ -267,7 +265,7 @@ impl Pool {
     /// Keeps up to `bytes` of what hosts read in memory, and reads ahead. At first there is no such
     /// cache.
     pub fn set_read_cache(&self, bytes: usize) {
-        let ahead = Some(bytes / READ_AHEAD_ONE_IN).filter(|&it| it >= READ_AHEAD_BYTES_MIN);
+        let ahead = Some(bytes / READ_AHEAD_ONE_IN).filter(|&ahead| ahead >= READ_AHEAD_BYTES_MIN);
         let ahead = ahead.unwrap_or(0);
         self.shared().windows.replace(PayloadCache::new(ahead));
         self.shared().read_cache.replace(PayloadCache::new(bytes - ahead));
@@ -283,7 +281,6 @@ impl Pool {
         self.shared().log_age()
     }
 
-    /// Current space usage.
     pub fn space(&self) -> Space {
         self.shared().space()
     }
@@ -293,7 +290,6 @@ impl Pool {
         self.shared().space_report()
     }
 
-    /// How the pool is divided.
     pub fn budget(&self) -> &Budget {
         &self.shared().budget
     }
@@ -417,7 +413,6 @@ impl Pool {
         self.shared().streams.forget_read_errors();
     }
 
-    /// Counters and gauges, now.
     pub fn stats(&self) -> PoolStats {
         let shared = self.shared();
         let counts = shared.streams.segments().counts();

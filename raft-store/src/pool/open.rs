@@ -104,7 +104,8 @@ pub(crate) async fn salvage(
     let opened = crate::stream::open(env, path, expect).await?;
     let (shared, recovered) = load_and_replay(opened, true).await?;
     shelved::restore_all(&shared).await;
-    let is_torn = recovered.findings.iter().any(|it| matches!(it, Finding::TornTail { .. }));
+    let is_torn =
+        recovered.findings.iter().any(|finding| matches!(finding, Finding::TornTail { .. }));
     let end = match (is_torn, recovered.replay.is_empty()) {
         (true, _) => LogEnd::Torn,
         (false, true) => LogEnd::Checkpoint,

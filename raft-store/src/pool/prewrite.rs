@@ -23,7 +23,6 @@ use crate::stream::StreamId;
 const ROUNDS_PER_SECOND: u64 = 10;
 const ROUND: Duration = Duration::from_millis(1000 / ROUNDS_PER_SECOND);
 
-/// Runs until the pool stops.
 pub(crate) async fn prewrite(shared: Rc<Shared>) {
     if let Err(error) = run(&shared).await
         && shared.check().is_ok()

@@ -44,7 +44,10 @@ impl Shared {
 impl ReplicaInner {
     pub(crate) fn needs_pruning(&self) -> bool {
         self.map().needs_pruning()
-            || self.resync.current().is_some_and(|it| !it.is_damaged() && it.map.needs_pruning())
+            || self
+                .resync
+                .current()
+                .is_some_and(|resync| !resync.is_damaged() && resync.map.needs_pruning())
     }
 
     /// Whether the map has snapshots and unmerged changes, and nothing was written for a while.
@@ -76,9 +79,9 @@ impl ReplicaInner {
             self.note_map_damage(error);
         }
         let resync = self.resync.current();
-        if let Some(resync) = resync.filter(|it| !it.is_damaged()) {
+        if let Some(resync) = resync.filter(|resync| !resync.is_damaged()) {
             let aside = resync.map.prune(PRUNE_RANGES, dirty).await;
-            pruned = pruned.and(aside.inspect_err(|it| self.note_resync_damage(&resync, it)));
+            pruned = pruned.and(aside.inspect_err(|error| self.note_resync_damage(&resync, error)));
         }
         self.note_merged(before);
         pruned.map_err(|error| map_failed(self.descriptor.replica, &error))

@@ -108,7 +108,6 @@ impl Leaks {
     }
 }
 
-/// Runs until the pool stops.
 pub(crate) async fn collect(shared: Rc<Shared>) {
     let env = shared.streams.env().clone();
     // Maps become stale only when they are loaded.
@@ -171,7 +170,8 @@ fn suspect_if_unshelved(shared: &Shared) {
 /// no readable header vouches for stay, too.
 async fn spare_shelved(shared: &Shared, unheld: &mut LiveSet) -> Shelves {
     let wanted = shelved::wanted_shelves(shared).into_iter();
-    let shelves: Shelves = wanted.map(|(it, first)| (it.descriptor.replica, first)).collect();
+    let shelves: Shelves =
+        wanted.map(|(replica, first)| (replica.descriptor.replica, first)).collect();
     if shelves.is_empty() {
         return shelves;
     }

@@ -21,7 +21,6 @@ use crate::types::{Entry, EntryPayload, LogId, term_of};
 /// The replicas of a pool that is being opened.
 pub(super) type Recoveries = BTreeMap<ReplicaId, Recovering>;
 
-/// A replica whose records are being replayed.
 pub(super) struct Recovering {
     pub replica: Rc<ReplicaInner>,
     /// Records were lost, and no later record has yet proved that it continues the log as it is

@@ -51,7 +51,7 @@ pub(super) async fn relink(shared: &Rc<Shared>) -> Result<(), CheckpointError> {
         {
             for record in &batch.records {
                 if let Some(replica) =
-                    stale.iter().find(|it| it.descriptor.replica == record.replica)
+                    stale.iter().find(|replica| replica.descriptor.replica == record.replica)
                 {
                     let place = header.plus(1 + u64::from(record.payload_first));
                     adopt(replica, record, place).await;
@@ -67,7 +67,8 @@ pub(super) async fn relink(shared: &Rc<Shared>) -> Result<(), CheckpointError> {
 /// Points the map at those blocks of a record that are live, and may be versions that it has lost.
 async fn adopt(replica: &ReplicaInner, record: &BatchRecord, first: Place) {
     let moved = (record.kind == RecordKind::Moved).then(|| MovedV1::decode(&record.body[..]).ok());
-    let Some(moved) = moved.flatten().filter(|it| it.crcs.len() == record.payload_blocks as usize)
+    let Some(moved) =
+        moved.flatten().filter(|moved| moved.crcs.len() == record.payload_blocks as usize)
     else {
         return;
     };

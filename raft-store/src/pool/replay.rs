@@ -59,7 +59,6 @@ fn judge(log: &LogIndex, log_gap: bool, id: LogId) -> Verdict {
     Verdict::ReplaceAfter(before.map(|slot| slot.entry.log_id).or(log.purged()))
 }
 
-/// Replays one record.
 pub(super) async fn replay_one(
     shared: &Rc<Shared>,
     all: &mut Recoveries,

@@ -1,5 +1,3 @@
-//! A pool's internal state, shared by all its replicas.
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -54,11 +52,8 @@ pub(crate) struct Shared {
     pub read_cache: RefCell<PayloadCache>,
     /// Payload that was read ahead. Apart from `read_cache`, or a scan would push all out of that.
     pub windows: RefCell<PayloadCache>,
-    /// Clean map pages.
     pub pages: PageCache,
-    /// Page I/O and space accounting for the maps.
     pub map_io: Rc<MapIo>,
-    /// The pool's space budget.
     pub budget: Budget,
     /// Unmerged changes of all maps.
     pub delta_bytes: Cell<usize>,
@@ -108,7 +103,6 @@ pub(crate) struct Shared {
     pub scratch: RefCell<Vec<u8>>,
 }
 
-/// Counters for metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub cleaner_bytes_moved: Cell<u64>,
@@ -144,7 +138,6 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// Adds to a counter.
 pub(crate) fn count(counter: &Cell<u64>, more: u64) {
     counter.set(counter.get() + more);
 }
@@ -209,7 +202,6 @@ impl Shared {
         }
     }
 
-    /// Asks the keeper for a checkpoint.
     pub fn request_checkpoint(&self, reason: Reason) {
         self.requests.add(reason, self.streams.env().now());
     }
@@ -318,7 +310,8 @@ impl Shared {
         let capacity = self.budget.capacity_blocks;
         let rest = capacity.saturating_sub(self.settled_live());
         let replicas = self.replicas.borrow();
-        let volumes = replicas.values().filter(|it| it.descriptor.group_id != GroupId::CLUSTER);
+        let volumes =
+            replicas.values().filter(|replica| replica.descriptor.group_id != GroupId::CLUSTER);
         let is_scarce = rest < capacity / SHARED_REST_ONE_IN && volumes.count() > 1;
         is_scarce.then_some(rest * BLOCK_SIZE as u64)
     }

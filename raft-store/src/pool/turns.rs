@@ -45,12 +45,10 @@ pub struct Work {
 }
 
 impl Work {
-    /// One request.
     pub fn of_blocks(blocks: u32) -> Self {
         Self { requests: 1, blocks: blocks.into() }
     }
 
-    /// The writes of an entry.
     pub fn of_entry(entry: &Entry) -> Self {
         match &entry.payload {
             EntryPayload::Normal(command) => Self::of_command(command),
@@ -58,13 +56,11 @@ impl Work {
         }
     }
 
-    /// The writes of a command.
     pub fn of_command(command: &Command) -> Self {
         let Body::Write { targets, crcs, .. } = &command.body else { return Self::default() };
         Self { requests: targets.ranges().count() as u64, blocks: crcs.len() as u64 }
     }
 
-    /// Both together.
     pub fn and(self, other: Self) -> Self {
         Self { requests: self.requests + other.requests, blocks: self.blocks + other.blocks }
     }
@@ -74,7 +70,6 @@ impl Work {
     }
 }
 
-/// One replica's access to the queue of its pool.
 #[derive(Clone)]
 pub struct Turns {
     queue: Rc<RefCell<Queue>>,
@@ -298,12 +293,12 @@ impl Flow {
             return read.cost;
         }
         let begun = take(&mut self.writing).inspect(|write| self.in_flight -= write.cost);
-        self.unappended -= begun.or_else(|| take(&mut self.waiting)).map_or(0, |it| it.appends);
+        self.unappended -=
+            begun.or_else(|| take(&mut self.waiting)).map_or(0, |request| request.appends);
         0
     }
 }
 
-/// The queue of a pool.
 pub(crate) struct Queue {
     env: Env,
     flows: BTreeMap<ReplicaId, Flow>,
@@ -377,8 +372,9 @@ impl Queue {
 
     fn must_wait(&self, replica: ReplicaId, cost: u64, now: Instant) -> bool {
         let flow = self.flows.get(&replica);
-        let is_held = flow
-            .is_some_and(|it| !it.waiting.is_empty() || it.stalls > 0 && now < self.shared_until);
+        let is_held = flow.is_some_and(|flow| {
+            !flow.waiting.is_empty() || flow.stalls > 0 && now < self.shared_until
+        });
         if cost == 0 || !is_held && self.backlog.is_empty() && self.has_room(now) {
             return false;
         }

@@ -1,5 +1,3 @@
-//! Argument, result and error types of a pool.
-
 use std::time::Duration;
 
 use ballast_block::{GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
@@ -11,7 +9,6 @@ use crate::stream::{CommitCheckpointError, OpenStoreError, PoolFailed};
 /// What opening found and did.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryReport {
-    /// Replicas on the pool.
     pub replicas: usize,
     /// Records replayed since the last checkpoint.
     pub replayed_records: u64,
@@ -38,7 +35,6 @@ pub struct RecoveryReport {
 /// What identifies a replica and what the layer above wants kept with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaDescriptor {
-    /// The replica: also its Raft member id.
     pub replica: ReplicaId,
     /// The replica's group; [`GroupId::CLUSTER`] for the cluster group.
     pub group_id: GroupId,
@@ -122,7 +118,6 @@ pub enum PoolFailure {
     ReplicaDropped(ReplicaId),
 }
 
-/// Opening a pool was refused or failed.
 #[derive(Debug, Error)]
 pub enum OpenPoolError {
     /// Its streams could not be recovered, or it is not the pool that was expected.
@@ -133,7 +128,6 @@ pub enum OpenPoolError {
     Refused(String),
 }
 
-/// Creating a replica was refused or failed.
 #[derive(Debug, Error)]
 pub enum CreateReplicaError {
     /// The id exists, or existed once: ids are never used twice (hazard **amnesia**).
@@ -145,12 +139,10 @@ pub enum CreateReplicaError {
     /// The descriptor is longer than a record holds.
     #[error("replica descriptor of {0} bytes is longer than {DESCRIPTOR_BYTES_MAX}")]
     DescriptorTooLong(usize),
-    /// The pool stopped.
     #[error(transparent)]
     Pool(#[from] PoolFailure),
 }
 
-/// Dropping a replica failed.
 #[derive(Debug, Error)]
 pub enum DropReplicaError {
     /// A clone on this pool reads through to it (hazard **missing-base**).
@@ -161,10 +153,8 @@ pub enum DropReplicaError {
         /// A replica that rests on it.
         clone: ReplicaId,
     },
-    /// There is no such replica here.
     #[error("{0} is not on this pool")]
     NotHere(ReplicaId),
-    /// The pool stopped.
     #[error(transparent)]
     Pool(#[from] PoolFailure),
 }
@@ -172,7 +162,6 @@ pub enum DropReplicaError {
 /// A checkpoint could not be made durable.
 #[derive(Debug, Error)]
 pub enum CheckpointError {
-    /// The pool stopped.
     #[error(transparent)]
     Pool(#[from] PoolFailure),
     /// The body could not be written.
@@ -180,12 +169,7 @@ pub enum CheckpointError {
     Commit(CommitCheckpointError),
     /// A map could not be written or merged.
     #[error("map of {replica}: {problem}")]
-    Map {
-        /// The map's replica.
-        replica: ReplicaId,
-        /// What failed.
-        problem: String,
-    },
+    Map { replica: ReplicaId, problem: String },
 }
 
 impl From<CommitCheckpointError> for CheckpointError {
@@ -201,7 +185,6 @@ impl From<CommitCheckpointError> for CheckpointError {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PoolStats {
     pub space: Space,
-    /// All segments.
     pub segments: u64,
     pub segments_free: u64,
     /// Bytes written for log entries, payload and headers.
@@ -213,7 +196,6 @@ pub struct PoolStats {
     pub cleaner_bytes_moved: u64,
     /// Segments that the cleaner emptied.
     pub cleaner_segments: u64,
-    /// Checkpoints made.
     pub checkpoints: u64,
     /// Log since the recovery start, in bytes.
     pub log_since_checkpoint: u64,
@@ -254,6 +236,5 @@ pub struct PoolStats {
     pub repaired_blocks: u64,
     /// Writes that were applied with damaged payload.
     pub torn_applied: u64,
-    /// Replicas that are suspect.
     pub suspects: u64,
 }

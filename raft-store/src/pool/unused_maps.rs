@@ -41,22 +41,22 @@ impl UnusedMaps {
     }
 
     pub fn all(&self) -> Vec<Rc<Map>> {
-        self.0.borrow().iter().map(|it| it.map.clone()).collect()
+        self.0.borrow().iter().map(|unused| unused.map.clone()).collect()
     }
 
     /// Whether a checkpoint would free one.
     pub fn can_be_freed(&self) -> bool {
-        self.0.borrow().iter().any(|it| !it.map.is_pinned())
+        self.0.borrow().iter().any(|unused| !unused.map.is_pinned())
     }
 
     /// Whether a checkpoint would free the payload of a whole map.
     pub fn hold_space(&self) -> bool {
-        self.0.borrow().iter().any(|it| it.owns == Owns::All && !it.map.is_pinned())
+        self.0.borrow().iter().any(|unused| unused.owns == Owns::All && !unused.map.is_pinned())
     }
 
     fn take_unpinned(&self) -> Option<Unused> {
         let mut all = self.0.borrow_mut();
-        let first = all.iter().position(|it| !it.map.is_pinned())?;
+        let first = all.iter().position(|unused| !unused.map.is_pinned())?;
         Some(all.remove(first))
     }
 }

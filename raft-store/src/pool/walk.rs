@@ -77,7 +77,11 @@ impl<'a> Walk<'a> {
         place: Place,
         crcs: &[u32],
     ) -> Result<(Payload, BadBlocks), ReadError> {
-        match self.copy(place, crcs.len()).await.filter(|it| bad_blocks(it, crcs).is_empty()) {
+        match self
+            .copy(place, crcs.len())
+            .await
+            .filter(|payload| bad_blocks(payload, crcs).is_empty())
+        {
             Some(payload) => Ok((payload, Vec::new())),
             None => replica.read_payload(place, crcs).await,
         }

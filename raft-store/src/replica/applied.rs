@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::TermHistory;
 use crate::types::{LogId, StoredMembership};
 
-/// Returns the state of the layer above.
 pub(crate) type StateSource = Rc<dyn Fn() -> Bytes>;
 
 /// The point in the log that the map and the state of the layer above reflect.
@@ -45,12 +44,10 @@ impl Applied {
         }
     }
 
-    /// The last applied entry.
     pub fn id(&self) -> Option<LogId> {
         self.id.get()
     }
 
-    /// The highest sequence applied so far.
     pub fn sequence(&self) -> Sequence {
         self.sequence.get()
     }
@@ -65,7 +62,6 @@ impl Applied {
         self.written.set(self.written.get() + blocks);
     }
 
-    /// The last applied membership.
     pub fn membership(&self) -> StoredMembership {
         self.membership.borrow().clone()
     }
@@ -120,7 +116,6 @@ impl Applied {
         self.excerpt.replace(None);
     }
 
-    /// Notes the membership of the entry that is being applied.
     pub fn note_membership(&self, membership: StoredMembership) {
         self.membership.replace(membership);
     }

@@ -62,7 +62,7 @@ impl ReplicaInner {
     /// Trims the replica's own blocks, and those that a resync in place has yet to bring.
     pub(super) fn unmap(&self, sequence: Sequence, start: u64, count: u64) {
         let waits = self.map().trim(sequence, start, count);
-        if let Some(resync) = self.resync.current().filter(|it| it.in_place().is_some()) {
+        if let Some(resync) = self.resync.current().filter(|resync| resync.in_place().is_some()) {
             let end = start.saturating_add(count);
             resync.note_trim(sequence, start, end);
         }
@@ -121,7 +121,7 @@ impl ReplicaInner {
         let (mut next_turn, mut turn) = (pin!(shared.merge_turns.lock()), None);
         // A damaged resync map can't be merged, and holds its memory until the resync ends. Stop
         // waiting, so that the resync's caller sees the damage.
-        let is_broken = || self.resync.current().is_some_and(|it| it.is_damaged());
+        let is_broken = || self.resync.current().is_some_and(|resync| resync.is_damaged());
         while self.alive().is_ok() && (turn.is_none() || shared.delta_is_full()) && !is_broken() {
             let mut failure = shared.failure.clone();
             let merged = shared.merged.notified();

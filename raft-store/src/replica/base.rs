@@ -53,11 +53,11 @@ impl Shared {
     /// The replica here that has `base`. A replaced replica and its successor may both have it.
     pub(crate) fn holder_of(&self, base: &Base) -> Option<Rc<ReplicaInner>> {
         let replicas = self.replicas.borrow();
-        let own = replicas.values().filter(|it| it.descriptor.volume == base.volume);
-        let holders = own.filter(|it| it.snapshot_at(base.snapshot).is_some());
+        let own = replicas.values().filter(|replica| replica.descriptor.volume == base.volume);
+        let holders = own.filter(|holder| holder.snapshot_at(base.snapshot).is_some());
         // The group of a diverged replica may have cut the snapshot again, at another entry.
-        let holders = holders.filter(|it| self.salvages || !it.health.has_diverged());
-        holders.max_by_key(|it| it.has_whole(base.snapshot)).cloned()
+        let holders = holders.filter(|holder| self.salvages || !holder.health.has_diverged());
+        holders.max_by_key(|holder| holder.has_whole(base.snapshot)).cloned()
     }
 }
 
@@ -90,7 +90,7 @@ impl ReplicaInner {
     /// The base, and the replica that has it.
     pub(crate) fn base(&self) -> Option<(Base, Rc<ReplicaInner>)> {
         let base = self.descriptor.base?;
-        let last = self.inherited.last_holder().filter(|it| it.has_whole(base.snapshot));
+        let last = self.inherited.last_holder().filter(|holder| holder.has_whole(base.snapshot));
         let holder = last.or_else(|| self.shared.holder_of(&base))?;
         self.inherited.note_holder(&holder);
         Some((base, holder))
@@ -112,8 +112,8 @@ impl ReplicaInner {
     }
 
     fn finds_base(&self) -> bool {
-        let is_whole = |(base, it): (Base, Rc<Self>)| {
-            it.has_whole(base.snapshot) && it.has_base_at(it.snapshot_at(base.snapshot))
+        let is_whole = |(base, holder): (Base, Rc<Self>)| {
+            holder.has_whole(base.snapshot) && holder.has_base_at(holder.snapshot_at(base.snapshot))
         };
         self.base().is_some_and(is_whole) || self.takes_base_for_empty()
     }
@@ -181,7 +181,7 @@ impl ReplicaInner {
         let ranges =
             if start < end { start / RANGE_BLOCKS..end.div_ceil(RANGE_BLOCKS) } else { 0..0 };
         let parts =
-            ranges.map(|it| (start.max(it * RANGE_BLOCKS), end.min((it + 1) * RANGE_BLOCKS)));
+            ranges.map(|nth| (start.max(nth * RANGE_BLOCKS), end.min((nth + 1) * RANGE_BLOCKS)));
         parts.filter(|(start, _)| self.base_may_have(None, *start)).collect()
     }
 

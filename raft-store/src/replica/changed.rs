@@ -37,9 +37,6 @@ pub struct Changed {
 
 impl Changed {
     /// The answer for the first of `blocks`, and at least one of them.
-    ///
-    /// # Errors
-    /// [`ReadError::NoSnapshot`], or the pool's.
     pub async fn page(
         self,
         replica: &Replica,
@@ -85,7 +82,9 @@ impl Changed {
         let lost = lost.filter(|_| !is_planted(replica, PlantedBug::LostIsUnchanged));
         let of_base = match self.since {
             None => Some(blocks.start),
-            Some(since) => hidden_after(replica, since, blocks.clone()).first().map(|it| it.start),
+            Some(since) => {
+                hidden_after(replica, since, blocks.clone()).first().map(|run| run.start)
+            }
         };
         let of_base = of_base.and_then(|from| next_in_base(replica, Some(at), from));
         [own, lost, of_base].into_iter().flatten().min().filter(|start| *start < blocks.end)
@@ -145,7 +144,7 @@ impl Changed {
         let (map, losses) = (replica.map(), replica.losses.times());
         replica.knows_at(Some(at), range.start, range.end())?;
         let sequences =
-            map.sequences(Some(at), range).await.map_err(|it| replica.map_error(&it))?;
+            map.sequences(Some(at), range).await.map_err(|error| replica.map_error(&error))?;
         // Last, because this checks that the snapshot is still there.
         let runs = replica.runs(ReadTarget::Snapshot(self.snapshot), range).await?;
         if replica.losses.times() != losses || !Rc::ptr_eq(&map, &replica.map()) {
@@ -160,7 +159,7 @@ impl Changed {
                     RunContent::Inherited => false,
                     RunContent::Data { .. } => is_newer,
                     RunContent::Hole => {
-                        lists_holes && (is_newer || hidden.iter().any(|it| it.contains(&block)))
+                        lists_holes && (is_newer || hidden.iter().any(|run| run.contains(&block)))
                     }
                 };
                 if is_changed {

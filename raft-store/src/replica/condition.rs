@@ -18,7 +18,6 @@ use crate::types::LogId;
 /// A replica's most serious problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Nothing is wrong.
     Whole,
     /// A resync in place has made some blocks newer than what is applied.
     PartlyResynced,

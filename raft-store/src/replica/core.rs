@@ -26,18 +26,14 @@ use crate::replica::read_ahead::Reader;
 use crate::replica::unloaded::Unloaded;
 use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
 
-/// The extent map of a replica.
 pub(crate) type Map = ExtentMap<MapIo>;
 
 /// State shared by all handles of a replica. Each part changes only by its own methods. No borrow
 /// is ever held across an await, and [`Self::check`] asserts that the parts agree.
 pub(crate) struct ReplicaInner {
     // Fixed at creation.
-    /// The state of the pool that holds this replica.
     pub shared: Rc<Shared>,
-    /// The replica's identity, fixed at creation.
     pub descriptor: ReplicaDescriptor,
-    /// The slot that holds the second copy of the vote.
     pub vote_slot: SlotNumber,
 
     // The log. Changed in `log/append.rs`.
@@ -75,7 +71,6 @@ pub(crate) struct ReplicaInner {
 }
 
 impl ReplicaInner {
-    /// An empty replica.
     pub fn empty(shared: Rc<Shared>, descriptor: ReplicaDescriptor, vote_slot: SlotNumber) -> Self {
         let map = ExtentMap::new(shared.map_io.clone(), &shared.pages);
         Self::with_map(shared, descriptor, vote_slot, map)

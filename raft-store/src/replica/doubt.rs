@@ -163,7 +163,6 @@ impl Replica {
         in_log.last().unwrap_or_else(|| self.membership().membership().clone())
     }
 
-    /// Whether the replica votes in [`Replica::last_membership`].
     pub fn is_voter(&self) -> bool {
         self.last_membership().voter_ids().any(|id| id == self.id().0)
     }

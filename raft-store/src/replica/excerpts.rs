@@ -17,7 +17,6 @@ use crate::replica::core::ReplicaInner;
 /// It takes a change of keys between two interrupted resyncs to add one. The oldest goes first.
 const OFFERED_EXCERPTS_MAX: usize = 16;
 
-/// An excerpt that a replica keeps.
 pub struct Excerpt {
     /// As the layer above encoded it.
     pub bytes: Bytes,
@@ -46,26 +45,29 @@ impl Excerpts {
     /// Restores what a checkpoint kept.
     pub fn recall(&self, saved: &[ExcerptV1]) {
         // A slice would keep the checkpoint's whole body in memory.
-        let copy = |it: &ExcerptV1| ExcerptV1 { bytes: it.bytes.to_vec().into(), ..it.clone() };
+        let copy = |excerpt: &ExcerptV1| ExcerptV1 {
+            bytes: excerpt.bytes.to_vec().into(),
+            ..excerpt.clone()
+        };
         self.0.replace(saved.iter().map(copy).collect());
     }
 
     /// Keeps `bytes` while the base at `cut` is held.
     pub fn keep_for_base(&self, bytes: &Bytes, cut: Sequence) {
-        self.change(bytes, |it| it.cuts.push(cut.0));
+        self.change(bytes, |excerpt| excerpt.cuts.push(cut.0));
     }
 
     /// Keeps `bytes` until `upto` is applied.
     pub fn keep_for_offer(&self, bytes: &Bytes, upto: Sequence) {
-        self.change(bytes, |it| it.offered = it.offered.max(upto.0));
+        self.change(bytes, |excerpt| excerpt.offered = excerpt.offered.max(upto.0));
         let mut all = self.0.borrow_mut();
-        let offers = all.iter_mut().rev().filter(|it| it.offered > 0);
-        offers.skip(OFFERED_EXCERPTS_MAX).for_each(|it| it.offered = 0);
+        let offers = all.iter_mut().rev().filter(|excerpt| excerpt.offered > 0);
+        offers.skip(OFFERED_EXCERPTS_MAX).for_each(|excerpt| excerpt.offered = 0);
     }
 
     fn change(&self, bytes: &Bytes, change: impl FnOnce(&mut ExcerptV1)) {
         let mut all = self.0.borrow_mut();
-        let known = all.extract_if(.., |it| it.bytes == *bytes).next();
+        let known = all.extract_if(.., |excerpt| excerpt.bytes == *bytes).next();
         let new = || ExcerptV1 { bytes: bytes.clone(), ..ExcerptV1::default() };
         let mut excerpt = known.unwrap_or_else(new);
         change(&mut excerpt);
@@ -76,12 +78,12 @@ impl Excerpts {
 /// The excerpts that `replica` still needs. Forgets the others.
 pub(crate) fn needed(replica: &ReplicaInner) -> Vec<ExcerptV1> {
     let (mut all, held) = (replica.excerpts.0.borrow_mut(), replica.snapshots.held());
-    all.retain_mut(|it| {
-        it.cuts.retain(|cut| held.values().any(|at| at.0 == *cut));
-        if it.offered <= replica.applied.sequence().0 {
-            it.offered = 0;
+    all.retain_mut(|excerpt| {
+        excerpt.cuts.retain(|cut| held.values().any(|at| at.0 == *cut));
+        if excerpt.offered <= replica.applied.sequence().0 {
+            excerpt.offered = 0;
         }
-        it.offered > 0 || !it.cuts.is_empty()
+        excerpt.offered > 0 || !excerpt.cuts.is_empty()
     });
     all.clone()
 }

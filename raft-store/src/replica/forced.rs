@@ -59,7 +59,8 @@ impl Replica {
         let (log, mut end) = (self.inner.log(), self.applied());
         let mut before = end;
         for entry in log.range(self.inner.progress(), u64::MAX).map(|slot| &slot.entry) {
-            let begins_term = before.is_some_and(|it| it.leader_id != entry.log_id.leader_id);
+            let begins_term =
+                before.is_some_and(|before| before.leader_id != entry.log_id.leader_id);
             if !(begins_term && matches!(entry.payload, EntryPayload::Membership(_))) {
                 end = Some(entry.log_id);
             }

@@ -67,7 +67,7 @@ impl HealthState {
     }
 
     pub fn is_outvoted_in(&self, blocks: impl std::ops::RangeBounds<u64>) -> bool {
-        self.outvoted.borrow().iter().any(|it| blocks.contains(it))
+        self.outvoted.borrow().iter().any(|block| blocks.contains(block))
     }
 
     pub fn is_suspect(&self) -> bool {
@@ -120,7 +120,6 @@ impl HealthState {
         }
     }
 
-    /// Sets where a suspect's log ended.
     pub fn set_end(&self, known: Option<LogId>) {
         if let Health::Suspect { end, .. } = &mut *self.now.borrow_mut() {
             *end = known;

@@ -18,7 +18,6 @@ use crate::replica::{Replica, Snapshots};
 
 /// A deleted snapshot that stays for clones on its pool.
 pub struct HeldBase {
-    /// The replica that has it.
     pub holder: Replica,
     pub snapshot: SnapshotId,
     /// The replicas that read through to it, also by way of another clone.
@@ -28,12 +27,13 @@ pub struct HeldBase {
 }
 
 impl HeldBase {
-    /// The bases that `holder` holds.
     pub fn all_in(holder: &Replica) -> Vec<Self> {
         let inner = &holder.inner;
         let base = |&snapshot: &SnapshotId| {
             let mut clones = clones_of(inner);
-            clones.retain(|it| it.descriptor.base.is_some_and(|base| base.snapshot == snapshot));
+            clones.retain(|clone| {
+                clone.descriptor.base.is_some_and(|base| base.snapshot == snapshot)
+            });
             let mut nth = 0;
             while let Some(clone) = clones.get(nth) {
                 clones.extend(clones_of(clone));
@@ -65,8 +65,8 @@ impl HeldBase {
 /// The replicas on its pool that read through to a snapshot of `holder`'s volume.
 fn clones_of(holder: &ReplicaInner) -> Vec<Rc<ReplicaInner>> {
     let volume = holder.descriptor.volume;
-    let rests = |it: &&Rc<ReplicaInner>| {
-        it.descriptor.base.is_some_and(|base| base.volume == volume) && it.needs_base()
+    let rests = |clone: &&Rc<ReplicaInner>| {
+        clone.descriptor.base.is_some_and(|base| base.volume == volume) && clone.needs_base()
     };
     holder.shared.replicas.borrow().values().filter(rests).cloned().collect()
 }
@@ -80,7 +80,7 @@ fn needed(holder: &ReplicaInner) -> BTreeSet<SnapshotId> {
     {
         return BTreeSet::new();
     }
-    clones_of(holder).iter().filter_map(|it| Some(it.descriptor.base?.snapshot)).collect()
+    clones_of(holder).iter().filter_map(|clone| Some(clone.descriptor.base?.snapshot)).collect()
 }
 
 /// Holds those of the deleted snapshots that a clone needs. Call it before they lose their names.
@@ -117,7 +117,7 @@ pub(super) fn has_lost_more_than(holder: &ReplicaInner, offered: &Snapshots) -> 
 /// Frees the held bases that no clone needs any more. Call it only once all replicas are loaded.
 pub(crate) fn release_unneeded(shared: &Shared) {
     let replicas = shared.replicas.borrow();
-    for holder in replicas.values().filter(|it| !it.snapshots.held().is_empty()) {
+    for holder in replicas.values().filter(|replica| !replica.snapshots.held().is_empty()) {
         let needed = needed(holder);
         release(holder, |id| !needed.contains(&id));
     }

@@ -39,7 +39,6 @@ pub struct HiddenV1 {
 }
 
 impl Hidden {
-    /// Whether nothing is hidden.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -50,10 +49,10 @@ impl Hidden {
         runs.map(|(Range { start, end }, at)| HiddenV1 { start, end, sequence: at.0 }).collect()
     }
 
-    /// The reverse of [`Self::encode`].
     pub fn decode(runs: &[HiddenV1]) -> Self {
         let mut hidden = BlockRuns::default();
-        runs.iter().for_each(|it| hidden.add(it.start..it.end, Sequence(it.sequence), Ord::min));
+        runs.iter()
+            .for_each(|run| hidden.add(run.start..run.end, Sequence(run.sequence), Ord::min));
         Self(hidden)
     }
 
@@ -81,7 +80,6 @@ impl Hidden {
         });
     }
 
-    /// Adds a peer's list.
     pub(crate) fn add_all(&mut self, other: &Self) {
         other.0.iter().for_each(|(blocks, sequence)| self.0.add(blocks, sequence, Ord::min));
     }

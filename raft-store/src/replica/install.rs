@@ -23,7 +23,6 @@ use crate::stream::{RecordKind, SpaceClass, StreamPosition};
 const DRAIN_BLOCKS: usize = 4096;
 
 impl ReplicaInner {
-    /// Whether the encoded install fits in one record.
     pub fn fits_record(&self, encoded: &[u8]) -> bool {
         encoded.len()
             <= self.shared.streams.env().knob(Knob::InstallRecordBytes, TRANSFER_BYTES_MAX)

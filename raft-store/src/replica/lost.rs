@@ -38,7 +38,6 @@ const ALL: Range<u64> = 0..u64::MAX;
 /// more, they stay lost.
 const LOST_TRIM_BLOCKS_MAX: u64 = 1 << 16;
 
-/// What a replica's map has lost.
 #[derive(Default)]
 pub(crate) struct Losses {
     blocks: RefCell<LostBlocks>,
@@ -110,9 +109,6 @@ impl Replica {
     }
 
     /// Checks that the snapshot at `at` has lost none of `blocks`.
-    ///
-    /// # Errors
-    /// [`ReadError::MapLost`], or as [`Self::read`].
     pub async fn check_snapshot_map(
         &self,
         at: Sequence,
@@ -362,7 +358,8 @@ pub(crate) async fn load_map(
             empty(unread.errors)
         }
         Ok((map, unread)) => {
-            let failed = unread.errors.iter().find(|it| matches!(it, MapError::ReadPage { .. }));
+            let failed =
+                unread.errors.iter().find(|error| matches!(error, MapError::ReadPage { .. }));
             if let (Some(error), OnIoError::Wait) = (failed, on_error) {
                 tracing::error!(%replica, %error, "cannot load the extent map: the replica waits");
                 return None;

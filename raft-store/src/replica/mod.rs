@@ -101,12 +101,10 @@ impl Replica {
         self.inner.descriptor.replica
     }
 
-    /// The group that the replica belongs to.
     pub fn group_id(&self) -> GroupId {
         self.inner.descriptor.group_id
     }
 
-    /// The descriptor that the replica was created with.
     pub fn descriptor(&self) -> ReplicaDescriptor {
         self.inner.descriptor.clone()
     }
@@ -192,7 +190,6 @@ impl Replica {
         self.inner.resync.note_out_of_space(self.inner.progress());
     }
 
-    /// openraft's log storage of this replica.
     pub fn log(&self) -> Log {
         Log::new(self.clone())
     }
@@ -308,7 +305,6 @@ impl Replica {
         blocks.sum::<u64>() * BLOCK_SIZE_U64
     }
 
-    /// The last entry applied.
     pub fn applied(&self) -> Option<LogId> {
         self.inner.applied.id()
     }
@@ -318,7 +314,6 @@ impl Replica {
         self.inner.applied.sequence()
     }
 
-    /// The last membership applied.
     pub fn membership(&self) -> StoredMembership {
         self.inner.applied.membership()
     }
@@ -359,9 +354,6 @@ impl Replica {
 
     /// Reads exactly the block version `wanted`, for a peer that is repairing its copy. Returns
     /// `None` if this replica does not have that version.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn read_record(&self, wanted: DamagedBlock) -> Result<Option<Payload>, ReadError> {
         self.inner.read_record(wanted).await
     }
@@ -380,9 +372,6 @@ impl Replica {
     }
 
     /// Runs of allocated (true) and unallocated blocks that cover `range`.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn allocation(&self, range: BlockRange) -> Result<Vec<(bool, u32)>, ReadError> {
         self.inner.check_readable()?;
         self.inner.allocation(ReadTarget::Head, range).await
@@ -390,9 +379,6 @@ impl Replica {
 
     /// How many blocks of `range` an overwrite or a trim would free: those that this volume has
     /// written and no snapshot holds.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn reclaimable(&self, range: BlockRange) -> Result<u64, ReadError> {
         self.inner.check_readable()?;
         let (runs, map) = (self.inner.lookup(None, range).await?, self.inner.map());
@@ -405,9 +391,6 @@ impl Replica {
 
     /// The payload blocks of all versions in the map. At a quiet point, these are the replica's
     /// live blocks. Reads every page.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub(crate) async fn held_blocks(&self) -> Result<u64, ReadError> {
         let (map, mut from, mut blocks) = (self.inner.map(), 0, 0);
         let failed = |error| self.inner.map_error(&error);

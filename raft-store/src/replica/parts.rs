@@ -35,7 +35,6 @@ impl Records {
         self.last_op.set(op);
     }
 
-    /// The last entry that is durable here.
     pub fn durable(&self) -> Option<LogId> {
         self.durable.get()
     }
@@ -136,7 +135,6 @@ impl Inherited {
         Rc::make_mut(&mut self.hidden.borrow_mut()).add(blocks, sequence, snapshots);
     }
 
-    /// Adds what a peer hides.
     pub fn hide_all(&self, hidden: &Hidden) {
         Rc::make_mut(&mut self.hidden.borrow_mut()).add_all(hidden);
     }
@@ -319,7 +317,6 @@ impl IncomingResync {
         self.in_place_upto.set(None);
     }
 
-    /// Whether the group has all its copies without this replica.
     pub fn is_optional(&self) -> bool {
         self.is_optional.get()
     }

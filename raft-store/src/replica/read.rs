@@ -23,7 +23,6 @@ use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart, Source};
 /// The indexes, within a payload, of the blocks that are unreadable or fail their checksum.
 pub(crate) type BadBlocks = Vec<usize>;
 
-/// What is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadTarget {
     /// The newest versions.
@@ -52,7 +51,7 @@ impl ReplicaInner {
             runs.into_iter().partition(|run| run.what == RunContent::Inherited);
         let own = join_all(own.into_iter().map(|run| self.read_run(run)));
         let inherited =
-            inherited.iter().map(|it| self.read_base(BlockRange::new(it.start, it.count)));
+            inherited.iter().map(|run| self.read_base(BlockRange::new(run.start, run.count)));
         let (own, inherited) = join(own, join_all(inherited)).await;
         let (mut own, mut inherited) = (own.into_iter(), inherited.into_iter());
         let mut parts = Vec::with_capacity(order.len());
@@ -199,7 +198,6 @@ impl ReplicaInner {
         }
     }
 
-    /// Fails if the replica is partly resynced.
     pub(crate) fn check_readable(&self) -> Result<(), ReadError> {
         match self.is_partly_resynced() {
             true => Err(ReadError::PartlyResynced(self.descriptor.replica)),

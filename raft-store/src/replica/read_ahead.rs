@@ -27,7 +27,6 @@ const READ_AHEAD_BLOCKS_MAX: u32 = 256;
 /// Disk reads of one window of read-ahead: a quarter of the ring, so that writes find space there.
 const READ_AHEAD_RUNS_MAX: usize = 64;
 
-/// A replica's reads, as far as read-ahead needs to know them.
 #[derive(Default)]
 pub(super) struct Reader {
     in_flight: Cell<u32>,
@@ -51,10 +50,13 @@ struct Streak {
 impl Streak {
     fn after(before: Option<Self>, target: ReadTarget, range: BlockRange) -> Self {
         let next = range.end();
-        match before.filter(|it| it.target == target && it.next == range.start) {
-            Some(it) => {
-                Self { target, reads: it.reads.saturating_add(1), next, until: it.until.max(next) }
-            }
+        match before.filter(|streak| streak.target == target && streak.next == range.start) {
+            Some(streak) => Self {
+                target,
+                reads: streak.reads.saturating_add(1),
+                next,
+                until: streak.until.max(next),
+            },
             None => Self { target, reads: 1, next, until: next },
         }
     }
@@ -79,7 +81,10 @@ impl ReplicaInner {
     ) -> Counted<'_> {
         let reader = &self.reader;
         let in_flight = Counted::among(&reader.in_flight);
-        if reader.window.get().is_some_and(|it| it.start <= range.start && range.end() <= it.end())
+        if reader
+            .window
+            .get()
+            .is_some_and(|window| window.start <= range.start && range.end() <= window.end())
         {
             reader.arrived.notified().await;
         }

@@ -65,7 +65,6 @@ impl LogPointV1 {
     }
 }
 
-/// Body of `Vote`, and of a vote slot.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct VoteV1 {
     #[prost(uint64, tag = "1")]
@@ -153,15 +152,14 @@ pub struct SnapshotV1 {
 }
 
 impl SnapshotV1 {
-    /// The encoded form of `snapshots`.
     pub fn list(snapshots: &Snapshots) -> Vec<Self> {
         snapshots.iter().map(|(id, at)| Self { id: id.as_bytes().into(), sequence: at.0 }).collect()
     }
 
     /// The reverse of [`Self::list`]; `None` if an id is not 16 bytes.
     pub fn snapshots(list: &[Self]) -> Option<Snapshots> {
-        let id = |it: &Self| it.id[..].try_into().ok().map(SnapshotId::from_bytes);
-        list.iter().map(|it| Some((id(it)?, Sequence(it.sequence)))).collect()
+        let id = |snapshot: &Self| snapshot.id[..].try_into().ok().map(SnapshotId::from_bytes);
+        list.iter().map(|snapshot| Some((id(snapshot)?, Sequence(snapshot.sequence)))).collect()
     }
 }
 
@@ -229,7 +227,7 @@ impl MovedEntryV1 {
     pub fn writes(&self) -> Vec<(u64, usize)> {
         match self.joined.is_empty() {
             true => vec![(self.block, self.crcs.len())],
-            false => self.joined.iter().map(|it| (it.start, it.count as usize)).collect(),
+            false => self.joined.iter().map(|range| (range.start, range.count as usize)).collect(),
         }
     }
 }
@@ -240,7 +238,6 @@ pub(crate) struct MovedV1 {
     /// Always [`ONLY_BRANCH`].
     #[prost(uint32, tag = "1")]
     pub branch: u32,
-    /// The first block.
     #[prost(uint64, tag = "2")]
     pub block: u64,
     #[prost(uint64, tag = "3")]
@@ -283,7 +280,6 @@ pub(crate) struct InstallV1 {
 pub(crate) struct MembershipV1 {
     #[prost(message, optional, tag = "1")]
     pub set_by: Option<LogIdV1>,
-    /// As [`crate::entry::encode_membership`].
     #[prost(bytes = "bytes", tag = "2")]
     pub membership: Bytes,
 }

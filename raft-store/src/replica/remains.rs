@@ -34,7 +34,6 @@ impl Remains {
         read.map_or_default(|(payload, _bad)| payload)
     }
 
-    /// Whether no block has been found.
     pub fn is_empty(&self) -> bool {
         self.blocks.iter().all(Option::is_none)
     }

@@ -140,8 +140,9 @@ impl Resync {
         if records.is_empty() {
             return inner.alive().map_err(Into::into);
         }
-        let first = records.iter().map(|it| it.start).min().unwrap_or(0);
-        let supplied = first..records.iter().map(|it| it.start + it.count).max().unwrap_or(0);
+        let first = records.iter().map(|record| record.start).min().unwrap_or(0);
+        let supplied =
+            first..records.iter().map(|record| record.start + record.count).max().unwrap_or(0);
         let mut end = None;
         for record in records {
             inner.alive()?;

@@ -45,7 +45,6 @@ pub enum Work {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
     pub range: BlockRange,
-    /// What they need.
     pub work: Work,
 }
 
@@ -103,7 +102,7 @@ fn next_no_longer_inherited(replica: &ReplicaInner, from: u64, since: Sequence) 
     let start = match replica.base_blocks() {
         0 => from,
         end => {
-            replica.inherited.hidden().within(from.min(end)..end).find(|it| it.1 > since)?.0.start
+            replica.inherited.hidden().within(from.min(end)..end).find(|run| run.1 > since)?.0.start
         }
     };
     next_in_base(replica, Some(since), start)
@@ -115,7 +114,9 @@ pub(super) fn next_in_base(replica: &ReplicaInner, at: Option<Sequence>, from: u
     if from >= end {
         return None;
     }
-    let found = replica.base().and_then(|(base, it)| Some((it.snapshot_at(base.snapshot)?, it)));
+    let found = replica
+        .base()
+        .and_then(|(base, holder)| Some((holder.snapshot_at(base.snapshot)?, holder)));
     let Some((cut, holder)) = found else { return Some(from) };
     let own = next_changed(&holder, from, Sequence(0));
     own.into_iter().chain(next_in_base(&holder, Some(cut), from)).min().filter(|next| *next < end)
@@ -132,7 +133,7 @@ fn push(pieces: &mut Vec<Piece>, start: u64, count: u32, work: Work) {
 async fn inherited(replica: &ReplicaInner, window: BlockRange) -> Result<Vec<Piece>, ReadError> {
     let (runs, mut pieces) = (replica.lookup(None, window).await?, Vec::new());
     for Run { mut start, count, .. } in
-        runs.into_iter().filter(|it| it.what == RunContent::Inherited)
+        runs.into_iter().filter(|run| run.what == RunContent::Inherited)
     {
         for (is_data, count) in replica.base_allocation(BlockRange::new(start, count)).await? {
             if is_data {
@@ -152,7 +153,7 @@ async fn written_upto(
     let mut pieces = Vec::new();
     for Run { start, what, .. } in replica.lookup(None, window).await? {
         let RunContent::Data { versions, .. } = what else { continue };
-        for (block, _) in (start..).zip(versions).filter(|(_, it)| it.sequence <= upto) {
+        for (block, _) in (start..).zip(versions).filter(|(_, version)| version.sequence <= upto) {
             push(&mut pieces, block, 1, Work::Write);
         }
     }
@@ -178,12 +179,13 @@ async fn changed_since(
         match what {
             RunContent::Inherited => {}
             RunContent::Hole => {
-                doubtful.extend((start..start + u64::from(count)).map(|it| (it, None)))
+                doubtful.extend((start..start + u64::from(count)).map(|block| (block, None)))
             }
             RunContent::Data { versions, .. } => {
                 let changed = (start..).zip(versions);
-                let changed = changed.filter(|(_, it)| since < it.sequence && it.sequence <= upto);
-                doubtful.extend(changed.map(|(block, it)| (block, Some(it.crc))));
+                let changed = changed
+                    .filter(|(_, version)| since < version.sequence && version.sequence <= upto);
+                doubtful.extend(changed.map(|(block, version)| (block, Some(version.crc))));
             }
         }
     }
@@ -218,7 +220,9 @@ async fn checksums(
     for Run { start, count, what } in replica.runs(ReadTarget::Snapshot(snapshot), range).await? {
         match what {
             RunContent::Hole => all.resize(all.len() + count as usize, None),
-            RunContent::Data { versions, .. } => all.extend(versions.iter().map(|it| Some(it.crc))),
+            RunContent::Data { versions, .. } => {
+                all.extend(versions.iter().map(|version| Some(version.crc)))
+            }
             RunContent::Inherited => {
                 let missing = ReadError::BaseMissing(replica.descriptor.replica);
                 let (base, holder) = replica.base().ok_or(missing)?;

@@ -10,12 +10,10 @@ use ballast_extent_map::{Loss, MapError, Run, RunContent};
 
 use crate::replica::{ReadContent, Replica, Source};
 
-/// The outcome of salvaging a run of blocks.
 #[derive(Clone, Debug)]
 pub struct Salvaged {
     /// Their content; `None` if unknown or damaged.
     pub content: Option<ReadContent>,
-    /// Number of blocks.
     pub count: u32,
     /// Why the content is missing or, if present, why it may be stale.
     pub problem: Option<String>,
@@ -24,7 +22,6 @@ pub struct Salvaged {
 }
 
 impl Salvaged {
-    /// So many blocks that are missing.
     pub fn lost(count: u32, problem: &str) -> Self {
         Self { content: None, count, problem: Some(problem.to_owned()), source: None }
     }

@@ -18,7 +18,6 @@ use crate::replica::shelved::ShelfV1;
 use crate::replica::{HiddenV1, TermHistory};
 use crate::types::{Entry, EntryPayload, LogId};
 
-/// All replicas of a pool.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PoolV1 {
     #[prost(message, repeated, tag = "1")]
@@ -54,7 +53,6 @@ pub(crate) struct ErasureV1 {
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LeaksV1 {}
 
-/// One replica as at the freeze.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ReplicaV1 {
     #[prost(message, optional, tag = "1")]
@@ -143,7 +141,6 @@ pub(crate) struct ReplicaV1 {
     pub excerpts: Vec<ExcerptV1>,
 }
 
-/// A run of blocks, and their [`Loss`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LostV1 {
     #[prost(uint64, tag = "1")]
@@ -176,7 +173,7 @@ impl ReplicaV1 {
         if self.map_lost && lost.is_empty() {
             let blocks =
                 if self.lost_end == 0 { 0..u64::MAX } else { self.lost_from..self.lost_end };
-            let before = Some(Sequence(self.lost_before)).filter(|it| it.0 > 0);
+            let before = Some(Sequence(self.lost_before)).filter(|before| before.0 > 0);
             // The range may cover whole pages, so what the map shows is worth salvaging.
             let (upto, is_recent) = (self.newest_in_map(), before.is_none());
             lost.add(blocks, Loss { upto, before, is_recent, has_true_ends: false });
@@ -191,7 +188,6 @@ impl ReplicaV1 {
         self.set_lost(&earlier.lost());
     }
 
-    /// The reverse of [`Self::lost`].
     pub fn set_lost(&mut self, lost: &LostBlocks) {
         let Some(((first, _), (last, _))) = lost.runs().next().zip(lost.runs().next_back()) else {
             return;
@@ -204,7 +200,7 @@ impl ReplicaV1 {
                 start,
                 end,
                 upto: upto.0,
-                before: before.map(|it| it.0),
+                before: before.map(|before| before.0),
                 is_recent,
                 has_true_ends,
             };

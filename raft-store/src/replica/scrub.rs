@@ -54,10 +54,8 @@ pub struct Stretch {
     pub written: Vec<Written>,
 }
 
-/// The result of scrubbing a stretch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// The stretch and its contents.
     pub stretch: Stretch,
     /// Bytes read from the disk, map pages included.
     pub bytes: u64,
@@ -67,10 +65,8 @@ pub struct Scrubbed {
     pub renewed_pages: u64,
 }
 
-/// The result of scrubbing part of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubbedLog {
-    /// Bytes read.
     pub bytes: u64,
     /// Entries found damaged: [`Replica::damaged_entries`] names them.
     pub damaged: u64,
@@ -78,7 +74,6 @@ pub struct ScrubbedLog {
     pub next: Option<u64>,
 }
 
-/// Contiguous blocks on disk, with their checksums.
 struct Chunk {
     first: Place,
     crcs: Vec<u32>,
@@ -92,9 +87,6 @@ impl Replica {
 
     /// Lists the written blocks in `from..end`, or in a prefix of it: one call covers at most one
     /// map page. Reads no payload.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn written(&self, from: u64, end: u64) -> Result<Stretch, ReadError> {
         let (stretch, _) = self.inner.stretch(from, end).await?;
         Ok(stretch)
@@ -102,9 +94,6 @@ impl Replica {
 
     /// Like [`Self::written`], but also verifies on disk the blocks, their versions in snapshots,
     /// and their map pages. Each round of reads waits up to `patience` for host I/O to finish.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn scrub(
         &self,
         from: u64,
@@ -116,9 +105,6 @@ impl Replica {
 
     /// Verifies the payload of some retained log entries, from index `from` on, and marks the
     /// damaged ones.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn scrub_log(&self, from: u64, patience: Duration) -> Result<ScrubbedLog, ReadError> {
         self.inner.scrub_log(from, patience).await
     }

@@ -20,7 +20,6 @@ use crate::replica::core::{Map, ReplicaInner};
 /// stall a disk for seconds.
 const REREAD_PAUSE_SECONDS_MAX: u64 = 60;
 
-/// A [`Shelf`] in a checkpoint.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ShelfV1 {
     /// The first block of its range.
@@ -57,7 +56,6 @@ struct MoveV1 {
 }
 
 impl ShelfV1 {
-    /// All shelves of a map.
     pub fn list(map: &Map) -> Vec<Self> {
         let page = |ShelvedPage { at: PageAddress { offset, length }, crc, kind }| PageV1 {
             offset,
@@ -79,7 +77,6 @@ impl ShelfV1 {
         map.shelves().into_iter().map(saved).collect()
     }
 
-    /// The reverse of [`Self::list`].
     pub fn recall(&self, map: &Map) {
         let page = |&PageV1 { offset, length, crc, kind }| ShelvedPage {
             at: PageAddress { offset, length },

@@ -30,7 +30,6 @@ pub type Snapshots = BTreeMap<SnapshotId, Sequence>;
 pub struct SnapshotChange {
     /// New snapshots of what is applied.
     pub cut: Vec<SnapshotId>,
-    /// Snapshots that go.
     pub delete: Vec<SnapshotId>,
     /// The volume is deleted and only its snapshots stay: everything is trimmed, under this
     /// sequence.
@@ -43,7 +42,6 @@ impl Replica {
         self.inner.apply_snapshot_change(id, change);
     }
 
-    /// The snapshots that this replica has.
     pub fn snapshots(&self) -> Snapshots {
         Snapshots::clone(&self.inner.snapshots.all())
     }
@@ -54,9 +52,6 @@ impl Replica {
     }
 
     /// Reads `range` of a snapshot, checked. A snapshot never changes, so any replica may answer.
-    ///
-    /// # Errors
-    /// As [`Self::read`], and [`ReadError::NoSnapshot`].
     pub async fn read_snapshot(
         &self,
         id: SnapshotId,
@@ -67,10 +62,6 @@ impl Replica {
         self.inner.read(ReadTarget::Snapshot(id), range).await
     }
 
-    /// Like [`Self::allocation`], for a snapshot.
-    ///
-    /// # Errors
-    /// As [`Self::read_snapshot`].
     pub async fn snapshot_allocation(
         &self,
         id: SnapshotId,

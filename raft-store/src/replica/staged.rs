@@ -118,7 +118,6 @@ impl ResyncState {
         self.is_damaged.set(true);
     }
 
-    /// Whether the install record is appended.
     pub fn is_installed(&self) -> bool {
         self.is_installed.get()
     }

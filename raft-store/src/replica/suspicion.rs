@@ -48,7 +48,6 @@ impl SuspectV1 {
         }
     }
 
-    /// The reverse of [`Self::of`].
     pub fn health(self) -> Health {
         Health::Suspect {
             vote_lost: self.vote_lost,
@@ -166,7 +165,7 @@ impl Replica {
         let compares_ids = !history.ids.is_empty()
             && !self.inner.shared.streams.env().is_planted(PlantedBug::TermIdsIgnored);
         let fits = |committed, entry| self.inner.applied.terms().fits(committed, entry);
-        committed.is_some_and(|committed| entries.any(|it| !fits(committed, it)))
+        committed.is_some_and(|committed| entries.any(|entry| !fits(committed, entry)))
             || compares_ids && self.term_history().contradicts(history)
     }
 

@@ -46,7 +46,7 @@ impl TermHistory {
         if before.leader_id != id.leader_id {
             // An offer that was never installed may name entries that a recovery has lost since.
             self.edges.retain(|&index, &mut term| fit_one_log(log_id(term, index), id));
-            self.edges.extend([before, id].map(|it| (it.index, term_of(&it))));
+            self.edges.extend([before, id].map(|id| (id.index, term_of(&id))));
         }
     }
 
@@ -79,7 +79,7 @@ impl TermHistory {
     /// Whether one log can have `entry` together with this log up to its entry `last`.
     pub(crate) fn fits(&self, last: LogId, entry: LogId) -> bool {
         let before = self.edges.range(..=entry.index.min(last.index)).next_back();
-        let after = self.edges.range(entry.index..).next().filter(|it| *it.0 <= last.index);
+        let after = self.edges.range(entry.index..).next().filter(|edge| *edge.0 <= last.index);
         let neighbours = before.into_iter().chain(after).map(|(&index, &term)| log_id(term, index));
         neighbours.chain([last]).all(|own| fit_one_log(own, entry))
     }
@@ -88,7 +88,8 @@ impl TermHistory {
     /// `entry` at that index or later. Also true if the log has no later term than that.
     pub(crate) fn shows(&self, last: LogId, entry: LogId) -> bool {
         let term = term_of(&entry);
-        term >= term_of(&last) || self.edges.range(entry.index..).any(|(_, &it)| it == term)
+        term >= term_of(&last)
+            || self.edges.range(entry.index..).any(|(_, &edge_term)| edge_term == term)
     }
 
     /// Forgets the terms before `term`, which no member needs, except for the latest ones.
@@ -96,7 +97,7 @@ impl TermHistory {
         if self.edges.first_key_value().is_some_and(|(_, &oldest)| oldest < term)
             && let Some(&latest) = self.terms().iter().nth_back(TERMS_KEPT_MAX - 1)
         {
-            self.edges.retain(|_, it| *it >= term.min(latest));
+            self.edges.retain(|_, edge_term| *edge_term >= term.min(latest));
             self.keep_needed_ids(latest);
         }
     }
@@ -116,7 +117,7 @@ impl TermHistory {
     fn keep_needed_ids(&mut self, from: u64) {
         let (terms, with_id) = (self.terms(), Vec::from_iter(self.ids.keys().copied()));
         for &[term, next] in with_id.array_windows() {
-            if next <= from && !terms.iter().any(|it| (term..next).contains(it)) {
+            if next <= from && !terms.iter().any(|other| (term..next).contains(other)) {
                 self.ids.remove(&term);
             }
         }

@@ -116,7 +116,6 @@ impl Drop for Pin {
 }
 
 impl Replica {
-    /// Pins what is applied, for a resync of a peer.
     pub fn pin(&self) -> Pin {
         let (applied, sequence) = (self.applied(), self.applied_sequence());
         let map = self.inner.map();
@@ -144,9 +143,6 @@ impl Replica {
 
     /// The versions with a sequence above `since` that `pin` or one of its snapshots shows, from
     /// `from` on, at most about `max_bytes` of payload.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn diff(
         &self,
         pin: &Pin,
@@ -159,9 +155,6 @@ impl Replica {
 
     /// Like [`Self::diff`], but the `hopeless` blocks, which no replica can read, go as
     /// [`DiffChange::Damaged`]. One in an old snapshot would keep every new replica out for ever.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn diff_despite(
         &self,
         pin: &Pin,
@@ -192,9 +185,6 @@ impl Replica {
     }
 
     /// Like [`Self::diff`], but returns only trims. They are cheap and free space for the rest.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub async fn diff_holes(
         &self,
         pin: &Pin,
@@ -278,7 +268,8 @@ impl ReplicaInner {
         let (payload, bad): (Payload, _) = self.read_payload(first, &crcs).await?;
         let name =
             |&nth: &usize| DamagedBlock { block: start + nth as u64, sequence, crc: crcs[nth] };
-        let blocks: Vec<_> = bad.iter().map(name).filter(|it| !hopeless.contains(it)).collect();
+        let blocks: Vec<_> =
+            bad.iter().map(name).filter(|block| !hopeless.contains(block)).collect();
         if !blocks.is_empty() {
             return Err(ReadError::Damaged { replica: self.descriptor.replica, blocks });
         }

@@ -1,5 +1,3 @@
-//! Argument, result and error types of a replica.
-
 use std::rc::Rc;
 
 use ballast_block::{Payload, ReplicaId, Sequence, SnapshotId};
@@ -31,9 +29,7 @@ pub enum Health {
 /// A piece of a range that was read, in order; pieces cover the range without gaps.
 #[derive(Clone, Debug)]
 pub struct ReadPart {
-    /// Number of blocks.
     pub count: u32,
-    /// What they hold.
     pub content: ReadContent,
     /// The checksum of each block; none for a hole.
     pub crcs: Vec<u32>,
@@ -42,7 +38,6 @@ pub struct ReadPart {
 }
 
 impl ReadPart {
-    /// So many blocks of zeroes.
     pub fn hole(count: u32) -> Self {
         Self { count, content: ReadContent::Hole, crcs: Vec::new(), source: None }
     }
@@ -64,11 +59,10 @@ impl Source {
 
     /// The source of each block by itself.
     pub fn by_block(&self) -> impl Iterator<Item = Self> {
-        self.versions.chunks(1).map(|it| Self { replica: self.replica, versions: it.to_vec() })
+        self.versions.chunks(1).map(|one| Self { replica: self.replica, versions: one.to_vec() })
     }
 }
 
-/// What blocks hold.
 #[derive(Clone, Debug)]
 pub enum ReadContent {
     /// Never written or trimmed: zeroes.
@@ -87,7 +81,6 @@ pub struct DamagedBlock {
     pub crc: u32,
 }
 
-/// A read failed.
 #[derive(Clone, Debug, Error)]
 pub enum ReadError {
     /// Bytes on this disk are not what was written: fetch them from a peer, then
@@ -101,12 +94,7 @@ pub enum ReadError {
     },
     /// The disk returned an error that is not tied to a block.
     #[error("can't read {replica}: {problem}")]
-    Disk {
-        replica: ReplicaId,
-        /// The disk's error.
-        problem: String,
-    },
-    /// The replica was dropped.
+    Disk { replica: ReplicaId, problem: String },
     #[error("{0} was dropped")]
     Dropped(ReplicaId),
     /// The extent map has lost the mapping of these blocks; a peer must supply them.
@@ -126,17 +114,14 @@ pub enum ReadError {
         "the replica no longer has the changes since {since}, only those since {floor}: resync in full"
     )]
     DiffTooOld {
-        /// The requested sequence.
         since: Sequence,
         /// The oldest sequence that can be served.
         floor: Sequence,
     },
-    /// The pool stopped.
     #[error(transparent)]
     Pool(#[from] PoolFailure),
 }
 
-/// A repair was refused or failed.
 #[derive(Clone, Debug, Error)]
 pub enum RepairError {
     /// The bytes given are not what was written.
@@ -145,15 +130,12 @@ pub enum RepairError {
     /// The bytes given are not those of the entry.
     #[error("bytes given to repair log entry {index} do not have its checksums")]
     WrongEntry { index: u64 },
-    /// Reading the map failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The pool stopped.
     #[error(transparent)]
     Pool(#[from] PoolFailure),
 }
 
-/// Why a suspect was not cleared.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum ClearSuspectError {
     /// Its vote may be lost.
@@ -162,25 +144,18 @@ pub enum ClearSuspectError {
     /// The leader's term is not newer than what the replica knew when it was opened.
     #[error("the replica must catch up from a leader of a term above {known}; this one has {term}")]
     OldTerm {
-        /// The leader's term.
         term: u64,
         /// The highest term that the replica knew.
         known: u64,
     },
     /// The leader has committed nothing of its own term yet.
     #[error("the leader has committed {commit}, but no entry of its own term {term} yet")]
-    OldCommit {
-        /// The leader's term.
-        term: u64,
-        /// The leader's last committed entry.
-        commit: LogId,
-    },
+    OldCommit { term: u64, commit: LogId },
     /// The replica's durable log does not reach the leader's last committed entry yet.
     #[error("the durable log reaches {durable:?}, not yet the leader's commit {commit}")]
     Behind {
         /// The last durable entry.
         durable: Option<LogId>,
-        /// The leader's last committed entry.
         commit: LogId,
     },
 }
@@ -188,24 +163,20 @@ pub enum ClearSuspectError {
 /// A change of a block or of a run of blocks with consecutive numbers, all made by one write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiffRecord {
-    /// First block.
     pub start: u64,
     /// Number of blocks; for a hole it may be the whole volume.
     pub count: u64,
     /// The write or trim that made it.
     pub sequence: Sequence,
-    /// The blocks' new content.
     pub change: DiffChange,
 }
 
-/// The content of blocks after a change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DiffChange {
     /// Trimmed.
     Hole,
     /// Written: one checksum per block, and the bytes.
     Data {
-        /// One CRC-32 per block.
         crcs: Rc<[u32]>,
         /// The bytes, checked.
         payload: Payload,
@@ -221,11 +192,9 @@ pub enum DiffChange {
 /// One page of a resync: the changes of consecutive blocks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DiffPage {
-    /// The changes.
     pub records: Vec<DiffRecord>,
     /// The block to ask from next; `None` when this was the last page.
     pub next: Option<u64>,
-    /// See [`DiffCursor::partly`].
     pub partly: Option<Sequence>,
 }
 
@@ -236,7 +205,6 @@ impl DiffPage {
     }
 }
 
-/// What a resync builds on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResyncBase {
     /// What the replica has applied: only changes since then are put.
@@ -274,7 +242,6 @@ pub struct InstallState {
 /// A resync failed; what was put is dropped.
 #[derive(Clone, Debug, Error)]
 pub enum ResyncError {
-    /// Another resync is running on the replica.
     #[error("{0} is being resynced already")]
     Running(ReplicaId),
     /// The bytes of a record do not have its checksum.
@@ -302,19 +269,12 @@ pub enum ResyncError {
     },
     /// The new state would be older than what is applied.
     #[error("install at index {install} is older than the applied index {applied}")]
-    Backwards {
-        /// The index to install.
-        install: u64,
-        /// The applied index.
-        applied: u64,
-    },
+    Backwards { install: u64, applied: u64 },
     /// The changes could not be made durable.
     #[error("resync stopped: {0}")]
     Checkpoint(String),
-    /// Reading the map failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The pool stopped.
     #[error(transparent)]
     Pool(#[from] PoolFailure),
 }

@@ -46,7 +46,7 @@ impl UnloadedMap {
 
 /// Whether any map of the pool is not loaded, so that nobody knows which pages and blocks it owns.
 pub(crate) fn exist(shared: &Shared) -> bool {
-    shared.replicas.borrow().values().any(|it| it.unloaded.saved().is_some())
+    shared.replicas.borrow().values().any(|replica| replica.unloaded.saved().is_some())
 }
 
 /// Tries to load every such map, unless the last failure is too recent.

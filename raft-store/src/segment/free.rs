@@ -91,8 +91,8 @@ impl FreeList {
 
     pub fn take_next(&mut self) -> Option<SegmentNumber> {
         let &(best, first) = self.free.first()?;
-        let after = self.free.range((best, self.cursor)..).next().filter(|it| it.0 == best);
-        let number = after.map_or(first, |it| it.1);
+        let after = self.free.range((best, self.cursor)..).next().filter(|free| free.0 == best);
+        let number = after.map_or(first, |free| free.1);
         self.take(number);
         self.cursor = SegmentNumber(number.0 + 1);
         Some(number)
@@ -119,7 +119,7 @@ impl FreeList {
     }
 
     pub fn take_unerased(&mut self) -> Option<SegmentNumber> {
-        let &(_, number) = self.free.last().filter(|it| it.0 == Written::Unerased)?;
+        let &(_, number) = self.free.last().filter(|free| free.0 == Written::Unerased)?;
         self.remove(number);
         self.stale.remove(&number);
         Some(number)

@@ -37,7 +37,6 @@ impl FrozenTable {
         }
     }
 
-    /// Appends its encoding to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend(VERSION.to_le_bytes());
         let stream_of = |segment: &Segment| match segment.state.used_for() {

@@ -32,14 +32,12 @@ pub enum SpaceClass {
     Normal,
 }
 
-/// The reserves of one pool, in segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reserves {
     checkpoint: u32,
 }
 
 impl Reserves {
-    /// For a pool of so many segments.
     pub fn new(segments: u32) -> Self {
         let part = segments / RESERVE_CHECKPOINT_ONE_IN;
         Self { checkpoint: part.max(RESERVE_CHECKPOINT_SEGMENTS_MIN) }

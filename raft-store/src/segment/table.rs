@@ -15,10 +15,8 @@ use crate::format::segment_header::SegmentUse;
 use crate::format::{PoolGeometry, SegmentNumber};
 use crate::segment::SpaceClass;
 
-/// A segment's current use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
-    /// Unused.
     Free,
     /// Reserved as the next segment of a stream.
     Reserved(StreamId),
@@ -89,10 +87,8 @@ impl Segment {
     }
 }
 
-/// Totals over the segment table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentCounts {
-    /// All segments.
     pub total: u32,
     pub free: u32,
     /// Free ones that [`SpaceClass::Normal`] may use.
@@ -101,7 +97,6 @@ pub struct SegmentCounts {
     pub live_blocks: u64,
 }
 
-/// A segment worth cleaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Victim {
     pub segment: SegmentNumber,
@@ -191,7 +186,6 @@ impl SegmentTable {
         Self { geometry, reserves, inner: RefCell::new(inner) }
     }
 
-    /// The pool's geometry.
     pub fn geometry(&self) -> PoolGeometry {
         self.geometry
     }
@@ -229,7 +223,6 @@ impl SegmentTable {
         self.inner.borrow_mut().superseded.push((place, count));
     }
 
-    /// Whether a block is live.
     pub fn is_live(&self, place: Place) -> bool {
         let (number, block) = self.locate(place);
         let inner = self.inner.borrow();
@@ -275,7 +268,6 @@ impl SegmentTable {
         SegmentPin { table: self.clone(), segment }
     }
 
-    /// A segment's current use.
     pub fn state(&self, segment: SegmentNumber) -> SegmentState {
         self.inner.borrow().segments[segment.0 as usize].state
     }
@@ -291,7 +283,6 @@ impl SegmentTable {
         self.generation_of(place) >> 32 < self.inner.borrow().generation >> 32
     }
 
-    /// The current totals.
     pub fn counts(&self) -> SegmentCounts {
         let inner = self.inner.borrow();
         let free = inner.free.count();
@@ -338,8 +329,8 @@ impl SegmentTable {
     pub fn live_payload(&self) -> u64 {
         let inner = self.inner.borrow();
         let meta = Some(SegmentUse::Stream(StreamId::Meta));
-        let others = inner.segments.iter().filter(|it| it.state.used_for() != meta);
-        others.map(|it| u64::from(it.live_blocks)).sum()
+        let others = inner.segments.iter().filter(|segment| segment.state.used_for() != meta);
+        others.map(|segment| u64::from(segment.live_blocks)).sum()
     }
 
     /// The live blocks of a segment as runs, in order.
@@ -440,7 +431,6 @@ impl SegmentTable {
         generation
     }
 
-    /// Marks a stream's open segment as full.
     pub(crate) fn close(&self, number: SegmentNumber, stream: StreamId) {
         let mut inner = self.inner.borrow_mut();
         let segment = inner.segment(number);
@@ -481,7 +471,7 @@ impl SegmentTable {
     /// The table as it is now.
     fn freeze(&self) -> FrozenTable {
         let inner = self.inner.borrow();
-        let live: u64 = inner.segments.iter().map(|it| u64::from(it.live_blocks)).sum();
+        let live: u64 = inner.segments.iter().map(|segment| u64::from(segment.live_blocks)).sum();
         assert_eq!(live, inner.live_blocks, "the pool's live blocks are those of its segments");
         let segments = inner.segments.iter();
         let segments = segments

@@ -10,17 +10,15 @@ impl SegmentTable {
     /// Marks these segments as unerased. Numbers beyond the pool's end are ignored.
     pub(crate) fn mark_unerased(&self, numbers: impl IntoIterator<Item = u32>) {
         let mut inner = self.inner.borrow_mut();
-        for number in numbers.into_iter().filter(|&it| it < self.geometry().segments) {
+        for number in numbers.into_iter().filter(|&number| number < self.geometry().segments) {
             inner.free.mark_unerased(SegmentNumber(number));
         }
     }
 
-    /// The numbers of the unerased segments.
     pub(crate) fn unerased(&self) -> Vec<u32> {
-        self.inner.borrow().free.unerased().iter().map(|it| it.0).collect()
+        self.inner.borrow().free.unerased().iter().map(|number| number.0).collect()
     }
 
-    /// How many segments are unerased.
     pub(crate) fn unerased_count(&self) -> usize {
         self.inner.borrow().free.unerased().len()
     }
@@ -28,18 +26,19 @@ impl SegmentTable {
     /// Whether a stream appends to an unerased segment, or will next.
     pub(crate) fn appends_to_unerased(&self, stream: StreamId) -> bool {
         let states = [SegmentState::Open(stream), SegmentState::Reserved(stream)];
-        self.last_unerased(|it| states.contains(&it.state)).is_some()
+        self.last_unerased(|segment| states.contains(&segment.state)).is_some()
     }
 
     /// The number in the hot stream of the newest unerased segment that has retained entries.
     pub(crate) fn last_unerased_with_log(&self) -> Option<u64> {
-        self.last_unerased(|it| it.retained > 0)
+        self.last_unerased(|segment| segment.retained > 0)
     }
 
     fn last_unerased(&self, matches: impl Fn(&Segment) -> bool) -> Option<u64> {
         let inner = self.inner.borrow();
-        let unerased = inner.free.unerased().iter().map(|it| &inner.segments[it.0 as usize]);
-        unerased.filter(|it| matches(it)).map(|it| it.sequence).max()
+        let unerased =
+            inner.free.unerased().iter().map(|number| &inner.segments[number.0 as usize]);
+        unerased.filter(|segment| matches(segment)).map(|segment| segment.sequence).max()
     }
 
     /// The unerased segments whose payload the cleaner may move, the emptiest first.
@@ -54,7 +53,7 @@ impl SegmentTable {
 
     fn only_unerased(&self, mut victims: Vec<Victim>) -> Vec<Victim> {
         let inner = self.inner.borrow();
-        victims.retain(|it| inner.free.unerased().contains(&it.segment));
+        victims.retain(|victim| inner.free.unerased().contains(&victim.segment));
         victims
     }
 

@@ -39,10 +39,7 @@ pub struct FrozenSegments {
 pub enum CommitCheckpointError {
     /// The body needs more segments than the checkpoint's reserve has.
     #[error("no {needed} free segments for the body of a checkpoint: give the node more space")]
-    OutOfSpace {
-        /// Segments needed.
-        needed: usize,
-    },
+    OutOfSpace { needed: usize },
     /// The body is longer than a superblock can point to.
     #[error("body of {bytes} bytes is too long for a checkpoint of this pool")]
     TooLong {
@@ -53,12 +50,9 @@ pub enum CommitCheckpointError {
     PoolFailed(#[from] PoolFailed),
 }
 
-/// The result of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Committed {
-    /// Its number.
     pub checkpoint: u64,
-    /// Bytes of its body.
     pub bytes: u64,
     /// Segments that it freed.
     pub freed: usize,

@@ -31,10 +31,8 @@ use crate::segment::{DecodeTableError, SegmentState, SegmentTable};
 /// The identity and layout of an open pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolInfo {
-    /// The cluster that it belongs to.
     pub cluster: ClusterId,
     pub pool: PoolId,
-    /// The node that it belongs to.
     pub node: NodeId,
     /// Raised at every open and with every new mark. If it is not above the value that peers know,
     /// the disk was rolled back (hazard **amnesia**).
@@ -50,7 +48,6 @@ pub struct Opened {
     pub checkpoint_body: Option<Bytes>,
     /// The records since, in order.
     pub replay: Vec<Replayed>,
-    /// The damage found.
     pub findings: Vec<Finding>,
     /// What was dropped at the end, and may have been acknowledged.
     pub dropped: DroppedRecords,
@@ -65,10 +62,8 @@ pub struct Opened {
 /// Opening a pool was refused or failed. The pool is unchanged, except possibly after `Io`.
 #[derive(Debug, Error)]
 pub enum OpenStoreError {
-    /// The disk returned an error.
     #[error("can't open pool: {0}")]
     Io(#[from] std::io::Error),
-    /// The file is not a pool.
     #[error(
         "no Ballast superblock: another disk, one that was never formatted, or a pool whose beginning is damaged; format it only if nothing on it is needed"
     )]
@@ -92,15 +87,12 @@ pub enum OpenStoreError {
         "the superblocks belong to two pools, {0} and {1}: find the cause before you change the disk"
     )]
     TwoPools(PoolId, PoolId),
-    /// The pool belongs to another cluster.
     #[error("pool belongs to cluster {found}, not to {expected}")]
     WrongCluster { found: ClusterId, expected: ClusterId },
-    /// The pool belongs to another node.
     #[error(
         "pool belongs to {found}, not to {expected}: a disk can only move together with its node's number"
     )]
     WrongNode { found: NodeId, expected: NodeId },
-    /// Another pool.
     #[error("this is pool {found}, not {expected}")]
     WrongPool { found: PoolId, expected: PoolId },
     /// The file or device is smaller than it was.
@@ -118,12 +110,7 @@ pub enum OpenStoreError {
     #[error(
         "checkpoint {checkpoint} is damaged ({problem}): abandon this pool with `ballastctl pool replace`; its replicas are rebuilt from the other nodes"
     )]
-    CheckpointDamaged {
-        /// Its number.
-        checkpoint: u64,
-        /// What is wrong.
-        problem: String,
-    },
+    CheckpointDamaged { checkpoint: u64, problem: String },
     /// The checkpoint's table of segments is not one of this pool.
     #[error(transparent)]
     Table(#[from] DecodeTableError),
@@ -203,7 +190,6 @@ pub struct Inspected {
     pub segments: SegmentTable,
     /// The records since the checkpoint.
     pub replay: Vec<Replayed>,
-    /// The damage found.
     pub findings: Vec<Finding>,
 }
 
@@ -356,8 +342,11 @@ async fn make_tail_durable<F: File>(
         let (result, mut buffer) = file.read_at(offset, buffer).await;
         match result {
             Ok(()) => {
-                let headers =
-                    scan.batches.iter().filter(is_unproven).map(|it| it.batch.fields.block);
+                let headers = scan
+                    .batches
+                    .iter()
+                    .filter(is_unproven)
+                    .map(|scanned| scanned.batch.fields.block);
                 for at in headers.filter(|at| (block..block + blocks).contains(at)) {
                     zero_padding(&mut buffer[(at - block) as usize * BLOCK_SIZE..][..BLOCK_SIZE]);
                 }

@@ -47,7 +47,6 @@ struct Batch {
     sequence: u64,
     /// The header of a segment that this batch opens.
     opens: Option<Bytes>,
-    /// Taken when it is sealed for the disk.
     header: Option<AlignedBuf>,
     /// Takes no more records.
     closed: bool,
@@ -103,9 +102,7 @@ pub(super) struct DiskWrite {
     pub(super) parts: Vec<Bytes>,
     bytes: usize,
     segment: SegmentNumber,
-    /// Its first batch.
     first: u64,
-    /// Its last batch.
     pub(super) last: u64,
     /// It consists of one empty batch.
     pub(super) is_seal: bool,
@@ -116,7 +113,6 @@ pub(super) struct DiskWrite {
 }
 
 impl DiskWrite {
-    /// An empty write at the place of `batch`.
     fn starting_with(batch: &Batch, table: &SegmentTable, in_doubt: bool) -> Self {
         let block = if batch.opens.is_some() { 0 } else { batch.at.block };
         Self {
@@ -136,15 +132,12 @@ impl DiskWrite {
 /// Counters of a stream since the pool was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamStats {
-    /// Disk writes.
     pub writes: u64,
-    /// Bytes of them.
     pub bytes: u64,
     pub batches: u64,
     pub records: u64,
 }
 
-/// The state of one stream.
 pub(super) struct Queue {
     stream: StreamId,
     pool: PoolId,
@@ -165,7 +158,6 @@ pub(super) struct Queue {
     in_doubt: bool,
 }
 
-/// Where a stream starts when a pool is opened.
 pub(super) struct QueueStart {
     pub(super) planned: Option<SegmentNumber>,
     pub(super) segment_sequence: u64,
@@ -273,7 +265,6 @@ impl Queue {
             && batch.at.block + 1 + payload <= self.segment_blocks
     }
 
-    /// Closes the last batch to further records.
     fn close_batch(&mut self) {
         let Some(batch) = self.batches.back_mut().filter(|batch| !batch.closed) else { return };
         batch.closed = true;
@@ -498,7 +489,6 @@ impl Queue {
         }
     }
 
-    /// Bytes of the queued batches.
     pub(super) fn pending_bytes(&self) -> u64 {
         let blocks = self.batches.iter().map(|batch| 1 + u64::from(batch.payload_blocks));
         blocks.sum::<u64>() * BLOCK_SIZE as u64

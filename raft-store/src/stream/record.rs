@@ -1,5 +1,3 @@
-//! Types for appending records to a stream and for replaying them.
-
 use ballast_block::ReplicaId;
 use ballast_extent_map::Place;
 use bytes::Bytes;
@@ -24,17 +22,13 @@ pub struct Appended {
     pub at: StreamPosition,
 }
 
-/// Why nothing was appended.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum AppendError {
     /// No segment is free beyond the reserves above the record's class. Nothing was queued.
     #[error(
         "pool has no free segment left for {class:?} records: trim or delete data, or give the node more space"
     )]
-    OutOfSpace {
-        /// The class that was asked for.
-        class: SpaceClass,
-    },
+    OutOfSpace { class: SpaceClass },
     /// The pool takes no more writes.
     #[error(transparent)]
     PoolFailed(#[from] PoolFailed),
@@ -49,14 +43,11 @@ pub enum AppendError {
 pub struct PoolFailed {
     /// What was being written, and where.
     pub operation: String,
-    /// The disk's error.
     pub problem: String,
 }
 
-/// A payload in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredPayload {
-    /// Its first block.
     pub place: Place,
     /// Its length in blocks, at least 1.
     pub blocks: u32,
@@ -67,7 +58,6 @@ pub struct StoredPayload {
 /// What recovery knows of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PayloadState {
-    /// There is none.
     None,
     /// Read, and its checksum holds.
     Good,
@@ -79,13 +69,10 @@ pub enum PayloadState {
     Doubtful,
 }
 
-/// A record read back from a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Replayed {
     pub kind: RecordKind,
-    /// The owning replica.
     pub replica: ReplicaId,
-    /// The replica's operation number.
     pub op: u64,
     /// The body as it was appended.
     pub body: Bytes,
@@ -95,6 +82,5 @@ pub struct Replayed {
     pub payload_state: PayloadState,
     /// The header block of its batch.
     pub header: Place,
-    /// Its batch.
     pub at: StreamPosition,
 }

@@ -39,7 +39,6 @@ pub enum ScanError {
     /// Written by a newer version.
     #[error("{place}: {error}")]
     NewerProgram {
-        /// The block.
         place: Place,
         /// The unknown version or record kind.
         error: DecodeBatchError,
@@ -49,12 +48,7 @@ pub enum ScanError {
     #[error(
         "{blocks} blocks at the end of the stream, from {place} on, can't be read: check the disk"
     )]
-    Unreadable {
-        /// The first block.
-        place: Place,
-        /// Number of unreadable blocks.
-        blocks: usize,
-    },
+    Unreadable { place: Place, blocks: usize },
     /// No record names the segment that follows: the stream could not be followed again.
     #[error("{segment} names no segment to follow it")]
     NoNextSegment {
@@ -107,7 +101,6 @@ pub(crate) struct WalkedSegment {
     pub(crate) next: Option<SegmentNumber>,
 }
 
-/// The result of a scan.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     pub(crate) batches: Vec<ScannedBatch>,
@@ -127,7 +120,8 @@ pub(crate) struct Scan {
 impl Scan {
     /// Whether the last write is damaged, and may never have been fully written (rows R5 and R6).
     pub(crate) fn is_in_doubt(&self) -> bool {
-        let mut last = self.batches.iter().filter(|it| it.batch.fields.sequence >= self.proven);
+        let mut last =
+            self.batches.iter().filter(|scanned| scanned.batch.fields.sequence >= self.proven);
         last.any(|scanned| scanned.payload_good.contains(&false))
             || self.dropped != DroppedRecords::default()
     }
@@ -158,7 +152,6 @@ pub(crate) struct Scanner<'a, F: File> {
     previous_crc: Option<u32>,
 }
 
-/// How the walk through one segment ended.
 enum SegmentEnd {
     /// The stream continues in the next segment.
     Continues,
@@ -472,7 +465,7 @@ impl<'a, F: File> Scanner<'a, F> {
             scan.dropped.replicas.extend(records.map(|record| record.replica));
             self.expected = fields.sequence;
             // A start that dropped the same batch may have begun to write the next segment.
-            let kept = scan.segments.iter().position(|it| it.segment == fields.segment);
+            let kept = scan.segments.iter().position(|walked| walked.segment == fields.segment);
             if let Some(next) = scan.segments.drain(kept.expect("it was walked") + 1..).next() {
                 (scan.planned, scan.segment_sequence) = (next.segment, next.sequence);
             }

@@ -36,19 +36,11 @@ use crate::format::superblock::Superblock;
 use crate::limits::{DISK_OVERDUE_MS, STREAM_SEAL_IDLE_MS};
 use crate::segment::{SegmentPin, SegmentTable, SpaceClass};
 
-/// A block could not be read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ReadError {
     /// The disk returned an error. The data may be fetched from a peer.
     #[error("can't read {count} blocks at {place}: {problem}")]
-    Disk {
-        /// First block.
-        place: Place,
-        /// Number of blocks.
-        count: u32,
-        /// The disk's error.
-        problem: String,
-    },
+    Disk { place: Place, count: u32, problem: String },
     /// The pool has failed and these blocks were not durable.
     #[error(transparent)]
     PoolFailed(#[from] PoolFailed),
@@ -67,7 +59,6 @@ impl Clone for StreamSet {
     }
 }
 
-/// What the handles and the writers share.
 pub(super) struct Shared {
     pub(super) env: Env,
     pub(super) file: AnyFile,
@@ -133,17 +124,14 @@ impl StreamSet {
         &self.shared
     }
 
-    /// The pool's identity and layout.
     pub fn info(&self) -> &PoolInfo {
         &self.shared.info
     }
 
-    /// The environment.
     pub fn env(&self) -> &Env {
         &self.shared.env
     }
 
-    /// The buffers of this pool's shard.
     pub fn buffers(&self) -> &BufferPool {
         &self.shared.buffers
     }
@@ -360,7 +348,6 @@ impl StreamSet {
         self.shared.fail(closed());
     }
 
-    /// Like [`Self::close`], because of a fault of the disk.
     pub(crate) fn fail(&self, failed: PoolFailed) {
         self.shared.fail(failed);
     }

@@ -46,7 +46,7 @@ pub(super) struct SymptomLog {
 
 impl SymptomLog {
     pub(super) fn note_write(&mut self, now: Instant, took: Duration) {
-        match self.seconds.back_mut().filter(|it| now.since(it.began).as_secs() == 0) {
+        match self.seconds.back_mut().filter(|second| now.since(second.began).as_secs() == 0) {
             Some(second) => (second.writes, second.took) = (second.writes + 1, second.took + took),
             None => {
                 self.expire(now);
@@ -68,7 +68,8 @@ impl SymptomLog {
 
     pub(super) fn at(&mut self, now: Instant) -> Symptoms {
         self.expire(now);
-        let mut means = Vec::from_iter(self.seconds.iter().map(|it| it.took / it.writes));
+        let mut means =
+            Vec::from_iter(self.seconds.iter().map(|second| second.took / second.writes));
         means.sort_unstable();
         let write_time =
             (means.len() >= WRITE_TIMES_BUSY_SECONDS_MIN).then(|| means[means.len() / 2]);
@@ -76,7 +77,7 @@ impl SymptomLog {
     }
 
     fn expire(&mut self, now: Instant) {
-        self.seconds.retain(|it| now.since(it.began).as_secs() < WRITE_TIMES_KEPT_SECONDS);
+        self.seconds.retain(|second| now.since(second.began).as_secs() < WRITE_TIMES_KEPT_SECONDS);
         self.read_errors.retain(|_, at| now.since(*at).as_secs() < READ_ERRORS_KEPT_SECONDS);
     }
 }
@@ -108,7 +109,8 @@ mod tests {
         for (second, segment) in [(0, 7), (1, 7), (2, 7), (50_000, 8)] {
             log.note_read_error(at(second), SegmentNumber(segment));
         }
-        let counts = [50_000, 86_402, 136_400].map(|it| log.at(at(it)).unreadable_segments);
+        let counts =
+            [50_000, 86_402, 136_400].map(|seconds| log.at(at(seconds)).unreadable_segments);
         assert_eq!(counts, [2, 1, 0]);
     }
 }

@@ -8,23 +8,19 @@ use ballast_extent_map::Place;
 use super::record::Replayed;
 use crate::format::SegmentNumber;
 
-/// Damage found by recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Rows R4 and R6 of the decision table: the last write was dropped, or the end of it.
     TornTail {
         /// Where the first dropped batch should be.
         place: Place,
-        /// Its number.
         sequence: u64,
     },
     /// Row R2: the record is known, its payload must come from a peer.
     PayloadDamaged {
         /// First block of the payload.
         place: Place,
-        /// The owning replica.
         replica: ReplicaId,
-        /// The record's operation number.
         op: u64,
     },
     /// Row R5: the record is known; only the group's other replicas know whether its payload was
@@ -32,14 +28,11 @@ pub enum Finding {
     PayloadDoubtful {
         /// First block of the payload.
         place: Place,
-        /// The owning replica.
         replica: ReplicaId,
-        /// The record's operation number.
         op: u64,
     },
     /// Row R3: batches that were durable are gone.
     BatchesLost {
-        /// The first of them.
         first: u64,
         /// How many in a row.
         count: u64,
