@@ -24,7 +24,6 @@ use crate::reader::Piece;
 use crate::store::Pending;
 use crate::writer::Writer;
 
-/// What is to be backed up.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The same for every attempt at the same contents, and for nothing else.
@@ -38,7 +37,6 @@ pub struct Request {
     /// Who finished the backup since which the source knows the changes. Without one that the
     /// catalog has, everything is copied.
     pub since: Option<Generation>,
-    /// How to cut the packs.
     pub shape: Shape,
     /// What the catalog is to say of its volume.
     pub origin: Option<Origin>,
@@ -73,9 +71,6 @@ pub trait Source {
 
 /// Adds a backup to the writer's catalog, or goes on with this job's. It counts once
 /// [`Writer::finish`] has succeeded.
-///
-/// # Errors
-/// The source's, the store's, [`Error::Superseded`], or a limit.
 pub async fn back_up(
     writer: &mut Writer,
     request: &Request,
@@ -122,12 +117,14 @@ async fn begin(writer: &mut Writer, request: &Request) -> Result<Unfinished, Err
         writer.survey().await?;
     }
     let catalog = &writer.catalog;
-    let base = catalog.backups.iter().find(|it| Some(it.finished_by) == request.since);
-    let since = base.filter(|_| !catalog.upkeep.is_distrusted).map(|it| it.number);
+    let base = catalog.backups.iter().find(|backup| Some(backup.finished_by) == request.since);
+    let since = base.filter(|_| !catalog.upkeep.is_distrusted).map(|backup| backup.number);
     let next = catalog.next_number();
     let is_sound = !catalog.packs.iter().any(|pack| pack.is_damaged && pack.is_in(next));
     match &catalog.unfinished {
-        Some(it) if (it.job, it.since) == (request.job, since) && is_sound => return Ok(it.clone()),
+        Some(begun) if (begun.job, begun.since) == (request.job, since) && is_sound => {
+            return Ok(begun.clone());
+        }
         _ => writer.discard_unfinished(),
     }
     let unfinished = Unfinished { job: request.job, since, position: 0, unreadable: 0 };
@@ -242,9 +239,9 @@ struct Wanted {
 impl Wanted {
     fn new(writer: &Writer, since: Option<u32>) -> Self {
         let newest = writer.catalog.backups.last().zip(since);
-        let packs = newest.map(|(it, since)| packs_to_consult(&writer.catalog, it, since));
+        let packs = newest.map(|(backup, since)| packs_to_consult(&writer.catalog, backup, since));
         Self {
-            known: newest.map_or(0, |(it, _)| it.blocks()),
+            known: newest.map_or(0, |(backup, _)| backup.blocks()),
             since: since.unwrap_or(0),
             changes: Changes::default(),
             merge: Merge::new(&writer.repository, writer.series, packs.unwrap_or_default()),
@@ -329,8 +326,9 @@ impl<'a> Upload<'a> {
             // That pack may be the last copy of these blocks, so it stays.
             (Piece::Lost(..), Reason::Dropped(pack)) => {
                 let packs = &mut self.writer.catalog.packs;
-                let at = packs
-                    .binary_search_by_key(&(pack.added, pack.first), |it| (it.added, it.first));
+                let at = packs.binary_search_by_key(&(pack.added, pack.first), |listed| {
+                    (listed.added, listed.first)
+                });
                 packs[at.expect("it is the catalog's")].dropped = None;
             }
             (Piece::Lost(..), _) => self.with_room().await?.add_run(blocks, Kind::Unreadable),

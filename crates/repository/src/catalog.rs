@@ -10,7 +10,6 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{ClusterId, VolumeId};
 use uuid::Uuid;
 
-use crate::error::Error;
 use crate::limits::HIDDEN_MS;
 use crate::names::{Generation, ObjectId};
 
@@ -23,7 +22,6 @@ pub enum Owner {
     Volume(ClusterId, VolumeId),
 }
 
-/// A finished backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
     /// Counts the series' backups from 1.
@@ -56,7 +54,6 @@ pub struct Origin {
     pub snapshot: Uuid,
     /// The type of its file system; empty for a raw device, and `None` if no use was declared.
     pub content: Option<String>,
-    /// Whether the volume was encrypted.
     pub is_encrypted: bool,
     /// The schedule that deletes the backup in time; else empty.
     pub schedule: String,
@@ -71,11 +68,8 @@ pub enum State {
     Stored,
     /// It has a damaged pack, which may hold none of its blocks.
     Suspect,
-    /// See [`Backup::is_doubted`].
     Doubted,
-    /// See [`Backup::unreadable`].
     Incomplete,
-    /// See [`Backup::deleted_ms`].
     Deleted,
 }
 
@@ -95,9 +89,7 @@ pub struct Unfinished {
 /// What a catalog knows of a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pack {
-    /// Its name.
     pub id: ObjectId,
-    /// Its first block.
     pub first: u64,
     /// One past its last block.
     pub end: u64,
@@ -145,10 +137,8 @@ pub(crate) struct Checks {
     pub(crate) block: u64,
 }
 
-/// All backups of a series.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// Who may add to it.
     pub owner: Owner,
     /// The name of the volume or image at the last backup.
     pub name: String,
@@ -187,7 +177,6 @@ impl Pack {
 }
 
 impl Catalog {
-    /// The packs of the backup with this number.
     pub fn packs_of(&self, backup: u32) -> impl Iterator<Item = &Pack> {
         self.packs.iter().filter(move |pack| pack.is_in(backup))
     }
@@ -237,10 +226,6 @@ impl Catalog {
         self.last_number + 1
     }
 
-    pub(crate) fn backup_mut(&mut self, number: u32) -> Result<&mut Backup, Error> {
-        self.backups.iter_mut().find(|it| it.number == number).ok_or(Error::NoSuchBackup(number))
-    }
-
     /// Forgets the unfinished backup and undoes its drops. Returns its packs.
     pub(crate) fn discard_unfinished(&mut self) -> Vec<ObjectId> {
         let number = self.next_number();
@@ -255,12 +240,15 @@ impl Catalog {
     ///
     /// The next backup builds on the newest, so that one goes only with all others.
     pub(crate) fn purge(&mut self, now_ms: u64) -> Vec<ObjectId> {
-        let has_expired =
-            |it: &Backup| it.deleted_ms.is_some_and(|at| now_ms.saturating_sub(at) >= HIDDEN_MS);
-        let newest = self.backups.last().map(|it| it.number);
+        let has_expired = |backup: &Backup| {
+            backup.deleted_ms.is_some_and(|at| now_ms.saturating_sub(at) >= HIDDEN_MS)
+        };
+        let newest = self.backups.last().map(|backup| backup.number);
         let keeps_newest = self.unfinished.is_some() || !self.backups.iter().all(has_expired);
-        self.backups.retain(|it| !has_expired(it) || (keeps_newest && Some(it.number) == newest));
-        let mut numbers: Vec<u32> = self.backups.iter().map(|it| it.number).collect();
+        self.backups.retain(|backup| {
+            !has_expired(backup) || (keeps_newest && Some(backup.number) == newest)
+        });
+        let mut numbers: Vec<u32> = self.backups.iter().map(|backup| backup.number).collect();
         numbers.extend(self.unfinished.as_ref().map(|_| self.next_number()));
         let is_unused = |pack: &mut Pack| {
             let first = numbers.get(numbers.partition_point(|number| *number < pack.added));

@@ -60,7 +60,6 @@ pub async fn read_packs(
 /// What [`compare`] has found. After any but the first, the backup must be made again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Compared {
-    /// Nothing.
     Same,
     /// A pack is damaged, and is marked.
     Damaged(Damage),
@@ -70,9 +69,6 @@ pub enum Compared {
 
 /// Compares those blocks of a backup whose turn it is with what it was made from. It asks the
 /// source for no changes.
-///
-/// # Errors
-/// The source's, or the store's.
 pub async fn compare(
     writer: &mut Writer,
     backup: &Backup,

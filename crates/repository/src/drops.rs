@@ -82,7 +82,8 @@ pub(crate) async fn recount(writer: &mut Writer, newest: &Backup) -> Result<(), 
 /// The emptiest first, as far as the credit goes.
 fn drop_half_empty(catalog: &mut Catalog) {
     let (next, mut credit) = (Some(catalog.next_number()), catalog.upkeep.credit);
-    let mut packs: Vec<&mut Pack> = live(catalog).filter(|it| it.shown * 2 < it.held).collect();
+    let mut packs: Vec<&mut Pack> =
+        live(catalog).filter(|pack| pack.shown * 2 < pack.held).collect();
     packs.sort_by(|a, b| (a.shown * b.held).cmp(&(b.shown * a.held)));
     for pack in packs {
         let Some(left) = credit.checked_sub(pack.shown.into()) else { break };

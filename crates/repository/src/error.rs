@@ -4,9 +4,8 @@ use thiserror::Error;
 use uuid::Uuid;
 
 use crate::catalog::Owner;
-use crate::keys::Fingerprint;
 use crate::limits::{BACKUPS_MAX, FORMAT, NAME_BYTES_MAX, PACKS_MAX};
-use crate::names::SeriesId;
+use crate::names::{Fingerprint, SeriesId};
 
 /// A request that the store did not answer, or refused. It may still take effect.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -24,13 +23,10 @@ pub struct StoreError {
 #[derive(Clone, Debug, Error, PartialEq, Eq, PartialOrd, Ord)]
 #[error("{name} {problem}")]
 pub struct Damage {
-    /// The object.
     pub name: String,
-    /// What is wrong with it.
     pub problem: Problem,
 }
 
-/// What is wrong with an object.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Problem {
     #[error("is missing")]
@@ -61,7 +57,6 @@ impl Problem {
     }
 }
 
-/// Why an operation on a repository has ended.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Error {
     #[error(transparent)]

@@ -102,9 +102,6 @@ impl Index {
     }
 
     /// Reads the first frame of a pack, once it is opened.
-    ///
-    /// # Errors
-    /// [`Problem::Invalid`].
     pub fn decode(frame: &[u8]) -> Result<Self, Problem> {
         let IndexV1 { frame_blocks, frame_bytes, runs } =
             IndexV1::decode(frame).map_err(|_| Problem::Invalid("its index is not protobuf"))?;

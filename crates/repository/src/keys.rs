@@ -4,7 +4,6 @@
 //! holder of another key compare them.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use futures_util::TryStreamExt;
 use uuid::Uuid;
@@ -12,24 +11,15 @@ use zeroize::Zeroizing;
 
 use crate::error::{Damage, Error, Problem};
 use crate::limits::SMALL_OBJECT_BYTES_MAX;
+use crate::names::Fingerprint;
 use crate::sealed::{Secret, open_all, seal_all};
 use crate::store::{Store, System};
 
 const FOLDER: &str = "keys";
 
-/// Names a key, and tells nothing about it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Fingerprint(u64);
-
 impl Fingerprint {
-    /// That of this key.
     pub fn of(key: &Secret) -> Self {
         Self(u64::from_be_bytes(*key.derive(&[], "fingerprint").first_chunk().expect("32 bytes")))
-    }
-
-    /// The reverse of `Display`.
-    pub fn parse(text: &str) -> Option<Self> {
-        u64::from_str_radix(text, 16).ok().map(Self).filter(|it| it.to_string() == text)
     }
 
     /// Both copies are sealed under this name.
@@ -39,12 +29,6 @@ impl Fingerprint {
 
     pub(crate) fn copies(self) -> [String; 2] {
         [1, 2].map(|copy| format!("{}.{copy}", self.sealed_as()))
-    }
-}
-
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
     }
 }
 

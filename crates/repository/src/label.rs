@@ -23,7 +23,7 @@ pub(crate) fn decode(label: &[u8]) -> Result<Option<Uuid>, Error> {
     };
     match parts() {
         Some((format, _)) if format > FORMAT => Err(Error::NewerFormat(format)),
-        whole => Ok(whole.and_then(|(_, it)| it.strip_prefix("id ")?.trim_end().parse().ok())),
+        whole => Ok(whole.and_then(|(_, rest)| rest.strip_prefix("id ")?.trim_end().parse().ok())),
     }
 }
 

@@ -55,10 +55,6 @@ pub const HIDDEN_MS: u64 = DAY_MS;
 /// Names that one request of a listing returns: the most that S3 gives.
 pub const LIST_PAGE: usize = 1_000;
 
-/// Milliseconds between listings of all packs, which cost a request for each thousand. Less than
-/// a day, so that every nightly backup lists them.
-pub const SURVEY_EVERY_MS: u64 = DAY_MS / 24 * 20;
-
 /// How a writer cuts its packs. Tests make it small, to have many packs of a small volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {

@@ -4,67 +4,22 @@
 //! They are renewed all at once and for longer than is needed, and the catalog says until when. So
 //! most backups make no request for this.
 
-use futures_util::stream::{FuturesUnordered, LocalBoxStream};
+use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
 
-use crate::error::{Error, StoreError};
+use crate::error::Error;
 use crate::limits::DAY_MS;
 use crate::names::ObjectId;
 use crate::repository::Repository;
-use crate::store::Pending;
 use crate::writer::Writer;
 
 /// Requests that renew a lock, under way together: some hundred a second at a distant store.
 const RENEWALS_AT_ONCE: usize = 16;
 
-/// For how long nobody can destroy a new backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LockTime {
-    /// At least one.
-    pub days: u32,
-}
-
-impl LockTime {
-    /// For how long the store must lock new objects, and others are renewed. The third that is
-    /// added is the time between two renewals.
-    pub fn retention_days(self) -> u32 {
-        self.days + self.days.div_ceil(3)
-    }
-
-    fn renewed_until(self, now_ms: u64) -> u64 {
-        now_ms + u64::from(self.retention_days()) * DAY_MS
-    }
-}
-
-/// What was put under a name at one time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
-    /// The whole name.
-    pub name: String,
-    /// The store's.
-    pub id: String,
-    /// Its length.
-    pub bytes: u64,
-}
-
-/// A store that keeps every version of an object, and locks each new one for at least
-/// [`LockTime::retention_days`].
-pub trait Locks {
-    /// What its user has asked for.
-    fn time(&self) -> LockTime;
-
-    /// The oldest version of each name that begins so, also if the name was deleted since. No
-    /// object changes, so a later one may be an intruder's.
-    fn first_versions(&self, prefix: &str) -> LocalBoxStream<'static, Result<Version, StoreError>>;
-
-    /// Sees to it that nobody can remove this version before that time.
-    fn keep(&self, version: Version, until_ms: u64) -> Pending<()>;
-}
-
 /// Lowers the catalog's time to what holds for the packs that this writer is about to put.
 pub(crate) fn allow_for_new_packs(writer: &mut Writer) {
     let Repository { store, system, .. } = &writer.repository;
-    let of_new = store.locks().map_or(0, |it| it.time().renewed_until(system.now_ms()));
+    let of_new = store.locks().map_or(0, |locks| locks.time().renewed_until(system.now_ms()));
     let locked_ms = &mut writer.catalog.upkeep.locked_ms;
     *locked_ms = of_new.min(*locked_ms);
 }
@@ -90,7 +45,7 @@ pub(crate) async fn renew(writer: &mut Writer) -> Result<(), Error> {
     by_id.sort_unstable_by_key(|at| packs[*at as usize].id);
     let (mut is_kept, mut renewals) = (vec![false; by_id.len()], FuturesUnordered::new());
     let [label, keys, of_packs] =
-        [Repository::LABEL, "keys/", &folder].map(|it| locks.first_versions(it));
+        [Repository::LABEL, "keys/", &folder].map(|prefix| locks.first_versions(prefix));
     let mut versions = label.chain(keys).chain(of_packs);
     while let Some(version) = versions.try_next().await? {
         let id = version.name.strip_prefix(&folder).and_then(ObjectId::parse);

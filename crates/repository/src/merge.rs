@@ -108,7 +108,9 @@ impl Merge {
                     self.opening.push_back(Opening::begin(&self.repository, self.series, pack));
                 }
             }
-            let Some(pack) = self.opening.front().map(|it| it.pack) else { return Ok(u64::MAX) };
+            let Some(pack) = self.opening.front().map(|opening| opening.pack) else {
+                return Ok(u64::MAX);
+            };
             if pack.first > block {
                 return Ok(pack.first);
             }

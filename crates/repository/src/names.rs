@@ -1,4 +1,4 @@
-//! The names of a series' objects. They have a fixed width, so text sorts as the numbers do.
+//! The names of series, objects and keys. They have a fixed width, so text sorts as the numbers do.
 
 use std::fmt;
 
@@ -26,6 +26,10 @@ pub struct ObjectId {
     number: u32,
 }
 
+/// Names a key, and tells nothing about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fingerprint(pub(crate) u64);
+
 impl Generation {
     /// Its catalog or pack with that number. Catalog 0 is its claim.
     pub fn object(self, number: u32) -> ObjectId {
@@ -34,7 +38,6 @@ impl Generation {
 }
 
 impl ObjectId {
-    /// Who wrote it.
     pub fn generation(self) -> Generation {
         Generation { number: self.generation_number, id: self.generation_id }
     }
@@ -64,12 +67,10 @@ impl SeriesId {
         Uuid::try_parse(name).ok().map(Self).filter(|id| id.to_string() == name)
     }
 
-    /// The folder of its catalogs.
     pub fn catalogs(self) -> String {
         format!("{}/{self}/catalogs", Self::FOLDER)
     }
 
-    /// The folder of its packs.
     pub fn packs(self) -> String {
         format!("{}/{self}/packs", Self::FOLDER)
     }
@@ -81,6 +82,19 @@ impl SeriesId {
     /// The whole name of one of its packs.
     pub fn pack(self, id: ObjectId) -> String {
         format!("{}/{id}", self.packs())
+    }
+}
+
+impl Fingerprint {
+    /// Takes only the spelling of `Display`.
+    pub fn parse(text: &str) -> Option<Self> {
+        u64::from_str_radix(text, 16).ok().map(Self).filter(|key| key.to_string() == text)
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
     }
 }
 

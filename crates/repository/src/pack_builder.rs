@@ -24,7 +24,6 @@ pub(crate) struct PackBuilder {
     held: u32,
 }
 
-/// A pack that is ready to be put.
 pub(crate) struct Built {
     pub(crate) pack: Pack,
     pub(crate) parts: Vec<Bytes>,
@@ -98,6 +97,6 @@ impl PackBuilder {
             is_damaged: false,
         };
         let unreadable = self.runs.iter().filter(|(_, kind)| *kind == Kind::Unreadable);
-        Built { pack, parts, unreadable: unreadable.map(|(it, _)| it.end - it.start).sum() }
+        Built { pack, parts, unreadable: unreadable.map(|(run, _)| run.end - run.start).sum() }
     }
 }

@@ -109,7 +109,8 @@ impl PackReader {
 
     fn ask(&self, store: &dyn Store, first: usize, bytes: u64) -> (Range<usize>, Pending<Part>) {
         let offsets = &self.index.offsets;
-        let end = (offsets.partition_point(|it| *it <= offsets[first] + bytes) - 1).max(first + 1);
+        let end = (offsets.partition_point(|offset| *offset <= offsets[first] + bytes) - 1)
+            .max(first + 1);
         let range = self.head_bytes + offsets[first]..self.head_bytes + offsets[end];
         (first..end, store.get(&self.name, range))
     }

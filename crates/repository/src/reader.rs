@@ -25,19 +25,16 @@ pub enum Piece {
     Lost(u64, Loss),
 }
 
-/// Why blocks are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// The volume could not read them.
     Unreadable,
-    /// Their pack is damaged.
     Damaged(Damage),
     /// No pack has them, so a writer has a bug.
     Uncovered,
 }
 
 impl Piece {
-    /// How many blocks it has.
     pub fn blocks(&self) -> u64 {
         match self {
             Self::Data(bytes) => bytes.len() as u64 / BLOCK_SIZE_U64,
@@ -92,7 +89,6 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// For the backup with this number.
     pub fn new(repository: &Repository, series: SeriesId, catalog: &Catalog, backup: u32) -> Self {
         let merge = Merge::new(repository, series, catalog.packs_of(backup).collect());
         Self { merge, damaged: BTreeMap::new() }

@@ -7,10 +7,10 @@ use futures_util::TryStreamExt;
 use uuid::Uuid;
 
 use crate::error::{Damage, Error, Problem, split_damage};
-use crate::keys::{self, Fingerprint, Master};
+use crate::keys::{self, Master};
 use crate::label;
 use crate::limits::SMALL_OBJECT_BYTES_MAX;
-use crate::names::SeriesId;
+use crate::names::{Fingerprint, SeriesId};
 use crate::sealed::Secret;
 use crate::store::{Store, System, random};
 
@@ -28,9 +28,6 @@ impl Repository {
     pub const LABEL: &str = "repository";
 
     /// Makes a repository in an empty store, and tries that it can be listed and opened.
-    ///
-    /// # Errors
-    /// [`Error::Exists`], [`Error::NotEmpty`], [`Error::Forgetful`], or the store's.
     pub async fn create(
         store: Rc<dyn Store>,
         system: Rc<dyn System>,
@@ -51,9 +48,6 @@ impl Repository {
     }
 
     /// Whether [`Self::create`] would begin, for a caller that must first make a key.
-    ///
-    /// # Errors
-    /// [`Error::Exists`], [`Error::NotEmpty`], or the store's.
     pub async fn check_empty(store: &dyn Store) -> Result<(), Error> {
         if store.get(Self::LABEL, 0..SMALL_OBJECT_BYTES_MAX).await?.is_ok() {
             return Err(Error::Exists);
@@ -65,10 +59,6 @@ impl Repository {
     }
 
     /// Opens it if one copy of the key's object is whole. [`Self::check`] looks at the rest.
-    ///
-    /// # Errors
-    /// [`Error::NoRepository`], [`Error::WrongKey`], [`Error::NewerFormat`], [`Error::MixedUp`],
-    /// damage of both copies, or the store's.
     pub async fn open(
         store: Rc<dyn Store>,
         system: Rc<dyn System>,
@@ -81,7 +71,7 @@ impl Repository {
             match split_damage(Master::get(&*store, &key, &name).await)? {
                 // With another master key all would look damaged, and a repair would delete it.
                 Ok(Master { repository: keys, .. })
-                    if let Some(label) = labelled.filter(|it| *it != keys) =>
+                    if let Some(label) = labelled.filter(|id| *id != keys) =>
                 {
                     return Err(Error::MixedUp { keys, label });
                 }
@@ -121,7 +111,7 @@ impl Repository {
         for name in self.key_in_use().copies() {
             found.extend(split_damage(Master::get(&*self.store, &self.key, &name).await)?.err());
         }
-        for other in self.keys().await?.into_iter().filter(|it| *it != self.key_in_use()) {
+        for other in self.keys().await?.into_iter().filter(|key| *key != self.key_in_use()) {
             found.extend(keys::compare(&*self.store, other).await?);
         }
         Ok(found)
@@ -133,25 +123,19 @@ impl Repository {
         Ok(self.store.put(Self::LABEL, vec![label::encode(self.id()).into()]).await?)
     }
 
-    /// The key that opened it.
     pub fn key_in_use(&self) -> Fingerprint {
         Fingerprint::of(&self.key)
     }
 
-    /// All keys that open it.
     pub async fn keys(&self) -> Result<BTreeSet<Fingerprint>, Error> {
         keys::list(&*self.store).await
     }
 
-    /// Lets another key open it.
     pub async fn add_key(&self, key: &Secret) -> Result<(), Error> {
         self.master.put(&*self.store, &*self.system, key).await
     }
 
     /// Keeps a key from opening it. The master key stays the same.
-    ///
-    /// # Errors
-    /// [`Error::KeyInUse`], [`Error::NoSuchKey`], [`Error::KeysCrossed`], or the store's.
     pub async fn remove_key(&self, key: Fingerprint) -> Result<(), Error> {
         if key == self.key_in_use() {
             return Err(Error::KeyInUse(key));

@@ -26,7 +26,6 @@ pub(crate) const ZSTD_LEVEL: i32 = 1;
 pub struct Secret(pub Zeroizing<[u8; 32]>);
 
 impl Secret {
-    /// A new one.
     pub fn draw(system: &dyn System) -> Self {
         let mut bytes = Zeroizing::new([0; 32]);
         system.fill_random(&mut *bytes);
@@ -38,7 +37,7 @@ impl Secret {
         let (mut bytes, info) = (Zeroizing::new([0; 32]), [purpose.as_bytes()]);
         let extracted = Salt::new(HKDF_SHA256, salt).extract(&*self.0);
         let expanded = extracted.expand(&info, HKDF_SHA256);
-        expanded.and_then(|it| it.fill(&mut *bytes)).expect("SHA-256 gives 32 bytes");
+        expanded.and_then(|key| key.fill(&mut *bytes)).expect("SHA-256 gives 32 bytes");
         bytes
     }
 }
@@ -57,7 +56,8 @@ impl Cipher {
     /// For the object that begins with these bytes.
     pub(crate) fn of(secret: &Secret, name: &str, object: &[u8]) -> Result<Self, Problem> {
         let header = object.get(..HEADER_BYTES).ok_or(Problem::Truncated)?;
-        let salt = header.strip_prefix(MAGIC).and_then(|it| it.strip_prefix(&FORMAT.to_le_bytes()));
+        let salt =
+            header.strip_prefix(MAGIC).and_then(|rest| rest.strip_prefix(&FORMAT.to_le_bytes()));
         Ok(Self::salted(secret, name, salt.ok_or(Problem::Header)?))
     }
 
@@ -132,7 +132,7 @@ pub(crate) fn open_all<'a>(
     let cipher = Cipher::of(secret, name, object)?;
     let mut rest = &object[HEADER_BYTES..];
     Ok((0..).map_while(move |number| {
-        let bytes = Some(std::mem::take(&mut rest)).filter(|it| !it.is_empty())?;
+        let bytes = Some(std::mem::take(&mut rest)).filter(|bytes| !bytes.is_empty())?;
         let split = stored_length(bytes).and_then(|length| bytes.split_at_checked(length));
         Some(split.ok_or(Problem::Truncated).and_then(|(frame, behind)| {
             let plain = cipher.open(number, frame, FRAME_BYTES_MAX)?;

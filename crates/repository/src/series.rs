@@ -42,18 +42,12 @@ impl Newest {
 
 impl Repository {
     /// The catalog that says what a series has.
-    ///
-    /// # Errors
-    /// [`Error::NewerCatalog`], or the store's.
     pub async fn newest_catalog(&self, series: SeriesId) -> Result<Newest, Error> {
         let committed = self.committed_by_packs(series).await?;
         self.newest_among(series, &self.list_catalogs(series).await?, committed).await
     }
 
     /// The same without listing the packs, so it does not notice if whole catalogs are gone.
-    ///
-    /// # Errors
-    /// As [`Self::newest_catalog`].
     pub async fn newest_listed(&self, series: SeriesId) -> Result<Newest, Error> {
         self.newest_among(series, &self.list_catalogs(series).await?, None).await
     }
@@ -66,7 +60,7 @@ impl Repository {
             writers.extend(ObjectId::parse(&object.name).map(ObjectId::generation));
         }
         let listed = self.list_catalogs(series).await?;
-        Ok(writers.into_iter().rfind(|it| listed.binary_search(&it.object(0)).is_err()))
+        Ok(writers.into_iter().rfind(|writer| listed.binary_search(&writer.object(0)).is_err()))
     }
 
     /// Claims and catalogs, lowest first.
@@ -99,7 +93,8 @@ impl Repository {
         // A writer that has put packs ends with a catalog in which its backup is finished.
         let found = newest.id.map(|id| (id.generation(), newest.catalog.unfinished.is_none()));
         let gone = committed.filter(|generation| found < Some((*generation, true)));
-        newest.gone = gone.map(|it| Problem::Missing.of(&format!("{}/{it}.*", series.catalogs())));
+        newest.gone =
+            gone.map(|writer| Problem::Missing.of(&format!("{}/{writer}.*", series.catalogs())));
         Ok(newest)
     }
 
@@ -110,7 +105,8 @@ impl Repository {
     ) -> Result<(Catalog, bool), Error> {
         let name = series.catalog(id);
         let object = self.store.get(&name, 0..CATALOG_BYTES_MAX).await?;
-        let decoded = object.and_then(|it| Catalog::decode(open_all(self.secret(), &name, &it)?));
+        let decoded =
+            object.and_then(|sealed| Catalog::decode(open_all(self.secret(), &name, &sealed)?));
         decoded.map_err(|problem| match problem {
             Problem::Newer => Error::NewerCatalog(series),
             _ => problem.of(&name).into(),

@@ -26,7 +26,7 @@ const PACK_BLOCKS: u64 = PACK_BLOCKS_MAX as u64;
 
 /// A number that looks random.
 fn mixed(seed: u64) -> u64 {
-    let step = |it: u64| (it ^ (it >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let step = |bits: u64| (bits ^ (bits >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     step(step(step(seed + 1)))
 }
 
@@ -69,7 +69,8 @@ impl Store for World {
         let kept = if name.contains("/packs/") { Bytes::new() } else { parts.concat().into() };
         let mut objects = self.objects.borrow_mut();
         // Only the newest catalog is read.
-        let older = objects.iter_mut().filter(|it| it.0.contains("/catalogs/") && !kept.is_empty());
+        let older =
+            objects.iter_mut().filter(|object| object.0.contains("/catalogs/") && !kept.is_empty());
         older.for_each(|(_, bytes)| *bytes = Bytes::new());
         objects.insert(name.to_owned(), kept);
         self.answer(()).inspect(move |_| drop(parts)).boxed_local()
@@ -175,13 +176,14 @@ impl Volume {
     fn back_up(&mut self) -> Writer {
         let mut writer = self.writer();
         // As for a schedule that gives its oldest backup up.
-        now(writer.find_missing_packs(writer.catalog().backups.first().map(|it| it.number)));
+        let oldest = writer.catalog().backups.first().map(|backup| backup.number);
+        now(writer.find_missing_packs(oldest));
         let request = Request {
             job: Uuid::from_u128(writer.generation().id.into()),
             name: "db".to_owned(),
             time_ms: self.world.now_ms(),
             size: self.blocks * BLOCK_SIZE_U64,
-            since: writer.catalog().backups.last().map(|it| it.finished_by),
+            since: writer.catalog().backups.last().map(|backup| backup.finished_by),
             shape: Shape::default(),
             origin: None,
         };
@@ -237,7 +239,7 @@ mod long {
         let mut volume = Volume::with_packs(1 << 20);
         // Packs that do not compress, and so much trimmed that all packs are counted anew.
         (volume.changed, volume.written) = (0..volume.blocks / 16, 4 * PACK_BLOCKS);
-        volume.data = (0..1 << 18).flat_map(|it| mixed(it).to_le_bytes()).collect();
+        volume.data = (0..1 << 18).flat_map(|seed| mixed(seed).to_le_bytes()).collect();
         peak_mib();
         let writer = volume.back_up();
         let copying = peak_mib();

@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 
 use crate::error::{Problem, StoreError};
-use crate::lock::Locks;
+use crate::limits::DAY_MS;
 
 /// The answer to a request. The request begins before this is polled, and may take effect after it
 /// is dropped or has failed.
@@ -16,12 +16,10 @@ pub type Pending<T> = LocalBoxFuture<'static, Result<T, StoreError>>;
 /// A part of an object, or [`Problem::Missing`], or [`Problem::Unreadable`].
 pub type Part = Result<Bytes, Problem>;
 
-/// An object in a folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     /// Its name below the folder.
     pub name: String,
-    /// Its length.
     pub bytes: u64,
 }
 
@@ -48,6 +46,47 @@ pub trait Store {
     fn locks(&self) -> Option<&dyn Locks> {
         None
     }
+}
+
+/// For how long nobody can destroy a new backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockTime {
+    /// At least one.
+    pub days: u32,
+}
+
+impl LockTime {
+    /// For how long the store must lock new objects, and others are renewed. The third that is
+    /// added is the time between two renewals.
+    pub fn retention_days(self) -> u32 {
+        self.days + self.days.div_ceil(3)
+    }
+
+    pub(crate) fn renewed_until(self, now_ms: u64) -> u64 {
+        now_ms + u64::from(self.retention_days()) * DAY_MS
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version {
+    /// The whole name.
+    pub name: String,
+    pub id: String,
+    pub bytes: u64,
+}
+
+/// A store that keeps every version of an object, and locks each new one for at least
+/// [`LockTime::retention_days`].
+pub trait Locks {
+    /// What its user has asked for.
+    fn time(&self) -> LockTime;
+
+    /// The oldest version of each name that begins so, also if the name was deleted since. No
+    /// object changes, so a later one may be an intruder's.
+    fn first_versions(&self, prefix: &str) -> LocalBoxStream<'static, Result<Version, StoreError>>;
+
+    /// Sees to it that nobody can remove this version before that time.
+    fn keep(&self, version: Version, until_ms: u64) -> Pending<()>;
 }
 
 /// The machine that the program runs on.

@@ -12,7 +12,6 @@ use crate::pack_reader::Opening;
 use crate::repository::Repository;
 use crate::series::{Newest, catalogs};
 
-/// What [`verify()`] has found.
 #[derive(Debug, Default)]
 pub struct Report {
     /// Bytes of the packs that were read.
@@ -51,8 +50,8 @@ pub async fn verify(
         let copy = newest.copy().filter(|_| catalogs(&listed).next_back() == newest.id);
         report.damage.extend(copy.map(|id| Problem::Missing.of(&series.catalog(id))));
     }
-    report.damage.extend(newest.lost().filter(|it| !report.damage.contains(it)).cloned());
-    for pack in catalog.packs.iter().filter(|pack| only.is_none_or(|it| pack.is_in(it))) {
+    report.damage.extend(newest.lost().filter(|damage| !report.damage.contains(damage)).cloned());
+    for pack in catalog.packs.iter().filter(|pack| only.is_none_or(|number| pack.is_in(number))) {
         report.bytes += u64::from(pack.bytes);
         if let Some(damage) = read_pack(repository, series, pack, &mut bad_frames).await? {
             report.packs.insert(pack.id);
@@ -60,7 +59,9 @@ pub async fn verify(
         }
     }
     let asked = only.unwrap_or(catalog.last_number);
-    for backup in catalog.backups.iter().filter(|it| only.is_none_or(|only| only == it.number)) {
+    for backup in
+        catalog.backups.iter().filter(|backup| only.is_none_or(|only| only == backup.number))
+    {
         // Merging all packs for each of 5,000 backups would read each index 5,000 times.
         let is_wanted = |pack: &Pack| backup.number == asked || report.packs.contains(&pack.id);
         let mut lost = backup.unreadable;

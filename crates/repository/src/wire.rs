@@ -174,8 +174,8 @@ impl Catalog {
         };
         let Upkeep { surveyed_ms, uncounted, credit, changed, is_distrusted, checks, locked_ms } =
             self.upkeep;
-        let has_doubt = self.backups.iter().any(|it| it.is_doubted);
-        let has_origin = self.backups.iter().any(|it| it.origin.is_some());
+        let has_doubt = self.backups.iter().any(|backup| backup.is_doubted);
+        let has_origin = self.backups.iter().any(|backup| backup.origin.is_some());
         let head = HeadV1 {
             name: self.name.clone(),
             cluster,
@@ -196,18 +196,17 @@ impl Catalog {
             is_final: self.is_final,
             locked_ms,
         };
-        let backups = self.backups.chunks(BACKUPS_PER_FRAME).map(|it| RecordsV1 {
-            backups: it.iter().map(BackupV1::of).collect(),
+        let backups = self.backups.chunks(BACKUPS_PER_FRAME).map(|chunk| RecordsV1 {
+            backups: chunk.iter().map(BackupV1::of).collect(),
             packs: Vec::new(),
         });
-        let packs = self.packs.chunks(PACKS_PER_FRAME).map(|it| encode_packs(it.iter()));
-        [head.encode_to_vec()].into_iter().chain(backups.map(|it| it.encode_to_vec())).chain(packs)
+        let packs = self.packs.chunks(PACKS_PER_FRAME).map(|chunk| encode_packs(chunk.iter()));
+        [head.encode_to_vec()]
+            .into_iter()
+            .chain(backups.map(|frame| frame.encode_to_vec()))
+            .chain(packs)
     }
 
-    /// The reverse of [`Self::encode`].
-    ///
-    /// # Errors
-    /// That of a frame, or what is wrong with the contents.
     pub fn decode(
         mut frames: impl Iterator<Item = Result<Vec<u8>, Problem>>,
     ) -> Result<(Self, bool), Problem> {
@@ -239,7 +238,7 @@ impl Catalog {
     fn check_order(&self) -> Result<(), Problem> {
         let backups = &self.backups;
         require(backups.is_sorted_by(|a, b| a.number < b.number), "its backups are out of order")?;
-        let is_newest = backups.last().is_none_or(|it| it.number == self.last_number);
+        let is_newest = backups.last().is_none_or(|backup| backup.number == self.last_number);
         require(is_newest && self.last_number < u32::MAX, "its newest backup is not the last")?;
         let in_order = self.packs.is_sorted_by(|a, b| (a.added, a.end) <= (b.added, b.first));
         require(in_order, "its packs are out of order")?;
@@ -249,7 +248,6 @@ impl Catalog {
     }
 }
 
-/// A frame with these packs.
 pub(crate) fn encode_packs<'a>(packs: impl Iterator<Item = &'a Pack>) -> Vec<u8> {
     RecordsV1 { backups: Vec::new(), packs: packs.map(PackV1::of).collect() }.encode_to_vec()
 }
@@ -407,7 +405,10 @@ impl PackV1 {
         let head_fits = head_bytes <= bytes.min((HEADER_BYTES + SEALED_BYTES_MAX) as u32);
         require(head_fits && head_bytes as usize > HEADER_BYTES, "a pack's index does not fit")?;
         require(shown <= held && held <= PACK_BLOCKS_MAX, "a pack has too many blocks")?;
-        require(dropped.is_none_or(|it| it > added), "a pack is dropped before it is added")?;
+        require(
+            dropped.is_none_or(|dropped| dropped > added),
+            "a pack is dropped before it is added",
+        )?;
         let id = Generation { number: self.generation, id: self.generation_id }.object(self.number);
         Ok(Pack { id, first, end, bytes, head_bytes, held, shown, added, dropped, is_damaged })
     }
@@ -421,7 +422,7 @@ mod tests {
     fn a_catalog_says_whether_an_older_version_may_read_or_write_it() {
         let decode = |reader_level, writer_level| {
             let head = HeadV1 { reader_level, writer_level, ..HeadV1::default() }.encode_to_vec();
-            Catalog::decode([Ok(head)].into_iter()).map(|(it, _)| it.needs_newer_writer)
+            Catalog::decode([Ok(head)].into_iter()).map(|(catalog, _)| catalog.needs_newer_writer)
         };
         assert_eq!(
             [decode(1, 1), decode(0, 2), decode(2, 2)],

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
 
-use crate::catalog::{Catalog, Owner};
+use crate::catalog::{Backup, Catalog, Owner};
 use crate::error::Error;
-use crate::limits::{LIST_PAGE, SURVEY_EVERY_MS};
+use crate::limits::{DAY_MS, LIST_PAGE};
 use crate::names::{Generation, ObjectId, SeriesId};
 use crate::repository::Repository;
 use crate::sealed::seal_all;
@@ -28,7 +28,10 @@ const OLD_CATALOGS: usize = 7;
 /// Objects in one request to delete: the most that S3 takes.
 const DELETES_MAX: usize = 1_000;
 
-/// On what terms a writer begins.
+/// Milliseconds between listings of all packs, which cost a request for each thousand. Less than
+/// a day, so that every nightly backup lists them.
+const SURVEY_EVERY_MS: u64 = DAY_MS / 24 * 20;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Terms {
     /// Whom it works for.
@@ -73,10 +76,6 @@ pub struct Claim {
 
 impl Claim {
     /// Step 1, which ends every other writer. So it checks the terms first.
-    ///
-    /// # Errors
-    /// [`Error::OtherOwner`], [`Error::CatalogLost`], [`Error::NoCatalog`],
-    /// [`Error::NewerCatalog`], or the store's.
     pub async fn put(
         repository: &Repository,
         series: SeriesId,
@@ -98,9 +97,6 @@ impl Claim {
     }
 
     /// Step 2.
-    ///
-    /// # Errors
-    /// [`Error::Superseded`], and those of [`Self::put`].
     pub async fn open(self) -> Result<Writer, Error> {
         let Self { repository, series, terms, generation, mut seen } = self;
         let listed = list_as_highest(&repository, series, generation.object(0)).await?;
@@ -134,7 +130,9 @@ impl Claim {
             // The lost catalog may have brought some back, so their day begins again.
             let now_ms = writer.repository.system.now_ms();
             let backups = writer.catalog.backups.iter_mut();
-            backups.filter_map(|it| it.deleted_ms.as_mut()).for_each(|it| *it = now_ms);
+            backups
+                .filter_map(|backup| backup.deleted_ms.as_mut())
+                .for_each(|deleted_ms| *deleted_ms = now_ms);
         }
         Ok(writer)
     }
@@ -171,7 +169,6 @@ pub struct Writer {
     damaged_catalogs: BTreeSet<ObjectId>,
 }
 
-/// What a writer leaves.
 #[derive(Debug)]
 pub struct Finished {
     /// It is committed.
@@ -181,34 +178,31 @@ pub struct Finished {
 }
 
 impl Writer {
-    /// The catalog with this writer's changes.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
-    /// What it has claimed.
     pub fn generation(&self) -> Generation {
         self.generation
     }
 
+    fn backup_mut(&mut self, number: u32) -> Result<&mut Backup, Error> {
+        let found = self.catalog.backups.iter_mut().find(|backup| backup.number == number);
+        found.ok_or(Error::NoSuchBackup(number))
+    }
+
     /// Hides a backup. Its space is freed by the first writer a day later, or by this one if
     /// `at_once`.
-    ///
-    /// # Errors
-    /// [`Error::NoSuchBackup`].
     pub fn delete(&mut self, backup: u32, at_once: bool) -> Result<(), Error> {
         let now_ms = self.repository.system.now_ms();
-        let deleted_ms = &mut self.catalog.backup_mut(backup)?.deleted_ms;
+        let deleted_ms = &mut self.backup_mut(backup)?.deleted_ms;
         *deleted_ms = Some(if at_once { 0 } else { deleted_ms.unwrap_or(now_ms) });
         Ok(())
     }
 
     /// Brings a hidden backup back.
-    ///
-    /// # Errors
-    /// [`Error::NoSuchBackup`].
     pub fn undelete(&mut self, backup: u32) -> Result<(), Error> {
-        self.catalog.backup_mut(backup)?.deleted_ms = None;
+        self.backup_mut(backup)?.deleted_ms = None;
         Ok(())
     }
 
@@ -221,8 +215,11 @@ impl Writer {
     /// may have writes that the new owner lacks, and a failback builds on it.
     pub fn take_over(&mut self, owner: Owner) {
         let catalog = &mut self.catalog;
-        let origin = catalog.backups.last_mut().and_then(|it| it.origin.as_mut());
-        origin.filter(|_| catalog.owner != owner).into_iter().for_each(|it| it.schedule.clear());
+        let origin = catalog.backups.last_mut().and_then(|backup| backup.origin.as_mut());
+        origin
+            .filter(|_| catalog.owner != owner)
+            .into_iter()
+            .for_each(|origin| origin.schedule.clear());
         (catalog.owner, catalog.is_final) = (owner, false);
     }
 
@@ -247,7 +244,7 @@ impl Writer {
 
     /// Marks all backups as doubted, and makes the next one copy everything.
     pub fn mark_doubted(&mut self) {
-        self.catalog.backups.iter_mut().for_each(|it| it.is_doubted = true);
+        self.catalog.backups.iter_mut().for_each(|backup| backup.is_doubted = true);
         self.catalog.upkeep.is_distrusted = true;
     }
 
@@ -287,7 +284,8 @@ impl Writer {
     /// or only one.
     pub async fn find_missing_packs(&mut self, given_up: Option<u32>) -> Result<(), Error> {
         let packs = &mut self.catalog.packs;
-        let first = packs.partition_point(|it| given_up.is_none_or(|number| it.added <= number));
+        let first =
+            packs.partition_point(|pack| given_up.is_none_or(|number| pack.added <= number));
         if packs.len() < LIST_PAGE || packs.len() - first > packs.len() / LIST_PAGE {
             return self.survey().await;
         }
@@ -295,7 +293,7 @@ impl Writer {
             // It begins inside the object, because stores refuse a range beyond the end.
             let around_end = u64::from(pack.bytes) - 1..u64::from(pack.bytes) + 1;
             let last = self.repository.store.get(&self.series.pack(pack.id), around_end).await?;
-            pack.is_damaged |= !last.is_ok_and(|it| it.len() == 1);
+            pack.is_damaged |= !last.is_ok_and(|bytes| bytes.len() == 1);
         }
         Ok(())
     }
@@ -324,7 +322,7 @@ impl Writer {
         list_as_highest(&self.repository, self.series, id).await?;
         // One a minute would add up. The one before stays, in case this one is damaged.
         let outdated = id.number().checked_sub(2).filter(|number| *number > 0);
-        let outdated = outdated.map(|it| self.series.catalog(self.generation.object(it)));
+        let outdated = outdated.map(|number| self.series.catalog(self.generation.object(number)));
         let packs = std::mem::take(&mut self.garbage).into_iter().map(|id| self.series.pack(id));
         // A store may refuse deletes, which must not stop backups. The next survey finds the rest.
         let _left = self.delete_all(packs.chain(outdated)).await;

@@ -61,7 +61,8 @@ fn run(load: Load, days: usize) -> Costs {
     let (mut pages, mut changed, mut uploaded, mut costs) = (0, 0, 0, Costs::default());
     for round in 0..=days {
         let due = round * load.pages_a_day();
-        let written: BTreeSet<usize> = (pages..due).map(|it| load.page(it, &mut random)).collect();
+        let written: BTreeSet<usize> =
+            (pages..due).map(|nth| load.page(nth, &mut random)).collect();
         written.iter().for_each(|page| volume.write(2 * page..2 * page + 2));
         world.pass(DAY_MS);
         let mut snapshot = volume.snapshot(&world, SHAPE);
@@ -69,8 +70,12 @@ fn run(load: Load, days: usize) -> Costs {
         volume.report(&snapshot, &backup);
         change(&repository, |writer| {
             let kept = kept(backup.number);
-            for old in
-                writer.catalog().backups.clone().iter().filter(|it| !kept.contains(&it.number))
+            for old in writer
+                .catalog()
+                .backups
+                .clone()
+                .iter()
+                .filter(|backup| !kept.contains(&backup.number))
             {
                 writer.delete(old.number, true).unwrap();
             }

@@ -18,11 +18,12 @@ fn check(world: &std::rc::Rc<World>, name: &str, snapshots: &[Snapshot]) {
     assert_eq!(newest.lost(), None, "{name}");
     let report = now(verify(&repository, SERIES, &newest, None)).unwrap();
     let found = [now(repository.check()).unwrap(), report.damage].concat();
-    assert_eq!(found.iter().map(|it| &it.name).collect::<Vec<_>>(), [name]);
+    assert_eq!(found.iter().map(|damage| &damage.name).collect::<Vec<_>>(), [name]);
     for (snapshot, backup) in snapshots.iter().zip(&newest.catalog.backups) {
         let lost = snapshot.compare(&repository, &newest.catalog, backup).len() as u64;
         assert_eq!(lost, report.lost.get(&backup.number).copied().unwrap_or(0), "{name}");
-        let has_it = newest.catalog.packs_of(backup.number).any(|it| SERIES.pack(it.id) == name);
+        let has_it =
+            newest.catalog.packs_of(backup.number).any(|pack| SERIES.pack(pack.id) == name);
         assert!(lost == 0 || has_it, "{name} has harmed backup {}", backup.number);
     }
     assert_eq!(newest.catalog.backups.len(), snapshots.len());
@@ -135,11 +136,12 @@ fn the_backup_after_any_damage_is_whole() {
                 (&packs[random.random_range(0..packs.len())], random.random::<u16>());
             match random.random_range(0..6) {
                 0 => world.remove(name),
-                1 => world.change(name, |it| it.truncate(usize::from(place) % it.len().max(1))),
+                1 => world
+                    .change(name, |bytes| bytes.truncate(usize::from(place) % bytes.len().max(1))),
                 2 | 3 => {
-                    world.change(name, |it| {
-                        let at = usize::from(place) % it.len().max(1);
-                        it.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 0x10);
+                    world.change(name, |bytes| {
+                        let at = usize::from(place) % bytes.len().max(1);
+                        bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 0x10);
                     });
                     mark_damage(&repository);
                 }

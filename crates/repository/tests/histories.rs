@@ -70,7 +70,7 @@ async fn back_up(
     let known = &mut *known.borrow_mut();
     known.reported.insert(backup.finished_by);
     // A job that has ended meanwhile leaves the cluster's record behind the catalog.
-    if known.jobs[site].take_if(|it| it.request.job == job.request.job).is_some() {
+    if known.jobs[site].take_if(|running| running.request.job == job.request.job).is_some() {
         known.volumes[site].report(&job, &backup);
     }
     Ok(())
@@ -224,10 +224,11 @@ impl History {
         let (known, newest) =
             (self.known.borrow(), now(self.repository.newest_catalog(SERIES)).unwrap());
         assert!(known.excused > 0 || newest.lost().is_none(), "{:?}", newest.lost());
-        let (catalog, counts) = (newest.catalog, |it: &Generation| it.number > known.excused);
-        for reported in known.reported.difference(&known.deleted).filter(|it| counts(it)) {
-            let backup = catalog.backups.iter().find(|it| it.finished_by == *reported);
-            assert!(backup.is_some_and(|it| it.deleted_ms.is_none()), "{reported} is gone");
+        let (catalog, counts) =
+            (newest.catalog, |writer: &Generation| writer.number > known.excused);
+        for reported in known.reported.difference(&known.deleted).filter(|writer| counts(writer)) {
+            let backup = catalog.backups.iter().find(|backup| backup.finished_by == *reported);
+            assert!(backup.is_some_and(|backup| backup.deleted_ms.is_none()), "{reported} is gone");
         }
         for backup in &catalog.backups {
             let lost = known.snapshots[&backup.time_ms].compare(&self.repository, &catalog, backup);

@@ -30,7 +30,8 @@ fn every_backup_is_locked_for_its_time_and_few_make_a_request_for_that() {
         let (_, backup) = volume.back_up(&world, &repository);
         renewals += u32::from(world.renewals.get() > before);
         let mut needed = [world.names("repository"), world.names("keys/")].concat();
-        needed.extend(catalog(&repository).packs_of(backup.number).map(|it| SERIES.pack(it.id)));
+        needed
+            .extend(catalog(&repository).packs_of(backup.number).map(|pack| SERIES.pack(pack.id)));
         for (name, days) in needed.iter().flat_map(|name| Some(name).zip(days)) {
             let until_ms = world.locked.borrow().get(name).copied();
             assert!(until_ms >= Some(backup.time_ms + u64::from(days) * DAY_MS), "{day}: {name}");

@@ -151,7 +151,7 @@ impl Snapshot {
     /// The blocks that its backup lacks, by the newest catalog.
     pub fn lost(&self, repository: &Repository) -> Vec<u64> {
         let catalog = catalog(repository);
-        let backup = catalog.backups.iter().rfind(|it| it.time_ms == self.request.time_ms);
+        let backup = catalog.backups.iter().rfind(|backup| backup.time_ms == self.request.time_ms);
         self.compare(repository, &catalog, backup.expect("it is listed"))
     }
 }

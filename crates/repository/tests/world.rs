@@ -175,7 +175,7 @@ impl Store for Client {
         self.ask("put", name, move |objects| {
             let old = objects.insert(own.clone(), bytes.clone());
             assert!(
-                !own.starts_with("series/") || old.is_none_or(|it| it == bytes || it.is_empty()),
+                !own.starts_with("series/") || old.is_none_or(|old| old == bytes || old.is_empty()),
                 "{own} changed"
             );
         })
@@ -189,11 +189,12 @@ impl Store for Client {
                 .bad_byte
                 .borrow()
                 .as_ref()
-                .is_some_and(|it| it.0 == own && range.contains(&it.1))
+                .is_some_and(|sector| sector.0 == own && range.contains(&sector.1))
             {
                 return Err(Problem::Unreadable);
             }
-            let [start, end] = [range.start, range.end].map(|it| bytes.len().min(it as usize));
+            let [start, end] =
+                [range.start, range.end].map(|offset| bytes.len().min(offset as usize));
             Ok(bytes.slice(start..end))
         })
     }
@@ -205,7 +206,8 @@ impl Store for Client {
 
     fn folders(&self, folder: &str) -> Pending<Vec<String>> {
         let folders = self.below(folder).map_ok(|all| {
-            let names = all.iter().filter_map(|it| Some(it.name.split_once('/')?.0.to_owned()));
+            let names =
+                all.iter().filter_map(|object| Some(object.name.split_once('/')?.0.to_owned()));
             names.collect::<BTreeSet<_>>().into_iter().collect()
         });
         folders.boxed_local()

@@ -3,8 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::backups::protocol::{Answer, AskRate, Assignment, Call};
+use ballast_cluster::backups::protocol::{Answer, AskRate, Assignment, Blocks, Call, Write};
 use ballast_cluster::backups::{
     BackupId, Edit, End, Finish, Found, Job, Outcome, Progress, Report, Work,
 };
@@ -49,7 +50,7 @@ impl<'a> Attempt<'a> {
 
     /// The job's number, and the epoch under which it is this worker's.
     pub(crate) fn hold(&self) -> (u64, u64) {
-        (self.job().number, self.job().holder.as_ref().map_or(0, |it| it.epoch))
+        (self.job().number, self.job().holder.as_ref().map_or(0, |holder| holder.epoch))
     }
 
     pub(crate) fn series(&self) -> SeriesId {
@@ -74,7 +75,7 @@ impl<'a> Attempt<'a> {
     }
 
     fn place(&self) -> Option<&dyn Place> {
-        self.worker.places.get(&self.job().repository).map(|it| &**it)
+        self.worker.places.get(&self.job().repository).map(|place| &**place)
     }
 
     pub(crate) fn settings(&self) -> Settings {
@@ -86,9 +87,9 @@ impl<'a> Attempt<'a> {
         let kind = match self.job().what() {
             Work::Backup(_) => "backup",
             Work::Restore(_) => "restore",
-            Work::Edit(it) if it.edit() == Edit::Undelete => "undelete",
+            Work::Edit(work) if work.edit() == Edit::Undelete => "undelete",
             Work::Edit(_) => "delete",
-            Work::Check(it) if it.is_whole => "verify",
+            Work::Check(work) if work.is_whole => "verify",
             Work::Check(_) => "check",
             Work::Follow(_) => "follow",
             Work::Promote(_) => "promotion",
@@ -98,7 +99,9 @@ impl<'a> Attempt<'a> {
 
     /// Waits for the turn of so many bytes.
     pub(crate) async fn pace(&self, bytes: u64) {
-        if let Some(delay) = self.place().map(|it| it.delay(bytes)).filter(|it| !it.is_zero()) {
+        if let Some(delay) =
+            self.place().map(|place| place.delay(bytes)).filter(|delay| !delay.is_zero())
+        {
             self.worker.machine.sleep(delay).await;
         }
     }
@@ -120,6 +123,16 @@ impl<'a> Attempt<'a> {
                 pending = link.call(None, call.clone());
             }
         }
+    }
+
+    /// Writes and trims runs of the job's volume. `data` has the blocks of the runs of data.
+    pub(crate) async fn write(&self, runs: &ChangedPage, data: Vec<u8>) -> Result<(), Stop> {
+        if !runs.runs.is_empty() {
+            self.pace(data.len() as u64).await;
+            let ((job, epoch), blocks) = (self.hold(), Blocks::new(runs, data.into()));
+            self.call(Call::Write(Write { job, epoch, blocks })).await?;
+        }
+        Ok(())
     }
 
     /// Counts from that block on.
@@ -163,6 +176,10 @@ impl<'a> Attempt<'a> {
         Finish { job, epoch: Some(epoch), end, problem, progress, ..Finish::default() }
     }
 
+    pub(crate) fn done(&self) -> Finish {
+        self.end(Outcome::Done, String::new())
+    }
+
     pub(crate) async fn open(&self, purpose: Purpose) -> Result<Repository, Stop> {
         let name = &self.job().repository;
         if purpose != Purpose::Read && self.settings().is_read_only {
@@ -178,27 +195,21 @@ impl<'a> Attempt<'a> {
     }
 
     /// Ends every other writer of the series, if the job is still this worker's.
-    pub(crate) async fn writer(
-        &self,
-        repository: &Repository,
-        purpose: Purpose,
-    ) -> Result<Writer, Stop> {
+    pub(crate) async fn writer(&self, purpose: Purpose) -> Result<Writer, Stop> {
+        let repository = self.open(purpose).await?;
         let (series, is_guest) = (self.series(), purpose != Purpose::Add);
         let takes_over = self.assignment.takes_over && !is_guest;
         let committed = match self.assignment.last {
             Some(last) => Some(generation(last)),
             None => repository.committed_by_packs(series).await?,
         };
-        let claim = Claim::put(
-            repository,
-            series,
-            Terms { owner: self.owner(), is_guest, takes_over, committed, ..Terms::default() },
-        );
-        let claim = claim.await?;
+        let owner = self.owner();
+        let terms = Terms { owner, is_guest, takes_over, committed, ..Terms::default() };
+        let claim = Claim::put(&repository, series, terms).await?;
         // A worker that was paused before its claim has the highest generation all the same.
         self.call(self.report(None)).await?;
         let writer = claim.open().await?;
-        self.place().inspect(|it| it.tidy(series, writer.generation()));
+        self.place().inspect(|place| place.tidy(series, writer.generation()));
         Ok(writer)
     }
 
@@ -210,7 +221,7 @@ impl<'a> Attempt<'a> {
         }
         let good = catalog.states().rfind(|(_, state)| *state == State::Stored);
         let damaged =
-            catalog.states().filter(|(_, it)| !matches!(it, State::Stored | State::Deleted));
+            catalog.states().filter(|(_, state)| !matches!(state, State::Stored | State::Deleted));
         Ok(Found {
             good_ms: good.map(|(backup, _)| backup.time_ms),
             damaged: damaged.count() as u32,
@@ -227,5 +238,5 @@ pub(crate) fn id_of(Backup { number, finished_by, .. }: &Backup) -> BackupId {
 }
 
 pub(crate) fn find(catalog: &Catalog, id: BackupId) -> Option<&Backup> {
-    catalog.backups.iter().find(|it| id_of(it) == id)
+    catalog.backups.iter().find(|backup| id_of(backup) == id)
 }

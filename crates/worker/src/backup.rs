@@ -29,15 +29,15 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Fini
              zone {zone}: install or update the package tzdata there, and restart the worker"
         )));
     }
-    let mut writer = attempt.writer(&attempt.open(Purpose::Add).await?, Purpose::Add).await?;
+    let mut writer = attempt.writer(Purpose::Add).await?;
     let request = request(attempt, work, cut);
-    let is_own = |it: &&Backup| it.deleted_ms.is_none() && it.origin == request.origin;
+    let is_own = |backup: &&Backup| backup.deleted_ms.is_none() && backup.origin == request.origin;
     // The last worker may have committed it, and ended before it could say so.
     let backup = match writer.catalog().backups.last().filter(is_own) {
         Some(backup) => backup.clone(),
         None => make(attempt, work, &mut writer, request).await?,
     };
-    let is_whole = writer.catalog().states().any(|it| it == (&backup, State::Stored));
+    let is_whole = writer.catalog().states().any(|listed| listed == (&backup, State::Stored));
     if is_whole {
         for number in expired(attempt, writer.catalog(), &work.schedule, None).await? {
             writer.delete(number, false)?;
@@ -51,7 +51,7 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &BackupWork) -> Result<Fini
         progress.lost = backup.unreadable;
     }
     let mut finish = match backup.unreadable {
-        _ if is_whole => attempt.end(Outcome::Done, String::new()),
+        _ if is_whole => attempt.done(),
         0 => {
             attempt.end(Outcome::Damaged, "it has a pack that is damaged: back up again".to_owned())
         }
@@ -73,7 +73,7 @@ fn request(attempt: &Attempt<'_>, work: &BackupWork, cut: &Cut) -> Request {
     let origin = Origin {
         job: job.id.uuid(),
         snapshot: work.snapshot.unwrap_or_default().uuid(),
-        content: cut.content.clone().map(|it| it.fs_type.unwrap_or_default()),
+        content: cut.content.clone().map(|content| content.fs_type.unwrap_or_default()),
         is_encrypted: cut.is_encrypted,
         schedule: work.schedule.clone(),
         claim: cut.claim.clone(),
@@ -95,15 +95,16 @@ async fn make(
     writer: &mut Writer,
     request: Request,
 ) -> Result<Backup, Stop> {
-    let last_ms = writer.catalog().backups.last().map(|it| it.time_ms);
+    let last_ms = writer.catalog().backups.last().map(|backup| backup.time_ms);
     // A series that this job has begun to add to was checked then.
-    if writer.catalog().unfinished.as_ref().is_none_or(|it| it.job != request.job) {
+    if writer.catalog().unfinished.as_ref().is_none_or(|begun| begun.job != request.job) {
         check_a_little(attempt, writer).await?;
     }
     // Retention must not give an old backup up for one that lacks a pack.
     let to_go = expired(attempt, writer.catalog(), &work.schedule, Some(request.time_ms)).await?;
     writer.find_missing_packs(to_go.into_iter().min()).await?;
-    let since_last = last_ms.map(|it| Duration::from_millis(request.time_ms.saturating_sub(it)));
+    let since_last =
+        last_ms.map(|last_ms| Duration::from_millis(request.time_ms.saturating_sub(last_ms)));
     let patience = Patience::of(attempt.settings().give_way, since_last, work.is_final);
     let backup = copy(attempt, writer, request.clone(), patience).await?;
     let Some(period) = attempt.settings().check.filter(|_| last_ms.is_some()) else {
@@ -151,8 +152,8 @@ async fn copy(
         attempt.progress.borrow_mut().note = format!("everything is copied, because {why}");
     }
     request.since = last.filter(|_| snapshot.first_changes.is_some()).map(generation);
-    let begun = catalog.unfinished.as_ref().filter(|it| it.job == request.job);
-    attempt.begin_at(begun.map_or(0, |it| it.position), request.size / BLOCK_SIZE_U64);
+    let begun = catalog.unfinished.as_ref().filter(|begun| begun.job == request.job);
+    attempt.begin_at(begun.map_or(0, |begun| begun.position), request.size / BLOCK_SIZE_U64);
     let made = back_up(writer, &request, &mut snapshot).await;
     made.map_err(|error| snapshot.explain(error))
 }

@@ -11,9 +11,12 @@ use crate::error::Stop;
 use crate::world::Purpose;
 
 pub(crate) async fn edit(attempt: &Attempt<'_>, work: &EditWork) -> Result<Finish, Stop> {
-    let mut writer = attempt.writer(&attempt.open(Purpose::Change).await?, Purpose::Change).await?;
-    let is_named = |it: &&Backup| {
-        it.origin.as_ref().is_some_and(|it| work.snapshots.contains(&it.snapshot.into()))
+    let mut writer = attempt.writer(Purpose::Change).await?;
+    let is_named = |backup: &&Backup| {
+        backup
+            .origin
+            .as_ref()
+            .is_some_and(|origin| work.snapshots.contains(&origin.snapshot.into()))
     };
     let named = Vec::from_iter(writer.catalog().backups.iter().filter(is_named).map(id_of));
     for id in work.backups.iter().chain(&named) {
@@ -28,12 +31,12 @@ pub(crate) async fn edit(attempt: &Attempt<'_>, work: &EditWork) -> Result<Finis
         }
     }
     // Jobs of a series run one at a time, so whichever job has left that has ended.
-    if writer.catalog().backups.iter().all(|it| it.deleted_ms.is_some()) {
+    if writer.catalog().backups.iter().all(|backup| backup.deleted_ms.is_some()) {
         writer.discard_unfinished();
     }
     writer.survey().await?;
     let found = Some(attempt.commit(writer).await?);
-    Ok(Finish { found, ..attempt.end(Outcome::Done, String::new()) })
+    Ok(Finish { found, ..attempt.done() })
 }
 
 /// Reads the packs whose turn it is, if the repository is checked at all.
@@ -50,13 +53,12 @@ pub(crate) async fn check_a_little(
 
 pub(crate) async fn check(attempt: &Attempt<'_>, work: &CheckWork) -> Result<Finish, Stop> {
     if attempt.assignment.is_orphan && !work.is_whole && is_over(attempt).await? {
-        return Ok(Finish { is_series_over: true, ..attempt.end(Outcome::Done, String::new()) });
+        return Ok(Finish { is_series_over: true, ..attempt.done() });
     }
     let (found, damage) = if work.is_whole {
         verify_all(attempt).await?
     } else {
-        let mut writer =
-            attempt.writer(&attempt.open(Purpose::Change).await?, Purpose::Change).await?;
+        let mut writer = attempt.writer(Purpose::Change).await?;
         if work.doubts {
             writer.mark_doubted();
         }
@@ -64,8 +66,8 @@ pub(crate) async fn check(attempt: &Attempt<'_>, work: &CheckWork) -> Result<Fin
         let damage = check_a_little(attempt, &mut writer).await?;
         (Some(attempt.commit(writer).await?), damage)
     };
-    let problem = match (&damage[..], found.map_or(0, |it| it.damaged)) {
-        ([], 0) => return Ok(Finish { found, ..attempt.end(Outcome::Done, String::new()) }),
+    let problem = match (&damage[..], found.map_or(0, |found| found.damaged)) {
+        ([], 0) => return Ok(Finish { found, ..attempt.done() }),
         ([], count) => format!("{count} of the backups may not be whole"),
         ([one], _) => one.to_string(),
         ([first, more @ ..], _) => format!("{first}, and {} more objects are damaged", more.len()),
@@ -96,7 +98,7 @@ async fn verify_all(attempt: &Attempt<'_>) -> Result<(Option<Found>, Vec<Damage>
     let read = newest.catalog.packs.iter().map(|pack| pack.id);
     let whole: BTreeSet<_> = read.filter(|id| !report.packs.contains(id)).collect();
     drop(newest);
-    let mut writer = attempt.writer(&attempt.open(Purpose::Change).await?, Purpose::Change).await?;
+    let mut writer = attempt.writer(Purpose::Change).await?;
     writer.mark_whole(&whole);
     writer.mark_damaged(&report.packs);
     writer.delete_catalogs(&report.catalogs);

@@ -59,6 +59,6 @@ mod tests {
 
     #[test]
     fn a_job_that_has_lost_its_series_asks_nobody_to_run_it_again() {
-        assert_matches!(Error::Superseded.into(), Stop::Later(it) if it.contains("by itself"));
+        assert_matches!(Error::Superseded.into(), Stop::Later(text) if text.contains("by itself"));
     }
 }

@@ -13,7 +13,6 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::attempt::Attempt;
 use crate::error::Stop;
-use crate::limits::LEAST_RATE_DOUBLINGS;
 
 /// What stands for the nodes' answer until the first one: only the least rate.
 const UNKNOWN: Option<u64> = Some(0);
@@ -21,6 +20,10 @@ const UNKNOWN: Option<u64> = Some(0);
 /// What a backup reads at first, however much that slows hosts, in bytes a second. With twice as
 /// much, nodes that share two cores with the worker add half to the 99th percentile.
 const LEAST_RATE: u64 = 2 << 20;
+
+/// How often a backup's minimum read rate doubles while the backup gives way: to more than a worker
+/// can take.
+const LEAST_RATE_DOUBLINGS: u128 = 10;
 
 /// A backup gives way for at most the time since the last one, divided by this. That leaves most of
 /// a schedule's period for copying at full speed.
@@ -40,7 +43,7 @@ pub(crate) struct Patience(Duration);
 impl Patience {
     /// `longest` is the repository's setting. A failover waits for a final backup.
     pub(crate) fn of(longest: Duration, since_last: Option<Duration>, is_final: bool) -> Self {
-        let share = since_last.map_or(longest, |it| it / GIVE_WAY_DIVISOR);
+        let share = since_last.map_or(longest, |since| since / GIVE_WAY_DIVISOR);
         Self(if is_final { Duration::ZERO } else { longest.min(share) })
     }
 
@@ -74,13 +77,13 @@ impl<'a> GiveWay<'a> {
         let least = self.patience.least_rate(self.attempt.age())?;
         if let Some(answer) = self.asked.as_mut().and_then(FutureExt::now_or_never) {
             // What is wrong with the job or the nodes, the reads find too.
-            (self.allowed, self.asked) = (answer.map_or(self.allowed, |it| it.rate), None);
+            (self.allowed, self.asked) = (answer.map_or(self.allowed, |answer| answer.rate), None);
         }
         if self.asked.is_none() && now >= self.ask_at {
             let asked = self.attempt.call(self.attempt.ask_rate());
             (self.asked, self.ask_at) = (Some(asked.boxed_local()), now + ASK_RATE_EVERY);
         }
-        self.allowed.map(|it| it.max(least))
+        self.allowed.map(|rate| rate.max(least))
     }
 
     /// How many blocks the next read may have. A host may have to wait for a whole one, so a slow
@@ -115,7 +118,7 @@ mod tests {
 
     #[test]
     fn the_least_rate_doubles_after_each_tenth_and_then_nothing_is_held_back() {
-        let mib = |age| Patience(minutes(60)).least_rate(minutes(age)).map(|it| it >> 20);
+        let mib = |age| Patience(minutes(60)).least_rate(minutes(age)).map(|rate| rate >> 20);
         assert_eq!([0, 5, 6, 30, 59].map(mib), [2, 2, 4, 64, 1_024].map(Some));
         assert_eq!(mib(60), None);
         assert_eq!(Patience(Duration::ZERO).least_rate(Duration::ZERO), None);

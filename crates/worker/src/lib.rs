@@ -8,6 +8,7 @@ mod backup;
 mod edit;
 mod error;
 mod give_way;
+mod jobs;
 pub mod limits;
 mod listener;
 mod restore;

@@ -1,5 +1,3 @@
-//! What bounds a worker's memory, and when it does what.
-
 use std::time::Duration;
 
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
@@ -15,10 +13,6 @@ pub const READS_MAX: usize = 3;
 
 /// Blocks that a backup plans ahead of what it has read.
 pub const BLOCKS_AHEAD: u64 = (READS_MAX as u64 + 1) * JOB_CALL_BLOCKS_MAX;
-
-/// How often a backup's minimum read rate doubles while the backup gives way: to more than a worker
-/// can take.
-pub const LEAST_RATE_DOUBLINGS: u128 = 10;
 
 /// Catalogs that are read at once to find a name.
 pub const CATALOGS_AT_ONCE: usize = 8;

@@ -11,7 +11,7 @@ use ballast_cluster::backups::protocol::{
     Call, Cut, ListedBackup, ListedSeries, Listen, Listing, Purpose, Question, Register,
 };
 use ballast_repository::{Backup, Error, Newest, Owner, Repository, SeriesId, State};
-use futures_util::future::{Either, join, pending, select};
+use futures_util::future::{Either, join, join_all, pending, select};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
 
@@ -30,29 +30,98 @@ const PAGE_SERIES_MAX: usize = 200;
 /// Backups after which such a page ends. With one more series it stays under 2 MiB.
 const PAGE_BACKUPS_MAX: usize = 5_000;
 
-pub(crate) async fn run(worker: &Worker) {
-    let registrations =
-        worker.places.iter().map(|(name, place)| keep_known(worker, name, &**place));
-    join(futures_util::future::join_all(registrations), listen_at_all(worker)).await;
-}
+impl Worker {
+    /// Tells the cluster of the repositories, and answers what users ask about them. Never ends.
+    pub async fn listen(&self) {
+        let registrations = self.places.iter().map(|(name, place)| self.keep_known(name, &**place));
+        join(join_all(registrations), self.listen_at_all()).await;
+    }
 
-/// Opens the repository only while the cluster lacks it, so an idle worker asks nothing of a store.
-async fn keep_known(worker: &Worker, name: &str, place: &dyn Place) {
-    let mut is_known = false;
-    loop {
-        let register =
-            |id| worker.link.call(None, Call::Register(Register { name: name.to_owned(), id }));
-        if !is_known || register(None).await.is_ok_and(|it| !it.yes) {
-            let problem = match place.open(world::Purpose::Read).await {
-                Ok(repository) => {
-                    register(Some(repository.id().into())).await.err().map(|it| it.to_string())
-                }
-                Err(problem) => Some(problem),
-            };
-            is_known = problem.is_none();
-            worker.note(&format!("repository {name}"), problem);
+    /// Opens the repository only while the cluster lacks it, so an idle worker asks nothing of a
+    /// store.
+    async fn keep_known(&self, name: &str, place: &dyn Place) {
+        let mut is_known = false;
+        loop {
+            let register =
+                |id| self.link.call(None, Call::Register(Register { name: name.to_owned(), id }));
+            if !is_known || register(None).await.is_ok_and(|answer| !answer.yes) {
+                let problem = match place.open(world::Purpose::Read).await {
+                    Ok(repository) => {
+                        let registered = register(Some(repository.id().into())).await;
+                        registered.err().map(|error| error.to_string())
+                    }
+                    Err(problem) => Some(problem),
+                };
+                is_known = problem.is_none();
+                self.note(&format!("repository {name}"), problem);
+            }
+            self.machine.sleep(LOOK_EVERY).await;
         }
-        worker.machine.sleep(LOOK_EVERY).await;
+    }
+
+    async fn listen_at_all(&self) {
+        let (mut running, mut known) = (FuturesUnordered::new(), BTreeSet::new());
+        loop {
+            let new = self.link.nodes().into_iter().filter(|node| known.insert(node.clone()));
+            running.extend(new.map(|node| self.listen_at(node)));
+            if let Either::Left((gone, _)) =
+                select(pin!(next(&mut running)), self.machine.sleep(LOOK_EVERY)).await
+            {
+                known.remove(&gone);
+            }
+        }
+    }
+
+    /// Returns the node once the worker no longer knows it.
+    async fn listen_at(&self, node: String) -> String {
+        let (mut answering, mut known) = (FuturesUnordered::new(), Vec::new());
+        while self.link.nodes().contains(&node) {
+            let listen = Listen {
+                worker: self.name.clone(),
+                repositories: self.repositories(),
+                known: known.clone(),
+                read_only: self.read_only(),
+            };
+            let mut heard = pin!(async {
+                let heard = self.link.call(Some(&node), Call::Listen(listen)).await;
+                self.note(&format!("node {node}"), heard.as_ref().err().map(ToString::to_string));
+                if heard.is_err() {
+                    self.machine.sleep(PAUSE).await;
+                }
+                heard.map_or_default(|answer| answer.questions)
+            });
+            let questions = loop {
+                match select(&mut heard, pin!(next(&mut answering))).await {
+                    Either::Left((questions, _)) => break questions,
+                    Either::Right((id, _)) => known.retain(|other| *other != id),
+                }
+            };
+            for question in questions {
+                known.push(question.id);
+                answering.push(self.tell(node.clone(), question));
+            }
+        }
+        node
+    }
+
+    /// Returns the question's id. If the node did not hear the answer, it asks again.
+    async fn tell(&self, node: String, question: Question) -> u64 {
+        let opened =
+            self.open(&question.repository, question.repository_id.uuid(), world::Purpose::Read);
+        let problem = |problem, is_unknown| Listing { problem, is_unknown, ..Listing::default() };
+        let listing = match opened.await {
+            Err(text) => problem(text, false),
+            Ok(repository) => match answer(&repository, &question).await {
+                Ok(listing) => listing,
+                Err(error) => problem(error.to_string(), matches!(error, SelectError::Unknown(_))),
+            },
+        };
+        let told =
+            self.link.call(Some(&node), Call::Tell(Listing { question: question.id, ..listing }));
+        if told.await.is_err() {
+            self.machine.sleep(PAUSE).await;
+        }
+        question.id
     }
 }
 
@@ -64,72 +133,9 @@ async fn next<S: Stream + Unpin>(running: &mut S) -> S::Item {
     }
 }
 
-async fn listen_at_all(worker: &Worker) {
-    let (mut running, mut known) = (FuturesUnordered::new(), BTreeSet::new());
-    loop {
-        let new = worker.link.nodes().into_iter().filter(|node| known.insert(node.clone()));
-        running.extend(new.map(|node| listen_at(worker, node)));
-        if let Either::Left((gone, _)) =
-            select(pin!(next(&mut running)), worker.machine.sleep(LOOK_EVERY)).await
-        {
-            known.remove(&gone);
-        }
-    }
-}
-
-/// Returns the node once the worker no longer knows it.
-async fn listen_at(worker: &Worker, node: String) -> String {
-    let (mut answering, mut known) = (FuturesUnordered::new(), Vec::new());
-    while worker.link.nodes().contains(&node) {
-        let listen = Listen {
-            worker: worker.name.clone(),
-            repositories: worker.repositories(),
-            known: known.clone(),
-            read_only: worker.read_only(),
-        };
-        let mut heard = pin!(async {
-            let heard = worker.link.call(Some(&node), Call::Listen(listen)).await;
-            worker.note(&format!("node {node}"), heard.as_ref().err().map(ToString::to_string));
-            if heard.is_err() {
-                worker.machine.sleep(PAUSE).await;
-            }
-            heard.map_or_default(|it| it.questions)
-        });
-        let questions = loop {
-            match select(&mut heard, pin!(next(&mut answering))).await {
-                Either::Left((questions, _)) => break questions,
-                Either::Right((id, _)) => known.retain(|it| *it != id),
-            }
-        };
-        known.extend(questions.iter().map(|it| it.id));
-        answering.extend(questions.into_iter().map(|it| tell(worker, node.clone(), it)));
-    }
-    node
-}
-
-/// Returns the question's id. If the node did not hear the answer, it asks again.
-async fn tell(worker: &Worker, node: String, question: Question) -> u64 {
-    let opened =
-        worker.open(&question.repository, question.repository_id.uuid(), world::Purpose::Read);
-    let problem = |problem, is_unknown| Listing { problem, is_unknown, ..Listing::default() };
-    let listing = match opened.await {
-        Err(text) => problem(text, false),
-        Ok(repository) => match answer(&repository, &question).await {
-            Ok(listing) => listing,
-            Err(error) => problem(error.to_string(), matches!(error, SelectError::Unknown(_))),
-        },
-    };
-    let told =
-        worker.link.call(Some(&node), Call::Tell(Listing { question: question.id, ..listing }));
-    if told.await.is_err() {
-        worker.machine.sleep(PAUSE).await;
-    }
-    question.id
-}
-
 async fn answer(repository: &Repository, question: &Question) -> Result<Listing, SelectError> {
     let selector: Selector =
-        question.text.parse().map_err(|it: &str| SelectError::Unknown(it.to_owned()))?;
+        question.text.parse().map_err(|hint: &str| SelectError::Unknown(hint.to_owned()))?;
     let words = Words { program: "ballastctl backup", repository: Some(&question.repository) };
     if question.purpose() == Purpose::List {
         return list(repository, question, &selector.name, words).await;
@@ -152,16 +158,21 @@ async fn answer(repository: &Repository, question: &Question) -> Result<Listing,
             )));
         }
         Purpose::Follow => {
-            Vec::from_iter(catalog.states().rfind(|it| it.1 == State::Stored).map(|it| it.0))
+            let newest = catalog.states().rfind(|(_, state)| *state == State::Stored);
+            Vec::from_iter(newest.map(|(backup, _)| backup))
         }
         Purpose::Restore => vec![selector.one(catalog, words)?],
-        Purpose::Delete => selector.several(catalog, words, |it| it.deleted_ms.is_none())?,
+        Purpose::Delete => {
+            selector.several(catalog, words, |backup| backup.deleted_ms.is_none())?
+        }
         Purpose::DeleteAtOnce => selector.several(catalog, words, |_| true)?,
-        Purpose::Undelete => selector.several(catalog, words, |it| it.deleted_ms.is_some())?,
+        Purpose::Undelete => {
+            selector.several(catalog, words, |backup| backup.deleted_ms.is_some())?
+        }
     };
-    let chosen = BTreeSet::from_iter(chosen.iter().map(|it| it.number));
+    let chosen = BTreeSet::from_iter(chosen.iter().map(|backup| backup.number));
     Ok(Listing {
-        series: vec![listed(id, &newest, |it| chosen.contains(&it.number))],
+        series: vec![listed(id, &newest, |backup| chosen.contains(&backup.number))],
         ..Listing::default()
     })
 }
@@ -195,11 +206,12 @@ async fn list(
 
 fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) -> ListedSeries {
     let catalog = &newest.catalog;
-    let final_number = catalog.final_backup().map(|it| it.number);
+    let final_number = catalog.final_backup().map(|backup| backup.number);
     let backup = |(backup, state): (&Backup, State)| {
         let origin = backup.origin.clone().unwrap_or_default();
-        let content =
-            origin.content.map(|it| Content { fs_type: Some(it).filter(|it| !it.is_empty()) });
+        let content = origin
+            .content
+            .map(|name| Content { fs_type: Some(name).filter(|name| !name.is_empty()) });
         let (time_ms, is_encrypted) = (backup.time_ms, origin.is_encrypted);
         let size_bytes = backup.blocks() * ballast_block::geometry::BLOCK_SIZE_U64;
         ListedBackup {
@@ -208,7 +220,7 @@ fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) ->
             added_bytes: backup.uploaded,
             state: state.to_string(),
             schedule: origin.schedule,
-            snapshot: backup.origin.as_ref().map(|it| it.snapshot.into()),
+            snapshot: backup.origin.as_ref().map(|origin| origin.snapshot.into()),
             is_final: final_number == Some(backup.number),
         }
     };
@@ -221,7 +233,7 @@ fn listed(id: SeriesId, newest: &Newest, is_chosen: impl Fn(&Backup) -> bool) ->
         name: names::name_of(id, catalog),
         cluster,
         volume,
-        backups: catalog.states().filter(|(it, _)| is_chosen(it)).map(backup).collect(),
+        backups: catalog.states().filter(|(backup, _)| is_chosen(backup)).map(backup).collect(),
         warning: newest.lost().map_or_default(ToString::to_string),
     }
 }

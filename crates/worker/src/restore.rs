@@ -8,7 +8,7 @@ use std::ops::Range;
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::show::show_size;
-use ballast_cluster::backups::protocol::{Blocks, Call, Page, Read, Write};
+use ballast_cluster::backups::protocol::{Call, Page, Read};
 use ballast_cluster::backups::{CheckWork, Finish, Outcome, RestoreWork};
 use ballast_cluster::limits::JOB_CALL_BLOCKS_MAX;
 use ballast_repository::{Loss, Piece, Reader};
@@ -55,7 +55,7 @@ pub(crate) async fn run(attempt: &Attempt<'_>, work: &RestoreWork) -> Result<Fin
     let lost = attempt.progress.borrow().lost * BLOCK_SIZE_U64;
     let finish = match lost {
         0 if backup.is_doubted => attempt.end(Outcome::Damaged, DOUBTED.to_owned()),
-        0 => attempt.end(Outcome::Done, String::new()),
+        0 => attempt.done(),
         _ => attempt.end(
             Outcome::Damaged,
             format!("{} of the backup are lost, and read as zeroes", show_size(lost)),
@@ -119,14 +119,9 @@ async fn write(
     batch: Batch,
     test: Option<&mut DataMap>,
 ) -> Result<u64, Stop> {
-    let (Batch { runs, data, lost }, (job, epoch)) = (batch, attempt.hold());
+    let Batch { runs, data, lost } = batch;
     let bytes = data.len() as u64;
-    if bytes > 0 {
-        attempt.pace(bytes).await;
-        attempt
-            .call(Call::Write(Write { job, epoch, blocks: Blocks::new(&runs, data.into()) }))
-            .await?;
-    }
+    attempt.write(&runs, data).await?;
     if let Some(map) = test {
         compare(attempt, start, runs.clone(), map).await?;
     }

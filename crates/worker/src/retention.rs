@@ -13,8 +13,9 @@ use crate::world::Purpose;
 
 /// The schedule's backups in a catalog, oldest first.
 fn of_schedule<'a>(catalog: &'a Catalog, schedule: &str) -> Vec<(&'a Backup, State)> {
-    let is_its = |it: &Backup| it.origin.as_ref().is_some_and(|it| it.schedule == schedule);
-    catalog.states().filter(|(it, _)| is_its(it)).collect()
+    let is_its =
+        |backup: &Backup| backup.origin.as_ref().is_some_and(|origin| origin.schedule == schedule);
+    catalog.states().filter(|(backup, _)| is_its(backup)).collect()
 }
 
 /// Those of `times_ms` for which another volume of the group has no whole backup.
@@ -34,10 +35,11 @@ async fn incomplete(
         let all = of_schedule(&newest.catalog, schedule);
         // It may have joined later. To count the groups before its first does no harm if it has
         // not: they can only displace older ones, which lack it too.
-        let Some(first_ms) = all.iter().map(|(it, _)| it.time_ms).min() else { continue };
+        let Some(first_ms) = all.iter().map(|(backup, _)| backup.time_ms).min() else { continue };
         let whole = all.iter().filter(|(_, state)| *state == State::Stored);
-        let whole = BTreeSet::from_iter(whole.map(|(it, _)| it.time_ms));
-        incomplete.extend(times_ms.iter().filter(|it| **it >= first_ms && !whole.contains(*it)));
+        let whole = BTreeSet::from_iter(whole.map(|(backup, _)| backup.time_ms));
+        incomplete
+            .extend(times_ms.iter().filter(|time| **time >= first_ms && !whole.contains(*time)));
     }
     Ok(incomplete)
 }
@@ -54,12 +56,16 @@ pub(crate) async fn expired(
     let Some(keep) = assignment.keep else { return Ok(Vec::new()) };
     let mut all = of_schedule(catalog, schedule);
     all.retain(|(_, state)| *state != State::Deleted);
-    let times_ms = Vec::from_iter(all.iter().map(|(it, _)| it.time_ms));
+    let times_ms = Vec::from_iter(all.iter().map(|(backup, _)| backup.time_ms));
     let incomplete = incomplete(attempt, schedule, &times_ms).await?;
-    let is_good = |it: &Backup, state| state == State::Stored && !incomplete.contains(&it.time_ms);
-    let times = all.iter().map(|(it, state)| (it.time_ms, is_good(it, *state)));
-    let times = Vec::from_iter(times.chain(next_ms.map(|it| (it, true))));
+    let is_good =
+        |backup: &Backup, state| state == State::Stored && !incomplete.contains(&backup.time_ms);
+    let times = all.iter().map(|(backup, state)| (backup.time_ms, is_good(backup, *state)));
+    let times = Vec::from_iter(times.chain(next_ms.map(|time| (time, true))));
     let expired = keep.expired_of_mixed(&assignment.zone, &times).into_iter();
-    let expired = expired.filter_map(|nth| all.get(nth)).map(|(it, _)| *it);
-    Ok(expired.filter(|it| !assignment.in_use.contains(&id_of(it))).map(|it| it.number).collect())
+    let expired = expired.filter_map(|nth| all.get(nth)).map(|(backup, _)| *backup);
+    Ok(expired
+        .filter(|backup| !assignment.in_use.contains(&id_of(backup)))
+        .map(|backup| backup.number)
+        .collect())
 }

@@ -14,7 +14,6 @@ use uuid::Uuid;
 
 use crate::limits::CATALOGS_AT_ONCE;
 
-/// Why a word names no backups.
 #[derive(Debug, Error)]
 pub enum SelectError {
     /// It fits none, or too many. The text has the remedy.
@@ -25,7 +24,6 @@ pub enum SelectError {
         "{0}, and may have listed a later backup: put it back, or name an older backup by its number"
     )]
     CatalogLost(Damage),
-    /// The repository can't be read.
     #[error(transparent)]
     Repository(#[from] Error),
 }
@@ -41,7 +39,7 @@ pub struct Words<'a> {
 
 impl Words<'_> {
     fn whole(&self, name: &str) -> String {
-        self.repository.map_or_else(|| name.to_owned(), |it| format!("{it}/{name}"))
+        self.repository.map_or_else(|| name.to_owned(), |repository| format!("{repository}/{name}"))
     }
 }
 
@@ -60,11 +58,9 @@ pub struct Selector {
 pub enum Which {
     /// The newest that is not deleted.
     Latest,
-    /// All of them.
     All,
     /// What a failed one has left.
     Unfinished,
-    /// The one with this number.
     Number(u32),
     /// The one of the snapshot with this id.
     Snapshot(Uuid),
@@ -98,9 +94,9 @@ pub async fn all_series(
             Err(Error::NewerCatalog(_)) => return Ok(None),
             newest => newest?.catalog,
         };
-        let origin = catalog.backups.last().and_then(|it| it.origin.as_ref());
-        let is_its =
-            catalog.name == name || origin.is_some_and(|it| it.claim == name && !name.is_empty());
+        let origin = catalog.backups.last().and_then(|backup| backup.origin.as_ref());
+        let is_its = catalog.name == name
+            || origin.is_some_and(|origin| origin.claim == name && !name.is_empty());
         Ok::<_, Error>(is_its.then_some((id, !catalog.backups.is_empty())))
     };
     let found: Vec<_> =
@@ -108,7 +104,9 @@ pub async fn all_series(
     let found = Vec::from_iter(found.into_iter().flatten());
     // A series stays when its backups are gone, and must not make the name ambiguous for ever.
     let has_backups = found.iter().any(|(_, has_backups)| *has_backups);
-    match Vec::from_iter(found.iter().filter(|it| it.1 == has_backups).map(|it| it.0)) {
+    match Vec::from_iter(
+        found.iter().filter(|series| series.1 == has_backups).map(|series| series.0),
+    ) {
         ids if ids.is_empty() => {
             let list = format!("{} list {}", words.program, words.repository.unwrap_or_default());
             // `ballastctl` prints names with their repository, and people copy them.
@@ -194,28 +192,25 @@ pub fn period(text: &str) -> Option<Range<i64>> {
 
 impl Selector {
     /// Those that it names among the backups that `is_meant` allows, oldest first. At least one.
-    ///
-    /// # Errors
-    /// [`SelectError::Unknown`].
     pub fn several<'a>(
         &self,
         catalog: &'a Catalog,
         words: Words<'_>,
         is_meant: impl Fn(&Backup) -> bool,
     ) -> Result<Vec<&'a Backup>, SelectError> {
-        let latest = catalog.backups.iter().rfind(|it| it.deleted_ms.is_none());
+        let latest = catalog.backups.iter().rfind(|backup| backup.deleted_ms.is_none());
         let is_named = |backup: &&Backup| match &self.which {
             None | Some(Which::Unfinished) => false,
             Some(Which::Latest) => Some(*backup) == latest,
             Some(Which::All) => true,
             Some(Which::Number(number)) => backup.number == *number,
             Some(Which::Snapshot(id)) => {
-                backup.origin.as_ref().is_some_and(|it| it.snapshot == *id)
+                backup.origin.as_ref().is_some_and(|origin| origin.snapshot == *id)
             }
             Some(Which::Time(period)) => period.contains(&(backup.time_ms as i64)),
         };
         let (named, others): (Vec<_>, Vec<_>) =
-            catalog.backups.iter().filter(is_named).partition(|it| is_meant(it));
+            catalog.backups.iter().filter(is_named).partition(|backup| is_meant(backup));
         let (name, program) = (words.whole(&self.name), words.program);
         let problem = match (&named[..], &others[..]) {
             _ if self.which.is_none() => {
@@ -233,8 +228,9 @@ impl Selector {
                 other.number
             ),
             ([], []) => {
-                let earlier = self.last_before(catalog, &is_meant).map(|it| it.number);
-                let hint = earlier.map(|it| format!(". The last before that time is {name}@{it}"));
+                let earlier = self.last_before(catalog, &is_meant).map(|backup| backup.number);
+                let hint =
+                    earlier.map(|number| format!(". The last before that time is {name}@{number}"));
                 let hint = hint.unwrap_or_default();
                 format!("there is no backup {self}: see `{program} list {name}`{hint}")
             }
@@ -250,20 +246,18 @@ impl Selector {
         is_meant: impl Fn(&Backup) -> bool,
     ) -> Option<&'a Backup> {
         let Some(Which::Time(period)) = &self.which else { return None };
-        let is_earlier = |it: &&Backup| is_meant(it) && (it.time_ms as i64) < period.start;
-        catalog.backups.iter().filter(is_earlier).max_by_key(|it| it.time_ms)
+        let is_earlier =
+            |backup: &&Backup| is_meant(backup) && (backup.time_ms as i64) < period.start;
+        catalog.backups.iter().filter(is_earlier).max_by_key(|backup| backup.time_ms)
     }
 
     /// The one that it names, which is not deleted.
-    ///
-    /// # Errors
-    /// [`SelectError::Unknown`].
     pub fn one<'a>(
         &self,
         catalog: &'a Catalog,
         words: Words<'_>,
     ) -> Result<&'a Backup, SelectError> {
-        match self.several(catalog, words, |it| it.deleted_ms.is_none())?[..] {
+        match self.several(catalog, words, |backup| backup.deleted_ms.is_none())?[..] {
             [backup] => Ok(backup),
             _ => {
                 let name = words.whole(&self.name);

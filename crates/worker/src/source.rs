@@ -24,7 +24,7 @@ pub(crate) async fn changes(
 ) -> Result<Option<ChangedPage>, Stop> {
     let (job, epoch) = attempt.hold();
     let answer = attempt.call(Call::Changes(Changes { job, epoch, from, since_last })).await?;
-    let unpack = |page: Page| page.unpack(from).filter(|it| it.end > from).ok_or_else(garbled);
+    let unpack = |page: Page| page.unpack(from).filter(|page| page.end > from).ok_or_else(garbled);
     answer.changes.map(unpack).transpose()
 }
 
@@ -48,8 +48,8 @@ impl DataMap {
     ) -> Result<(bool, u64), Stop> {
         if block >= self.end {
             let page = changes(attempt, block, false).await?.ok_or_else(garbled)?;
-            let data = page.runs.into_iter().filter(|it| it.is_data);
-            *self = Self { runs: data.map(|it| it.blocks).collect(), end: page.end };
+            let data = page.runs.into_iter().filter(|run| run.is_data);
+            *self = Self { runs: data.map(|run| run.blocks).collect(), end: page.end };
         }
         while self.runs.front().is_some_and(|run| run.end <= block) {
             self.runs.pop_front();
@@ -135,7 +135,9 @@ impl<'a> Snapshot<'a> {
         }
         let (asked, answer) = self.asked.pop_front().expect("only expected blocks are read");
         let got = match answer {
-            Some(answer) => answer.await?.blocks.and_then(|it| it.unpack()).ok_or_else(garbled)?,
+            Some(answer) => {
+                answer.await?.blocks.and_then(|blocks| blocks.unpack()).ok_or_else(garbled)?
+            }
             None => Vec::new(),
         };
         let piece = |(blocks, bytes): (Range<u64>, Option<_>)| {
@@ -149,9 +151,10 @@ impl<'a> Snapshot<'a> {
                     _ if !run.is_data => Piece::Hole(end - block),
                     Some((start, _)) if *start < block => return Err(garbled()),
                     Some((start, _)) if *start == block => take(&mut got, end),
-                    next => {
-                        Piece::Lost(next.map_or(end, |it| it.0.min(end)) - block, Loss::Unreadable)
-                    }
+                    next => Piece::Lost(
+                        next.map_or(end, |next| next.0.min(end)) - block,
+                        Loss::Unreadable,
+                    ),
                 };
                 let start = block;
                 block += piece.blocks();
@@ -177,7 +180,7 @@ impl Source for Snapshot<'_> {
     const AHEAD: u64 = BLOCKS_AHEAD;
 
     fn expect(&mut self, blocks: Range<u64>) {
-        self.expected.extend(Some(blocks).filter(|it| !it.is_empty()));
+        self.expected.extend(Some(blocks).filter(|blocks| !blocks.is_empty()));
     }
 
     async fn changes(&mut self, from: u64) -> Result<ballast_repository::Changes, Error> {
@@ -186,8 +189,9 @@ impl Source for Snapshot<'_> {
             None => changes(self.attempt, from, true).await,
         };
         let forgotten = || Stop::Later("the volume no longer knows what has changed".to_owned());
-        let page = page.and_then(|it| it.ok_or_else(forgotten)).map_err(|stop| self.keep(stop))?;
-        let runs = page.runs.into_iter().map(|it| it.blocks).collect();
+        let page =
+            page.and_then(|page| page.ok_or_else(forgotten)).map_err(|stop| self.keep(stop))?;
+        let runs = page.runs.into_iter().map(|run| run.blocks).collect();
         Ok(ballast_repository::Changes { runs, end: page.end })
     }
 

@@ -6,9 +6,8 @@ use std::ops::Range;
 
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::backups::protocol::{Blocks, Call, Write};
 use ballast_cluster::backups::standby::FollowWork;
-use ballast_cluster::backups::{BackupId, Finish, Outcome};
+use ballast_cluster::backups::{BackupId, Finish};
 use ballast_cluster::limits::{JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX};
 use ballast_repository::{Backup, Catalog, Loss, Piece, Reader};
 use futures_util::future::try_join;
@@ -21,15 +20,15 @@ use crate::world::Purpose;
 
 /// The catalog decides which of two sites goes on: only one writer finds it final.
 pub(crate) async fn promote(attempt: &Attempt<'_>) -> Result<Finish, Stop> {
-    let mut writer = attempt.writer(&attempt.open(Purpose::Change).await?, Purpose::Change).await?;
+    let mut writer = attempt.writer(Purpose::Change).await?;
     let (catalog, last) = (writer.catalog(), attempt.assignment.last);
-    let has_final = catalog.final_backup().is_some_and(|it| Some(id_of(it)) == last);
+    let has_final = catalog.final_backup().is_some_and(|backup| Some(id_of(backup)) == last);
     if !has_final && catalog.owner != attempt.owner() {
         return Err(Stop::Never(format!("{} has been promoted meanwhile", catalog.owner)));
     }
     writer.take_over(attempt.owner());
     attempt.commit(writer).await?;
-    Ok(attempt.end(Outcome::Done, String::new()))
+    Ok(attempt.done())
 }
 
 pub(crate) async fn follow(attempt: &Attempt<'_>, work: &FollowWork) -> Result<Finish, Stop> {
@@ -42,17 +41,13 @@ pub(crate) async fn follow(attempt: &Attempt<'_>, work: &FollowWork) -> Result<F
         let next = difference.batch(batch.0.end);
         (position, batch) = try_join(write(attempt, batch), next).await?;
     }
-    Ok(attempt.end(Outcome::Done, String::new()))
+    Ok(attempt.done())
 }
 
 /// Returns the position after it.
 async fn write(attempt: &Attempt<'_>, (runs, data): (ChangedPage, Vec<u8>)) -> Result<u64, Stop> {
-    let ((job, epoch), bytes) = (attempt.hold(), data.len() as u64);
-    if !runs.runs.is_empty() {
-        attempt.pace(bytes).await;
-        let blocks = Blocks::new(&runs, data.into());
-        attempt.call(Call::Write(Write { job, epoch, blocks })).await?;
-    }
+    let bytes = data.len() as u64;
+    attempt.write(&runs, data).await?;
     let progress = &mut *attempt.progress.borrow_mut();
     (progress.position, progress.copied) = (runs.end, progress.copied + bytes / BLOCK_SIZE_U64);
     Ok(runs.end)
@@ -77,7 +72,8 @@ struct Difference<'a> {
 /// first, and the blocks of the largest.
 fn base(attempt: &Attempt<'_>, work: &FollowWork, catalog: &Catalog) -> Option<(u32, u64)> {
     let last = attempt.assignment.last.filter(|_| work.base.is_some())?;
-    let earlier = |id: &BackupId| find(catalog, *id).filter(|it| it.number <= work.backup.number);
+    let earlier =
+        |id: &BackupId| find(catalog, *id).filter(|backup| backup.number <= work.backup.number);
     let all: Vec<&Backup> = work.begun.iter().chain([&last]).map(earlier).collect::<Option<_>>()?;
     Some((last.number, all.into_iter().map(Backup::blocks).max()?))
 }
@@ -90,7 +86,7 @@ impl<'a> Difference<'a> {
         let gone = || Stop::Never(format!("backup {number} is no longer in the repository"));
         let blocks = find(&catalog, work.backup).ok_or_else(gone)?.blocks();
         let (mut base, mut local) = (base(attempt, work, &catalog), None);
-        if base.is_some() && work.base.is_some_and(|it| it.is_kept) {
+        if base.is_some() && work.base.is_some_and(|base| base.is_kept) {
             let size_bytes =
                 attempt.assignment.cut.as_ref().ok_or_else(source::garbled)?.size_bytes;
             let first = source::changes(attempt, 0, true).await?;

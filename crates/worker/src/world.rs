@@ -7,13 +7,11 @@ use ballast_repository::{Generation, Repository, SeriesId, Shape};
 use futures_util::future::LocalBoxFuture;
 use thiserror::Error;
 
-/// Why a call has no answer.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum CallError {
     /// No node could answer now. It may have taken effect.
     #[error("{0}")]
     Unanswered(String),
-    /// A node has said no.
     #[error("{0}")]
     Refused(String),
     /// A node has said that the job can never be done.
@@ -21,9 +19,7 @@ pub enum CallError {
     Impossible(String),
 }
 
-/// The way to the cluster.
 pub trait Link {
-    /// The nodes that it knows now.
     fn nodes(&self) -> Vec<String>;
 
     /// Asks that node, or else each in turn until one answers. It begins before this is polled.
@@ -34,19 +30,15 @@ pub trait Link {
     ) -> LocalBoxFuture<'static, Result<Answer, CallError>>;
 }
 
-/// The machine that the worker runs on.
 pub trait Machine {
     /// The time since some start. It never goes back.
     fn elapsed(&self) -> Duration;
 
-    /// Waits for so long.
     fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
 
-    /// Writes a line to the log.
     fn log(&self, text: &str);
 }
 
-/// What a repository is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Nothing is written.
@@ -57,22 +49,18 @@ pub enum Purpose {
     Change,
 }
 
-/// How a repository is used.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Settings {
     /// The time in which each series is checked once; `None` for never.
     pub check: Option<Duration>,
     /// The longest time for which a backup slows down for hosts.
     pub give_way: Duration,
-    /// Nothing in it may be changed.
     pub is_read_only: bool,
-    /// How its packs are cut.
     pub shape: Shape,
 }
 
 /// One repository of the worker's file.
 pub trait Place {
-    /// How it is used.
     fn settings(&self) -> Settings;
 
     /// Opens it with the key and the credentials of now. The error says what is wrong, and where.
