@@ -14,9 +14,6 @@ pub struct Address(String);
 
 impl Address {
     /// `HOST:PORT`.
-    ///
-    /// # Errors
-    /// For anything else.
     #[allow(clippy::result_unit_err, reason = "the caller has the words for it")]
     pub fn parse(text: &str) -> Result<Address, ()> {
         let (host, port) = text.rsplit_once(':').ok_or(())?;
@@ -44,7 +41,6 @@ impl Address {
         self.0.strip_prefix(UNIX).map(Path::new).filter(|path| path.is_absolute())
     }
 
-    /// As text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -70,18 +66,11 @@ pub fn parse_addresses(text: &str) -> Result<Vec<Address>, String> {
     words.map(|word| Address::parse(word).map_err(|()| word.to_owned())).collect()
 }
 
-/// Parses an NBD address from a command line.
-///
-/// # Errors
-/// A hint at the expected form.
 pub fn parse_address(text: &str) -> Result<Address, String> {
     Address::parse(text).map_err(|()| "use HOST:PORT".to_owned())
 }
 
 /// Parses the path of a storage node's Unix socket from a command line.
-///
-/// # Errors
-/// A hint at the expected form.
 pub fn parse_socket(text: &str) -> Result<Address, String> {
     Address::of_socket(text)
         .ok_or_else(|| format!("use an absolute path of up to {UNIX_PATH_BYTES_MAX} bytes"))

@@ -37,66 +37,37 @@ const LEASE_OVER: &str = "is not in force";
 const INFO_EXPORT: u16 = 0;
 const INFO_DESCRIPTION: u16 = 2;
 
-/// Bytes of a simple reply's header.
 pub const REPLY_BYTES: usize = 16;
-
-/// The export is read-only.
-pub const FLAG_READ_ONLY: u16 = 1 << 1;
-/// Several connections may share the export.
-pub const FLAG_MULTI_CONN: u16 = 1 << 8;
 
 /// How long one server may take to accept a connection and finish the handshake: longer than a
 /// leader election, but short enough to move on to the next server.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 
-/// Why there is no connection.
 #[derive(Debug, Error)]
 pub enum ConnectError {
     /// The network, or a server that went away.
     #[error("{0}: {1}")]
     Io(Address, #[source] std::io::Error),
-    /// No answer in time.
     #[error(
         "{0} did not open the export within {secs} s: it hangs, or the volume has no leader",
         secs = HANDSHAKE_TIME.as_secs()
     )]
     Silent(Address),
-    /// The server does not begin TLS.
     #[error(
         "{0} offers no TLS, and this host has a certificate: give that node's file a table [tls]"
     )]
     NoTls(Address),
-    /// The server violated the NBD protocol.
     #[error("{0} is not a compatible NBD server: {1}")]
     Protocol(Address, &'static str),
-    /// The server has a different volume of this name.
     #[error(
         "{address} is not used: it serves another volume of this name ({found}, not {wanted}), so \
          it belongs to another cluster or the volume was recreated"
     )]
-    OtherVolume {
-        /// The server.
-        address: Address,
-        /// The id of its volume.
-        found: String,
-        /// The expected id.
-        wanted: String,
-    },
-    /// The server does not open the export.
+    OtherVolume { address: Address, found: String, wanted: String },
     #[error("{address} refuses the export {export:?}: {message}")]
-    Refused {
-        /// The server.
-        address: Address,
-        /// The requested export.
-        export: String,
-        /// The server's error message.
-        message: String,
-        /// The kind of refusal.
-        meaning: Meaning,
-    },
+    Refused { address: Address, export: String, message: String, meaning: Meaning },
 }
 
-/// What a refusal means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaning {
     /// The lease has ended, so a retry can never succeed.
@@ -107,24 +78,19 @@ pub enum Meaning {
     NotNow,
 }
 
-/// A TCP or Unix socket.
 pub trait Socket: AsyncRead + AsyncWrite + AsFd + std::fmt::Debug + Send + Unpin {}
 
 impl Socket for TcpStream {}
 impl Socket for UnixStream {}
 
-/// A connection to a server.
 pub type Stream = Secured<Box<dyn Socket>>;
 
-/// An open export.
 pub struct Export<S = Stream> {
     /// The connection, past its handshake.
     pub stream: S,
-    /// The server.
     pub address: Address,
     /// Bytes of the volume.
     pub size: u64,
-    /// Transmission flags.
     pub flags: u16,
     /// Bytes that the client sent during the handshake.
     pub sent: u64,
@@ -138,10 +104,7 @@ pub async fn connect(
     export: &str,
     volume_id: Option<&str>,
 ) -> Result<Export, ConnectError> {
-    let silent = || ConnectError::Silent(address.clone());
-    tokio::time::timeout(HANDSHAKE_TIME, handshake(own, address, export, volume_id))
-        .await
-        .map_err(|_| silent())?
+    in_time(address, HANDSHAKE_TIME, handshake(own, address, export, volume_id)).await
 }
 
 /// Like [`connect`], for a client that resends unanswered requests after losing a session. The
@@ -171,17 +134,11 @@ pub async fn identify(
         let _ = stream.write_all(&option(OPTION_ABORT, &[])).await;
         Ok(())
     };
-    let asked = tokio::time::timeout(ANSWER_TIME, asked).await;
-    asked.map_err(|_| ConnectError::Silent(address.clone()))?
+    in_time(address, ANSWER_TIME, asked).await
 }
 
 /// Whether a server is alive: it greets in time, or hangs up because it has too many clients.
 pub async fn lives(address: &Address) -> bool {
-    greet(address, ANSWER_TIME).await.map_or_else(|error| error.is_closed_door(), |()| true)
-}
-
-/// Waits up to `time` for a server's greeting, then aborts the handshake.
-pub async fn greet(address: &Address, time: Duration) -> Result<(), ConnectError> {
     let greeted = async {
         let (mut stream, flags) = greeting(address).await?;
         let hello = [&flags.to_be_bytes()[..], &option(OPTION_ABORT, &[])].concat();
@@ -189,8 +146,16 @@ pub async fn greet(address: &Address, time: Duration) -> Result<(), ConnectError
         let _ = stream.write_all(&hello).await;
         Ok(())
     };
-    let greeted = tokio::time::timeout(time, greeted).await;
-    greeted.map_err(|_| ConnectError::Silent(address.clone()))?
+    let greeted = in_time(address, ANSWER_TIME, greeted).await;
+    greeted.map_or_else(|error| error.is_closed_door(), |()| true)
+}
+
+async fn in_time<T>(
+    address: &Address,
+    time: Duration,
+    exchange: impl Future<Output = Result<T, ConnectError>>,
+) -> Result<T, ConnectError> {
+    tokio::time::timeout(time, exchange).await.map_err(|_| ConnectError::Silent(address.clone()))?
 }
 
 impl ConnectError {
@@ -366,11 +331,9 @@ fn parse_export(data: &[u8]) -> Option<(u64, u16)> {
         .then(|| (u64::from_be_bytes(*size), u16::from_be_bytes(*flags)))
 }
 
-/// What can be asked of an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Command {
-    /// Reads a range.
     Read = 0,
     /// Writes the data that follows the header.
     Write = 1,
@@ -382,7 +345,6 @@ pub enum Command {
     WriteZeroes = 6,
 }
 
-/// A request's header.
 pub fn request(command: Command, cookie: u64, offset: u64, length: u32) -> [u8; 28] {
     let mut bytes = [0; 28];
     bytes[0..4].copy_from_slice(&REQUEST_MAGIC.to_be_bytes());
@@ -463,8 +425,9 @@ mod tests {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
             let server = tokio::spawn(serve(listener, told));
-            let sent =
-                connect_holding(None, &address, "db@lease=1", Some(own)).await.map(|it| it.sent);
+            let sent = connect_holding(None, &address, "db@lease=1", Some(own))
+                .await
+                .map(|export| export.sent);
             let (options, bytes) = server.await.unwrap();
             if told == Some(own) {
                 assert_eq!((options, bytes), (vec![OPTION_INFO, OPTION_GO], sent.unwrap()));

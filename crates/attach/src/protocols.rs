@@ -38,9 +38,6 @@ pub enum Nbd {
 impl Nbd {
     /// Creates the CSI driver's attacher of this kind. `connections` overrides the number of
     /// connections per kernel device.
-    ///
-    /// # Errors
-    /// When the host does not support that attacher.
     pub fn attacher(
         self,
         connections: Option<u16>,
@@ -77,7 +74,6 @@ impl Attachers {
         Attachers { nbd, nvme, may_use_nvme }
     }
 
-    /// The attacher of a protocol.
     pub fn of(&self, protocol: Protocol) -> &dyn Attacher {
         match protocol {
             Protocol::Nbd => &*self.nbd,
@@ -88,9 +84,6 @@ impl Attachers {
     /// Turns the plan that a lease `offered`, which is by NBD, into one by NVMe if the volume has
     /// paths already, or has no device and can have paths to a majority of its replicas. `recorded`
     /// reads the volume's last plan. Blocks: call it on a blocking thread of the runtime.
-    ///
-    /// # Errors
-    /// When the host or the cluster can't be queried, or the lease has ended.
     pub fn choose(
         &self,
         asking: &Asking,
@@ -101,7 +94,7 @@ impl Attachers {
         if self.nvme.has_paths_of(&by_nvme(Vec::new()).attachment) {
             // It may be in use, and must be found attached even while the cluster is silent.
             let before = recorded()?.filter(|plan| plan.protocol == Protocol::Nvme);
-            return Ok(by_nvme(before.map_or_default(|it| it.attachment.addresses)));
+            return Ok(by_nvme(before.map_or_default(|plan| plan.attachment.addresses)));
         }
         if !self.may_use_nvme || !self.nbd.devices(&offered.attachment)?.is_empty() {
             return Ok(offered.clone());
@@ -154,8 +147,9 @@ impl Attachers {
                 for protocol in [Protocol::Nbd, Protocol::Nvme] {
                     attachers.of(protocol).keep_paths(&cluster, &runtime, &plans);
                 }
-                let by_nbd = plans().into_iter().filter(|it| it.protocol == Protocol::Nbd);
-                let devices = by_nbd.map(|it| (it.attachment.volume_id, it.attachment.addresses));
+                let by_nbd = plans().into_iter().filter(|plan| plan.protocol == Protocol::Nbd);
+                let devices =
+                    by_nbd.map(|plan| (plan.attachment.volume_id, plan.attachment.addresses));
                 let devices = Vec::from_iter(devices);
                 rounds_with_nbd += 1;
                 if devices.is_empty() {

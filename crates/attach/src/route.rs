@@ -34,11 +34,14 @@ impl Route {
     /// Adds the machines of `listed` that it lacks, and puts those last that are not listed. They
     /// stay, because the list may be older than the device.
     pub fn follow(&mut self, listed: &[Address]) {
-        let has = |all: &[Address], one: &Address| all.iter().any(|it| it.host() == one.host());
-        let new = Vec::from_iter(listed.iter().filter(|it| !has(&self.addresses, it)).cloned());
+        let has =
+            |all: &[Address], one: &Address| all.iter().any(|other| other.host() == one.host());
+        let new =
+            Vec::from_iter(listed.iter().filter(|address| !has(&self.addresses, address)).cloned());
         self.addresses.extend(new);
         if !listed.is_empty() {
-            self.addresses.sort_by_key(|it| it.socket().is_none() && !has(listed, it));
+            let has_left = |address: &Address| address.socket().is_none() && !has(listed, address);
+            self.addresses.sort_by_key(has_left);
         }
     }
 

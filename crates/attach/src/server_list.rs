@@ -35,9 +35,6 @@ impl ServerList {
 
     /// Lists the addresses that the administrator has `given`, and the cluster's nodes. `devices`
     /// has the volume's id and the addresses of each NBD device.
-    ///
-    /// # Errors
-    /// When the cluster does not answer, or the file can't be written.
     pub async fn renew(
         &self,
         asking: &Asking,
@@ -46,7 +43,9 @@ impl ServerList {
     ) -> Result<(), AttachError> {
         let now = [given, &servers::of_all(&asking.nodes().await?)].concat();
         let is_known = match self.read() {
-            before if before.is_empty() => devices.iter().all(|(_, it)| hosts(it) == hosts(&now)),
+            before if before.is_empty() => {
+                devices.iter().all(|(_, addresses)| hosts(addresses) == hosts(&now))
+            }
             before => before == now,
         };
         for (volume_id, _) in devices.iter().filter(|_| !is_known) {

@@ -20,8 +20,10 @@ pub fn beside_peers(node: &api::Node, port: u16) -> Option<Address> {
 /// same port as one that reported.
 pub fn of_node(node: &api::Node, all: &[api::Node]) -> Option<Address> {
     match listener(node) {
-        Some(it) => reached_at(node, it),
-        None => beside_peers(node, all.iter().find_map(listener).map_or(NBD_PORT, |it| it.port())),
+        Some(bound) => reached_at(node, bound),
+        None => {
+            beside_peers(node, all.iter().find_map(listener).map_or(NBD_PORT, |bound| bound.port()))
+        }
     }
 }
 
@@ -30,7 +32,7 @@ pub fn of_all(nodes: &[api::Node]) -> Vec<Address> {
     let port = |node| listener(node).or_else(|| nodes.iter().find_map(listener));
     nodes
         .iter()
-        .filter_map(|it| beside_peers(it, port(it).map_or(NBD_PORT, |it| it.port())))
+        .filter_map(|node| beside_peers(node, port(node).map_or(NBD_PORT, |bound| bound.port())))
         .collect()
 }
 
@@ -78,14 +80,14 @@ pub fn nvme_paths(
 
 fn listener(node: &api::Node) -> Option<SocketAddr> {
     let all = node.nbd_addresses.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
-    all.min_by_key(|it| it.ip().is_loopback())
+    all.min_by_key(|bound| bound.ip().is_loopback())
 }
 
 /// The node that is to answer under the lease of that epoch: the leader, or for one of many readers
 /// each replica in turn.
 pub fn first_node(volume: &api::Volume, epoch: u64) -> u32 {
-    let lease = volume.leases.iter().find(|it| it.epoch == epoch && it.reader_node != 0);
-    lease.map_or(volume.leader_node, |it| it.reader_node)
+    let lease = volume.leases.iter().find(|lease| lease.epoch == epoch && lease.reader_node != 0);
+    lease.map_or(volume.leader_node, |lease| lease.reader_node)
 }
 
 /// Where a volume is served, the best first: on the host itself, by the node `first`, by its other
@@ -166,7 +168,7 @@ mod tests {
         let both = |told: &[&str]| {
             let node = |id| api::Node { peer_address: format!("n{id}:7430"), ..Default::default() };
             let mut all = [1, 2].map(node);
-            all[0].nbd_addresses = told.iter().map(|it| it.to_string()).collect();
+            all[0].nbd_addresses = told.iter().map(|text| text.to_string()).collect();
             all.each_ref().map(|node| of_node(node, &all).unwrap().to_string())
         };
         assert_eq!(both(&[]), ["n1:10809", "n2:10809"]);

@@ -22,13 +22,10 @@ pub const LACK_CIPHER: &str = "BALLAST_CSI_TEST_LACK_CIPHER";
 /// The calls that have points in them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// CreateVolume.
     Create,
-    /// ControllerPublishVolume.
     ControllerPublish,
     /// NodeStageVolume, of a volume that was never used.
     Stage,
-    /// NodePublishVolume.
     Publish,
     /// ControllerExpandVolume, to more than the volume has.
     ControllerExpand,
@@ -36,13 +33,9 @@ pub enum Call {
     NodeExpand,
     CreateSnapshot,
     DeleteSnapshot,
-    /// NodeUnpublishVolume.
     Unpublish,
-    /// NodeUnstageVolume.
     Unstage,
-    /// ControllerUnpublishVolume.
     ControllerUnpublish,
-    /// DeleteVolume.
     Delete,
 }
 
@@ -70,9 +63,7 @@ steps! {
     Stage:
         /// The record's temporary file is written but not yet renamed.
         RecordHalfWritten,
-        /// The record is there.
         RecordWritten,
-        /// The link process was started.
         LinkStarted,
         /// The link serves the volume.
         LinkMounted,
@@ -88,7 +79,6 @@ steps! {
         FormattingNoted,
         /// mkfs was started.
         MakeStarted,
-        /// The file system is made.
         Made,
         /// The volume's record says what it holds.
         ContentNoted,
@@ -98,12 +88,10 @@ steps! {
         Checked,
         /// mount was started.
         MountStarted,
-        /// The file system is mounted.
         Mounted,;
     Publish:
         /// The record names the target.
         TargetNoted,
-        /// The target is there.
         TargetMade,
         /// The target shows the volume.
         Bound,;
@@ -133,24 +121,18 @@ steps! {
     Unpublish:
         /// The target shows the volume no longer.
         Unbound,
-        /// The target is gone.
         TargetRemoved,
         /// The record does not name it.
         TargetUnlisted,;
     Unstage:
-        /// The file system is unmounted.
         Unmounted,
-        /// The loop device is gone.
         LoopRemoved,
-        /// The link's file is unmounted.
         LinkUnmounted,
-        /// The link has ended.
         LinkEnded,
         /// The kernel has let go of the connections.
         KernelDisconnected,
         /// Nothing of the attachment is left.
         Detached,
-        /// The record is gone.
         RecordRemoved,;
     ControllerUnpublish:
         /// The lease is given back.
@@ -162,19 +144,6 @@ steps! {
 /// The steps reached only with the kernel's NBD client.
 pub const OF_KERNEL: &[Step] =
     &[Step::ConnectionKept, Step::KernelConnected, Step::SizeTold, Step::KernelDisconnected];
-
-/// The steps reached only with links.
-pub const OF_LINKS: &[Step] = &[
-    Step::LinkStarted,
-    Step::LinkMounted,
-    Step::LoopStarted,
-    Step::LinkTold,
-    Step::LinkGrown,
-    Step::LoopGrowthStarted,
-    Step::LoopRemoved,
-    Step::LinkUnmounted,
-    Step::LinkEnded,
-];
 
 static TO_COME: LazyLock<Mutex<BTreeSet<String>>> = LazyLock::new(|| {
     let names = std::env::var(STOP_AT).unwrap_or_default();

@@ -26,7 +26,7 @@ pub fn follow_renewals(own: Option<&Arc<Certificates>>) {
             if own.reread() {
                 tracing::info!(expires = own.own().expires, "the certificate is renewed");
             }
-            if let Some(problem) = own.problem().filter(|it| Some(it) != known.as_ref()) {
+            if let Some(problem) = own.problem().filter(|problem| Some(problem) != known.as_ref()) {
                 tracing::warn!(%problem, "the files in --tls-dir are not taken: the last ones stay");
             }
         }
@@ -36,7 +36,7 @@ pub fn follow_renewals(own: Option<&Arc<Certificates>>) {
 /// Whether this kernel can take connections. Asking loads its module, if that is installed.
 pub fn is_in_kernel() -> bool {
     let idle = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None);
-    idle.and_then(|it| setsockopt(&it, TcpUlp::default(), b"tls")) != Err(Errno::ENOENT)
+    idle.and_then(|idle| setsockopt(&idle, TcpUlp::default(), b"tls")) != Err(Errno::ENOENT)
 }
 
 /// The socket of a connection, on which the kernel does the TLS that it has.

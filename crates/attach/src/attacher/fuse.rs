@@ -3,7 +3,6 @@
 //! For hosts without the kernel's NBD client, and for development only: see `link` for why.
 
 use std::fs::File;
-use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,7 +15,7 @@ use nix::unistd::Pid;
 
 use super::{Attacher, Attachment, Condition, Reach, State};
 use crate::address::Address;
-use crate::host::{HostError, disks, files, mounts, poll, processes, within};
+use crate::host::{HostError, disks, files, mounts, poll, processes, wait_for, within};
 use crate::link::{self, fuse};
 use crate::server_list::ServerList;
 use crate::steps::{self, Step};
@@ -122,9 +121,8 @@ impl FuseAttacher {
         // It may have ended already.
         let _ = child.kill();
         let _ = child.wait();
-        let mut said = String::new();
         // An unreadable log only makes the error less detailed.
-        let _ = File::open(&log_path).and_then(|mut log| log.read_to_string(&mut said));
+        let said = std::fs::read_to_string(&log_path).unwrap_or_default();
         let output = said.trim().lines().last().unwrap_or("no answer in time").to_owned();
         if ended.and_then(|status| status.code()) == Some(i32::from(link::LEASE_OVER_EXIT)) {
             return Err(HostError::LeaseOver(output));
@@ -215,7 +213,7 @@ impl Attacher for FuseAttacher {
             return disks::size(&device);
         }
         let mut told: Option<Instant> = None;
-        let grown = poll(LINK_TIME, || {
+        let size = wait_for(format!("the growth of {}", device.display()), LINK_TIME, || {
             // Repeat the signal: the link may have asked a server that still had the old size.
             if told.is_none_or(|told| told.elapsed() > LINK_SIGNAL_TIME) {
                 for (pid, _) in self.links(attachment) {
@@ -228,10 +226,6 @@ impl Attacher for FuseAttacher {
             let owned = file.clone();
             let length = move || std::fs::metadata(owned).map_or(0, |file| file.len());
             within("the file's size", LINK_TIME, length).ok().filter(|size| *size >= at_least)
-        });
-        let size = grown.ok_or_else(|| HostError::Slow {
-            what: format!("the growth of {}", device.display()),
-            after: LINK_TIME,
         })?;
         steps::reached(Step::LinkGrown);
         disks::refresh_loop(&device)?;
@@ -256,10 +250,7 @@ impl Attacher for FuseAttacher {
             let _ = kill(pid, Signal::SIGKILL);
         }
         let gone = || self.links(attachment).is_empty().then_some(());
-        poll(LINK_TIME, gone).ok_or_else(|| HostError::Slow {
-            what: format!("the end of the link of {}", attachment.export),
-            after: LINK_TIME,
-        })
+        wait_for(format!("the end of the link of {}", attachment.export), LINK_TIME, gone)
     }
 
     fn detach(&self, attachment: &Attachment) -> Result<(), HostError> {

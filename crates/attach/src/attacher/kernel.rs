@@ -6,7 +6,6 @@
 //! /sys identifies what is attached.
 
 mod abandoned;
-mod certificate;
 mod crew;
 mod grow;
 mod local;
@@ -19,7 +18,7 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ballast_secure::Certificates;
@@ -29,15 +28,16 @@ use super::{Attacher, Attachment, Condition, Reach, State};
 use crate::address::Address;
 use crate::cluster::IsDeleted;
 use crate::host::netlink::{self, Family, attribute};
-use crate::host::{HostError, disks, files, poll, tools, within};
+use crate::host::{HostError, disks, files, locked, poll, tools, wait_for, within};
 use crate::limits::{ANSWER_TIME, DEVICE_TIME, NOTICE_TIME, OPEN_TIME, REQUEST_SECONDS};
 use crate::route::Route;
 use crate::server_list::ServerList;
 use crate::steps::{self, Step};
+use crate::tls;
 use abandoned::{Abandoned, disconnect_of};
 use record::{Ends, Record, Records};
 use sockets::{NotOpen, Opened};
-use sysfs::{backend, devices, path_of};
+use sysfs::{backend, devices, devices_of, path_of};
 
 /// Seconds without a connection after which requests fail: longer than any repair that a pod should
 /// survive, short enough that a host which lost its cluster for good can be emptied.
@@ -75,7 +75,9 @@ const SOCKET_FD: u16 = 1; // NBD_SOCK_FD
 
 const BLOCK: u64 = 4096;
 
-/// Attaches volumes as devices of the kernel's NBD client.
+/// The directory of the records, below the state directory.
+const RECORDS: &str = "attach";
+
 pub struct KernelAttacher {
     shared: Arc<Shared>,
 }
@@ -90,7 +92,6 @@ struct Shared {
     abandoned: Abandoned,
     /// The volumes whose devices the watcher has found no server for yet.
     lost: Mutex<BTreeSet<String>>,
-    /// How many connections each device should have.
     connections: u16,
     /// The Unix socket of this host's storage node.
     socket: Option<Address>,
@@ -112,9 +113,6 @@ pub fn is_there() -> bool {
 impl KernelAttacher {
     /// Keeps its files below `folder` and watches the devices of `owner` until the process exits.
     /// `connections` is per device; `None` picks a number that suits this kernel.
-    ///
-    /// # Errors
-    /// When the kernel has no NBD client.
     pub fn new(
         owner: &str,
         folder: &Path,
@@ -124,8 +122,7 @@ impl KernelAttacher {
     ) -> Result<KernelAttacher, HostError> {
         let suiting = || if sysfs::waits_on_one_connection() { 1 } else { CONNECTIONS_BEFORE };
         let connections = connections.unwrap_or_else(suiting);
-        let (servers, folder) = (ServerList::within(folder), folder.join("attach"));
-        files::make_folder(&folder)?;
+        files::make_folder(&folder.join(RECORDS))?;
         let none = |error: Errno| {
             HostError::Unexpected(format!(
                 "the kernel's NBD client is not loaded ({error}): run `modprobe nbd`, or \
@@ -134,21 +131,9 @@ impl KernelAttacher {
         };
         let notices =
             Family::open(FAMILY).and_then(|family| family.listen(NOTICES)).map_err(none)?;
-        let (held, records) = (Mutex::default(), Records::new(folder));
-        let abandoned = Abandoned::before_restart(owner, &records);
-        let owner = owner.to_owned();
-        let shared = Arc::new(Shared {
-            owner,
-            records,
-            held,
-            abandoned,
-            lost: Mutex::default(),
-            connections,
-            socket,
-            own,
-            servers,
-            is_deleted,
-        });
+        let base = Shared::unwatching(owner, folder);
+        let abandoned = Abandoned::before_restart(owner, &base.records);
+        let shared = Arc::new(Shared { abandoned, connections, socket, own, is_deleted, ..base });
         let watcher = Arc::clone(&shared);
         std::thread::spawn(move || watch::watch(&watcher, &notices));
         Ok(KernelAttacher { shared })
@@ -157,19 +142,7 @@ impl KernelAttacher {
     /// An attacher without a watcher, for finding and detaching devices that another process
     /// watches.
     pub fn unwatching(owner: &str, folder: &Path) -> KernelAttacher {
-        let shared = Shared {
-            owner: owner.to_owned(),
-            records: Records::new(folder.join("attach")),
-            held: Mutex::default(),
-            abandoned: Abandoned::default(),
-            lost: Mutex::default(),
-            connections: 1,
-            socket: None,
-            own: None,
-            servers: ServerList::within(folder),
-            is_deleted: Box::new(|_| false),
-        };
-        KernelAttacher { shared: Arc::new(shared) }
+        KernelAttacher { shared: Arc::new(Shared::unwatching(owner, folder)) }
     }
 }
 
@@ -195,6 +168,21 @@ fn refused(what: &str) -> impl FnOnce(Errno) -> HostError {
 }
 
 impl Shared {
+    fn unwatching(owner: &str, folder: &Path) -> Shared {
+        Shared {
+            owner: owner.to_owned(),
+            records: Records::new(folder.join(RECORDS)),
+            held: Mutex::default(),
+            abandoned: Abandoned::default(),
+            lost: Mutex::default(),
+            connections: 1,
+            socket: None,
+            own: None,
+            servers: ServerList::within(folder),
+            is_deleted: Box::new(|_| false),
+        }
+    }
+
     fn connect(&self, attachment: &Attachment) -> Result<u32, HostError> {
         let connections = self.connections.min(sysfs::processors());
         let waits = connections == 1 && sysfs::waits_on_one_connection();
@@ -219,10 +207,9 @@ impl Shared {
         let mut family = Family::open(FAMILY).map_err(refused("be asked"))?;
         let answer = family.ask(CONNECT, &request).map_err(refused("connect"))?;
         steps::reached(Step::KernelConnected);
-        let index = netlink::find(&answer, INDEX).and_then(|index| index.try_into().ok());
-        let index = index.map(u32::from_le_bytes);
+        let index = netlink::find_u32(&answer, INDEX);
         let index = index.ok_or_else(|| refused("name its device")(Errno::EPROTO))?;
-        *locked(&self.device(index)) = opened.into_streams().map_err(unknown)?;
+        *locked(&self.device(index)) = opened.into_streams().map_err(HostError::unexpected)?;
         Ok(index)
     }
 
@@ -286,7 +273,8 @@ impl Shared {
         time_out(index, &backend(attachment), true);
         self.hang_up(streams, index, &attachment.volume_id);
         let server = self.records.read(&attachment.volume_id).server;
-        let is_inherited = streams.is_empty() && server.is_some_and(|it| it.socket().is_some());
+        let is_inherited =
+            streams.is_empty() && server.is_some_and(|server| server.socket().is_some());
         if is_inherited && !self.drop_inherited(streams, index, attachment)? {
             time_out(index, &backend(attachment), false);
             return Ok(());
@@ -358,7 +346,7 @@ impl Shared {
         }
         let record = Record { addresses: route.without_socket(), ..of_opened(&opened)? };
         self.records.write(&attachment.volume_id, &record)?;
-        *streams = opened.into_streams().map_err(unknown)?;
+        *streams = opened.into_streams().map_err(HostError::unexpected)?;
         Ok(())
     }
 
@@ -378,14 +366,14 @@ impl Shared {
         }
         self.records.write(&attachment.volume_id, &record)?;
         let are_used = || match opened.local() {
-            Some(socket) => local::is_used(index, attachment, socket),
+            Some(socket) => local::is_used(index, &backend(attachment), socket),
             None => poll(ASK_AGAIN_TIME, || opened.are_used().then_some(())).is_some(),
         };
         // The test read queues behind all the requests that waited for a server.
         let answers = || can_be_read(&path_of(index), 0, ANSWER_TIME) || are_used();
         // Clear the timeout first: a socket added while one is set keeps it as its send timeout.
         let none = if waits(index) { number(TIMEOUT, 0) } else { Vec::new() };
-        let taken = reconfigure(index, attachment, [none, opened.attributes()].concat());
+        let taken = reconfigure(index, &backend(attachment), [none, opened.attributes()].concat());
         sysfs::check_requests_every(&path_of(index), ASK_AGAIN_TIME);
         let works = taken.is_ok() && answers();
         if !works {
@@ -394,20 +382,68 @@ impl Shared {
         }
         Ok(works)
     }
+
+    /// All new devices use this host's certificate, and older ones from when TLS has worked for
+    /// them. So a device in use is never left without a server by a change of the driver's flags.
+    fn own_for_new(&self) -> Result<Option<&Certificates>, HostError> {
+        match self.own.is_none() || tls::is_in_kernel() {
+            true => Ok(self.own.as_deref()),
+            false => Err(HostError::Unexpected(
+                "NBD over TLS needs the kernel's module tls: install it, and run `modprobe tls`"
+                    .into(),
+            )),
+        }
+    }
+
+    /// For questions to a device's server.
+    fn own_of(&self, volume_id: &str) -> Option<&Certificates> {
+        self.own.as_deref().filter(|_| self.records.read(volume_id).needs_tls)
+    }
+
+    /// The error for a new device whose first block does not come. Nobody may write to it: if its
+    /// kernel sends past TLS, the node has refused that read, and data would go out in plain text.
+    fn unreadable(&self, attachment: &Attachment, device: &Path) -> HostError {
+        let doubt = match self.own_of(&attachment.volume_id) {
+            Some(_) => " (if the volume is well, this kernel may send past TLS: use NVMe)",
+            None => "",
+        };
+        let what = format!("the first read of {}{doubt}", device.display());
+        HostError::Slow { what, after: DEVICE_TIME }
+    }
+
+    /// Tries each server once.
+    fn open_again(
+        &self,
+        attachment: &Attachment,
+        route: &Route,
+        connections: u16,
+    ) -> Result<Opened, NotOpen> {
+        let open = |own| sockets::open(own, attachment, route, connections, Duration::ZERO);
+        match (self.own_of(&attachment.volume_id), self.own_for_new()) {
+            (None, Ok(Some(own))) => {
+                let mut opened = open(Some(own)).or_else(|_| open(None))?;
+                // The Unix socket proves nothing about TLS.
+                opened.needs_tls &= opened.local().is_none();
+                Ok(opened)
+            }
+            (own, _) => open(own),
+        }
+    }
+
+    /// Whether a device has plain TCP, although TLS works with its server and this kernel. After a
+    /// wrong yes its I/O would pause for a reconnect that ends plain again.
+    fn could_have_tls(&self, volume_id: &str, export: &str) -> bool {
+        let Ok(Some(own)) = self.own_for_new() else { return false };
+        let record = self.records.read(volume_id);
+        let plain = record.server.filter(|server| !record.needs_tls && server.socket().is_none());
+        plain.is_some_and(|server| sockets::opens_with_tls(own, &server, export, volume_id))
+    }
 }
 
 /// The record to store for these connections.
 fn of_opened(opened: &Opened) -> Result<Record, HostError> {
-    let (ends, server) = (opened.ends().map_err(unknown)?, opened.server().cloned());
+    let (ends, server) = (opened.ends().map_err(HostError::unexpected)?, opened.server().cloned());
     Ok(Record { ends, server, needs_tls: opened.needs_tls, ..Record::default() })
-}
-
-fn unknown(error: std::io::Error) -> HostError {
-    HostError::Unexpected(error.to_string())
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Turns the request timeout of a single-connection device on or off. It must be on while there is
@@ -417,7 +453,7 @@ fn time_out(index: u32, backend: &str, has_one: bool) {
         return;
     }
     let seconds = number(TIMEOUT, if has_one { REQUEST_SECONDS } else { 0 });
-    if let Err(error) = reconfigure_as(index, backend, seconds) {
+    if let Err(error) = reconfigure(index, backend, seconds) {
         tracing::warn!(%error, index, has_one, "cannot set the device's request timeout");
     }
     sysfs::check_requests_every(&path_of(index), ASK_AGAIN_TIME);
@@ -443,16 +479,12 @@ fn tell(index: u32, attachment: &Attachment, what: Vec<u8>) -> Result<bool, Errn
     // A request may start just now and its server may die, so it needs a timeout.
     let of_device = backend(attachment);
     time_out(index, &of_device, true);
-    let told = reconfigure(index, attachment, what);
+    let told = reconfigure(index, &of_device, what);
     time_out(index, &of_device, false);
     told.map(|_| true)
 }
 
-fn reconfigure(index: u32, attachment: &Attachment, what: Vec<u8>) -> Result<Vec<u8>, Errno> {
-    reconfigure_as(index, &backend(attachment), what)
-}
-
-fn reconfigure_as(index: u32, backend: &str, what: Vec<u8>) -> Result<Vec<u8>, Errno> {
+fn reconfigure(index: u32, backend: &str, what: Vec<u8>) -> Result<Vec<u8>, Errno> {
     let backend = format!("{backend}\0");
     let device = [attribute(INDEX, &index.to_le_bytes()), attribute(BACKEND, backend.as_bytes())];
     Family::open(FAMILY)?.ask(RECONFIGURE, &[device.concat(), what].concat())
@@ -470,11 +502,9 @@ impl Attacher for KernelAttacher {
     }
 
     fn state(&self, attachment: &Attachment) -> Result<State, HostError> {
-        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
-        let found = devices().into_iter().find(|(_, backend)| backend.starts_with(&of_volume));
-        Ok(match found {
+        Ok(match devices_of(attachment).next() {
             None => State::None,
-            Some((index, it)) if it == backend(attachment) => State::Attached(path_of(index)),
+            Some((index, found)) if found == backend(attachment) => State::Attached(path_of(index)),
             Some(_) => State::Broken,
         })
     }
@@ -490,9 +520,7 @@ impl Attacher for KernelAttacher {
     }
 
     fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError> {
-        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
-        let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
-        Ok(found.map(|(index, _)| path_of(index)).collect())
+        Ok(devices_of(attachment).map(|(index, _)| path_of(index)).collect())
     }
 
     fn attach(&self, attachment: &Attachment) -> Result<PathBuf, HostError> {
@@ -541,9 +569,7 @@ impl Attacher for KernelAttacher {
 
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
         self.shared.records.end(&attachment.volume_id);
-        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
-        let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
-        let found: Vec<(u32, String)> = found.collect();
+        let found = Vec::from_iter(devices_of(attachment));
         for (index, backend) in &found {
             // The kernel queues its disconnect request behind the current send, which may hang
             // forever.
@@ -569,10 +595,7 @@ impl Attacher for KernelAttacher {
         locked(&self.shared.lost).remove(&attachment.volume_id);
         steps::reached(Step::KernelDisconnected);
         let gone = || matches!(self.state(attachment), Ok(State::None)).then_some(());
-        poll(DEVICE_TIME, gone).ok_or_else(|| HostError::Slow {
-            what: format!("the disconnection of {}", attachment.export),
-            after: DEVICE_TIME,
-        })?;
+        wait_for(format!("the disconnection of {}", attachment.export), DEVICE_TIME, gone)?;
         self.shared.records.remove(&attachment.volume_id)
     }
 }

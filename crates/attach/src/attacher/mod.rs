@@ -23,7 +23,6 @@ use crate::host::{HostError, superblock};
 /// The owner of the CSI driver's attachments.
 pub const DRIVER: &str = "ballast";
 
-/// What to attach.
 #[derive(Clone, Debug)]
 pub struct Attachment {
     /// The attachment's owner: [`DRIVER`], or a mapping. Kernel devices are host-wide, and each
@@ -34,7 +33,6 @@ pub struct Attachment {
     pub export: String,
     /// Where it is served, the best first.
     pub addresses: Vec<Address>,
-    /// For reading only.
     pub read_only: bool,
 }
 
@@ -52,7 +50,6 @@ pub struct Reach {
 pub enum Protocol {
     /// NBD, by the kernel's client or through FUSE.
     Nbd,
-    /// NVMe/TCP.
     Nvme,
 }
 
@@ -64,18 +61,14 @@ pub struct Plan {
     pub protocol: Protocol,
     /// The lease's epoch, which is its fencing token.
     pub epoch: u64,
-    /// What to attach.
     pub attachment: Attachment,
 }
 
-/// The state of an attachment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
-    /// There is none.
     None,
     /// It is unusable: incomplete, or made under another lease.
     Broken,
-    /// It can be used.
     Attached(PathBuf),
 }
 
@@ -100,28 +93,15 @@ pub trait Attacher: Send + Sync {
     /// Its name, for logs and records.
     fn name(&self) -> &'static str;
 
-    /// Looks up the attachment's state.
-    ///
-    /// # Errors
-    /// When the host can't be queried.
     fn state(&self, attachment: &Attachment) -> Result<State, HostError>;
 
     /// The condition of a device that was attached. Asks no server, and does not touch the device.
-    ///
-    /// # Errors
-    /// When the host can't be queried.
     fn condition(&self, attachment: &Attachment) -> Result<Condition, HostError>;
 
     /// All of the volume's devices, under any lease, working or broken.
-    ///
-    /// # Errors
-    /// When the host can't be queried.
     fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError>;
 
     /// Finds or creates the device. Removes a broken attachment first.
-    ///
-    /// # Errors
-    /// When no server opens the export, or the host refuses.
     fn attach(&self, attachment: &Attachment) -> Result<PathBuf, HostError>;
 
     /// Grows the device to the volume's current size and returns that size in bytes.
@@ -134,9 +114,6 @@ pub trait Attacher: Send + Sync {
     fn answers(&self, attachment: &Attachment, time: Duration) -> bool;
 
     /// Makes every request that waits for a server fail, now and from now on.
-    ///
-    /// # Errors
-    /// When the host refuses.
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError>;
 
     /// Removes the device and everything that belongs to it. Succeeds if there is none.
@@ -161,9 +138,6 @@ pub trait Attacher: Send + Sync {
     }
 
     /// Whether the kernel has removed the device by itself, so that it must be attached again.
-    ///
-    /// # Errors
-    /// When the host can't be queried.
     fn has_vanished(&self, _attachment: &Attachment) -> Result<bool, HostError> {
         Ok(false)
     }

@@ -11,7 +11,7 @@ mod upkeep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
@@ -26,13 +26,12 @@ use crate::address::Address;
 use crate::cluster::{Asking, Cluster};
 use crate::error::AttachError;
 use crate::host::disks::{self, Pin};
-use crate::host::{HostError, poll, within};
+use crate::host::{HostError, locked, poll, wait_for, within};
 use crate::limits::{DEVICE_TIME, OPEN_TIME};
 
 /// How long an NVMe device may take to show a new size or its disk before it is scanned again.
 const NVME_RESCAN_TIME: Duration = Duration::from_secs(2);
 
-/// Attaches volumes as NVMe namespaces.
 pub struct NvmeAttacher {
     /// The name that this host holds its leases under.
     host: String,
@@ -42,7 +41,8 @@ pub struct NvmeAttacher {
     /// was detached would reconnect for ever, and hide the disk of the next lease.
     changing: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     upkeep: Mutex<Upkeep>,
-    /// Apart from `upkeep`, which is locked while the cluster is asked.
+    /// How many paths each subsystem should have, as the cluster last said. Apart from `upkeep`,
+    /// which is locked while the cluster is asked.
     wanted: Mutex<BTreeMap<String, usize>>,
     /// If this host has a certificate.
     agent: Option<Agent>,
@@ -56,12 +56,10 @@ fn obstacle() -> Option<&'static str> {
     (!sysfs::has_multipath()).then_some("the kernel's nvme_core.multipath is off")
 }
 
-/// How many paths a subsystem has.
 #[derive(Clone, Copy, Debug, Default)]
 struct PathCount {
     /// In any state.
     all: usize,
-    /// Those that are connected.
     live: usize,
 }
 
@@ -114,7 +112,7 @@ fn subsystem_of(attachment: &Attachment) -> Result<Subsystem, HostError> {
 fn delete(controllers: Vec<Controller>) {
     let all = move || {
         std::thread::scope(|scope| {
-            controllers.iter().for_each(|it| _ = scope.spawn(|| it.delete()))
+            controllers.iter().for_each(|controller| _ = scope.spawn(|| controller.delete()))
         });
     };
     let _ = within("deleting paths", NVME_RESCAN_TIME, all);
@@ -159,14 +157,15 @@ impl NvmeAttacher {
         let Ok(key) = self.key_beside(&paths) else { return };
         let is_right = |path: &Controller| path.has_tls() == key.is_some();
         for old in paths.iter().filter(|path| !is_right(path)) {
-            let Some(server) = old.address.filter(|it| !fabrics::answering(&[*it]).is_empty())
+            let Some(server) =
+                old.address.filter(|server| !fabrics::answering(&[*server]).is_empty())
             else {
                 continue;
             };
             let new = || {
                 self.of_lease(attachment)
                     .into_iter()
-                    .find(|it| it.address == old.address && is_right(it))
+                    .find(|path| path.address == old.address && is_right(path))
             };
             if new().is_none()
                 && fabrics::connect(old.subsystem, &self.host, server, key, true).is_err()
@@ -180,25 +179,25 @@ impl NvmeAttacher {
 
     fn change<T>(&self, volume_id: &str, change: impl FnOnce() -> T) -> T {
         let lock = {
-            let mut all = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = locked(&self.changing);
             all.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(all.entry(volume_id.to_owned()).or_default())
         };
-        let _held = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _held = locked(&lock);
         change()
     }
 
     /// This host's paths to a volume, under any lease.
     fn of_volume(&self, volume_id: &str) -> Vec<Controller> {
         let mut all = sysfs::controllers(&host_nqn(&self.host));
-        all.retain(|it| it.subsystem.volume.to_string() == volume_id);
+        all.retain(|path| path.subsystem.volume.to_string() == volume_id);
         all
     }
 
     /// Its paths under the attachment's lease.
     fn of_lease(&self, attachment: &Attachment) -> Vec<Controller> {
         let mut all = self.of_volume(&attachment.volume_id);
-        all.retain(|it| it.subsystem.to_string() == attachment.export && !it.is_leaving());
+        all.retain(|path| path.subsystem.to_string() == attachment.export && !path.is_leaving());
         all
     }
 
@@ -233,8 +232,9 @@ impl NvmeAttacher {
         let wanted = resolve(&attachment.addresses);
         let there = self.of_lease(attachment);
         // A scan finds nothing while the volume has no leader.
-        there.iter().filter(|it| !it.reaches_disk()).for_each(Controller::rescan);
-        let is_missing = |server: &SocketAddr| there.iter().all(|it| it.address != Some(*server));
+        there.iter().filter(|path| !path.reaches_disk()).for_each(Controller::rescan);
+        let is_missing =
+            |server: &SocketAddr| there.iter().all(|path| path.address != Some(*server));
         let missing = probes.answering(wanted.iter().copied().filter(is_missing).collect());
         self.change(&attachment.volume_id, || {
             let Some(known) = self.of_lease(attachment).pop() else { return };
@@ -284,10 +284,10 @@ impl NvmeAttacher {
     }
 
     fn disk(&self, attachment: &Attachment) -> Option<PathBuf> {
-        self.state(attachment).ok().and_then(|state| match state {
-            State::Attached(disk) => Some(disk),
-            State::None | State::Broken => None,
-        })
+        match self.state(attachment) {
+            Ok(State::Attached(disk)) => Some(disk),
+            _ => None,
+        }
     }
 }
 
@@ -300,14 +300,14 @@ impl Attacher for NvmeAttacher {
         if !self.has_paths(&attachment.volume_id) {
             return Ok(State::None);
         }
-        let disk = self.of_lease(attachment).first().and_then(|it| sysfs::disk(it.subsystem));
+        let disk = self.of_lease(attachment).first().and_then(|path| sysfs::disk(path.subsystem));
         Ok(disk.map_or(State::Broken, State::Attached))
     }
 
     fn condition(&self, attachment: &Attachment) -> Result<Condition, HostError> {
         let paths = self.of_lease(attachment);
-        let wanted = self.wanted().get(&attachment.export).copied().unwrap_or(paths.len());
-        Ok(match paths.iter().filter(|it| it.is_live()).count() {
+        let wanted = locked(&self.wanted).get(&attachment.export).copied().unwrap_or(paths.len());
+        Ok(match paths.iter().filter(|path| path.is_live()).count() {
             _ if self.has_vanished(attachment)? => Condition::Ended,
             _ if !paths.iter().any(Controller::is_open) => Condition::NoServer,
             live if live < wanted => Condition::PathMissing,
@@ -317,7 +317,7 @@ impl Attacher for NvmeAttacher {
 
     fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError> {
         let all = self.of_volume(&attachment.volume_id);
-        let mut disks: Vec<_> = all.iter().filter_map(|it| sysfs::disk(it.subsystem)).collect();
+        let mut disks: Vec<_> = all.iter().filter_map(|path| sysfs::disk(path.subsystem)).collect();
         disks.sort();
         disks.dedup();
         Ok(disks)
@@ -374,15 +374,14 @@ impl Attacher for NvmeAttacher {
     fn detach(&self, attachment: &Attachment) -> Result<(), HostError> {
         self.abort(attachment)?;
         let gone = || (!self.has_paths(&attachment.volume_id)).then_some(());
-        let what = format!("the disconnection of {}", attachment.export);
-        poll(DEVICE_TIME, gone).ok_or(HostError::Slow { what, after: DEVICE_TIME })
+        wait_for(format!("the disconnection of {}", attachment.export), DEVICE_TIME, gone)
     }
 
     /// A disk loses its name when its lease ends.
     fn pin(&self, attachment: &Attachment, device: &Path) -> Result<Option<Pin>, HostError> {
         let pin = Pin::on(device)?;
         let gone = || HostError::Unexpected(format!("the disk of {} is gone", attachment.export));
-        self.disk(attachment).filter(|it| it == device).map(|_| Some(pin)).ok_or_else(gone)
+        self.disk(attachment).filter(|disk| disk == device).map(|_| Some(pin)).ok_or_else(gone)
     }
 
     /// A path stays open only while its node answers.
@@ -403,7 +402,6 @@ impl Attacher for NvmeAttacher {
     }
 
     fn keep_paths(&self, cluster: &Cluster, runtime: &Handle, plans: &dyn Fn() -> Vec<Plan>) {
-        let mut upkeep = self.upkeep.lock().unwrap_or_else(PoisonError::into_inner);
-        upkeep.run_round(self, cluster, runtime, plans);
+        locked(&self.upkeep).run_round(self, cluster, runtime, plans);
     }
 }

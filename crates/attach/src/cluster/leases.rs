@@ -11,9 +11,6 @@ use super::{Asking, ClusterError};
 
 /// Acquires a lease and also returns the volume's replicas. If the leases change meanwhile, another
 /// controller may have taken over, so the caller decides whether to retry.
-///
-/// # Errors
-/// When the volume is unknown, or the cluster refuses.
 pub async fn take_lease(
     asking: &Asking,
     mut acquire: api::AcquireLeaseRequest,

@@ -4,20 +4,18 @@
 //! election, a restart), it retries them all until the deadline is near, since the caller would
 //! only try again later.
 
-mod error;
 pub mod leases;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{Client, EndpointError, timeout_of, v1 as api};
 use ballast_secure::Certificates;
+use thiserror::Error;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use crate::names;
-pub use error::ClusterError;
 
 /// How long to wait for the cluster to confirm that a volume unknown to a server is deleted: a
 /// little longer than an election. Without an answer the device keeps waiting.
@@ -42,6 +40,43 @@ const DAEMON_LAG: Duration = Duration::from_secs(2);
 /// does not know a volume is no proof: it may have just started.
 pub type IsDeleted = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
+#[derive(Debug, Error)]
+pub enum ClusterError {
+    #[error("there is no volume {0:?}: see `ballastctl volume list`")]
+    VolumeUnknown(String),
+    #[error("volume {name:?} is still being created: {waits_for}")]
+    VolumeNotReady {
+        name: String,
+        /// What has to happen first.
+        waits_for: String,
+    },
+    /// The host was granted a lease while this call was unpublishing it.
+    #[error(
+        "the leases of volume {0:?} changed while this call ran: call again if it is still wanted"
+    )]
+    LeasesChanged(String),
+    #[error(
+        "the cluster's answer has no {0}: this program and ballastd are \
+         incompatible; use one version"
+    )]
+    AnswerIncomplete(&'static str),
+    /// The cluster refused, or could not be asked.
+    #[error("{}", .0.message())]
+    Refused(Box<Status>),
+}
+
+impl ClusterError {
+    pub fn is(&self, code: Code) -> bool {
+        matches!(self, ClusterError::Refused(status) if status.code() == code)
+    }
+}
+
+impl From<Status> for ClusterError {
+    fn from(status: Status) -> Self {
+        ClusterError::Refused(Box::new(status))
+    }
+}
+
 /// The daemons of a cluster.
 #[derive(Clone)]
 pub struct Cluster {
@@ -57,9 +92,6 @@ pub struct Asking {
 
 impl Cluster {
     /// Connects when first used, by TLS if it has its `own` certificate.
-    ///
-    /// # Errors
-    /// [`EndpointError`] when there is no address, or one can't be used.
     pub fn new<S: AsRef<str>>(
         urls: &[S],
         own: Option<Arc<Certificates>>,
@@ -134,10 +166,6 @@ impl Asking {
         is_time
     }
 
-    /// All nodes.
-    ///
-    /// # Errors
-    /// As [`Asking::ask`].
     pub async fn nodes(&self) -> Result<Vec<api::Node>, ClusterError> {
         let list =
             |client: Client| async move { client.list_nodes(api::ListNodesRequest {}).await };
@@ -149,33 +177,28 @@ impl Asking {
     /// # Errors
     /// [`ClusterError::VolumeUnknown`], also for a volume being deleted and for a name.
     pub async fn volume(&self, id: &str) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
-        if !names::is_volume_id(id) {
-            return Err(ClusterError::VolumeUnknown(id.to_owned()));
-        }
-        let found = self.find(id).await?;
-        found.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))
+        self.by_id(id, false).await
     }
 
     /// Like [`Asking::volume`], but sees every earlier commit. For callers that act on the result.
-    ///
-    /// # Errors
-    /// As [`Asking::volume`].
     pub async fn volume_now(
         &self,
         id: &str,
     ) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
-        let unknown = || ClusterError::VolumeUnknown(id.to_owned());
-        if !names::is_volume_id(id) {
-            return Err(unknown());
-        }
-        self.get(id, true).await?.ok_or_else(unknown)
+        self.by_id(id, true).await
+    }
+
+    async fn by_id(
+        &self,
+        id: &str,
+        fresh: bool,
+    ) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
+        let found = if names::is_volume_id(id) { self.get(id, fresh).await? } else { None };
+        found.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))
     }
 
     /// Fetches a volume that should have grown to `required` bytes. Gives a lagging daemon time to
     /// catch up, because an orchestrator treats "too small" as final.
-    ///
-    /// # Errors
-    /// As [`Asking::volume`].
     pub async fn grown(&self, id: &str, required: u64) -> Result<api::Volume, ClusterError> {
         let end = self.deadline.min(Instant::now() + DAEMON_LAG);
         loop {
@@ -188,9 +211,6 @@ impl Asking {
     }
 
     /// A volume by its name or id, if there is one.
-    ///
-    /// # Errors
-    /// When the cluster can't tell.
     pub async fn find(
         &self,
         volume: &str,
@@ -199,9 +219,6 @@ impl Asking {
     }
 
     /// Like [`Asking::find`], but sees every earlier commit.
-    ///
-    /// # Errors
-    /// When the cluster can't tell.
     pub async fn find_now(&self, volume: &str) -> Result<Option<api::Volume>, ClusterError> {
         Ok(self.get(volume, true).await?.map(|(volume, _)| volume))
     }
@@ -211,9 +228,11 @@ impl Asking {
         volume: &str,
         fresh: bool,
     ) -> Result<Option<(api::Volume, Vec<api::Replica>)>, ClusterError> {
-        let request = api::GetVolumeRequest { volume: volume.to_owned(), fresh };
-        let answer = self.ask(|client| get_volume(client, request.clone())).await;
-        let answer = match answer {
+        let get = |client: Client| {
+            let request = api::GetVolumeRequest { volume: volume.to_owned(), fresh };
+            async move { client.get_volume(request).await }
+        };
+        let answer = match self.ask(get).await {
             Err(error) if error.is(Code::NotFound) => return Ok(None),
             answer => answer?,
         };
@@ -226,8 +245,7 @@ impl Asking {
     ///
     /// # Errors
     /// [`ClusterError::VolumeNotReady`]; [`ClusterError::VolumeUnknown`] if it is being deleted.
-    pub async fn ready(&self, volume: api::Volume) -> Result<api::Volume, ClusterError> {
-        let mut volume = volume;
+    pub async fn ready(&self, mut volume: api::Volume) -> Result<api::Volume, ClusterError> {
         while volume.phase() == api::VolumePhase::Creating {
             if self.deadline <= Instant::now() + VOLUME_POLL_TIME {
                 let waits_for = self.missing(&volume).await;
@@ -245,15 +263,14 @@ impl Asking {
             return "it is being copied, to have more replicas than its source; try again"
                 .to_owned();
         }
-        let list = |client: Client| async move { client.list_nodes(Default::default()).await };
-        let (nodes, replicas) = match (self.ask(list).await, self.volume(&volume.id).await) {
-            (Ok(answer), Ok((_, replicas))) => (answer.nodes, replicas),
-            _ => return "try again".to_owned(),
+        let (Ok(nodes), Ok((_, replicas))) = (self.nodes().await, self.volume(&volume.id).await)
+        else {
+            return "try again".to_owned();
         };
         let waits = |node: &&api::Node| {
             let is_down = node.liveness() == api::NodeLiveness::Down;
-            let made = |it: &api::Replica| it.state() != api::ReplicaState::Creating;
-            is_down && replicas.iter().any(|it| it.node == node.id && !made(it))
+            let made = |replica: &api::Replica| replica.state() != api::ReplicaState::Creating;
+            is_down && replicas.iter().any(|replica| replica.node == node.id && !made(replica))
         };
         let away: Vec<&str> = nodes.iter().filter(waits).map(|node| node.name.as_str()).collect();
         match away.is_empty() {
@@ -263,11 +280,4 @@ impl Asking {
             }
         }
     }
-}
-
-async fn get_volume(
-    client: Client,
-    request: api::GetVolumeRequest,
-) -> Result<api::GetVolumeResponse, Status> {
-    client.get_volume(request).await
 }

@@ -1,20 +1,14 @@
-//! Block devices: loop devices, sizes, what a probe sees.
-
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{HostError, poll, tools, within};
+use super::{HostError, tools, wait_for, within};
 use crate::limits::TOOL_TIME;
 
-/// How long the kernel may take to release a device.
 const RELEASE_TIME: Duration = Duration::from_secs(10);
 
 /// The loop devices backed by a file.
-///
-/// # Errors
-/// When /sys is not there.
 pub fn loops_on(file: &Path) -> Result<Vec<PathBuf>, HostError> {
     loops_whose_file(|backing| backing == file)
 }
@@ -38,9 +32,6 @@ pub(super) fn loops_whose_file(
 
 /// Finds or creates the loop device for a file. I/O bypasses the file's page cache, so that one
 /// host reads what another wrote.
-///
-/// # Errors
-/// When losetup fails.
 pub fn make_loop(file: &Path, read_only: bool, sector: u32) -> Result<PathBuf, HostError> {
     if let Some(device) = loops_on(file)?.into_iter().next() {
         return Ok(device);
@@ -62,31 +53,27 @@ pub fn make_loop(file: &Path, read_only: bool, sector: u32) -> Result<PathBuf, H
 /// When one is in use.
 pub fn remove_loops(file: &Path) -> Result<(), HostError> {
     for device in loops_on(file)? {
-        tools::must("losetup", &["--detach", &device.display().to_string()], TOOL_TIME)?;
+        detach_loop(&device)?;
     }
     let gone = || loops_on(file).is_ok_and(|left| left.is_empty()).then_some(());
-    poll(RELEASE_TIME, gone).ok_or_else(|| HostError::Slow {
-        what: format!("the release of the loop device on {}", file.display()),
-        after: RELEASE_TIME,
-    })
+    wait_for(format!("the release of the loop device on {}", file.display()), RELEASE_TIME, gone)
 }
 
 /// Detaches a loop device on its last close if its backing file has lost its path. The kernel shows
 /// "/" for a file that was mounted in a namespace that no longer exists.
-///
-/// # Errors
-/// When losetup fails.
 pub fn remove_nameless_loop(device: &Path) -> Result<(), HostError> {
     if loops_on(Path::new("/"))?.iter().any(|nameless| nameless == device) {
-        tools::must("losetup", &["--detach", &device.display().to_string()], TOOL_TIME)?;
+        detach_loop(device)?;
     }
     Ok(())
 }
 
+/// A loop device that is open ends with its last close.
+pub(super) fn detach_loop(device: &Path) -> Result<(), HostError> {
+    tools::must("losetup", &["--detach", &device.display().to_string()], TOOL_TIME).map(drop)
+}
+
 /// Lets a loop device see that its file has grown.
-///
-/// # Errors
-/// When losetup fails.
 pub fn refresh_loop(device: &Path) -> Result<(), HostError> {
     let device = device.display().to_string();
     // If it is killed while the kernel asks FUSE for the file's size, the device shrinks to
@@ -95,9 +82,6 @@ pub fn refresh_loop(device: &Path) -> Result<(), HostError> {
 }
 
 /// Bytes of a device or file.
-///
-/// # Errors
-/// When it can't be opened in time.
 pub fn size(path: &Path) -> Result<u64, HostError> {
     let owned = path.to_owned();
     let seek = move || File::open(&owned).and_then(|mut file| file.seek(SeekFrom::End(0)));
@@ -110,9 +94,6 @@ pub struct Pin(Option<File>);
 
 impl Pin {
     /// Opens the device without claiming it.
-    ///
-    /// # Errors
-    /// When it can't be opened in time.
     pub fn on(device: &Path) -> Result<Pin, HostError> {
         let (owned, what) = (device.to_owned(), format!("opening {}", device.display()));
         let opened = within(&what, TOOL_TIME, move || File::open(owned))?;
@@ -134,9 +115,6 @@ pub fn read_past_caches(path: &Path, offset: u64) -> bool {
 }
 
 /// Reads a block of a device or file with `O_DIRECT`.
-///
-/// # Errors
-/// When it can't be read in time.
 pub fn read_block(path: &Path, offset: u64, time: Duration) -> Result<[u8; 4096], HostError> {
     let owned = path.to_owned();
     let what = format!("reading {}", path.display());

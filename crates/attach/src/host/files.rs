@@ -1,5 +1,3 @@
-//! Files and folders.
-
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
@@ -8,9 +6,6 @@ use super::HostError;
 use crate::steps::{self, Step};
 
 /// Writes a file so that after a crash it is the old one or the new one, whole.
-///
-/// # Errors
-/// When the file system refuses.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), HostError> {
     let new = path.with_extension("new");
     let folder = path.parent().unwrap_or(Path::new("/"));
@@ -24,9 +19,6 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), HostError> {
 
 /// Durably removes a file and any leftover of an interrupted [`write_atomically`]. A missing file
 /// is not an error.
-///
-/// # Errors
-/// When the file system refuses.
 pub fn remove(path: &Path) -> Result<(), HostError> {
     let mut removed = false;
     for path in [&path.with_extension("new"), path] {
@@ -40,9 +32,6 @@ pub fn remove(path: &Path) -> Result<(), HostError> {
 }
 
 /// Removes a file or an empty folder, whichever there is.
-///
-/// # Errors
-/// When there is something else, or the file system refuses.
 pub fn remove_target(path: &Path) -> Result<(), HostError> {
     let removed = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -54,22 +43,18 @@ pub fn remove_target(path: &Path) -> Result<(), HostError> {
 }
 
 /// Makes a folder with its parents.
-///
-/// # Errors
-/// When the file system refuses.
 pub fn make_folder(path: &Path) -> Result<(), HostError> {
     fs::create_dir_all(path).map_err(HostError::file(path, "made"))
 }
 
 /// Makes an empty file unless there is one.
-///
-/// # Errors
-/// When the file system refuses.
 pub fn make_file(path: &Path) -> Result<(), HostError> {
     let file = File::options().create(true).append(true).open(path);
     file.map(drop).map_err(HostError::file(path, "made"))
 }
 
 fn sync_folder(folder: &Path) -> Result<(), HostError> {
-    File::open(folder).and_then(|it| it.sync_all()).map_err(HostError::file(folder, "synced"))
+    File::open(folder)
+        .and_then(|opened| opened.sync_all())
+        .map_err(HostError::file(folder, "synced"))
 }

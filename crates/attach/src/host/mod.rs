@@ -14,6 +14,7 @@ pub mod superblock;
 pub mod tools;
 
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -22,54 +23,31 @@ use thiserror::Error;
 /// The longest pause between two attempts of `host::poll`.
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Why an operation on the host failed.
 #[derive(Debug, Error)]
 pub enum HostError {
-    /// A program failed.
     #[error("{program} failed ({status}): {output}")]
-    Program {
-        /// Its name.
-        program: String,
-        /// How it ended.
-        status: String,
-        output: String,
-    },
-    /// A program can't be started.
+    Program { program: String, status: String, output: String },
     #[error("{program} can't be run ({error}): install it on this host")]
     ProgramMissing {
-        /// Its name.
         program: String,
-        /// Why.
         #[source]
         error: std::io::Error,
     },
-    /// A program or system call did not end in time.
     #[error("{what} did not end within {} s: try again", .after.as_secs())]
-    Slow {
-        /// What was waited for.
-        what: String,
-        /// How long.
-        after: Duration,
-    },
-    /// A file operation failed.
+    Slow { what: String, after: Duration },
     #[error("{path:?} can't be {done} ({error})")]
     File {
-        /// The file.
         path: PathBuf,
         /// The operation, as a past participle.
         done: &'static str,
-        /// The cause.
         #[source]
         error: std::io::Error,
     },
-    /// A mount operation failed.
     #[error("{path:?} can't be {done} ({error})")]
     Mount {
-        /// The mount point.
         path: PathBuf,
         /// The operation, as a past participle.
         done: &'static str,
-        /// The cause.
         #[source]
         error: Errno,
     },
@@ -102,13 +80,14 @@ impl HostError {
         let path = path.to_owned();
         move |error| HostError::Mount { path, done, error }
     }
+
+    pub(crate) fn unexpected(error: impl std::fmt::Display) -> HostError {
+        HostError::Unexpected(error.to_string())
+    }
 }
 
 /// Runs `work`, which may hang, on its own thread and waits up to `time`. A hung thread remains
 /// until the kernel unblocks it.
-///
-/// # Errors
-/// [`HostError::Slow`].
 pub fn within<T: Send + 'static>(
     what: &str,
     time: Duration,
@@ -138,4 +117,18 @@ pub fn poll<T>(time: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T
         std::thread::sleep(pause);
         pause = (pause + pause / 4).min(POLL_PAUSE_MAX);
     }
+}
+
+/// Like [`poll`], but fails with [`HostError::Slow`], which names `what` was waited for.
+pub(crate) fn wait_for<T>(
+    what: String,
+    time: Duration,
+    check: impl FnMut() -> Option<T>,
+) -> Result<T, HostError> {
+    poll(time, check).ok_or(HostError::Slow { what, after: time })
+}
+
+/// Ignores poisoning: a thread that has panicked over one device must not stop the others.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,3 @@
-//! The mount table, and changes to it.
-
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -23,11 +21,9 @@ pub struct Mount {
     pub device: (u64, u64),
     /// The path within the file system that is mounted.
     pub root: PathBuf,
-    /// The mount point.
     pub target: PathBuf,
     /// Options of the mount itself.
     pub options: String,
-    /// Type of the file system.
     pub fs_type: String,
     /// What was given as the source.
     pub source: String,
@@ -36,16 +32,12 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Whether this mount allows no writes.
     pub fn read_only(&self) -> bool {
         self.options.split(',').any(|option| option == "ro")
     }
 }
 
 /// The table of this process's namespace, in the order of mounting.
-///
-/// # Errors
-/// When /proc is not there.
 pub fn all() -> Result<Vec<Mount>, HostError> {
     let path = Path::new("/proc/self/mountinfo");
     let text = fs::read_to_string(path).map_err(HostError::file(path, "read"))?;
@@ -70,9 +62,6 @@ fn resolve_links(path: &Path, links: u32) -> PathBuf {
 }
 
 /// The topmost mount at a resolved path ([`resolve`]).
-///
-/// # Errors
-/// As [`all`].
 pub fn at(path: &Path) -> Result<Option<Mount>, HostError> {
     Ok(all()?.into_iter().rev().find(|mount| mount.target == path))
 }
@@ -117,9 +106,6 @@ fn unescape(text: &str) -> String {
 }
 
 /// The numbers of a block device.
-///
-/// # Errors
-/// When it is not there.
 pub fn device_numbers(device: &Path) -> Result<(u64, u64), HostError> {
     let number = fs::metadata(device).map_err(HostError::file(device, "looked at"))?.rdev();
     Ok((nix::sys::stat::major(number), nix::sys::stat::minor(number)))
@@ -149,9 +135,6 @@ pub fn mount_device(
 /// Tries each on a device that does not exist: the kernel parses options before it looks for the
 /// device, so a bad one changes the error. Finds none for ext4 before Linux 5.17, which parses
 /// later.
-///
-/// # Errors
-/// When mount(8) can't be run.
 pub fn unknown_options(
     target: &Path,
     fs_type: &str,
@@ -184,10 +167,6 @@ fn run_mount(
     tools::run("mount", &arguments, MOUNT_TIME)
 }
 
-/// Bind-mounts `source` at `target`.
-///
-/// # Errors
-/// When the kernel refuses.
 pub fn bind(source: &Path, target: &Path) -> Result<(), HostError> {
     let bind = MsFlags::MS_BIND;
     mount(Some(source), target, None::<&str>, bind, None::<&str>)
@@ -195,9 +174,6 @@ pub fn bind(source: &Path, target: &Path) -> Result<(), HostError> {
 }
 
 /// Makes a bind mount refuse writes. The other flags of the mount stay.
-///
-/// # Errors
-/// When the kernel refuses.
 pub fn remount_read_only(target: &Path) -> Result<(), HostError> {
     let options = at(target)?.map_or_default(|mount| mount.options);
     let flag = |option: &str| match option {
@@ -227,9 +203,6 @@ pub fn unmount(target: &Path, time: Duration) -> Result<(), HostError> {
 }
 
 /// Unmounts everything at a path and waits for write-back, possibly forever.
-///
-/// # Errors
-/// When it is in use.
 pub fn unmount_to_the_end(target: &Path) -> Result<(), HostError> {
     while let Some(before) = at(target)? {
         match umount2(target, MntFlags::UMOUNT_NOFOLLOW) {
@@ -256,9 +229,6 @@ pub fn unmount_when_unused(target: &Path, time: Duration) -> Result<(), HostErro
 }
 
 /// Takes a mount out of the way at once, in use or not.
-///
-/// # Errors
-/// When the kernel refuses.
 pub fn unmount_lazily(target: &Path) -> Result<(), HostError> {
     while at(target)?.is_some() {
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;

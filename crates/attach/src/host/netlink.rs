@@ -28,7 +28,6 @@ const REQUEST_AND_ACK: u16 = 5; // NLM_F_REQUEST | NLM_F_ACK
 const NESTED: u16 = 0x8000; // NLA_F_NESTED
 const MESSAGE_BYTES: usize = 64 << 10;
 
-/// A connection to one family.
 #[derive(Debug)]
 pub struct Family {
     socket: OwnedFd,
@@ -60,19 +59,15 @@ impl Family {
         family.id = u16::from_le_bytes(id);
         for (_, group) in attributes(find(&answer, GROUPS).unwrap_or_default()) {
             let name = find(group, GROUP_NAME).unwrap_or_default();
-            let number = find(group, GROUP_ID).and_then(|id| id.try_into().ok());
-            if let Some(number) = number {
+            if let Some(number) = find_u32(group, GROUP_ID) {
                 let name = String::from_utf8_lossy(name).trim_end_matches('\0').to_owned();
-                family.groups.push((name, u32::from_le_bytes(number)));
+                family.groups.push((name, number));
             }
         }
         Ok(family)
     }
 
     /// Sends a command and returns the reply's attributes; empty for a bare acknowledgement.
-    ///
-    /// # Errors
-    /// The kernel's error code.
     pub fn ask(&mut self, command: u8, attributes: &[u8]) -> Result<Vec<u8>, Errno> {
         self.sequence += 1;
         let mut message = Vec::new();
@@ -138,7 +133,6 @@ fn join(protocol: i32, group: u32) -> std::io::Result<OwnedFd> {
     socket.as_fd().try_clone_to_owned()
 }
 
-/// Notifications from a multicast group.
 #[derive(Debug)]
 pub struct Notices {
     family: Family,
@@ -190,7 +184,12 @@ pub fn attributes(bytes: &[u8]) -> Vec<(u16, &[u8])> {
 
 /// The first attribute of a kind.
 pub fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(bytes).into_iter().find(|(it, _)| *it == kind).map(|(_, value)| value)
+    attributes(bytes).into_iter().find(|(other, _)| *other == kind).map(|(_, value)| value)
+}
+
+/// The first attribute of a kind, if it has four bytes.
+pub fn find_u32(bytes: &[u8], kind: u16) -> Option<u32> {
+    find(bytes, kind)?.try_into().ok().map(u32::from_le_bytes)
 }
 
 #[cfg(test)]

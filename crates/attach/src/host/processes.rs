@@ -52,7 +52,8 @@ pub fn having_open(device: &Path) -> Vec<(Pid, String)> {
 fn is_part_of(descriptor: &Path, device: &Path) -> Option<bool> {
     // Do not stat files outside /dev: their file system may block on a server.
     descriptor.read_link().ok().filter(|file| file.starts_with("/dev"))?;
-    let number = descriptor.metadata().ok().filter(|it| it.file_type().is_block_device())?.rdev();
+    let number =
+        descriptor.metadata().ok().filter(|file| file.file_type().is_block_device())?.rdev();
     let place =
         fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number))).ok()?;
     Some(place.iter().any(|part| Some(part) == device.file_name()))

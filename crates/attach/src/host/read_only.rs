@@ -13,13 +13,9 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{Mode, SFlag, mknod};
 
-use super::{HostError, disks, files, tools};
-use crate::limits::TOOL_TIME;
+use super::{HostError, disks, files};
 
 /// The devices whose names begin with `prefix`, except those that end with their last close.
-///
-/// # Errors
-/// When /sys is not there.
 pub fn find(prefix: &str) -> Result<Vec<PathBuf>, HostError> {
     let is_named = |file: &Path| {
         file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix))
@@ -30,14 +26,11 @@ pub fn find(prefix: &str) -> Result<Vec<PathBuf>, HostError> {
 }
 
 /// Finds or makes the device of this name over `device`. It reads past the cache of `device`.
-///
-/// # Errors
-/// When the host refuses.
 pub fn make(device: &Path, name: &str) -> Result<PathBuf, HostError> {
     if let Some(found) = find(name)?.pop() {
         return Ok(found);
     }
-    let sector = attribute(device, "queue/logical_block_size").and_then(|it| it.parse().ok());
+    let sector = attribute(device, "queue/logical_block_size").and_then(|text| text.parse().ok());
     let gone = || HostError::Unexpected(format!("{} is gone: try again", device.display()));
     let sector = sector.ok_or_else(gone)?;
     let number = fs::metadata(device).map_err(HostError::file(device, "looked at"))?.rdev();
@@ -61,10 +54,7 @@ pub fn remove(prefix: &str) -> Result<(), HostError> {
             files::remove_target(&entry.path())?;
         }
     }
-    for device in find(prefix)? {
-        tools::must("losetup", &["--detach", &device.display().to_string()], TOOL_TIME)?;
-    }
-    Ok(())
+    find(prefix)?.iter().try_for_each(|device| disks::detach_loop(device))
 }
 
 /// Other folders may be mounted with `nodev`.

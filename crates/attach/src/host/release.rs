@@ -21,7 +21,6 @@ const RELEASE_POLL_TIME: Duration = Duration::from_millis(20);
 /// How long an exclusive open may take. A kernel that reads partitions first waits for a server.
 const CLAIM_TIME: Duration = Duration::from_secs(20);
 
-/// How waiting ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
     /// Nothing holds the devices.
@@ -32,20 +31,15 @@ pub enum Release {
     Slow,
 }
 
-/// How long to wait.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
     /// Limit on the time without a completed request.
     pub silence: Duration,
-    /// Limit on the total time.
     pub time: Duration,
 }
 
 /// Runs `work`, which blocks until write-back is complete, and waits until nothing holds the
 /// devices. After a timeout the work continues, and a repeated call finds the devices held.
-///
-/// # Errors
-/// When `work` fails, or the devices can't be inspected.
 pub fn wait(
     devices: impl Fn() -> Result<Vec<PathBuf>, HostError>,
     work: impl FnOnce() -> Result<(), HostError> + Send + 'static,
@@ -107,9 +101,6 @@ fn any_held(devices: &[PathBuf]) -> Result<bool, HostError> {
 
 /// Whether a device is held exclusively: by a file system that is mounted anywhere or still being
 /// unmounted, or by mkfs or fsck.
-///
-/// # Errors
-/// When it can't be opened, or not in time.
 pub fn is_held(device: &Path) -> Result<bool, HostError> {
     let owned = device.to_owned();
     // Close on the other thread too: the last close of a device blocks on write-back.
@@ -133,7 +124,7 @@ pub fn holders(device: &Path) -> Vec<String> {
 fn holders_in(disks: &Path, disk: &str) -> Vec<String> {
     let names = |folder: PathBuf| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-        entries.flat_map(|it| it.file_name().into_string())
+        entries.flat_map(|entry| entry.file_name().into_string())
     };
     let folder = disks.join(disk);
     let partitions = names(folder.clone()).filter(|name| name.starts_with(disk));
@@ -165,16 +156,20 @@ fn completed_in(disks: &Path, name: &str) -> Option<u64> {
     const COUNTS: [usize; 4] = [0, 4, 11, 15];
     let count = |name: &str| {
         let text = fs::read_to_string(disks.join(name).join("stat")).ok()?;
-        let words: Vec<u64> = text.split_whitespace().filter_map(|it| it.parse().ok()).collect();
+        let words: Vec<u64> =
+            text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
         Some(COUNTS.iter().filter_map(|at| words.get(*at)).sum::<u64>())
     };
     let own = count(name)?;
-    let Some((subsystem, _)) = name.strip_prefix("nvme").and_then(|it| it.split_once('n')) else {
+    let Some((subsystem, _)) = name.strip_prefix("nvme").and_then(|rest| rest.split_once('n'))
+    else {
         return Some(own);
     };
     let prefix = format!("nvme{subsystem}c");
-    let names = fs::read_dir(disks).ok()?.flatten().flat_map(|it| it.file_name().into_string());
-    Some(own + names.filter(|it| it.starts_with(&prefix)).filter_map(|it| count(&it)).sum::<u64>())
+    let names =
+        fs::read_dir(disks).ok()?.flatten().flat_map(|entry| entry.file_name().into_string());
+    let paths = names.filter(|disk| disk.starts_with(&prefix));
+    Some(own + paths.filter_map(|path| count(&path)).sum::<u64>())
 }
 
 #[cfg(test)]

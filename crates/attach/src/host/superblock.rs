@@ -21,9 +21,6 @@ pub struct Superblock {
 }
 
 /// Reads the superblock of a device or file; `None` if it is not a known file system.
-///
-/// # Errors
-/// When it can't be read.
 pub fn of(device: &Path) -> Result<Option<Superblock>, HostError> {
     Ok(parse(&disks::read_block(device, 0, SUPERBLOCK_TIME)?))
 }
@@ -37,7 +34,7 @@ fn parse(block: &[u8; 4096]) -> Option<Superblock> {
     }
     // The ext4 superblock starts at byte 1024.
     let number =
-        |at: usize| block[1024 + at..].first_chunk::<4>().map(|it| u32::from_le_bytes(*it));
+        |at: usize| block[1024 + at..].first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes));
     if block[1024 + 0x38..1024 + 0x3a] != [0x53, 0xef] {
         return None;
     }

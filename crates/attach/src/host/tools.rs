@@ -14,14 +14,11 @@ use crate::steps;
 /// How long a killed program may take to end.
 const KILL_TIME: Duration = Duration::from_secs(2);
 
-/// A program's output and exit status.
 #[derive(Debug)]
 pub struct Ended {
     /// Its exit code; 128 and more for a signal.
     pub code: i32,
-    /// Its standard output.
     pub output: String,
-    /// Its standard error.
     pub errors: String,
 }
 
@@ -98,9 +95,6 @@ fn end(program: &str, mut child: Child) {
 }
 
 /// Runs a program that must succeed and returns what it printed.
-///
-/// # Errors
-/// When it does not.
 pub fn must(program: &str, arguments: &[&str], time: Duration) -> Result<String, HostError> {
     let ended = run(program, arguments, time)?;
     if ended.code == 0 { Ok(ended.output) } else { Err(failed(program, &ended)) }
@@ -108,15 +102,11 @@ pub fn must(program: &str, arguments: &[&str], time: Duration) -> Result<String,
 
 /// As [`must`], for a program that does harm when it is killed and none when it ends late. Neither
 /// a time-out nor the end of this process kills it.
-///
-/// # Errors
-/// When it does not succeed in time.
 pub fn must_finish(program: &str, arguments: &[&str], time: Duration) -> Result<(), HostError> {
     let ended = run_with(IfLeft::Finishes, program, arguments, time)?;
     if ended.code == 0 { Ok(()) } else { Err(failed(program, &ended)) }
 }
 
-/// The error for a program that failed.
 pub fn failed(program: &str, ended: &Ended) -> HostError {
     let said = format!("{} {}", ended.errors.trim(), ended.output.trim());
     let words: Vec<&str> = said.split_whitespace().collect();

@@ -36,12 +36,10 @@ const BLOCK: u32 = 4096;
 const PUNCH_HOLE: u32 = 0x02;
 const ZERO_RANGE: u32 = 0x10;
 
-/// A request from the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     /// Its number, for the reply.
     pub unique: u64,
-    /// The operation requested.
     pub operation: Operation<'a>,
 }
 
@@ -50,30 +48,24 @@ pub struct Request<'a> {
 pub enum Operation<'a> {
     /// The greeting, with the kernel's version and flags.
     Init {
-        /// Major version.
         major: u32,
         /// What the kernel can do.
         flags: u32,
     },
     /// Size and kind of the file.
     GetAttributes,
-    /// Opens a file handle.
     Open,
-    /// Reads a range.
     Read {
         /// Start, in bytes.
         offset: u64,
         /// Length in bytes.
         length: u32,
     },
-    /// Writes a range.
     Write {
         /// Start, in bytes.
         offset: u64,
-        /// The data to write.
         data: &'a [u8],
     },
-    /// Zeroes a range.
     Zero {
         /// Start, in bytes.
         offset: u64,
@@ -90,14 +82,10 @@ pub enum Operation<'a> {
     Forget,
     /// Sent on unmount.
     Destroy,
-    /// An unsupported opcode.
     Other(u32),
 }
 
 /// Mounts the file system over a file and returns the device through which it is served.
-///
-/// # Errors
-/// When the kernel has no FUSE, or refuses.
 pub fn mount_over(path: &Path, read_only: bool) -> io::Result<File> {
     let device = File::options()
         .read(true)

@@ -34,7 +34,7 @@ use crate::nbd::{self, Command, ConnectError, Meaning};
 use crate::route::Route;
 use crate::server_list::ServerList;
 use fuse::Operation;
-use upstream::{Event, Upstream};
+use upstream::{Event, Target, Upstream};
 
 /// The subcommand that runs this program as a link.
 pub const SUBCOMMAND: &str = "fuse-link";
@@ -98,9 +98,6 @@ pub fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
 }
 
 /// Serves until the file is unmounted.
-///
-/// # Errors
-/// When no server opens the export, or the file can't be mounted over.
 pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -108,8 +105,8 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
         let servers = cli.servers.clone().map(ServerList);
         let own = cli.tls_dir.as_deref().map(Certificates::open).transpose()?;
         crate::tls::follow_renewals(own.as_ref());
-        let mut upstream =
-            Upstream::new(own, &cli.export, cli.volume_id.as_deref(), route, servers);
+        let (export, volume_id) = (cli.export.clone(), cli.volume_id.clone());
+        let mut upstream = Upstream::new(Target { own, export, volume_id, route, servers });
         // The mount signals that the link is ready, so connect first.
         let size = upstream.first().await?;
         let device = fuse::mount_over(&cli.file, cli.read_only)?;
@@ -118,18 +115,15 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
         #[allow(deprecated)]
         let device = AsyncFd::with_interest(device, Interest::READABLE | Interest::ERROR)?;
         tracing::info!(file = %cli.file.display(), size, "serving");
-        let patience = Duration::from_secs(cli.patience);
-        let read_only = cli.read_only;
-        let waiting = BTreeMap::new();
         let mut link = Link {
             file: cli.file.clone(),
             device,
             upstream,
-            waiting,
+            waiting: BTreeMap::new(),
             sequence: 0,
             size,
-            read_only,
-            patience,
+            read_only: cli.read_only,
+            patience: Duration::from_secs(cli.patience),
             ended: false,
         };
         link.serve().await?;
@@ -137,13 +131,11 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     })
 }
 
-/// Why a link failed.
 #[derive(Debug, Error)]
 pub enum LinkError {
     /// No server opened the export.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// Its certificate can't be used.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// The host refuses, or the device failed.
@@ -152,7 +144,6 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// The process's exit code for this error.
     pub fn exit_code(&self) -> u8 {
         match self {
             LinkError::Connect(ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {

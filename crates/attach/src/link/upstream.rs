@@ -23,16 +23,13 @@ const LINK_PAUSE: Duration = Duration::from_millis(300);
 /// How long a link's first connection may take: the caller waits for it.
 const LINK_OPEN_TIME: Duration = Duration::from_secs(20);
 
-/// What happened.
 pub enum Event {
     /// The export is open; unanswered requests must be resent.
     Opened {
         /// Bytes of the volume, as of now.
         size: u64,
     },
-    /// An answer.
     Reply {
-        /// Identifies the request.
         cookie: u64,
         /// The NBD error number; 0 on success.
         error: u32,
@@ -53,13 +50,29 @@ enum FromTask {
     Refused(String),
 }
 
-/// The connection.
+/// The export to open, and where to look for it.
+#[derive(Clone)]
+pub struct Target {
+    pub own: Option<Arc<Certificates>>,
+    pub export: String,
+    pub volume_id: Option<String>,
+    pub route: Route,
+    pub servers: Option<ServerList>,
+}
+
+impl Target {
+    fn follow_servers(&mut self) {
+        self.route.follow(&self.servers.as_ref().map_or_default(ServerList::read));
+    }
+
+    async fn connect(&self, address: &Address) -> Result<Export, ConnectError> {
+        let (own, volume_id) = (self.own.as_deref(), self.volume_id.as_deref());
+        nbd::connect_holding(own, address, &self.export, volume_id).await
+    }
+}
+
 pub struct Upstream {
-    own: Option<Arc<Certificates>>,
-    export: String,
-    volume_id: Option<String>,
-    route: Route,
-    servers: Option<ServerList>,
+    target: Target,
     /// Tasks of the present connection, or of the search for the next; ended when dropped.
     tasks: JoinSet<()>,
     events: mpsc::UnboundedReceiver<FromTask>,
@@ -70,19 +83,9 @@ pub struct Upstream {
 
 impl Upstream {
     /// Does not connect yet.
-    pub fn new(
-        own: Option<Arc<Certificates>>,
-        export: &str,
-        volume_id: Option<&str>,
-        route: Route,
-        servers: Option<ServerList>,
-    ) -> Upstream {
+    pub fn new(target: Target) -> Upstream {
         Upstream {
-            own,
-            export: export.to_owned(),
-            volume_id: volume_id.map(str::to_owned),
-            route,
-            servers,
+            target,
             tasks: JoinSet::new(),
             events: mpsc::unbounded_channel().1,
             requests: None,
@@ -98,18 +101,11 @@ impl Upstream {
     pub async fn first(&mut self) -> Result<u64, ConnectError> {
         let start = Instant::now();
         loop {
-            follow(&mut self.route, self.servers.as_ref());
-            let route = self.route.clone();
+            self.target.follow_servers();
+            let route = self.target.route.clone();
             let mut round = route.round();
             while let Some(address) = round.next() {
-                match nbd::connect_holding(
-                    self.own.as_deref(),
-                    address,
-                    &self.export,
-                    self.volume_id.as_deref(),
-                )
-                .await
-                {
+                match self.target.connect(address).await {
                     Ok(export) => {
                         let size = export.size;
                         tracing::info!(server = %address, size, "opened");
@@ -172,7 +168,7 @@ impl Upstream {
             }
             FromTask::Silent(server) => {
                 tracing::warn!("the server sends no greeting: looking for another");
-                self.route.put_last(&server);
+                self.target.route.put_last(&server);
                 self.search();
                 Event::Lost
             }
@@ -192,8 +188,8 @@ impl Upstream {
 
     fn open(&mut self, export: Export) {
         // The server that answered comes first next time.
-        follow(&mut self.route, self.servers.as_ref());
-        self.route.begin_at(&export.address);
+        self.target.follow_servers();
+        self.target.route.begin_at(&export.address);
         self.tasks = JoinSet::new();
         let (sender, events) = mpsc::unbounded_channel();
         let (requests, to_send) = mpsc::unbounded_channel();
@@ -210,54 +206,33 @@ impl Upstream {
         self.tasks = JoinSet::new();
         let (sender, events) = mpsc::unbounded_channel();
         self.events = events;
-        self.tasks.spawn(find(
-            self.own.clone(),
-            self.export.clone(),
-            self.volume_id.clone(),
-            self.route.clone(),
-            self.servers.clone(),
-            sender,
-        ));
+        self.tasks.spawn(find(self.target.clone(), sender));
     }
 }
 
-fn follow(route: &mut Route, servers: Option<&ServerList>) {
-    route.follow(&servers.map_or_default(ServerList::read));
-}
-
-async fn find(
-    own: Option<Arc<Certificates>>,
-    export: String,
-    volume_id: Option<String>,
-    mut route: Route,
-    servers: Option<ServerList>,
-    events: mpsc::UnboundedSender<FromTask>,
-) {
+async fn find(mut target: Target, events: mpsc::UnboundedSender<FromTask>) {
     let mut warned_of = BTreeSet::new();
     loop {
-        follow(&mut route, servers.as_ref());
-        let mut round = route.round();
+        target.follow_servers();
+        let mut round = target.route.round();
         while let Some(address) = round.next() {
-            let event =
-                match nbd::connect_holding(own.as_deref(), address, &export, volume_id.as_deref())
-                    .await
+            let event = match target.connect(address).await {
+                Ok(export) => FromTask::Opened(export),
+                Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
+                    FromTask::Refused(error.to_string())
+                }
+                Err(error @ ConnectError::OtherVolume { .. })
+                    if warned_of.insert(address.clone()) =>
                 {
-                    Ok(export) => FromTask::Opened(export),
-                    Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
-                        FromTask::Refused(error.to_string())
-                    }
-                    Err(error @ ConnectError::OtherVolume { .. })
-                        if warned_of.insert(address.clone()) =>
-                    {
-                        tracing::warn!(%error, "cannot use this server; trying the next");
-                        continue;
-                    }
-                    Err(error) => {
-                        tracing::debug!(%error, "not this server");
-                        round.failed(&error);
-                        continue;
-                    }
-                };
+                    tracing::warn!(%error, "cannot use this server; trying the next");
+                    continue;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "not this server");
+                    round.failed(&error);
+                    continue;
+                }
+            };
             // If the receiver is gone, the search has been cancelled.
             let _ = events.send(event);
             return;

@@ -1,5 +1,3 @@
-//! Why mapping or unmapping failed, with messages for the user.
-
 use std::path::PathBuf;
 
 use ballast_api::EndpointError;
@@ -9,7 +7,6 @@ use thiserror::Error;
 use crate::cluster::ClusterError;
 use crate::host::HostError;
 
-/// Why a mapping command failed.
 #[derive(Debug, Error)]
 pub enum MapError {
     #[error("mapped volumes are block devices of the host, and need root: run it with sudo")]

@@ -53,7 +53,8 @@ pub(super) fn refuse_leased(volume: &api::Volume, read_only: bool) -> Result<(),
 
 /// The epoch of the lease that `host` was given.
 pub(super) fn given(volume: &api::Volume, host: &str, read_only: bool) -> Result<u64, MapError> {
-    let lease = volume.leases.iter().find(|it| it.host == host && (read_only || !it.read_only));
+    let lease =
+        volume.leases.iter().find(|lease| lease.host == host && (read_only || !lease.read_only));
     let missing = || MapError::NotGiven { volume: volume.name.clone(), host: host.to_owned() };
     lease.map(|lease| lease.epoch).ok_or_else(missing)
 }
@@ -80,7 +81,6 @@ pub(super) async fn take(asking: &Asking, record: &Record) -> Result<u64, Cluste
     }
 }
 
-/// The id of the cluster that answers.
 pub(super) async fn cluster_id(asking: &Asking) -> Result<String, ClusterError> {
     let status = |client: Client| async move { client.get_status(api::GetStatusRequest {}).await };
     Ok(asking.ask(status).await?.cluster_id)
@@ -130,7 +130,7 @@ pub(super) async fn give_back(
     }
     let (mut foreign, mut why) = (None, ClusterError::AnswerIncomplete("volume"));
     while let Some(answer) = asked.join_next().await {
-        match answer.map_err(|error| HostError::Unexpected(error.to_string()))? {
+        match answer.map_err(HostError::unexpected)? {
             (Ok(true), asking, _) => {
                 match end_leases(&asking, &record.volume_id, &record.holder).await {
                     Ok(_) => return Ok(()),

@@ -23,7 +23,7 @@ use ballast_secure::{Certificates, Role};
 
 use crate::address::Address;
 use crate::cluster::{Asking, Cluster, ClusterError};
-use crate::host::{HostError, mounts, poll};
+use crate::host::{HostError, mounts, wait_for};
 use crate::protocols::Nbd;
 use crate::{link, names};
 pub use error::MapError;
@@ -49,7 +49,6 @@ fn warn(fault: &impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "warning: {fault}");
 }
 
-/// What to map.
 #[derive(Debug)]
 pub struct Wanted<'a> {
     /// The volume's name or id.
@@ -64,10 +63,8 @@ pub struct Wanted<'a> {
     pub socket: Option<&'a Address>,
 }
 
-/// The state of a mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// The mapping is complete.
     Mapped,
     /// The device exists, but its supervisor is missing or stopped.
     NoSupervisor,
@@ -80,24 +77,19 @@ pub enum Condition {
 /// A volume that is mapped, or was.
 #[derive(Debug)]
 pub struct Mapping {
-    /// Its name.
     pub volume: String,
     pub volume_id: String,
     /// Its device, working or broken.
     pub device: Option<PathBuf>,
-    /// Bytes of the device.
     pub size_bytes: Option<u64>,
-    /// For reading only.
     pub read_only: bool,
     /// By the kernel's NBD client, not by a link.
     pub kernel: bool,
     /// The host of its lease.
     pub holder: String,
-    /// The epoch of its lease.
     pub epoch: u64,
     /// The servers that it can fail over to.
     pub addresses: Vec<String>,
-    /// Its state.
     pub condition: Condition,
 }
 
@@ -109,7 +101,6 @@ pub struct Made {
     pub lacks_spare: bool,
 }
 
-/// The mappings of this host.
 #[derive(Debug)]
 pub struct Mappings {
     state: PathBuf,
@@ -120,9 +111,6 @@ pub struct Mappings {
 
 impl Mappings {
     /// The mappings recorded in the `state` folder. New ones connect with the `own` certificate.
-    ///
-    /// # Errors
-    /// [`MapError::NotRoot`].
     pub fn new(
         state: &Path,
         time: Duration,
@@ -144,7 +132,8 @@ impl Mappings {
 
     /// Whether the certificate can reconnect that mapping's device.
     fn opens(&self, record: &Record) -> bool {
-        let is_admin = self.own.as_ref().is_some_and(|it| it.own().identity.role() == Role::Admin);
+        let is_admin =
+            self.own.as_ref().is_some_and(|own| own.own().identity.role() == Role::Admin);
         is_admin || self.host().is_some_and(|host| host == record.lease_host())
     }
 
@@ -158,7 +147,8 @@ impl Mappings {
     /// [`MapError`]. A device that worked before still does.
     pub async fn map(&self, endpoints: &[String], wanted: &Wanted<'_>) -> Result<Made, MapError> {
         let asking = Cluster::new(endpoints, self.own.clone())?.within(self.time);
-        let found = asking.find(wanted.volume).await?.filter(|(it, _)| names::is_label(&it.name));
+        let found =
+            asking.find(wanted.volume).await?.filter(|(volume, _)| names::is_label(&volume.name));
         let (volume, _) = found.ok_or_else(|| match (wanted.volume.to_owned(), self.host()) {
             (volume, Some(host)) => MapError::NotGiven { volume, host },
             (volume, None) => MapError::NoVolume(volume),
@@ -224,9 +214,8 @@ impl Mappings {
             record.size_bytes = volume.size_bytes;
             record.write(folder)?;
         }
-        let grown = poll(self.time, || device::size(&device).filter(|it| *it >= volume.size_bytes));
-        let what = format!("the growth of {}", device.display());
-        grown.ok_or(HostError::Slow { what, after: self.time })?;
+        let grown = || device::size(&device).filter(|size| *size >= volume.size_bytes);
+        wait_for(format!("the growth of {}", device.display()), self.time, grown)?;
         Ok(Some(record))
     }
 
@@ -306,10 +295,8 @@ impl Mappings {
         }
         let all = record::all(&self.state)?;
         if names::is_volume_id(what) {
-            return Ok(all
-                .into_iter()
-                .find(|(_, it)| it.volume_id == what)
-                .map(|(_, it)| it.volume));
+            let mut records = all.into_iter().map(|(_, record)| record);
+            return Ok(records.find(|record| record.volume_id == what).map(|record| record.volume));
         }
         let (wanted, mut without_device) = (mounts::resolve(Path::new(what)), Vec::new());
         for (folder, record) in all {
@@ -336,9 +323,6 @@ impl Mappings {
     }
 
     /// All mappings, sorted by name. Uses local state alone if the cluster does not answer soon.
-    ///
-    /// # Errors
-    /// When the folder can't be read.
     pub async fn list(&self) -> Result<Vec<Mapping>, MapError> {
         let (mut all, mut silent) = (Vec::new(), Vec::new());
         for (folder, record) in record::all(&self.state)? {

@@ -86,7 +86,7 @@ impl Record {
             owner: self.holder.clone(),
             volume_id: self.volume_id.clone(),
             export: export_name(&self.volume, self.read_only, self.epoch),
-            addresses: self.addresses.iter().filter_map(|it| Address::parse(it).ok()).collect(),
+            addresses: self.addresses.iter().filter_map(|text| Address::parse(text).ok()).collect(),
             read_only: self.read_only,
         }
     }
@@ -106,7 +106,8 @@ fn folders(state: &Path) -> Result<Vec<PathBuf>, HostError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(HostError::file(state, "read"))?,
     };
-    let mut all: Vec<_> = entries.flatten().map(|it| it.path()).filter(|it| it.is_dir()).collect();
+    let mut all: Vec<_> =
+        entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
     all.sort();
     Ok(all)
 }

@@ -20,7 +20,7 @@ use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::KernelAttacher;
 use crate::attacher::{Attacher, Reach};
 use crate::cluster::{Cluster, IsDeleted};
-use crate::host::{HostError, files, poll, processes};
+use crate::host::{HostError, files, processes, wait_for};
 use crate::limits::{DEVICE_TIME, POLL_TIME, SUPERVISOR_LOG_BYTES_MAX};
 use crate::logging;
 
@@ -71,16 +71,14 @@ pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
 
 /// Kills the supervisor, if there is one. It has nothing to clean up.
 pub(super) fn end(folder: &Path) -> Result<(), HostError> {
-    let gone = poll(DEVICE_TIME, || {
+    wait_for(format!("the supervisor of {}", folder.display()), DEVICE_TIME, || {
         let supervisors = find(folder);
         for pid in &supervisors {
             // It may have ended by now.
             let _ = kill(*pid, Signal::SIGKILL);
         }
         supervisors.is_empty().then_some(())
-    });
-    let what = format!("the supervisor of {}", folder.display());
-    gone.ok_or(HostError::Slow { what, after: DEVICE_TIME })
+    })
 }
 
 /// Kills the supervisor and removes its log.
@@ -107,7 +105,8 @@ fn leave_caller() {
     // Fails only for a process group leader, which is already independent of its caller.
     let _ = nix::unistd::setsid();
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let open: Vec<RawFd> = open.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    let open: Vec<RawFd> =
+        open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for inherited in open.into_iter().filter(|descriptor| *descriptor > 2) {
         // One descriptor belonged to the directory listing and is already closed.
         let _ = nix::unistd::close(inherited);
@@ -123,7 +122,7 @@ fn run(folder: PathBuf) -> Result<(), MapError> {
     let missing = || HostError::Unexpected(format!("{} holds no mapping", folder.display()));
     let record = Record::read(&folder)?.ok_or_else(missing)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| HostError::Unexpected(error.to_string()))?;
+    let runtime = runtime.map_err(HostError::unexpected)?;
     runtime.block_on(async {
         let own = record.own()?;
         crate::tls::follow_renewals(own.as_ref());
@@ -132,7 +131,7 @@ fn run(folder: PathBuf) -> Result<(), MapError> {
         let ended =
             tokio::task::spawn_blocking(move || supervise(&folder, &record, reach, is_deleted))
                 .await;
-        ended.map_err(|error| HostError::Unexpected(error.to_string()))?
+        ended.map_err(HostError::unexpected)?
     })
 }
 

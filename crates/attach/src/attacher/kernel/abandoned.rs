@@ -12,10 +12,10 @@ use std::fs::File;
 use std::sync::{Arc, Mutex};
 
 use super::super::Attachment;
+use super::disconnect;
 use super::record::{Record, Records};
 use super::sysfs::{self, path_of};
-use super::{disconnect, locked};
-use crate::host::{HostError, within};
+use crate::host::{HostError, locked, within};
 use crate::limits::ANSWER_TIME;
 
 /// Abandoned devices by volume id. The pin is `None` if there is no device node to open.
@@ -75,16 +75,12 @@ impl Abandoned {
         abandoned
     }
 
-    /// Whether this volume's device is abandoned.
     pub(super) fn has(&self, volume_id: &str) -> bool {
         locked(&self.0).contains_key(volume_id)
     }
 
     /// Abandons a device: pending and future requests fail. Leaves the device alone if it has been
     /// reused or is being detached.
-    ///
-    /// # Errors
-    /// When the kernel refuses, or the device is being detached.
     pub(super) fn add(
         &self,
         records: &Records,
@@ -119,9 +115,6 @@ impl Abandoned {
 }
 
 /// Disconnects a device, unless it has a different backend by now.
-///
-/// # Errors
-/// When the kernel refuses.
 pub(super) fn disconnect_of(backend: &str, index: u32) -> Result<(), HostError> {
     match sysfs::backend_of(index) {
         Some(now) if now == backend => disconnect(index),
@@ -142,8 +135,6 @@ struct Pin {
 }
 
 impl Pin {
-    /// # Errors
-    /// When there is no device of this number.
     fn new(index: u32) -> Result<Pin, HostError> {
         let path = path_of(index);
         let file = Arc::new(Mutex::new(None));

@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::locked;
-use crate::host::poll;
+use crate::host::{locked, poll};
 
 /// One thread per device that has a job. The caller never blocks on a job.
 pub(super) struct Crew<R> {
@@ -47,10 +46,8 @@ impl<R: Send + 'static> Crew<R> {
 
     /// Takes the results of finished jobs; `None` for a job that panicked.
     pub(super) fn ended(&mut self) -> Vec<(u32, Option<R>)> {
-        let all = std::mem::take(&mut self.jobs).into_iter();
-        let (ended, running) = all.partition(|(_, job)| job.is_finished());
-        self.jobs = running;
-        ended.into_iter().map(|(index, job)| (index, job.join().ok())).collect()
+        let ended = self.jobs.extract_if(.., |_, job| job.is_finished());
+        ended.map(|(index, job)| (index, job.join().ok())).collect()
     }
 }
 
@@ -87,12 +84,12 @@ mod tests {
     #[test]
     fn concurrency_reaches_its_limit_and_no_more() {
         let (together, at_work, most) = (Barrier::new(3), AtomicUsize::new(0), AtomicUsize::new(0));
-        let mut done = at_once(3, 0..9, |it| {
+        let mut done = at_once(3, 0..9, |number| {
             most.fetch_max(at_work.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             // The barrier opens only if three jobs run concurrently.
             together.wait();
             at_work.fetch_sub(1, Ordering::SeqCst);
-            it * 2
+            number * 2
         });
         done.sort_unstable();
         assert_eq!(done, [0, 2, 4, 6, 8, 10, 12, 14, 16]);

@@ -8,14 +8,12 @@
 use super::super::Attachment;
 use super::sockets::{is_lost, size_at};
 use super::sysfs::{self, path_of};
-use super::{BLOCK, Shared, Streams, can_be_read, locked, tell_size, waits};
-use crate::host::{HostError, disks, poll};
+use super::{BLOCK, Shared, Streams, can_be_read, tell_size, waits};
+use crate::host::{HostError, disks, locked, poll};
 use crate::limits::{ANSWER_TIME, DEVICE_TIME};
 use crate::steps::{self, Step};
 
-/// The outcome of growing a device without reconnecting.
 enum Grown {
-    /// The device has the volume's size.
     Done,
     /// The volume is still smaller than required, or the device was never idle.
     NotYet,

@@ -17,8 +17,8 @@ use nix::sys::socket::{
 
 use super::super::Attachment;
 use super::sockets::{attributes, is_lost};
-use super::sysfs::{backend, ours, path_of};
-use super::{Shared, Streams, TIMEOUT, can_be_read, number, reconfigure, time_out, unknown};
+use super::sysfs::{backend, of_volume, ours, path_of};
+use super::{Shared, Streams, TIMEOUT, can_be_read, number, reconfigure, time_out};
 use crate::host::{HostError, poll};
 use crate::limits::{DEVICE_TIME, NOTICE_TIME, SOCKET_BUFFER_BYTES};
 
@@ -26,7 +26,6 @@ use crate::limits::{DEVICE_TIME, NOTICE_TIME, SOCKET_BUFFER_BYTES};
 /// process can't end: the shortest there is, since the server has failed its probes already.
 const DROP_SECONDS: u64 = 1;
 
-/// Whether this is a Unix socket.
 pub(super) fn is_local(socket: &impl AsFd) -> bool {
     let name = getsockname::<SockaddrStorage>(socket.as_fd().as_raw_fd());
     name.is_ok_and(|name| name.family() == Some(AddressFamily::Unix))
@@ -39,14 +38,14 @@ pub(super) fn enlarge(socket: BorrowedFd<'_>) -> nix::Result<()> {
 }
 
 /// Whether the kernel uses a socket that it was offered after its previous one was ended.
-pub(super) fn is_used(index: u32, attachment: &Attachment, socket: BorrowedFd<'_>) -> bool {
-    !is_lost(&socket) && has_connection(index, attachment, Vec::new()).unwrap_or(false)
+pub(super) fn is_used(index: u32, backend: &str, socket: BorrowedFd<'_>) -> bool {
+    !is_lost(&socket) && has_connection(index, backend, Vec::new()).unwrap_or(false)
 }
 
 /// Whether the kernel turns down another socket for a device. Also sets the attributes in `with`.
-fn has_connection(index: u32, attachment: &Attachment, with: Vec<u8>) -> io::Result<bool> {
+fn has_connection(index: u32, backend: &str, with: Vec<u8>) -> io::Result<bool> {
     let is_kept = is_kept_by(|socket| {
-        reconfigure(index, attachment, [with, attributes([socket])].concat())?;
+        reconfigure(index, backend, [with, attributes([socket])].concat())?;
         Ok(())
     });
     Ok(!is_kept?)
@@ -80,10 +79,8 @@ impl Shared {
     /// Whether a device still has the connection that an earlier process gave it.
     pub(super) fn has_inherited(&self, index: u32) -> bool {
         let Some((volume_id, export)) = ours(&self.owner, index) else { return false };
-        let (owner, read_only) = (self.owner.clone(), export.contains("@ro"));
-        let addresses = self.records.read(&volume_id).addresses;
-        let attachment = Attachment { owner, read_only, addresses, volume_id, export };
-        has_connection(index, &attachment, Vec::new()).unwrap_or(false)
+        let backend = of_volume(&self.owner, &volume_id) + &export;
+        has_connection(index, &backend, Vec::new()).unwrap_or(false)
     }
 
     /// Has the kernel drop a connection that an earlier process gave it, and returns false if the
@@ -99,7 +96,7 @@ impl Shared {
     ) -> Result<bool, HostError> {
         let mut read = None;
         let dropped = poll(DEVICE_TIME, || {
-            match has_connection(index, attachment, number(TIMEOUT, DROP_SECONDS)) {
+            match has_connection(index, &backend(attachment), number(TIMEOUT, DROP_SECONDS)) {
                 Ok(true) if !self.records.has_ended(&attachment.volume_id) => {}
                 Ok(_) => return Some(Ok(true)),
                 Err(error) => return Some(Err(error)),
@@ -113,7 +110,7 @@ impl Shared {
         });
         time_out(index, &backend(attachment), true);
         match dropped {
-            Some(Ok(true)) => streams.push(closed().map_err(unknown)?),
+            Some(Ok(true)) => streams.push(closed().map_err(HostError::unexpected)?),
             Some(Ok(false)) => return Ok(false),
             // The search goes on: a new session makes a server that runs close the old one.
             Some(Err(error)) => {
@@ -148,7 +145,8 @@ mod tests {
     #[test]
     fn a_socket_that_was_kept_is_told_from_one_that_was_turned_down() {
         let mut kept = None;
-        let keep = |socket: BorrowedFd<'_>| socket.try_clone_to_owned().map(|it| kept = Some(it));
+        let keep =
+            |socket: BorrowedFd<'_>| socket.try_clone_to_owned().map(|copy| kept = Some(copy));
         assert!(is_kept_by(keep).unwrap());
         assert!(is_lost(&kept.unwrap()));
         assert!(!is_kept_by(|_| Ok(())).unwrap());

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use super::locked;
 use crate::address::{Address, parse_addresses};
-use crate::host::{HostError, files};
+use crate::host::{HostError, files, locked};
 use crate::names::is_volume_id;
 
 /// A device's record: four lines of text (two or three if an older driver wrote it), and a fifth
@@ -37,8 +36,7 @@ pub(super) struct Ends {
 
 impl Ends {
     fn text(&self) -> String {
-        let far = self.far.iter().map(|far| format!(">{far}"));
-        far.fold(self.near.clone(), |text, far| text + &far)
+        self.far.as_ref().map_or_else(|| self.near.clone(), |far| format!("{}>{far}", self.near))
     }
 
     fn parse(text: &str) -> Ends {
@@ -49,7 +47,6 @@ impl Ends {
     }
 }
 
-/// Stores the records.
 pub(super) struct Records {
     folder: PathBuf,
     /// Volumes being detached. Jobs still running for them may no longer write records.
@@ -81,9 +78,6 @@ impl Records {
     }
 
     /// Writes the record of a device that is about to be created.
-    ///
-    /// # Errors
-    /// When the file can't be written.
     pub(super) fn begin(&self, volume_id: &str, record: &Record) -> Result<(), HostError> {
         let mut ended = locked(&self.ended);
         ended.remove(volume_id);
@@ -140,9 +134,6 @@ impl Records {
     }
 
     /// Deletes the record of a device that is gone.
-    ///
-    /// # Errors
-    /// When the file can't be removed.
     pub(super) fn remove(&self, volume_id: &str) -> Result<(), HostError> {
         files::remove(&self.folder.join(volume_id))?;
         let mut ended = locked(&self.ended);

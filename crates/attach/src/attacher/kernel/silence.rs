@@ -72,13 +72,12 @@ impl Silences {
 }
 
 impl Shared {
-    /// Groups `devices` by server.
     fn by_server<'a>(&self, devices: impl Iterator<Item = &'a u32>) -> BTreeMap<Address, Vec<u32>> {
         let mut servers = BTreeMap::<_, Vec<u32>>::new();
         for index in devices {
             let server = ours(&self.owner, *index)
                 .and_then(|(volume_id, _)| self.records.read(&volume_id).server);
-            server.into_iter().for_each(|it| servers.entry(it).or_default().push(*index));
+            server.into_iter().for_each(|server| servers.entry(server).or_default().push(*index));
         }
         servers
     }
@@ -108,7 +107,7 @@ impl Shared {
         // The test read queues behind writes, so also check whether the connections still exist.
         let has_all = || {
             let Record { server, ends, .. } = self.records.read(volume_id);
-            if server.is_some_and(|it| it.socket().is_some()) {
+            if server.is_some_and(|server| server.socket().is_some()) {
                 return self.has_inherited(index);
             }
             let there = ends.iter().filter(|ends| matches!(listed(ends), Ok(Some(_)))).count();
@@ -133,7 +132,6 @@ impl Shared {
 /// What `ss` reports about an established connection.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Listed {
-    /// Bytes sent on it.
     sent: u64,
     /// Retransmissions of the data that is still unacknowledged.
     resent: u32,

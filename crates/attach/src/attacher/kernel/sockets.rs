@@ -50,11 +50,17 @@ pub(super) enum NotOpen {
     Yet(HostError),
 }
 
+impl NotOpen {
+    fn yet(error: impl std::fmt::Display) -> Self {
+        Self::Yet(HostError::unexpected(error))
+    }
+}
+
 impl From<NotOpen> for HostError {
     fn from(not_open: NotOpen) -> HostError {
         match not_open {
             NotOpen::LeaseOver(error) => HostError::LeaseOver(error.to_string()),
-            NotOpen::NoVolume(error) => failed(&error),
+            NotOpen::NoVolume(error) => HostError::unexpected(error),
             NotOpen::Yet(error) => error,
         }
     }
@@ -69,14 +75,13 @@ pub(super) fn open(
     connections: u16,
     time: Duration,
 ) -> Result<Opened, NotOpen> {
-    let runtime = runtime().map_err(|error| NotOpen::Yet(failed(&error)))?;
+    let runtime = runtime().map_err(NotOpen::yet)?;
     let start = Instant::now();
     loop {
-        let mut last = NotOpen::Yet(failed(&"no NBD address is known"));
+        let mut last = NotOpen::yet("no NBD address is known");
         let mut round = route.round();
         while let Some(address) = round.next() {
-            let names =
-                names(attachment, connections).map_err(|error| NotOpen::Yet(failed(&error)))?;
+            let names = names(attachment, connections).map_err(NotOpen::yet)?;
             let opened = runtime.block_on(open_at(own, address, &names, &attachment.volume_id));
             match opened.inspect_err(|error| round.failed(error)) {
                 Ok(opened) => return Ok(opened),
@@ -93,7 +98,7 @@ pub(super) fn open(
                         last = NotOpen::NoVolume(error);
                     }
                     _ if matches!(last, NotOpen::NoVolume(_)) => {}
-                    _ => last = NotOpen::Yet(failed(&error)),
+                    _ => last = NotOpen::yet(error),
                 },
             }
         }
@@ -102,10 +107,6 @@ pub(super) fn open(
         }
         std::thread::sleep(Duration::from_millis(300));
     }
-}
-
-fn failed(error: &dyn std::fmt::Display) -> HostError {
-    HostError::Unexpected(error.to_string())
 }
 
 fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
@@ -147,7 +148,7 @@ pub(super) fn opens_with_tls(
         // We have the answer, so a failed disconnect does not matter.
         Some(socket.inspect_err(stays_plain).ok()?.write_all(&good_bye).await)
     };
-    runtime().is_ok_and(|it| it.block_on(opens).is_some())
+    runtime().is_ok_and(|runtime| runtime.block_on(opens).is_some())
 }
 
 /// Whether a server sends its NBD greeting in time. This does not depend on its disks.
@@ -245,11 +246,9 @@ impl Opened {
     /// the sockets.
     pub(super) fn are_used(&self) -> bool {
         let ends = self.ends().unwrap_or_default();
-        let all = ends.iter().zip(&self.exports);
-        all.into_iter().any(|(ends, export)| bytes_sent(ends) > Some(export.sent))
+        ends.iter().zip(&self.exports).any(|(ends, export)| bytes_sent(ends) > Some(export.sent))
     }
 
-    /// Transmission flags.
     pub(super) fn flags(&self) -> u16 {
         self.exports.first().map_or(0, |export| export.flags)
     }

@@ -30,9 +30,15 @@ pub(super) fn devices() -> Vec<(u32, String)> {
     found
 }
 
+/// The connected devices of the attachment's owner and volume, under any lease.
+pub(super) fn devices_of(attachment: &Attachment) -> impl Iterator<Item = (u32, String)> {
+    let prefix = of_volume(&attachment.owner, &attachment.volume_id);
+    devices().into_iter().filter(move |(_, backend)| backend.starts_with(&prefix))
+}
+
 /// A device's `backend`, if it is connected or open.
 pub(super) fn backend_of(index: u32) -> Option<String> {
-    devices().into_iter().find(|(it, _)| *it == index).map(|(_, backend)| backend)
+    devices().into_iter().find(|(other, _)| *other == index).map(|(_, backend)| backend)
 }
 
 /// The volume's id and the export of a device, if it is this owner's.
@@ -42,7 +48,6 @@ pub(super) fn ours(owner: &str, index: u32) -> Option<(String, String)> {
     Some((volume_id.to_owned(), export.to_owned()))
 }
 
-/// The node of a device in /dev.
 pub(super) fn path_of(index: u32) -> PathBuf {
     PathBuf::from(format!("/dev/nbd{index}"))
 }
@@ -97,7 +102,8 @@ pub(super) fn waits_on_one_connection() -> bool {
 
 /// Major and minor version of a release such as `6.1.0-18-amd64`.
 fn version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(|it: char| !it.is_ascii_digit()).map(|it| it.parse().ok());
+    let mut numbers =
+        release.split(|character: char| !character.is_ascii_digit()).map(|part| part.parse().ok());
     Some((numbers.next()??, numbers.next()??))
 }
 

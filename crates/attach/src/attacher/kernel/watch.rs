@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, TryLockError};
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 
@@ -13,9 +12,9 @@ use super::super::Attachment;
 use super::crew::Crew;
 use super::silence::Silences;
 use super::sysfs::{self, devices, ours, queues, quiet_at};
-use super::{INDEX, LINK_DEAD, Shared, Streams, locked, time_out, waits};
-use crate::host::HostError;
+use super::{INDEX, LINK_DEAD, Shared, Streams, time_out, waits};
 use crate::host::netlink::{self, Notices};
+use crate::host::{HostError, locked};
 use crate::limits::{POLL_TIME, REPAIRS_AT_ONCE, UNUSED_TIME};
 use crate::route::Route;
 
@@ -143,9 +142,8 @@ impl Shared {
         match notices.next(POLL_TIME) {
             Ok(notices) => {
                 let dead = notices.iter().filter(|(command, _)| *command == LINK_DEAD);
-                let index = |attributes| netlink::find(attributes, INDEX)?.try_into().ok();
-                let dead = dead.filter_map(|(_, it)| index(it)).map(u32::from_le_bytes);
-                let dead: BTreeSet<u32> = dead.collect();
+                let dead = dead.filter_map(|(_, attributes)| netlink::find_u32(attributes, INDEX));
+                let dead = BTreeSet::from_iter(dead);
                 self.own_devices().into_iter().filter(|(index, _)| dead.contains(index)).collect()
             }
             // Notifications were dropped: check every device.

@@ -7,13 +7,14 @@
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::{OwnedFd, RawFd};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use ballast_secure::{Certificates, Profile, Secured};
 use nix::errno::Errno;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 use super::fabrics;
+use crate::host::locked;
 use crate::host::netlink::{self, Family, Notices, attribute};
 use crate::limits::{ANSWER_TIME, POLL_TIME};
 use crate::tls;
@@ -48,7 +49,7 @@ impl Agent {
 
     /// The key to connect paths with, or why the agent can't run now.
     pub(super) fn start(&self) -> Result<u32, &'static str> {
-        let mut started = self.key.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut started = locked(&self.key);
         if let Some(key) = *started {
             return Ok(key);
         }
@@ -71,7 +72,7 @@ fn placeholder() -> Option<u32> {
 /// Two agents would take each other's requests. Only a path's error tells whether there is one.
 fn check_is_alone(key: u32) -> Result<(), &'static str> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    let tried = listener.and_then(|it| fabrics::probe_tls(it.local_addr()?, key));
+    let tried = listener.and_then(|listener| fabrics::probe_tls(listener.local_addr()?, key));
     match tried.err().and_then(|error| error.raw_os_error()).map(Errno::from_raw) {
         Some(Errno::ESRCH) => Ok(()),
         Some(Errno::EINVAL) => Err(NOT_IN_KERNEL),
@@ -94,11 +95,8 @@ fn serve(notices: &Notices, own: &Arc<Certificates>, key: u32) {
 fn next_request() -> Option<(RawFd, Option<u32>)> {
     let class = attribute(ACCEPT_CLASS, &CLASS.to_le_bytes());
     let request = Family::open(FAMILY).and_then(|mut family| family.ask(ACCEPT, &class)).ok()?;
-    let field = |kind| netlink::find(&request, kind)?.try_into().ok();
-    Some((
-        field(ACCEPT_SOCKET).map(RawFd::from_le_bytes)?,
-        field(ACCEPT_IDENTITY).map(u32::from_le_bytes),
-    ))
+    let socket = netlink::find_u32(&request, ACCEPT_SOCKET)?.cast_signed();
+    Some((socket, netlink::find_u32(&request, ACCEPT_IDENTITY)))
 }
 
 /// Without `own` the request is somebody else's, and fails as it would without an agent.

@@ -15,9 +15,7 @@ const SUBSYSTEMS: &str = "/sys/class/nvme-subsystem";
 pub struct Controller {
     folder: PathBuf,
     host_nqn: String,
-    /// What it leads to.
     pub subsystem: Subsystem,
-    /// Where it connects to.
     pub address: Option<SocketAddr>,
 }
 
@@ -43,7 +41,7 @@ pub fn controllers(host_nqn: &str) -> Vec<Controller> {
 fn controller_at(folder: PathBuf, host_nqn: &str) -> Option<Controller> {
     let subsystem = Subsystem::parse(&read(&folder, "subsysnqn"))?;
     let address = parse_address(&read(&folder, "address"));
-    let host_nqn = Some(read(&folder, "hostnqn")).filter(|it| it == host_nqn)?;
+    let host_nqn = Some(read(&folder, "hostnqn")).filter(|found| found == host_nqn)?;
     Some(Controller { folder, host_nqn, subsystem, address })
 }
 
@@ -64,19 +62,18 @@ pub fn disk(subsystem: Subsystem) -> Option<PathBuf> {
 /// Those of a subsystem's paths that are not `wanted`, and that its disk can do without. A node
 /// whose replica has moved away still forwards, so its path stays until all wanted ones work.
 pub fn surplus(mut paths: Vec<Controller>, wanted: &[SocketAddr]) -> Vec<Controller> {
-    let works = |&at| paths.iter().any(|it| it.address == Some(at) && it.reaches_disk());
+    let works = |&at| paths.iter().any(|path| path.address == Some(at) && path.reaches_disk());
     if !wanted.iter().any(works) {
         return Vec::new();
     }
     let are_replaced = wanted.iter().all(works);
-    paths.retain(|it| {
-        (are_replaced || !it.is_live()) && it.address.is_some_and(|at| !wanted.contains(&at))
+    paths.retain(|path| {
+        (are_replaced || !path.is_live()) && path.address.is_some_and(|at| !wanted.contains(&at))
     });
     paths
 }
 
 impl Controller {
-    /// Whether it is connected.
     pub fn is_live(&self) -> bool {
         read(&self.folder, "state") == "live"
     }
@@ -84,10 +81,9 @@ impl Controller {
     /// Whether it is connected, and the kernel has found the namespace on it. That comes a moment
     /// later, and only then does the path keep the disk from vanishing.
     pub fn reaches_disk(&self) -> bool {
-        self.is_live() && children(&self.folder).any(|it| it.join("ana_state").exists())
+        self.is_live() && children(&self.folder).any(|child| child.join("ana_state").exists())
     }
 
-    /// Whether it was made with TLS.
     pub fn has_tls(&self) -> bool {
         ["tls_configured_key", "tls_key"].iter().any(|name| !read(&self.folder, name).is_empty())
     }
@@ -101,7 +97,7 @@ impl Controller {
     /// Whether the kernel sends I/O on it.
     pub fn is_open(&self) -> bool {
         self.is_live()
-            && children(&self.folder).any(|it| read(&it, "ana_state").ends_with("optimized"))
+            && children(&self.folder).any(|child| read(&child, "ana_state").ends_with("optimized"))
     }
 
     /// Has the kernel identify the namespace again.
@@ -165,7 +161,7 @@ mod tests {
         let removed = [false, true].map(|is_scanned| {
             ["live", "connecting"].map(|old| {
                 let paths = vec![path(1, old, true), path(2, "live", is_scanned)];
-                surplus(paths, &[at(2)]).pop().and_then(|it| it.address)
+                surplus(paths, &[at(2)]).pop().and_then(|path| path.address)
             })
         });
         fs::remove_dir_all(&top).unwrap();

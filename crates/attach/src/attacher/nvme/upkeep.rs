@@ -2,8 +2,7 @@
 //!
 //! Works from the caller's records, so paths that somebody else has made stay.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
+use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
 use tokio::runtime::Handle;
@@ -13,7 +12,7 @@ use super::{NvmeAttacher, Probes};
 use crate::address::Address;
 use crate::cluster::{Asking, Cluster, ClusterError};
 use crate::error::AttachError;
-use crate::host::HostError;
+use crate::host::{HostError, locked};
 use crate::limits::UPKEEP_TIME;
 use crate::servers;
 
@@ -30,11 +29,6 @@ pub(crate) struct Servers {
 }
 
 impl NvmeAttacher {
-    /// How many paths each subsystem should have, as the cluster last said.
-    pub(super) fn wanted(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Asks the cluster, because the addresses that came with a lease can be months old.
     pub(crate) async fn servers(
         &self,
@@ -96,7 +90,6 @@ impl NvmeAttacher {
 /// What one round of upkeep leaves to the next.
 #[derive(Default)]
 pub(super) struct Upkeep {
-    /// How many rounds have begun.
     rounds: u64,
     /// The subsystems that the cluster has answered about since it was last asked about all.
     checked: BTreeSet<String>,
@@ -121,13 +114,14 @@ impl Upkeep {
         let asks_about_all = self.rounds.is_multiple_of(NVME_WHOLE_ROUNDS);
         self.rounds += 1;
         self.checked.retain(|subsystem| counts.contains_key(subsystem) && !asks_about_all);
-        nvme.wanted().retain(|subsystem, _| counts.contains_key(subsystem));
+        locked(&nvme.wanted).retain(|subsystem, _| counts.contains_key(subsystem));
         let mut plans = if counts.is_empty() { Vec::new() } else { plans() };
         plans.retain(|plan| {
             let export = &plan.attachment.export;
             let wanted =
-                nvme.wanted().get(export).copied().filter(|_| self.checked.contains(export));
-            counts.get(export).is_some_and(|it| it.live < it.all || wanted != Some(it.all))
+                locked(&nvme.wanted).get(export).copied().filter(|_| self.checked.contains(export));
+            let count = counts.get(export);
+            count.is_some_and(|count| count.live < count.all || wanted != Some(count.all))
         });
         if plans.is_empty() {
             return;
@@ -146,7 +140,7 @@ impl Upkeep {
             let are_all = addresses.len() >= replicas;
             let attachment = Attachment { addresses, ..plan.attachment };
             nvme.repair(&attachment, are_all, &mut probes);
-            nvme.wanted().insert(attachment.export.clone(), replicas);
+            locked(&nvme.wanted).insert(attachment.export.clone(), replicas);
             self.checked.insert(attachment.export);
         }
     }
