@@ -116,7 +116,6 @@ pub enum Locking {
     Compliance { days: u32 },
 }
 
-/// Why a request has failed.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
     #[error(transparent)]

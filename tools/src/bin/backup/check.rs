@@ -1,5 +1,3 @@
-//! `verify` and `repair`.
-
 use std::collections::BTreeSet;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;

@@ -1,5 +1,3 @@
-//! `delete` and `undelete`.
-
 use ballast_block::show::show_size;
 use ballast_repository::{Backup, Catalog, Writer};
 use ballast_worker::select::{Selector, Which};

@@ -1,5 +1,3 @@
-//! `import`: backs an image up.
-
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::show::show_size;
 use ballast_repository::limits::NAME_BYTES_MAX;

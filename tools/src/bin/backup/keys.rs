@@ -1,14 +1,12 @@
-//! `init` and `key`, and the files that hold keys. Never replaces such a file.
+//! `init` and `key`, which make key files. Never replaces such a file.
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
 
 use ballast_repository::{Fingerprint, Repository, Secret};
-use ballast_secure::at_rest::KeyText;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
@@ -16,32 +14,11 @@ use zeroize::Zeroizing;
 use crate::cli::Key;
 use crate::folder::Folder;
 use crate::output::{Failure, Outcome, print};
-use crate::place::{Location, Place, read_small, text_of};
+use crate::place::{Location, Place, read_key};
 use crate::session::{Machine, Session};
 use crate::stores::Objects;
 
 const KEEP_IT: &str = "Keep a copy of that file away from this machine: without a key, nobody can read these backups.";
-
-pub fn read(file: &Path) -> Result<Secret, Failure> {
-    let bytes =
-        read_small(file).map_err(|error| match KeyText::parse(file.as_os_str().as_bytes()) {
-            Some(_) => "give the name of the key's file, not the key".to_owned().into(),
-            None if error.kind() == io::ErrorKind::NotFound => Failure::at(file)(format!(
-                "{error}: put the repository's key there. `ballast-backup init` makes a key only \
-                 for a new repository"
-            )),
-            None => Failure::at(file)(error),
-        })?;
-    match KeyText::parse(&bytes).or_else(|| KeyText::parse(text_of(&bytes).as_bytes())) {
-        Some(KeyText::Plain(bytes)) => Ok(Secret(bytes)),
-        Some(KeyText::Vault(_)) => Err(Failure::at(file)(
-            "Vault has encrypted it, and backups must be readable without Vault: give a plain key",
-        )),
-        None => Err(Failure::at(file)(
-            "it holds no key, which is 32 bytes in base64, in hex or as they are: use your copy of it",
-        )),
-    }
-}
 
 /// The key in the file, which is made if there is none. The text says what was done.
 fn read_or_make(file: &Path, objects: &Objects) -> Result<(Secret, String), Failure> {
@@ -58,7 +35,9 @@ fn read_or_make(file: &Path, objects: &Objects) -> Result<(Secret, String), Fail
     };
     let (key, done) = match write() {
         Ok(()) => (key, "Made the key"),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => (read(file)?, "Took the key"),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            (read_key(file)?, "Took the key")
+        }
         Err(error) => return Err(Failure::at(file)(error)),
     };
     let text =

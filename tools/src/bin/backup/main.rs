@@ -68,7 +68,7 @@ fn at_place(
 ) -> Result<Outcome, Failure> {
     let place = Place::of(&cli.place)?;
     place.location()?;
-    if place.is_read_only() && !matches!(&cli.command, Command::Use(it) if it.only_reads()) {
+    if place.is_read_only() && !matches!(&cli.command, Command::Use(asked) if asked.only_reads()) {
         let why = match place.read_only {
             true => "is defined as read_only",
             false => "can only be read as of an earlier time: leave out as_of and --as-of",

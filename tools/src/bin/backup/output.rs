@@ -11,14 +11,12 @@ use ballast_repository::Error;
 use ballast_tools::table::printable;
 use ballast_worker::select::SelectError;
 
-/// How a command that did its work has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     Whole,
     Damaged,
 }
 
-/// Why a command could not do its work.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// It is shown behind the repository's URL.

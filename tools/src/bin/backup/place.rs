@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ballast_block::attributes::parse_time;
 use ballast_block::size::parse_size;
-use ballast_repository::LockTime;
+use ballast_repository::{LockTime, Secret};
+use ballast_secure::at_rest::KeyText;
 use ballast_worker::select::period;
 use serde::{Deserialize, Deserializer};
 use url::Url;
@@ -95,7 +97,6 @@ fn time_or_off(
     }
 }
 
-/// What a URL names.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Location {
     Folder(PathBuf),
@@ -123,28 +124,15 @@ impl Place {
 
     /// All repositories of the file by their names, or the one that the options name.
     pub fn all(options: &PlaceOptions) -> Result<BTreeMap<String, Self>, Failure> {
-        let PlaceOptions {
-            config,
-            repository,
-            url,
-            key_file,
-            endpoint,
-            region,
-            credentials_file,
-            ca_file,
-            as_of,
-        } = options;
-        let paths = [key_file, credentials_file, ca_file].map(Option::is_some);
-        if paths
-            .into_iter()
-            .chain([url, endpoint, region, as_of].map(Option::is_some))
-            .any(|is_given| is_given)
-        {
+        let paths = [&options.key_file, &options.credentials_file, &options.ca_file];
+        let texts = [&options.url, &options.endpoint, &options.region, &options.as_of];
+        if paths.into_iter().any(Option::is_some) || texts.into_iter().any(Option::is_some) {
             let text = "the worker takes its repositories from a file, which gives them their names: \
                         see --config. The cluster's nodes are given by --cluster";
             return Err(text.to_owned().into());
         }
-        match repository {
+        let config = &options.config;
+        match &options.repository {
             Some(name) => Ok([(name.clone(), Self::defined(config, Some(name))?)].into()),
             None => Self::all_in(config, "define the repositories there, or give --config"),
         }
@@ -285,8 +273,28 @@ impl Location {
     }
 }
 
-/// The bytes of a small file.
-pub fn read_small(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
+pub fn read_key(file: &Path) -> Result<Secret, Failure> {
+    let bytes =
+        read_small(file).map_err(|error| match KeyText::parse(file.as_os_str().as_bytes()) {
+            Some(_) => "give the name of the key's file, not the key".to_owned().into(),
+            None if error.kind() == io::ErrorKind::NotFound => Failure::at(file)(format!(
+                "{error}: put the repository's key there. `ballast-backup init` makes a key only \
+                 for a new repository"
+            )),
+            None => Failure::at(file)(error),
+        })?;
+    match KeyText::parse(&bytes).or_else(|| KeyText::parse(text_of(&bytes).as_bytes())) {
+        Some(KeyText::Plain(bytes)) => Ok(Secret(bytes)),
+        Some(KeyText::Vault(_)) => Err(Failure::at(file)(
+            "Vault has encrypted it, and backups must be readable without Vault: give a plain key",
+        )),
+        None => Err(Failure::at(file)(
+            "it holds no key, which is 32 bytes in base64, in hex or as they are: use your copy of it",
+        )),
+    }
+}
+
+fn read_small(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::new());
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     match bytes.len() as u64 > FILE_BYTES_MAX {
@@ -295,13 +303,12 @@ pub fn read_small(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     }
 }
 
-/// A small file as text.
 pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     Ok(text_of(&read_small(path)?))
 }
 
 /// UTF-8, or UTF-16 as Windows saves it.
-pub fn text_of(bytes: &[u8]) -> Zeroizing<String> {
+fn text_of(bytes: &[u8]) -> Zeroizing<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit));
         units.map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()

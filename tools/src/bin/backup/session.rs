@@ -9,9 +9,8 @@ use ballast_repository::{
 };
 use ballast_worker::select::{self, Words, name_of};
 
-use crate::keys;
 use crate::output::{Failure, warn};
-use crate::place::Place;
+use crate::place::{Place, read_key};
 use crate::stores::Objects;
 
 pub const WORDS: Words<'static> = Words { program: "ballast-backup", repository: None };
@@ -37,7 +36,7 @@ pub struct Session {
 
 impl Session {
     pub async fn open(place: &Place) -> Result<Self, Failure> {
-        let (key, objects) = (keys::read(&place.key_file)?, Rc::new(Objects::at(place)?));
+        let (key, objects) = (read_key(&place.key_file)?, Rc::new(Objects::at(place)?));
         let repository = Repository::open(objects.clone(), Rc::new(Machine), key).await?;
         Ok(Self { repository, key_file: place.key_file.clone(), objects })
     }
@@ -98,7 +97,6 @@ impl Session {
     }
 }
 
-/// What a writer is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// A new backup.

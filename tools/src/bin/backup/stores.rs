@@ -39,7 +39,6 @@ const SLOW: Duration = Duration::from_secs(15);
 
 const LOCKED: &str = "only `locks` gives it out as that";
 
-/// The objects of one repository.
 pub struct Objects {
     for_puts: Arc<dyn ObjectStore>,
     for_the_rest: Arc<dyn ObjectStore>,

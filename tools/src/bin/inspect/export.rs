@@ -4,26 +4,27 @@
 //! pool.
 
 use std::io::{self, IsTerminal, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::{BlockRange, GroupId, SnapshotId};
-use ballast_cluster::{ClusterState, Command};
+use ballast_block::{BlockRange, SnapshotId};
 use ballast_env::Env;
 use ballast_env::linux::LinuxShard;
 use ballast_raft_store::pool::OpenPoolError;
-use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
+use ballast_raft_store::replica::{ReadContent, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::stream::OpenStoreError;
+use ballast_secure::at_rest::{KeyFile, KeyText, Keyring, read_key_folder};
+use ballast_tools::image::Image;
 use ballast_volume::ciphers::Ciphers;
-use ballast_volume::offline::{OfflineVolume, ciphers_of, replay_log, unapplied_commands};
+use ballast_volume::offline::{OfflineVolume, ciphers_of};
 use clap::Args;
 use futures_util::{StreamExt, stream};
 
-use crate::keys;
-use crate::report::{Report, list};
-use ballast_tools::image::Image;
+use crate::copies::{Copy, copies_of, list};
+use crate::report::Report;
 
 /// Exit code: the file was written but is incomplete.
 const INCOMPLETE: u8 = 3;
@@ -32,6 +33,8 @@ const INCOMPLETE: u8 = 3;
 const STEP: u32 = 256;
 /// Steps that are read at the same time.
 const DEPTH: usize = 8;
+
+const BY_VAULT: &str = "Vault has encrypted it, so decrypt it first (docs/guide/security.md)";
 
 /// Reads a volume out of one pool, without a cluster: its last copy, maybe. Writes nothing to the
 /// pool.
@@ -66,67 +69,10 @@ pub struct Export {
     output: String,
 }
 
-/// A volume's replica on the pool.
-pub struct Copy {
-    pub replica: Replica,
-    /// The volume's state, or why it could not be loaded.
-    pub volume: Result<OfflineVolume, String>,
-    /// Its snapshots, oldest first.
-    pub snapshots: Vec<Kept>,
-}
-
-/// A snapshot that a replica has.
-pub struct Kept {
-    pub id: SnapshotId,
-    /// `None` if the pool's copy of the cluster's state does not have it.
-    pub name: Option<String>,
-    /// Its size in bytes.
-    pub size: u64,
-}
-
-impl Copy {
-    pub fn name(&self) -> &str {
-        self.volume.as_ref().map_or("?", |volume| &volume.name)
-    }
-
-    pub fn id(&self) -> String {
-        self.replica.descriptor().volume.to_string()
-    }
-
-    /// Whether only its snapshots are left.
-    pub fn is_deleted(&self) -> bool {
-        self.volume.as_ref().is_ok_and(|volume| volume.snapshots.has_ended())
-    }
-
-    /// The snapshot of that name or id; `None` for the volume itself.
-    fn select_snapshot(&self, snapshot: Option<&str>) -> Result<Option<&Kept>, String> {
-        let is = |kept: &&Kept| {
-            kept.name.as_deref() == snapshot || Some(&*kept.id.to_string()) == snapshot
-        };
-        let problem = match snapshot {
-            None if !self.is_deleted() => return Ok(None),
-            None => "was deleted; give --snapshot with one of its snapshots".to_owned(),
-            Some(wanted) => match self.snapshots.iter().find(is) {
-                Some(kept) => return Ok(Some(kept)),
-                None => format!("has no snapshot {wanted:?} here"),
-            },
-        };
-        Err(format!("volume {:?} {problem}\n{}", self.name(), list([self], "table")))
-    }
-
-    fn is(&self, wanted: &str) -> bool {
-        let replica = self.replica.id();
-        self.name() == wanted
-            || self.id() == wanted
-            || [replica.to_string(), replica.0.to_string()].iter().any(|id| id == wanted)
-    }
-}
-
-/// Runs the export and returns the exit code.
 pub fn run(asked: Export) -> ExitCode {
     let pool = asked.pool.display().to_string();
     let done = LinuxShard::run(async move |env| export(&env, &asked).await);
-    match done.map_err(|error| error.to_string()).and_then(|done| done) {
+    match done.map_err(|error| error.to_string()).flatten() {
         Ok(code) => code,
         Err(problem) => {
             let named = problem.starts_with(&pool);
@@ -168,7 +114,7 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
         ..volume.clone()
     };
     let snapshot = snapshot.map(|kept| kept.id);
-    let ciphers = ciphers_of(&copy.replica, keys::for_export(asked.keys.as_deref(), volume)?);
+    let ciphers = ciphers_of(&copy.replica, keyring(asked.keys.as_deref(), volume)?);
     let mut image = Image::create(path, volume.size, asked.force, ("pool", &asked.pool))?;
     let mut report = Report::new(&pool, copy, volume, snapshot);
     let written = write(copy, &ciphers, snapshot, volume, &mut image, &mut report).await;
@@ -179,42 +125,33 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
     Ok(if report.is_complete() { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
 }
 
-/// Applies the logs of all volumes, because a clone reads through to a snapshot of another one.
-async fn copies_of(pool: &SalvagedPool) -> Vec<Copy> {
-    let (cluster, volumes): (Vec<_>, Vec<_>) =
-        pool.replicas().into_iter().partition(|replica| replica.group_id() == GroupId::CLUSTER);
-    let cluster = match cluster.last() {
-        Some(member) => cluster_state(pool, member).await,
-        None => None,
-    };
-    let name = |id| {
-        let (_, snapshot) = cluster.as_ref()?.snapshot(id)?;
-        snapshot.is_listed().then(|| snapshot.name.clone())
-    };
-    let mut copies = Vec::new();
-    for replica in volumes {
-        let volume = replay_log(&replica).await.map_err(|error| error.to_string());
-        let mut cuts: Vec<_> = volume.iter().flat_map(|volume| volume.snapshots.iter()).collect();
-        cuts.retain(|(id, _)| replica.has_snapshot(*id));
-        cuts.sort_by_key(|(_, cut)| cut.sequence);
-        let kept = cuts.into_iter().map(|(id, cut)| Kept { id, name: name(id), size: cut.size });
-        let snapshots = kept.collect();
-        copies.push(Copy { replica, volume, snapshots });
+/// The keys in `folder`. Fails unless they include that of `volume`, if it has one.
+fn keyring(folder: Option<&Path>, volume: &OfflineVolume) -> Result<Arc<Keyring>, String> {
+    if let Some(folder) = folder.filter(|folder| !folder.is_dir()) {
+        return Err(format!(
+            "{folder:?} is no folder: give --keys the one that has the keys' files"
+        ));
     }
-    copies
-}
-
-/// The cluster's state at the end of this copy of its log: only it has the names of snapshots.
-/// `None` if that copy is damaged, because a name may have gone to another snapshot since.
-async fn cluster_state(pool: &SalvagedPool, member: &Replica) -> Option<ClusterState> {
-    let mut state = match member.applied_state() {
-        saved if saved.is_empty() => ClusterState::new(pool.info().cluster),
-        saved => ClusterState::decode(&saved).ok()?,
-    };
-    for command in unapplied_commands(member).await? {
-        state.apply(Command::decode(&command).ok()?);
+    let files = folder.map(read_key_folder).transpose().map_err(|error| error.to_string())?;
+    let read = |file: KeyFile| file.key(&KeyText::read(&file.path)?, |_| Err(BY_VAULT.to_owned()));
+    let (ring, mut keys, mut problems) = (Keyring::default(), Vec::new(), Vec::new());
+    for file in files.into_iter().flatten() {
+        match file.and_then(read) {
+            Ok(key) => keys.push(Arc::new(key)),
+            Err(error) => problems.push(format!("\n{error}")),
+        }
     }
-    Some(state)
+    ring.set(keys, Vec::new());
+    match volume.keys.wrapper().filter(|key| ring.find(key).is_none()) {
+        None => Ok(Arc::new(ring)),
+        Some(key) => Err(format!(
+            "volume {:?} is encrypted: give --keys with a folder that has the key {key} with the \
+             fingerprint {:016x}{}",
+            volume.name,
+            key.fingerprint,
+            problems.concat()
+        )),
+    }
 }
 
 /// What to do about a pool that can't be opened.

@@ -1,8 +1,8 @@
 //! `ballast-inspect`: reports the layout and integrity of an offline pool, and exports volumes from
 //! it (`export`). Never writes to a pool.
 
+mod copies;
 mod export;
-mod keys;
 mod report;
 
 use std::io::{self, Write};
@@ -125,14 +125,20 @@ fn print(out: &mut impl Write, cli: &Look, survey: &Survey) -> io::Result<()> {
     for finding in &pool.findings {
         writeln!(out, "found       {finding:?}")?;
     }
-    for it in shown {
-        let state = if it.whole { "whole" } else { "DAMAGED" };
+    for located in shown {
+        let state = if located.whole { "whole" } else { "DAMAGED" };
         // A page that ends the walk through a map has its place only in the details.
-        let place = match (it.kind, it.bytes) {
+        let place = match (located.kind, located.bytes) {
             (Kind::MapPage, 0) => "the rest of this map was not read".to_owned(),
-            (_, bytes) => format!("{bytes} bytes at {}", it.offset),
+            (_, bytes) => format!("{bytes} bytes at {}", located.offset),
         };
-        writeln!(out, "{state:8} {:18} {} {place} ({})", it.kind.name(), it.replica, it.detail)?;
+        writeln!(
+            out,
+            "{state:8} {:18} {} {place} ({})",
+            located.kind.name(),
+            located.replica,
+            located.detail
+        )?;
     }
     let damaged = survey.places.iter().filter(|place| !place.whole).count();
     if !cli.payload {

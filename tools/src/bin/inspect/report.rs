@@ -9,7 +9,7 @@ use ballast_raft_store::types::{LogId, term_of};
 use ballast_volume::offline::OfflineVolume;
 use serde_json::{Value, json};
 
-use crate::export::Copy;
+use crate::copies::{Copy, entry, entry_json};
 
 const TORN_END: &str =
     "later entries may be missing: the pool's last write is damaged, or a power loss cut it off";
@@ -25,7 +25,6 @@ struct Gap {
     kept: bool,
 }
 
-/// What is known of an exported volume.
 pub struct Report {
     node: String,
     replica: String,
@@ -86,8 +85,6 @@ impl Report {
     }
 
     fn json(&self, file: &Path) -> Value {
-        let entry =
-            |id: &Option<LogId>| id.map(|id| json!({"term": term_of(&id), "index": id.index}));
         let gap = |gap: &Gap| {
             json!({
                 "offset": gap.offset, "bytes": gap.bytes, "problem": gap.problem,
@@ -98,7 +95,8 @@ impl Report {
         json!({
             "volume": volume.name, "id": self.id, "size": volume.size, "node": self.node,
             "replica": self.replica, "file": file.display().to_string(),
-            "last_entry": entry(&volume.last), "known_on_majority": entry(&volume.committed),
+            "last_entry": volume.last.map(entry_json),
+            "known_on_majority": volume.committed.map(entry_json),
             "voted_in_term": volume.voted, "complete": self.is_complete(),
             "snapshot": self.snapshot.map(|id| id.to_string()), "open_end": self.has_open_end,
             "doubts": self.doubts, "missing": self.gaps.iter().map(gap).collect::<Vec<_>>(),
@@ -156,53 +154,9 @@ impl Report {
     }
 }
 
-fn entry(id: &Option<LogId>) -> String {
-    id.map_or("none".into(), |id| format!("{} of term {}", id.index, term_of(&id)))
-}
-
 /// The number of entries up to and including `id`.
 fn index(id: &Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
-}
-
-/// The volumes of a pool.
-pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> String {
-    let copies = copies.into_iter();
-    if output == "json" {
-        let one = |copy: &Copy| {
-            let volume = copy.volume.as_ref();
-            json!({
-                "volume": copy.name(), "id": copy.id(), "replica": copy.replica.id().to_string(),
-                "size": volume.ok().map(|volume| volume.size), "problem": volume.err(),
-                "deleted": copy.is_deleted(),
-                "snapshots": copy.snapshots.iter().map(
-                    |snapshot| json!({"id": snapshot.id.to_string(), "name": snapshot.name, "size": snapshot.size})
-                ).collect::<Vec<_>>(),
-                "last_entry": volume.ok().and_then(|volume| volume.last).map(
-                    |id| json!({"term": term_of(&id), "index": id.index})
-                ),
-            })
-        };
-        return format!("{:#}\n", Value::from(copies.map(one).collect::<Vec<_>>()));
-    }
-    let row = |name: &str, id: &str, replica: &str, size: &str, last: &str| {
-        format!("{name:20} {id:36} {replica:13} {size:>15} {last}\n")
-    };
-    let mut text = row("VOLUME", "ID", "REPLICA", "BYTES", "LAST ENTRY");
-    for copy in copies {
-        let (size, last) = match &copy.volume {
-            Ok(volume) => (volume.size.to_string(), entry(&volume.last)),
-            Err(problem) => ("?".into(), problem.clone()),
-        };
-        let replica = copy.replica.id().to_string();
-        let last = if copy.is_deleted() { last + ", deleted" } else { last };
-        text += &row(copy.name(), &copy.id(), &replica, &size, &last);
-        for kept in &copy.snapshots {
-            let name = format!("  {}", kept.name.as_deref().unwrap_or("?"));
-            text += &row(&name, &kept.id.to_string(), "", &kept.size.to_string(), "snapshot");
-        }
-    }
-    text
 }
 
 #[cfg(test)]

@@ -32,25 +32,13 @@ const MAX_OPTION_REPLY: u32 = 64 << 10;
 /// NBD's errno for lack of space.
 pub const NO_SPACE: u32 = 28;
 
-/// What went wrong between us and a server.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The connection could not be made, or broke.
     #[error("{uri}: {problem}")]
-    Connection {
-        /// The address.
-        uri: String,
-        /// The I/O error.
-        problem: io::Error,
-    },
+    Connection { uri: String, problem: io::Error },
     /// The server refused the export or violated the protocol.
     #[error("{uri}: {problem}")]
-    Protocol {
-        /// The address.
-        uri: String,
-        /// A description of the response.
-        problem: String,
-    },
+    Protocol { uri: String, problem: String },
 }
 
 /// Where an export is served.
@@ -80,7 +68,6 @@ impl FromStr for NbdUri {
     }
 }
 
-/// What a request does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
     /// The reply carries data.
@@ -91,7 +78,6 @@ pub enum Command {
     Disconnect = 2,
     /// Everything answered before is durable.
     Flush = 3,
-    /// Discards the range.
     Trim = 4,
     /// The range holds zeroes.
     WriteZeroes = 6,
@@ -99,7 +85,6 @@ pub enum Command {
 
 /// A connection in transmission phase.
 pub struct Client {
-    /// The server and export.
     pub uri: NbdUri,
     /// Size of the export in bytes.
     pub size: u64,
@@ -129,17 +114,11 @@ impl Client {
     }
 
     /// A second handle of the same connection, to receive while this one sends.
-    ///
-    /// # Errors
-    /// When the system has no descriptor left.
     pub fn receiver(&self) -> io::Result<Receiver> {
         Ok(Receiver { stream: self.stream.try_clone()? })
     }
 
     /// Sends one request; `data` is what a write carries.
-    ///
-    /// # Errors
-    /// When the connection is broken.
     pub fn send(
         &mut self,
         command: Command,
@@ -159,6 +138,11 @@ impl Client {
         self.stream.write_all(&message)
     }
 
+    /// The error for a failure of this connection.
+    pub fn broken(&self, problem: io::Error) -> ClientError {
+        ClientError::Connection { uri: self.uri.to_string(), problem }
+    }
+
     /// Disconnects cleanly, ignoring a server that is already gone.
     pub fn disconnect(mut self) {
         let _ = self.send(Command::Disconnect, 0, 0, 0, &[]);
@@ -171,7 +155,6 @@ impl Client {
     }
 }
 
-/// The receiving half of a connection.
 pub struct Receiver {
     stream: TcpStream,
 }
@@ -192,9 +175,6 @@ impl Receiver {
     }
 
     /// Fills the buffer with what follows.
-    ///
-    /// # Errors
-    /// As [`Receiver::reply`].
     pub fn fill(
         &mut self,
         mut buffer: &mut [u8],

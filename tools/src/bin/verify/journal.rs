@@ -23,7 +23,6 @@ struct Block {
 #[derive(Debug, Clone)]
 pub struct Unanswered {
     pub blocks: Range<usize>,
-    /// What it wrote.
     pub content: Content,
 }
 
@@ -115,7 +114,6 @@ impl Journal {
         self.violation(format!("{kind}: block {index} holds {content:?}, not one of {allowed:?}"));
     }
 
-    /// Records a violation.
     pub fn violation(&mut self, what: String) {
         self.violation_count += 1;
         if self.violations.len() < KEPT {

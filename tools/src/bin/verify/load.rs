@@ -20,7 +20,6 @@ const ATTEMPTS: usize = 8;
 /// One request of this many is a flush.
 const FLUSH_EVERY: u64 = 100;
 
-/// Workload parameters.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// Blocks of the region.
@@ -35,15 +34,12 @@ pub struct Settings {
     pub zero_percent: u32,
     /// Seed for offsets, sizes and contents.
     pub seed: u64,
-    /// Whether the region holds zeroes at the start.
     pub expect_zeroes: bool,
-    /// Whether a write may be refused for lack of space.
     pub allow_no_space: bool,
     /// How long to wait for an answer.
     pub patience: Duration,
 }
 
-/// Why [`Load::run`] returned.
 #[derive(Debug)]
 pub enum Ended {
     /// The load was stopped, and every request was answered.
@@ -52,7 +48,6 @@ pub enum Ended {
     Lost(String),
 }
 
-/// A request in flight.
 #[derive(Debug, Clone)]
 struct Request {
     command: Command,
@@ -69,9 +64,7 @@ impl Request {
 
 /// What sender, receiver and watcher share.
 pub struct State {
-    /// The model.
     pub journal: Journal,
-    /// The counts.
     pub meter: Meter,
     in_flight: BTreeMap<u64, Request>,
     busy: Vec<bool>,
@@ -83,14 +76,12 @@ pub struct State {
 
 /// A load, over as many connections as it takes.
 pub struct Load {
-    /// The workload parameters.
     pub settings: Settings,
     state: Mutex<State>,
     changed: Condvar,
 }
 
 impl Load {
-    /// A load that has not begun.
     pub fn new(settings: Settings) -> Load {
         let state = State {
             journal: Journal::new(settings.blocks, settings.expect_zeroes),
@@ -105,7 +96,6 @@ impl Load {
         Load { settings, state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    /// The shared state.
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no thread panics while it holds the state")
     }
@@ -178,7 +168,7 @@ impl Load {
     fn next_request(&self) -> Option<(u64, Request)> {
         let mut state = self.state();
         loop {
-            if state.broken.is_some() || (state.stop && state.in_flight.is_empty()) {
+            if state.broken.is_some() || state.is_finished() {
                 return None;
             }
             if !state.stop
@@ -196,9 +186,7 @@ impl Load {
         let mut buffer = vec![0; self.settings.max_blocks * BLOCK];
         loop {
             if let Err(error) = self.receive_one(&mut receiver, &mut buffer) {
-                let state = self.state();
-                let finished = state.stop && state.in_flight.is_empty();
-                drop(state);
+                let finished = self.state().is_finished();
                 if !finished {
                     self.break_off(error.to_string());
                 }
@@ -234,13 +222,16 @@ impl Load {
     /// Whether an answer is overdue, or none is to come.
     fn should_stop(&self) -> bool {
         let state = self.state();
-        let finished = state.stop && state.in_flight.is_empty();
         let overdue = |request: &Request| request.sent.elapsed() > self.settings.patience;
-        finished || state.broken.is_some() || state.in_flight.values().any(overdue)
+        state.is_finished() || state.broken.is_some() || state.in_flight.values().any(overdue)
     }
 }
 
 impl State {
+    fn is_finished(&self) -> bool {
+        self.stop && self.in_flight.is_empty()
+    }
+
     fn random(&mut self, below: usize) -> usize {
         self.random = pattern::mix(self.random);
         (self.random % below as u64) as usize
@@ -257,32 +248,29 @@ impl State {
             }
             let number = self.next;
             self.next += 1;
-            if number.is_multiple_of(FLUSH_EVERY) {
-                let blocks = first..first;
-                let request = Request {
-                    command: Command::Flush,
-                    blocks,
-                    content: Content::Zero,
-                    sent: Instant::now(),
-                };
-                self.in_flight.insert(number, request.clone());
-                return Some((number, request));
-            }
-            let dice = self.random(100) as u32;
-            let (command, content) = match dice {
-                _ if dice < settings.read_percent => (Command::Read, Content::Zero),
-                _ if dice >= settings.read_percent + settings.zero_percent => {
-                    (Command::Write, Content::Write(number))
-                }
-                _ if dice.is_multiple_of(2) => (Command::WriteZeroes, Content::Zero),
-                _ => (Command::Trim, Content::Zero),
-            };
+            let (command, content) = self.command(number, settings);
+            let blocks = if command == Command::Flush { first..first } else { blocks };
             self.busy[blocks.clone()].fill(true);
             let request = Request { command, blocks, content, sent: Instant::now() };
             self.in_flight.insert(number, request.clone());
             return Some((number, request));
         }
         None
+    }
+
+    /// The command of the request with this number, and the content that it writes.
+    fn command(&mut self, number: u64, settings: &Settings) -> (Command, Content) {
+        if number.is_multiple_of(FLUSH_EVERY) {
+            return (Command::Flush, Content::Zero);
+        }
+        match self.random(100) as u32 {
+            dice if dice < settings.read_percent => (Command::Read, Content::Zero),
+            dice if dice >= settings.read_percent + settings.zero_percent => {
+                (Command::Write, Content::Write(number))
+            }
+            dice if dice.is_multiple_of(2) => (Command::WriteZeroes, Content::Zero),
+            _ => (Command::Trim, Content::Zero),
+        }
     }
 
     fn answered(&mut self, request: &Request, error: u32, found: &[Content], no_space: bool) {
@@ -296,21 +284,18 @@ impl State {
                 }
             }
             (Command::Flush, 0) => {}
-            (Command::Read | Command::Flush, _) => {
-                let command = request.command;
-                let what = format!("error {error} for {command:?} of blocks {blocks:?}");
-                self.journal.violation(what);
-            }
             (_, 0) => {
                 self.meter.writes += 1;
                 self.meter.bytes += (blocks.len() * BLOCK) as u64;
                 self.journal.acknowledged(blocks, request.content);
             }
-            (_, NO_SPACE) if no_space => self.meter.refused += 1,
+            (_, NO_SPACE) if no_space && request.changes() => self.meter.refused += 1,
             (command, _) => {
                 let what = format!("error {error} for {command:?} of blocks {blocks:?}");
                 self.journal.violation(what);
-                self.journal.unanswered(blocks, request.content);
+                if request.changes() {
+                    self.journal.unanswered(blocks, request.content);
+                }
             }
         }
     }

@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 
 use ballast_pattern::BLOCK;
 use clap::Parser;
+use serde_json::json;
 
 use client::{Client, NbdUri};
 use load::{Ended, Load};
-use report::Reporter;
 
 /// Loads a volume over NBD through failures, and checks that nothing acknowledged was lost.
 #[derive(Parser, Debug)]
@@ -77,35 +77,33 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let reporter = Reporter::new();
-    match run(&arguments, &reporter) {
+    match run(&arguments) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
-            reporter.failed(&error.to_string());
+            report::event("failed", json!({ "reason": error.to_string() }));
             ExitCode::from(2)
         }
     }
 }
 
 /// Runs the load, reads back and reports. Returns whether all checks passed.
-fn run(arguments: &Arguments, reporter: &Reporter) -> Result<bool, client::ClientError> {
+fn run(arguments: &Arguments) -> Result<bool, client::ClientError> {
     let patience = Duration::from_secs(arguments.patience);
     let mut next = 0;
     let mut connection = reconnect(&arguments.uris, &mut next, patience)?;
     let load = Arc::new(Load::new(settings(arguments, connection.size)));
     stop_later(arguments, &load);
     let progress = load.clone();
-    let watcher = reporter.clone();
-    std::thread::spawn(move || watcher.watch(&progress));
+    std::thread::spawn(move || report::watch(&progress));
     loop {
-        let served = connection.uri.clone();
-        reporter.connected(&served.to_string());
+        let served = connection.uri.to_string();
+        report::event("connected", json!({ "uri": served }));
         match load.run(connection) {
             Ended::Stopped => break,
-            Ended::Lost(reason) => reporter.lost(&served.to_string(), &reason),
+            Ended::Lost(reason) => report::lost(&served, &reason),
         }
-        connection = settled(arguments, &load, &mut next, reporter)?;
+        connection = settled(arguments, &load, &mut next)?;
     }
     let through = if arguments.verify_all { arguments.uris.len() } else { 1 };
     for turn in 0..through {
@@ -115,7 +113,7 @@ fn run(arguments: &Arguments, reporter: &Reporter) -> Result<bool, client::Clien
         readback::everything(&load, &mut connection)?;
         connection.disconnect();
     }
-    Ok(reporter.finish(&load))
+    Ok(report::finish(&load))
 }
 
 /// Reconnects and reads back every unanswered write.
@@ -123,7 +121,6 @@ fn settled(
     arguments: &Arguments,
     load: &Load,
     next: &mut usize,
-    reporter: &Reporter,
 ) -> Result<Client, client::ClientError> {
     let patience = Duration::from_secs(arguments.patience);
     let start = Instant::now();
@@ -132,7 +129,7 @@ fn settled(
         match readback::settle(load, &mut connection) {
             Ok(()) => return Ok(connection),
             Err(error) if start.elapsed() > patience => return Err(error),
-            Err(error) => reporter.lost(&connection.uri.to_string(), &error.to_string()),
+            Err(error) => report::lost(&connection.uri.to_string(), &error.to_string()),
         }
     }
 }

@@ -39,7 +39,6 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Starts counting now.
     pub fn new() -> Meter {
         let now = Instant::now();
         Meter {
@@ -71,7 +70,6 @@ impl Meter {
         }
     }
 
-    /// Time since the start.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }

@@ -30,9 +30,6 @@ pub fn settle(load: &Load, client: &mut Client) -> Result<(), ClientError> {
 }
 
 /// Reads the whole region and compares it with the journal.
-///
-/// # Errors
-/// When the connection breaks.
 pub fn everything(load: &Load, client: &mut Client) -> Result<(), ClientError> {
     settle(load, client)?;
     let total = load.state().journal.len();
@@ -59,18 +56,12 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(load: &'a Load, client: &'a mut Client) -> Result<Reader<'a>, ClientError> {
-        let receiver = client
-            .receiver()
-            .map_err(|problem| ClientError::Connection { uri: client.uri.to_string(), problem })?;
+        let receiver = client.receiver().map_err(|problem| client.broken(problem))?;
         Ok(Reader { load, client, receiver, buffer: Vec::new() })
     }
 
     fn read(&mut self, blocks: Range<usize>) -> Result<Vec<Content>, ClientError> {
-        let result = self.try_read(blocks);
-        result.map_err(|problem| ClientError::Connection {
-            uri: self.client.uri.to_string(),
-            problem,
-        })
+        self.try_read(blocks).map_err(|problem| self.client.broken(problem))
     }
 
     fn try_read(&mut self, blocks: Range<usize>) -> io::Result<Vec<Content>> {
