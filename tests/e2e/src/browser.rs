@@ -19,7 +19,6 @@ pub const TAB: &str = "\u{e004}";
 /// The same.
 pub const ENTER: &str = "\u{e007}";
 
-/// One window.
 pub struct Browser {
     session: String,
     _driver: Running,
@@ -113,7 +112,7 @@ impl Browser {
     #[track_caller]
     pub fn await_text(&self, selector: &str, words: &str, seconds: u64) -> String {
         let found =
-            wait::within(seconds, || Some(self.text(selector)).filter(|it| it.contains(words)));
+            wait::within(seconds, || Some(self.text(selector)).filter(|text| text.contains(words)));
         let Some(text) = found else {
             panic!("no {words:?} in {selector} within {seconds} s: {}", self.text("body"))
         };
@@ -124,7 +123,7 @@ impl Browser {
     fn element(&self, using: &str, value: &str) -> String {
         let found = self.try_post("/element", &json!({"using": using, "value": value}));
         let Ok(found) = found else { panic!("no {value} in: {}", self.text("body")) };
-        let id = found.as_object().and_then(|it| it.values().next()?.as_str());
+        let id = found.as_object().and_then(|fields| fields.values().next()?.as_str());
         format!("/element/{}", id.expect("it has an id"))
     }
 
@@ -183,8 +182,8 @@ impl Browser {
     pub fn errors(&self) -> Vec<String> {
         let log = self.post("/se/log", &json!({"type": "browser"}));
         let all = log.as_array().into_iter().flatten();
-        let errors = all.filter(|it| it["level"] == "SEVERE" && it["source"] != "network");
-        errors.map(|it| it["message"].to_string()).collect()
+        let errors = all.filter(|entry| entry["level"] == "SEVERE" && entry["source"] != "network");
+        errors.map(|entry| entry["message"].to_string()).collect()
     }
 
     /// Writes the whole page as a PNG file.

@@ -1,5 +1,3 @@
-//! Gives a running development cluster TLS.
-
 use std::fs;
 
 use crate::cluster::Cluster;
@@ -8,9 +6,6 @@ use crate::guide::Shell;
 /// Restarts the nodes with certificates, which also take plain text. Makes the folders `ca`,
 /// `admin`, `controller` and `host` beside them, the last for the host of that name. The nodes get
 /// the key `nvme`, and these `settings` in `[tls]`.
-///
-/// # Panics
-/// When a command fails.
 pub fn give_certificates(cluster: &mut Cluster, host: &str, settings: &str) -> Shell {
     let mut shell = Shell::beside(cluster);
     let text = fs::read_to_string(cluster.config(1)).expect("`ballastd dev` wrote it");

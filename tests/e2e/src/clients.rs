@@ -16,9 +16,6 @@ const MIB: u64 = 1 << 20;
 const IMAGE_MIB: u64 = 192;
 
 /// A file with an ext4 file system that holds files of this machine.
-///
-/// # Panics
-/// When it cannot be made.
 pub fn file_system_image(scratch: &Scratch) -> String {
     let image = scratch.file("image.raw");
     let file = File::create(&image).expect("a file can be made");
@@ -29,9 +26,6 @@ pub fn file_system_image(scratch: &Scratch) -> String {
 }
 
 /// `qemu-img convert` of an image into the volume and back is byte-identical.
-///
-/// # Panics
-/// When it is not, or a client fails.
 #[track_caller]
 pub fn qemu_img_round_trip(uri: &str, scratch: &Scratch) {
     let image = file_system_image(scratch);
@@ -42,9 +36,6 @@ pub fn qemu_img_round_trip(uri: &str, scratch: &Scratch) {
 }
 
 /// `nbdcopy` of an image into the volume and back is byte-identical, with many connections.
-///
-/// # Panics
-/// When it is not, or a client fails.
 #[track_caller]
 pub fn nbdcopy_round_trip(uri: &str, scratch: &Scratch) {
     let image = file_system_image(scratch);
@@ -78,21 +69,14 @@ fn assert_begins_with(long: &str, short: &str) {
     assert!(offset >= length, "{long} ends at {offset}, {short} at {length}");
 }
 
-fn read_up_to(file: &mut File, buffer: &mut [u8]) -> usize {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read(&mut buffer[filled..]).expect("a local file can be read") {
-            0 => break,
-            n => filled += n,
-        }
-    }
-    filled
+fn read_up_to(file: &mut File, mut buffer: &mut [u8]) -> usize {
+    let mut part = file.take(buffer.len() as u64);
+    std::io::copy(&mut part, &mut buffer).expect("a local file can be read") as usize
 }
 
 /// An extent as `nbdinfo --map` shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Extent {
-    /// First byte.
     pub offset: u64,
     /// Bytes.
     pub length: u64,
@@ -101,9 +85,6 @@ pub struct Extent {
 }
 
 /// The allocation map.
-///
-/// # Panics
-/// When the client fails or prints something else.
 #[track_caller]
 pub fn map(uri: &str) -> Vec<Extent> {
     let json: Value = serde_json::from_str(&run("nbdinfo", &["--map", "--json", uri]))
@@ -122,9 +103,6 @@ pub fn map(uri: &str) -> Vec<Extent> {
 
 /// Checks that a fresh volume is one hole, that a write allocates only its own range, and that a
 /// trim restores the hole. The server may round to `granularity` bytes.
-///
-/// # Panics
-/// When the map shows otherwise.
 #[track_caller]
 pub fn map_shows_holes(uri: &str, granularity: u64) {
     assert!(map(uri).iter().all(|extent| extent.hole), "a fresh volume: {:?}", map(uri));
@@ -143,9 +121,6 @@ pub fn map_shows_holes(uri: &str, granularity: u64) {
 }
 
 /// Patterns at odd offsets and of odd sizes read back, with what lies around them intact.
-///
-/// # Panics
-/// When they do not, or `qemu-io` fails.
 #[track_caller]
 pub fn qemu_io_odd_patterns(uri: &str) {
     let script = [
@@ -183,9 +158,6 @@ pub fn qemu_io_odd_patterns(uri: &str) {
 }
 
 /// fio writes 4 KiB to 1 MiB at random with trims among them, and finds all of it again.
-///
-/// # Panics
-/// When a byte is wrong or fio fails.
 #[track_caller]
 pub fn fio_verifies(uri: &str, scratch: &Scratch) {
     let job = scratch.file("verify.fio");

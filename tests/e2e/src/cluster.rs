@@ -1,33 +1,30 @@
-//! Runs a `ballastd dev` cluster and controls its nodes.
+//! Runs a `ballastd dev` cluster, controls its nodes, and queries them.
 //!
 //! Uses only public interfaces: the command line, `dev.json`, the admin API and metrics.
-
-mod queries;
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use ballast_api::v1 as api;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::network::Island;
 use crate::process::{self, Running};
 use crate::scratch::{self, Scratch};
-use crate::{ports, wait};
+use crate::{http, ports, wait};
 
 /// Seconds within which nodes and volumes must be ready.
 const READY: u64 = 60;
-/// Bytes per MiB.
 pub const MIB: u64 = 1 << 20;
 
 /// Just enough for most tests, because pools are allocated in full.
 const POOL_SIZE: &str = "512MiB";
 
-/// Options for starting a cluster.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The number of nodes.
     pub nodes: u32,
     /// Size of the volume `demo`, in MiB.
     pub volume_mib: u64,
@@ -61,9 +58,7 @@ impl Options {
 /// One node, as `dev.json` describes it.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Its number.
     pub id: u32,
-    /// Its process.
     pub pid: u32,
     /// `nbd://HOST:PORT`, to be followed by the name of a volume.
     pub nbd: String,
@@ -71,7 +66,6 @@ pub struct Node {
     pub nvme: String,
     /// Address of the administration interface.
     pub grpc: String,
-    /// Address of the metrics page.
     pub metrics: String,
 }
 
@@ -90,36 +84,23 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts three nodes with a volume `demo` of 128 MiB and waits until they serve it.
-    ///
-    /// # Panics
-    /// When they do not come up.
     #[track_caller]
     pub fn start(test: &str) -> Cluster {
         Cluster::with(test, &Options::default())
     }
 
-    /// Starts nodes with the given options.
-    ///
-    /// # Panics
-    /// When they do not come up.
     #[track_caller]
     pub fn with(test: &str, options: &Options) -> Cluster {
         Cluster::on(Scratch::new(test), options)
     }
 
     /// Starts nodes on a folder that may hold a cluster already, which was made elsewhere.
-    ///
-    /// # Panics
-    /// When they do not come up.
     #[track_caller]
     pub fn on(scratch: Scratch, options: &Options) -> Cluster {
         Cluster::of_program(scratch, options, &scratch::program("ballastd"))
     }
 
     /// Like `on`, with a different `ballastd` binary.
-    ///
-    /// # Panics
-    /// When the nodes do not come up.
     #[track_caller]
     pub fn of_program(scratch: Scratch, options: &Options, program: &Path) -> Cluster {
         // Held until the nodes listen: a cluster picks free ports a moment before it binds them.
@@ -166,7 +147,6 @@ impl Cluster {
         self.scratch.path().join("data")
     }
 
-    /// The configuration file of a node.
     pub fn config(&self, id: u32) -> String {
         self.scratch.file(&format!("data/node-{id}/config.toml"))
     }
@@ -184,9 +164,6 @@ impl Cluster {
     }
 
     /// One node, as `dev.json` has it now.
-    ///
-    /// # Panics
-    /// When it is not there.
     #[track_caller]
     pub fn node(&self, id: u32) -> Node {
         let node = self.nodes().into_iter().find(|node| node.id == id);
@@ -237,9 +214,6 @@ impl Cluster {
     }
 
     /// Waits until a node's process answers that it is ready.
-    ///
-    /// # Panics
-    /// When it does not.
     #[track_caller]
     pub fn wait_node(&mut self, id: u32) {
         wait::until_true(&format!("node {id}"), READY, || {
@@ -272,9 +246,6 @@ impl Cluster {
     }
 
     /// Waits for a restarted node to exit by itself, and returns its log.
-    ///
-    /// # Panics
-    /// When it keeps running.
     #[track_caller]
     pub fn wait_end(&mut self, id: u32) -> String {
         let mut process = self.restarted.remove(&id).expect("the node was started again");
@@ -291,10 +262,6 @@ impl Cluster {
         self.wait_in_sync("demo");
     }
 
-    /// The island of a node.
-    ///
-    /// # Panics
-    /// When it has none.
     #[track_caller]
     pub fn island(&self, id: u32) -> &Island {
         self.islands.get(&id).expect("the node was moved to an island")
@@ -302,9 +269,6 @@ impl Cluster {
 
     /// Sends a signal to a node. For SIGSTOP, waits until the node has stopped, so that it cannot
     /// answer a later request.
-    ///
-    /// # Panics
-    /// When the node is not running, or does not stop.
     #[track_caller]
     pub fn signal(&self, id: u32, signal: Signal) {
         let pid = self.node(id).pid;
@@ -317,9 +281,6 @@ impl Cluster {
     }
 
     /// Ends the cluster as Ctrl-C does and returns the exit code.
-    ///
-    /// # Panics
-    /// When it does not end.
     #[track_caller]
     pub fn interrupt(&mut self) -> i32 {
         // A cluster that is starting could not shield these ports, and would find them free.
@@ -338,6 +299,163 @@ impl Cluster {
     /// What the supervisor printed.
     pub fn log(&self) -> String {
         self.supervisor.log()
+    }
+
+    /// Calls a node's admin API. Returns `None` if the node is unreachable.
+    pub fn ask<T>(
+        &self,
+        id: u32,
+        call: impl AsyncFnOnce(&mut api::admin_client::AdminClient<tonic::transport::Channel>) -> T,
+    ) -> Option<T> {
+        let node = self.nodes().into_iter().find(|node| node.id == id)?;
+        if !process::is_alive(node.pid) {
+            return None;
+        }
+        let address = tonic::transport::Endpoint::from_shared(node.grpc).ok()?;
+        let address = address.timeout(Duration::from_secs(5));
+        self.runtime.block_on(async {
+            let channel = address.connect().await.ok()?;
+            Some(call(&mut api::admin_client::AdminClient::new(channel)).await)
+        })
+    }
+
+    pub fn is_ready(&self, id: u32) -> bool {
+        let answer = self.ask(id, async |client| client.health(api::HealthRequest {}).await);
+        matches!(answer, Some(Ok(health)) if health.get_ref().ready)
+    }
+
+    /// The replicas of a volume, as the first node that answers sees them.
+    pub fn replicas(&self, volume: &str) -> Vec<api::Replica> {
+        let request = || api::ListReplicasRequest { volume: volume.into(), node: String::new() };
+        let seen = self.nodes().iter().find_map(|node| {
+            let answer = self.ask(node.id, async |client| client.list_replicas(request()).await);
+            Some(answer?.ok()?.into_inner().replicas)
+        });
+        seen.unwrap_or_default()
+    }
+
+    #[track_caller]
+    pub fn leader(&self, volume: &str) -> u32 {
+        let leads = |replica: &api::Replica| {
+            replica.live && replica.role == api::ReplicaRole::Leader as i32
+        };
+        wait::until("a leader", READY, || {
+            let leaders = self.replicas(volume).into_iter().filter(leads);
+            // A deposed leader still claims the role until it sees the new term.
+            leaders.max_by_key(|replica| replica.term).map(|replica| replica.node)
+        })
+    }
+
+    #[track_caller]
+    pub fn move_leader(&self, volume: &str, node: u32) {
+        wait::until_true(&format!("the leader on node {node}"), READY, || {
+            let request = || api::MoveLeaderRequest {
+                volume: volume.into(),
+                node: node.to_string(),
+                stay: false,
+            };
+            let moved = self.ask(node, async |client| client.move_leader(request()).await);
+            matches!(moved, Some(Ok(answer)) if answer.get_ref().leader_node == node)
+        });
+    }
+
+    /// Waits until a volume has a leader and every replica is live and in sync.
+    #[track_caller]
+    pub fn wait_in_sync(&self, volume: &str) {
+        wait::until_true(&format!("replicas of {volume} in sync"), 2 * READY, || {
+            let replicas = self.replicas(volume);
+            let leads = |r: &api::Replica| r.role == api::ReplicaRole::Leader as i32;
+            !replicas.is_empty()
+                && replicas.iter().any(leads)
+                && replicas.iter().all(|replica| replica.live && replica.in_sync)
+        });
+    }
+
+    /// Waits until every running node sees the volume as ready. Creation returns as soon as one
+    /// node does, and the others might still refuse a client because they do not know the volume.
+    #[track_caller]
+    pub fn wait_known(&self, volume: &str) {
+        let is_ready = |listed: &api::Volume| {
+            listed.name == volume && listed.phase == api::VolumePhase::Ready as i32
+        };
+        for node in self.nodes().iter().filter(|node| process::is_alive(node.pid)) {
+            wait::until_true(&format!("node {} knows {volume}", node.id), READY, || {
+                let request = api::ListVolumesRequest::default;
+                let answer = self.ask(node.id, async |client| client.list_volumes(request()).await);
+                matches!(answer, Some(Ok(list)) if list.get_ref().volumes.iter().any(is_ready))
+            });
+        }
+    }
+
+    /// Waits until node 1's status lists a reason with this code and object.
+    #[track_caller]
+    pub fn wait_for_reason(&self, code: &str, object: &str) {
+        let is_listed = || self.has_reason(code, object) == Some(true);
+        wait::until_true(&format!("{code} of {object}"), 2 * READY, is_listed);
+    }
+
+    /// Whether node 1's status lists a reason with this code and object, if that node answers.
+    pub fn has_reason(&self, code: &str, object: &str) -> Option<bool> {
+        let status =
+            self.ask(1, async |client| client.get_status(api::GetStatusRequest {}).await)?.ok()?;
+        Some(
+            status
+                .get_ref()
+                .reasons
+                .iter()
+                .any(|reason| reason.code == code && reason.object == object),
+        )
+    }
+
+    /// Reads the whole of `demo` from each node's own replica and compares.
+    #[track_caller]
+    pub fn assert_replicas_are_equal(&self) {
+        self.sum_of("demo");
+    }
+
+    /// The SHA-256 of a volume, read whole from each node's own replica, by letting each lead in
+    /// turn.
+    #[track_caller]
+    pub fn sum_of(&self, volume: &str) -> String {
+        let nodes: Vec<u32> = self.replicas(volume).iter().map(|replica| replica.node).collect();
+        let mut sums = Vec::new();
+        for node in nodes {
+            self.wait_in_sync(volume);
+            self.move_leader(volume, node);
+            let read = format!("nbdcopy '{}' - | sha256sum", self.uri_of(node, volume));
+            let sum = process::run("bash", &["-o", "pipefail", "-c", &read]);
+            sums.push((node, sum.split(' ').next().unwrap_or_default().to_owned()));
+            assert_eq!(self.leader(volume), node, "the leader moved during the comparison");
+        }
+        assert!(sums.array_windows().all(|[a, b]| a.1 == b.1), "replicas differ: {sums:?}");
+        sums.pop().expect("a volume has a replica").1
+    }
+
+    #[track_caller]
+    pub fn metrics(&self, id: u32) -> String {
+        let url = self.node(id).metrics;
+        let (status, body) = http::get(&url).unwrap_or_else(|error| panic!("{url}: {error}"));
+        assert_eq!(status, 200, "{url}: {body}");
+        body
+    }
+
+    /// The metrics page of a node, if it answers.
+    pub fn try_metrics(&self, id: u32) -> Option<String> {
+        http::get(&self.node(id).metrics).ok().map(|(_, body)| body)
+    }
+
+    /// The sum of a metric of a node over all its labels; 0 where it has none.
+    #[track_caller]
+    pub fn metric(&self, id: u32, name: &str) -> u64 {
+        http::metric(&self.metrics(id), name).unwrap_or(0.0) as u64
+    }
+
+    /// Runs `ballastctl` against a node and returns what it printed.
+    #[track_caller]
+    pub fn ballastctl(&self, id: u32, arguments: &[&str]) -> String {
+        let program = scratch::program("ballastctl").display().to_string();
+        let grpc = self.node(id).grpc;
+        process::run(&program, &[&["--endpoint", &grpc], arguments].concat())
     }
 }
 
@@ -403,7 +521,6 @@ fn read_dev(data: &Path) -> Value {
     serde_json::from_str(&text).unwrap_or(Value::Null)
 }
 
-/// The nodes in `dev.json`.
 fn read_nodes(data: &Path) -> Vec<Node> {
     let json = read_dev(data);
     let list = json["nodes"].as_array().or_else(|| json.as_array()).cloned().unwrap_or_default();

@@ -21,9 +21,6 @@ pub struct Commits {
 
 impl Commits {
     /// Creates the tables. `firsts` holds the first client number of each load.
-    ///
-    /// # Panics
-    /// When PostgreSQL refuses.
     #[track_caller]
     pub fn prepare(server: &Postgres, firsts: &[u64]) {
         server.query("create table committed (client int, n int, filler text)");
@@ -37,9 +34,6 @@ impl Commits {
 
     /// Starts a load whose clients are numbered from `first`. Its logs go to `folder`, which is not
     /// on the volume.
-    ///
-    /// # Panics
-    /// When pgbench is not installed.
     #[track_caller]
     pub fn start(
         server: &Postgres,
@@ -66,9 +60,6 @@ impl Commits {
 
     /// The number of acknowledged commits in pgbench's log. The log is buffered, so it is complete
     /// only after pgbench exits.
-    ///
-    /// # Panics
-    /// When the log folder is gone.
     pub fn returned(&self) -> usize {
         self.log().lines().count()
     }
@@ -81,9 +72,6 @@ impl Commits {
     }
 
     /// Waits for pgbench and returns its exit code: 0 if every transaction succeeded.
-    ///
-    /// # Panics
-    /// On timeout.
     #[track_caller]
     pub fn wait(&mut self, seconds: u64) -> i32 {
         self.bench.wait(seconds)
@@ -100,9 +88,6 @@ impl Commits {
     }
 
     /// Every commit that returned is in the database, whose tables agree.
-    ///
-    /// # Panics
-    /// When one is missing.
     #[track_caller]
     pub fn assert_there(&self, server: &Postgres) {
         let mut returned: BTreeMap<u64, u64> = BTreeMap::new();

@@ -3,15 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::filesystem::nbdfuse;
 use crate::peer::{Peer, free_port, nbdkit};
 use crate::process::Running;
 use crate::scratch::{Scratch, unmount_below};
-use crate::wait;
 
 /// A disk that works until [`FailingDisk::fail`].
 #[derive(Debug)]
 pub struct FailingDisk {
-    /// The file to be used.
     pub path: PathBuf,
     folder: PathBuf,
     trigger: PathBuf,
@@ -21,41 +20,26 @@ pub struct FailingDisk {
 
 impl FailingDisk {
     /// Wraps the file `behind` in a disk that can fail.
-    ///
-    /// # Panics
-    /// When nbdkit or FUSE is unavailable.
     #[track_caller]
     pub fn over(scratch: &Scratch, behind: &Path) -> FailingDisk {
         Self::filtered(scratch, behind, &["error-rate=100%"])
     }
 
     /// Like [`FailingDisk::over`], with these parameters of nbdkit's error and delay filters.
-    ///
-    /// # Panics
-    /// When nbdkit or FUSE is unavailable.
     #[track_caller]
     pub fn filtered(scratch: &Scratch, behind: &Path, parameters: &[&str]) -> FailingDisk {
         let folder = scratch.path().join("failing-disk");
         std::fs::create_dir_all(&folder).expect("a folder can be made");
         let (path, trigger) = (folder.join("disk"), scratch.path().join("disk-fails"));
-        std::fs::write(&path, "").expect("a file can be made");
         let (behind, file) = (behind.display().to_string(), path.display().to_string());
         let errors = format!("error-file={}", trigger.display());
         let plugin = ["--filter=error", "--filter=delay", "file", &behind, "error=EIO", &errors];
         let server = nbdkit(scratch, free_port(), &[&plugin, parameters].concat());
-        let log = scratch.path().join("nbdfuse.log");
-        let mut fuse = Running::start(&log, &["nbdfuse", &file, &server.uri], false);
-        wait::until_true("the file of nbdfuse", 20, || {
-            assert!(fuse.is_running(), "nbdfuse ended: {}", fuse.log());
-            std::fs::metadata(&path).is_ok_and(|file| file.len() > 0)
-        });
+        let fuse = nbdfuse(scratch, &file, &server.uri);
         FailingDisk { path, folder, trigger, _fuse: fuse, _server: server }
     }
 
     /// Makes later requests fail with EIO, at the filter's rates.
-    ///
-    /// # Panics
-    /// When the trigger file cannot be created.
     pub fn fail(&self) {
         std::fs::write(&self.trigger, "").expect("a file can be made");
     }

@@ -6,6 +6,19 @@ use crate::process::{Running, output, run};
 use crate::scratch::{Scratch, unmount_below};
 use crate::wait;
 
+/// Makes `file`, and has nbdfuse serve the export at `uri` there.
+#[track_caller]
+pub(crate) fn nbdfuse(scratch: &Scratch, file: &str, uri: &str) -> Running {
+    std::fs::write(file, "").expect("a file can be made");
+    let log = scratch.path().join("nbdfuse.log");
+    let mut fuse = Running::start(&log, &["nbdfuse", file, uri], false);
+    wait::until_true("the file of nbdfuse", 20, || {
+        assert!(fuse.is_running(), "nbdfuse ended: {}", fuse.log());
+        std::fs::metadata(file).is_ok_and(|file| file.len() > 0)
+    });
+    fuse
+}
+
 /// A volume as a block device.
 #[derive(Debug)]
 pub struct BlockDevice {
@@ -17,29 +30,17 @@ pub struct BlockDevice {
 
 impl BlockDevice {
     /// Attaches the volume at this address.
-    ///
-    /// # Panics
-    /// When FUSE or loop devices are unavailable.
     #[track_caller]
     pub fn attach(scratch: &Scratch, uri: &str) -> BlockDevice {
         let folder = scratch.path().join("fuse");
         std::fs::create_dir_all(&folder).expect("a folder can be made");
         let file = folder.join("volume").display().to_string();
-        std::fs::write(&file, "").expect("a file can be made");
-        let log = scratch.path().join("nbdfuse.log");
-        let mut fuse = Running::start(&log, &["nbdfuse", &file, uri], false);
-        wait::until_true("the file of nbdfuse", 20, || {
-            assert!(fuse.is_running(), "nbdfuse ended: {}", fuse.log());
-            std::fs::metadata(&file).is_ok_and(|file| file.len() > 0)
-        });
+        let fuse = nbdfuse(scratch, &file, uri);
         let path = run("losetup", &["--find", "--show", &file]).trim().to_string();
         BlockDevice { path, folder, fuse }
     }
 
     /// Detaches cleanly, so that all writes reach the server.
-    ///
-    /// # Panics
-    /// When the device is still in use.
     #[track_caller]
     pub fn detach(mut self) {
         run("losetup", &["-d", &self.path]);
@@ -57,7 +58,6 @@ impl Drop for BlockDevice {
     }
 }
 
-/// A mounted file system.
 #[derive(Debug)]
 pub struct Mounted {
     folder: PathBuf,
@@ -66,9 +66,6 @@ pub struct Mounted {
 
 impl Mounted {
     /// Creates `folder` and mounts the device there.
-    ///
-    /// # Panics
-    /// When the kernel refuses.
     #[track_caller]
     pub fn mount(device: &str, folder: &Path) -> Mounted {
         std::fs::create_dir_all(folder).expect("a folder can be made");
@@ -77,9 +74,6 @@ impl Mounted {
     }
 
     /// Unmounts, with everything written.
-    ///
-    /// # Panics
-    /// When something still uses it.
     #[track_caller]
     pub fn unmount(mut self) {
         run("umount", &[&self.folder.display().to_string()]);
@@ -96,9 +90,6 @@ impl Drop for Mounted {
 }
 
 /// Makes a file system, fills it, unmounts, checks it, mounts it again and compares every file.
-///
-/// # Panics
-/// When a byte differs or the check finds anything.
 #[track_caller]
 pub fn holds_files(scratch: &Scratch, uri: &str, make: &[&str], check: &[&str]) {
     let device = BlockDevice::attach(scratch, uri);
@@ -129,8 +120,6 @@ pub fn holds_files(scratch: &Scratch, uri: &str, make: &[&str], check: &[&str]) 
     device.detach();
 }
 
-/// The commands for ext4.
 pub const EXT4: (&[&str], &[&str]) =
     (&["mkfs.ext4", "-q", "-F", "-E", "nodiscard"], &["e2fsck", "-f", "-n"]);
-/// The commands for xfs.
 pub const XFS: (&[&str], &[&str]) = (&["mkfs.xfs", "-q", "-f", "-K"], &["xfs_repair", "-n"]);

@@ -7,9 +7,6 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Status code and body of `http://HOST:PORT/PATH`.
-///
-/// # Errors
-/// When nobody answers, or not in HTTP.
 pub fn get(url: &str) -> io::Result<(u16, String)> {
     let bad = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{url}: {what}"));
     let rest = url.strip_prefix("http://").ok_or_else(|| bad("not an http URL"))?;
@@ -25,7 +22,6 @@ pub fn get(url: &str) -> io::Result<(u16, String)> {
     Ok((status.ok_or_else(|| bad("no status"))?, body.to_string()))
 }
 
-/// An answer to [`send`].
 pub struct Answer {
     pub status: u16,
     head: String,
@@ -33,24 +29,20 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut all = self.head.lines().filter_map(|line| line.split_once(':'));
-        all.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
+        all.find(|header| header.0.eq_ignore_ascii_case(name)).map(|header| header.1.trim())
     }
 }
 
 /// Any request, for a server that may be slow and says how long its answer is. `headers` may
 /// replace `Host`.
-///
-/// # Errors
-/// As [`get`].
 pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> io::Result<Answer> {
     let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("{url}: not HTTP"));
     let (host, path) =
-        url.strip_prefix("http://").and_then(|it| it.split_once('/')).ok_or_else(bad)?;
+        url.strip_prefix("http://").and_then(|rest| rest.split_once('/')).ok_or_else(bad)?;
     let mut request = format!("{method} /{path} HTTP/1.1\r\nContent-Length: {}\r\n", body.len());
-    let own = headers.iter().all(|it| it.0 != "Host").then_some(("Host", host));
+    let own = headers.iter().all(|header| header.0 != "Host").then_some(("Host", host));
     request.extend(headers.iter().chain(&own).map(|(name, value)| format!("{name}: {value}\r\n")));
     let mut stream = BufReader::new(TcpStream::connect(host)?);
     stream.get_ref().set_read_timeout(Some(24 * TIMEOUT))?;
@@ -59,7 +51,8 @@ pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> io
     while stream.read_line(&mut head)? > 2 {}
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(bad)?;
     let mut answer = Answer { status, head, body: String::new() };
-    let length = answer.header("content-length").and_then(|it| it.parse().ok()).ok_or_else(bad)?;
+    let length =
+        answer.header("content-length").and_then(|text| text.parse().ok()).ok_or_else(bad)?;
     stream.take(length).read_to_string(&mut answer.body)?;
     Ok(answer)
 }

@@ -16,14 +16,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::guide::Shell;
-use crate::repository;
 use crate::s3::S3;
 use crate::scratch::{self, Scratch};
+use crate::{repository, wait};
 use control::Control;
 pub use install::{NEW_TAG, SYSTEM, build_check};
 pub use node::{Node, loop_devices_below};
@@ -45,17 +45,11 @@ fn all_nodes() -> impl Iterator<Item = (usize, &'static str)> {
 /// Polling interval. Each poll runs kubectl, which costs 0.1 s of CPU.
 const POLL: Duration = Duration::from_secs(1);
 
-/// As [`crate::wait::until_true`], at a pace that leaves the processors to the cluster.
-///
-/// # Panics
-/// When it is not true in this many seconds.
+/// As [`wait::until_true`], at a pace that leaves the processors to the cluster.
 #[track_caller]
 pub fn until_true(what: &str, seconds: u64, mut poll: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !poll() {
-        assert!(start.elapsed().as_secs() < seconds, "{what} did not come in {seconds} s");
-        std::thread::sleep(POLL);
-    }
+    let ended = wait::repeat(seconds, |_| POLL, || poll().then_some(()));
+    assert!(ended.is_some(), "{what} did not come in {seconds} s");
 }
 
 /// The cluster. Dropping it kills its processes and removes its networks and devices.
@@ -115,9 +109,6 @@ impl Cluster {
     }
 
     /// Starts nodes that have never run, and waits until they are ready. They die with this thread.
-    ///
-    /// # Panics
-    /// When one does not come up.
     pub fn add_nodes(&self, names: &[&str]) {
         for (number, name) in all_nodes().filter(|(_, name)| names.contains(name)) {
             self.nodes[name].get_or_init(|| Node::start(&self.place, &self.control, name, number));
@@ -145,10 +136,6 @@ impl Cluster {
         std::mem::forget(scratch);
     }
 
-    /// A node by its name.
-    ///
-    /// # Panics
-    /// When it was never started.
     pub fn node(&self, name: &str) -> &Node {
         self.nodes[name].get().expect("it was started")
     }
@@ -183,9 +170,6 @@ impl Cluster {
     }
 
     /// Applies objects of a namespace.
-    ///
-    /// # Panics
-    /// When the API refuses one.
     #[track_caller]
     pub fn apply(&self, namespace: &str, objects: &[Value]) {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
@@ -209,9 +193,6 @@ impl Cluster {
     }
 
     /// Runs `kubectl ballast` and returns its JSON output.
-    ///
-    /// # Panics
-    /// When it fails.
     #[track_caller]
     pub fn ballast(&self, command: &[&str]) -> Value {
         let said = self.kubectl(&[&["ballast", "--output", "json"], command].concat());
@@ -235,5 +216,5 @@ fn words(command: &Command) -> Vec<String> {
 fn make(folder: &Path, parts: &[&str]) {
     let script = repository().join("scripts/kubernetes.sh");
     let status = Command::new(script).arg(folder).arg(scratch::binaries()).args(parts).status();
-    assert!(status.is_ok_and(|it| it.success()), "scripts/kubernetes.sh failed");
+    assert!(status.is_ok_and(|status| status.success()), "scripts/kubernetes.sh failed");
 }

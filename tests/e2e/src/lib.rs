@@ -2,7 +2,8 @@
 //!
 //! Starts three nodes as `ballastd dev` does, points third-party NBD clients at them, kills, pauses
 //! and partitions them, and tears everything down even when a test fails. Every wait is for a
-//! condition, with a deadline. The harness knows nothing of the server's internals.
+//! condition, with a deadline. A function that returns no `Result` panics when it fails or times
+//! out. The harness knows nothing of the server's internals.
 //!
 //! Needs root (mounts, loop devices, packet filter) and the tools of
 //! `scripts/install-test-tools.sh`; the binaries must have been built.
@@ -35,7 +36,6 @@ pub mod verify;
 pub mod vm;
 pub mod wait;
 
-/// The repository's root.
 pub fn repository() -> &'static std::path::Path {
     let package = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     package.ancestors().nth(2).expect("the crate lies in tests/e2e")

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::verify::unix_ms;
+use crate::verify::{Report, unix_ms};
 
 /// Interval between the watcher's wake-ups.
 const TICK: Duration = Duration::from_millis(5);
@@ -28,7 +28,6 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Watches from now on.
     pub fn watch() -> Machine {
         let (pauses, ended) = (Pauses::default(), Arc::<AtomicBool>::default());
         let (noted, end) = (pauses.clone(), ended.clone());
@@ -53,6 +52,22 @@ impl Machine {
         let within =
             |(begin, ms): &(u64, u64)| (begin + ms).min(to).saturating_sub(from.max(*begin));
         pauses.iter().map(within).sum()
+    }
+}
+
+impl Report {
+    /// Like `longest_stall_between`, but subtracts the machine's own pauses from each stall.
+    pub fn longest_stall_on(&self, machine: &Machine, from: u64, to: u64) -> u64 {
+        let theirs = |(begin, ms): (u64, u64)| {
+            let paused = machine.paused_between(begin, begin + ms);
+            if paused > 0 {
+                println!(
+                    "a stall of {ms} ms, of which the machine itself stood still for {paused}"
+                );
+            }
+            ms.saturating_sub(paused)
+        };
+        self.stalls_between(from, to).map(theirs).max().unwrap_or(0)
     }
 }
 

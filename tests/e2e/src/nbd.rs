@@ -13,7 +13,6 @@ const PATIENCE: Duration = Duration::from_mins(1);
 
 pub const READ: u16 = 0;
 pub const WRITE: u16 = 1;
-/// `DISC`.
 pub const DISCONNECT: u16 = 2;
 pub const FLUSH: u16 = 3;
 pub const TRIM: u16 = 4;
@@ -25,14 +24,12 @@ pub const CAN_MULTI_CONN: u16 = 1 << 8;
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
-    /// Transmission flags.
     pub flags: u16,
 }
 
 /// The header of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The request's handle.
     pub handle: u64,
     /// 0 on success.
     pub error: u32,
@@ -77,18 +74,12 @@ impl Connection {
     }
 
     /// Sends a request; `data` is a write's payload.
-    ///
-    /// # Errors
-    /// On a network error.
     pub fn send(&mut self, command: u16, handle: u64, offset: u64, data: &[u8]) -> io::Result<()> {
         self.send_head(command, handle, offset, data.len() as u32)?;
         self.send_more(data)
     }
 
     /// Sends a request header without its payload.
-    ///
-    /// # Errors
-    /// On a network error.
     pub fn send_head(
         &mut self,
         command: u16,
@@ -105,9 +96,6 @@ impl Connection {
     }
 
     /// Sends part of a write's payload.
-    ///
-    /// # Errors
-    /// On a network error.
     pub fn send_more(&mut self, data: &[u8]) -> io::Result<()> {
         self.stream.write_all(data)
     }
@@ -125,9 +113,6 @@ impl Connection {
     }
 
     /// Receives the payload that follows a read's reply.
-    ///
-    /// # Errors
-    /// On a network error.
     pub fn data(&mut self, length: usize) -> io::Result<Vec<u8>> {
         let mut data = vec![0; length];
         self.stream.read_exact(&mut data)?;

@@ -50,9 +50,6 @@ impl Island {
     }
 
     /// Starts dropping the group's packets, except on `spared_ports` (the clients').
-    ///
-    /// # Panics
-    /// When the packet filter refuses.
     pub fn cut(&self, cut: Cut, spared_ports: &[u16]) {
         self.heal();
         let mut chains = String::new();
@@ -74,9 +71,6 @@ impl Island {
 
     /// Starts dropping the packets above `bytes` that enter the group, as a switch port with a
     /// small MTU does.
-    ///
-    /// # Panics
-    /// When the packet filter refuses.
     pub fn drop_above(&self, bytes: u32) {
         self.heal();
         nft(&format!(
@@ -88,9 +82,6 @@ impl Island {
 
     /// Starts dropping packets that enter or leave the group. Its processes still reach each other,
     /// and the group's own servers on `ports_within`.
-    ///
-    /// # Panics
-    /// When the packet filter refuses.
     pub fn cut_around(&self, ports_within: &[u16]) {
         self.heal();
         // Local packets keep their mark through the loopback device. A SYN-ACK has no full socket
@@ -110,9 +101,6 @@ impl Island {
     }
 
     /// Lets everything through again.
-    ///
-    /// # Panics
-    /// When the packet filter refuses.
     pub fn heal(&self) {
         // Declared first, so that deleting works whether it was there or not.
         nft(&format!("table inet {0}\ndelete table inet {0}\n", self.table));

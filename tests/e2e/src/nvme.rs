@@ -13,9 +13,6 @@ use crate::cluster::Cluster;
 const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Leases a volume to `host`. Returns the Connect of its admin queue, and the line to paste.
-///
-/// # Panics
-/// When the lease is refused, or the cluster does not serve NVMe.
 #[track_caller]
 pub fn lease(cluster: &Cluster, volume: &str, host: &str, more: &[&str]) -> (Connect, String) {
     let words = [&["volume", "attach", volume, "--host", host, "-o", "json"], more].concat();
@@ -37,11 +34,8 @@ pub fn crowd(cluster: &Cluster, number: usize) -> Vec<Connect> {
     (0..64).map(|host| Connect { host: format!("nqn.host-{host}"), ..connect.clone() }).collect()
 }
 
-/// One connection.
 pub struct Queue {
-    /// The socket.
     pub stream: TcpStream,
-    /// The protocol's state.
     pub host: HostQueue,
 }
 
@@ -70,9 +64,6 @@ impl Queue {
     }
 
     /// Sends what waits, and waits for the next completion.
-    ///
-    /// # Errors
-    /// As [`Queue::run`].
     pub fn completion(&mut self) -> io::Result<Completion> {
         let mut space = [0; 16 << 10];
         loop {
@@ -91,15 +82,11 @@ impl Queue {
 /// An association.
 pub struct Path {
     pub admin: Queue,
-    /// Its I/O queue.
     pub io: Queue,
 }
 
 impl Path {
     /// Connects both queues.
-    ///
-    /// # Panics
-    /// When that fails.
     #[track_caller]
     pub fn connect(address: &str, connect: &Connect, habits: Habits) -> Path {
         let (mut admin, connected) = Queue::connect(address, connect, habits).expect("it listens");
@@ -112,9 +99,6 @@ impl Path {
     }
 
     /// Like [`Path::connect`], and waits until the path is open.
-    ///
-    /// # Panics
-    /// When it does not open.
     #[track_caller]
     pub fn open(address: &str, connect: &Connect, habits: Habits) -> Path {
         let mut path = Path::connect(address, connect, habits);
@@ -123,9 +107,6 @@ impl Path {
     }
 
     /// Whether the path takes I/O.
-    ///
-    /// # Panics
-    /// When the admin queue is lost.
     #[track_caller]
     pub fn is_open(&mut self) -> bool {
         let log = self.admin.run(Request::ana_log()).expect("it answers");

@@ -9,15 +9,11 @@ use crate::wait;
 /// A running server with one export.
 #[derive(Debug)]
 pub struct Peer {
-    /// Where it serves.
     pub uri: String,
     pub process: Running,
 }
 
 /// A port that was free a moment ago.
-///
-/// # Panics
-/// When the system has none.
 pub fn free_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.local_addr().expect("a bound socket has an address").port()

@@ -17,7 +17,6 @@ use crate::wait::{until_true, within};
 
 const NODES_MAX: usize = 12;
 
-/// Where a node listens.
 #[derive(Clone, Copy)]
 pub struct Ports {
     pub peer: u16,
@@ -67,12 +66,10 @@ impl Plain {
         }
     }
 
-    /// Where a node listens.
     pub fn ports(&self, node: usize) -> Ports {
         self.ports[node - 1]
     }
 
-    /// A node's configuration file.
     pub fn file(&self, node: usize) -> String {
         self.scratch.file(&format!("node-{node}.toml"))
     }
@@ -122,7 +119,6 @@ impl Plain {
         self.running[node - 1] = Some(process);
     }
 
-    /// A node's process.
     pub fn process(&self, node: usize) -> &Running {
         self.running[node - 1].as_ref().expect("it runs")
     }
@@ -134,7 +130,6 @@ impl Plain {
         assert_eq!(process.wait(30), 0);
     }
 
-    /// Kills a node.
     pub fn kill(&mut self, node: usize) {
         self.running[node - 1] = None;
     }
@@ -170,7 +165,8 @@ impl Plain {
     #[track_caller]
     pub fn wait_status(&self, node: usize, words: &str) -> String {
         let look = || String::from_utf8_lossy(&self.ctl(node, &["status"]).stdout).into_owned();
-        let Some(status) = within(60, || Some(look()).filter(|it| it.contains(words))) else {
+        let Some(status) = within(60, || Some(look()).filter(|status| status.contains(words)))
+        else {
             panic!("no {words:?} in\n{}", look())
         };
         status
@@ -201,7 +197,6 @@ impl Plain {
     }
 }
 
-/// The path of `ballastd`.
 pub fn ballastd() -> String {
     scratch::program("ballastd").display().to_string()
 }

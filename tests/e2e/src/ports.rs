@@ -19,9 +19,6 @@ const BLOCK: u16 = 32;
 
 /// Reserves a block of free ports. No other test takes them while the caller holds the returned
 /// listener, which is bound to the block's first port.
-///
-/// # Panics
-/// When no block is free.
 pub fn reserve() -> (TcpListener, std::ops::Range<u16>) {
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let found = RESERVABLE.step_by(BLOCK.into()).find_map(|first| {
@@ -35,7 +32,7 @@ pub fn reserve() -> (TcpListener, std::ops::Range<u16>) {
 /// The sockets do not listen, so those nodes can still restart meanwhile.
 pub fn shield_others() -> Vec<TcpSocket> {
     let folders = fs::read_dir(scratch::root()).into_iter().flatten().flatten();
-    let texts = folders.flat_map(|it| fs::read_to_string(it.path().join("data/dev.json")));
+    let texts = folders.flat_map(|folder| fs::read_to_string(folder.path().join("data/dev.json")));
     let text: String = texts.collect();
     let bind = |piece: &str| {
         let socket = TcpSocket::new_v4().ok()?;
@@ -53,9 +50,6 @@ fn split_port(piece: &str) -> (&str, &str) {
 
 /// Replaces each port in `dev.json` and the nodes' configurations with a reserved one, for a
 /// cluster that was created elsewhere. Returns the reservation.
-///
-/// # Panics
-/// When a file can't be read or written, or no port is free.
 pub fn renew(data: &Path) -> TcpListener {
     let mut renewed = BTreeMap::new();
     let (reserved, free) = reserve();

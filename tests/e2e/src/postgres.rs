@@ -18,9 +18,6 @@ pub struct Postgres {
 
 impl Postgres {
     /// Makes a database cluster in `home/data` if there is none, and starts a server on it.
-    ///
-    /// # Panics
-    /// When PostgreSQL is not installed or does not start.
     #[track_caller]
     pub fn start(home: &Path, log: &Path) -> Postgres {
         let programs = programs();
@@ -56,18 +53,12 @@ impl Postgres {
     }
 
     /// Runs SQL and returns what it printed, unaligned.
-    ///
-    /// # Panics
-    /// When it fails.
     #[track_caller]
     pub fn query(&self, sql: &str) -> String {
         self.try_query(sql).unwrap_or_else(|| panic!("{sql}: {}", self.process.log()))
     }
 
     /// Starts pgbench in the background with these options.
-    ///
-    /// # Panics
-    /// When it is not there.
     #[track_caller]
     pub fn pgbench(&self, log: &Path, options: &[&str]) -> Running {
         let host = self.home.display().to_string();
@@ -77,9 +68,6 @@ impl Postgres {
     }
 
     /// Shuts the server down cleanly.
-    ///
-    /// # Panics
-    /// When it does not stop.
     #[track_caller]
     pub fn stop(mut self) {
         self.process.signal(nix::sys::signal::Signal::SIGINT);
@@ -88,9 +76,6 @@ impl Postgres {
 
     /// Kills every process of the server at once, as a power cut would, and removes its lock file,
     /// as after a restart of the machine.
-    ///
-    /// # Panics
-    /// When a process does not go.
     pub fn crash(self) {
         let home = self.home.clone();
         self.kill();
@@ -98,9 +83,6 @@ impl Postgres {
     }
 
     /// Kills every process of the server at once.
-    ///
-    /// # Panics
-    /// When a process does not go.
     pub fn kill(mut self) {
         let main = self.process.pid();
         let children = output("pgrep", &["-P", &main.to_string()]).stdout;
@@ -114,9 +96,6 @@ impl Postgres {
 }
 
 /// Removes a lock file left by another host or an earlier boot; its process ids mean nothing here.
-///
-/// # Panics
-/// When it can't be removed.
 #[track_caller]
 pub fn forget_server(home: &Path) {
     fs::remove_file(home.join("data/postmaster.pid")).expect("the pid file can be removed");

@@ -32,9 +32,6 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
 }
 
 /// Runs a command and returns its output, even if it fails.
-///
-/// # Panics
-/// When the command cannot be spawned.
 #[track_caller]
 pub fn output(program: &str, arguments: &[&str]) -> Output {
     let output = Command::new("timeout")
@@ -56,9 +53,6 @@ pub struct Running {
 impl Running {
     /// Starts a command; its standard error goes to the log file, and so does its standard output
     /// unless it is to be read from [`Running::child`].
-    ///
-    /// # Panics
-    /// When the program is not there or the log cannot be made.
     #[track_caller]
     pub fn start(log: &Path, command: &[&str], piped: bool) -> Running {
         let errors = File::options().create(true).append(true).open(log);
@@ -79,7 +73,6 @@ impl Running {
         Running { child, name: command.join(" "), log: log.to_path_buf() }
     }
 
-    /// Its process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -89,7 +82,6 @@ impl Running {
         &mut self.child
     }
 
-    /// Whether it still runs.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
@@ -100,9 +92,6 @@ impl Running {
     }
 
     /// Waits for its end and returns the exit code, or 128 plus the signal.
-    ///
-    /// # Panics
-    /// When it does not end in time.
     #[track_caller]
     pub fn wait(&mut self, seconds: u64) -> i32 {
         use std::os::unix::process::ExitStatusExt;
@@ -111,10 +100,6 @@ impl Running {
         status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
     }
 
-    /// Sends a signal.
-    ///
-    /// # Panics
-    /// When the process is gone.
     pub fn signal(&self, signal: Signal) {
         send(self.pid(), signal);
     }
@@ -131,9 +116,6 @@ impl Drop for Running {
 }
 
 /// Sends a signal to a process that must be there.
-///
-/// # Panics
-/// When it is not.
 #[track_caller]
 pub fn send(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid as i32), signal).unwrap_or_else(|e| panic!("{signal} to {pid}: {e}"));
@@ -143,7 +125,7 @@ pub fn send(pid: u32, signal: Signal) {
 ///
 /// Its first thread may be dead while others still hold its files and locks: then it still runs.
 pub fn is_alive(pid: u32) -> bool {
-    let state = state(pid);
+    let state = letter(Path::new(&format!("/proc/{pid}/stat")));
     let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     match state {
         None => false,
@@ -160,20 +142,13 @@ pub fn is_stopped(pid: u32) -> bool {
     states.all(|state| state == Some('T'))
 }
 
-/// A process's state letter in /proc.
-fn state(pid: u32) -> Option<char> {
-    letter(Path::new(&format!("/proc/{pid}/stat")))
-}
-
+/// The state letter in a `stat` file of /proc.
 fn letter(stat: &Path) -> Option<char> {
     let stat = fs::read_to_string(stat).unwrap_or_default();
     stat.rsplit(") ").next().and_then(|rest| rest.chars().next())
 }
 
 /// Sends SIGKILL and waits until the process has exited and closed its files.
-///
-/// # Panics
-/// On timeout.
 #[track_caller]
 pub fn kill_and_wait(pid: u32) {
     // It may be gone already.
@@ -181,7 +156,6 @@ pub fn kill_and_wait(pid: u32) {
     wait::until_true(&format!("the end of process {pid}"), 20, || !is_alive(pid));
 }
 
-/// Resident memory of a process, in bytes.
 pub fn resident_bytes(pid: u32) -> u64 {
     status_bytes(pid, "VmRSS:")
 }
@@ -200,10 +174,7 @@ fn status_bytes(pid: u32, key: &str) -> u64 {
 
 /// The argument after `word` on a process's command line.
 pub fn word_after(pid: u32, word: &str) -> Option<String> {
-    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let line = String::from_utf8_lossy(&line).into_owned();
-    let mut words = line.split('\0').skip_while(|it| *it != word);
-    words.nth(1).map(str::to_owned)
+    command_line(pid).split('\0').skip_while(|other| *other != word).nth(1).map(str::to_owned)
 }
 
 /// All other processes with a path under `folder` on their command line.
@@ -212,10 +183,11 @@ pub fn with_argument_below(folder: &Path) -> Vec<u32> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.flatten().filter_map(|e| e.file_name().to_string_lossy().parse().ok());
     pids.filter(|pid: &u32| *pid != std::process::id())
-        .filter(|pid| {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let line = String::from_utf8_lossy(&line).into_owned();
-            line.split('\0').any(|word| word.contains(&folder))
-        })
+        .filter(|pid| command_line(*pid).contains(&folder))
         .collect()
+}
+
+/// The arguments with a NUL after each; empty if the process is gone.
+fn command_line(pid: u32) -> String {
+    String::from_utf8_lossy_owned(fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
 }

@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
 use crate::process::Running;
 use crate::scratch::Scratch;
+use crate::verify::unix_ms;
 use crate::{http, ports, wait};
 
 /// A Prometheus that scrapes and evaluates its rules once a second.
@@ -21,9 +21,6 @@ pub struct Prometheus {
 
 impl Prometheus {
     /// Starts it with these `scrape_configs` and rule files, and waits until it answers.
-    ///
-    /// # Panics
-    /// When it does not.
     #[track_caller]
     pub fn start(scratch: &Scratch, jobs: &[Value], rule_files: &[String]) -> Prometheus {
         let global = json!({"scrape_interval": "1s", "evaluation_interval": "1s"});
@@ -39,12 +36,12 @@ impl Prometheus {
             &format!("--web.listen-address={address}"),
         ];
         let process = Running::start(&scratch.path().join("prometheus.log"), &command, false);
-        let mut it = Prometheus { process, address, started: now(), _ports };
+        let mut server = Prometheus { process, address, started: now(), _ports };
         wait::until_true("Prometheus", 60, || {
-            assert!(it.process.is_running(), "Prometheus ended: {}", it.process.log());
-            matches!(http::get(&format!("http://{}/-/ready", it.address)), Ok((200, _)))
+            assert!(server.process.is_running(), "Prometheus ended: {}", server.process.log());
+            matches!(http::get(&format!("http://{}/-/ready", server.address)), Ok((200, _)))
         });
-        it
+        server
     }
 
     /// The `data` of the answer at `/api/v1/PATH`.
@@ -53,7 +50,8 @@ impl Prometheus {
     /// When the request is refused, as a query with wrong syntax is.
     #[track_caller]
     pub fn ask(&self, path: &str, parameters: &[(&str, &str)]) -> Value {
-        let escaped = |text: &str| String::from_iter(text.bytes().map(|it| format!("%{it:02x}")));
+        let escaped =
+            |text: &str| String::from_iter(text.bytes().map(|byte| format!("%{byte:02x}")));
         let pairs = parameters.iter().map(|(key, value)| format!("{key}={}", escaped(value)));
         let query = Vec::from_iter(pairs).join("&");
         let answer = http::get(&format!("http://{}/api/v1/{path}?{query}", self.address));
@@ -67,27 +65,27 @@ impl Prometheus {
     pub fn now(&self, query: &str) -> Vec<(Value, f64)> {
         let data = self.ask("query", &[("query", query)]);
         let series = data["result"].as_array().into_iter().flatten();
-        series.filter_map(|it| Some((it["metric"].clone(), number(&it["value"])?))).collect()
+        series.filter_map(|one| Some((one["metric"].clone(), number(&one["value"])?))).collect()
     }
 
     /// The labels of each series for which a query has had a value since the start.
     #[track_caller]
     pub fn ever(&self, query: &str) -> Vec<Value> {
-        let [start, end] = [self.started, now()].map(|it| it.to_string());
+        let [start, end] = [self.started, now()].map(|time| time.to_string());
         let parameters = [("query", query), ("start", &start), ("end", &end), ("step", "0.5")];
         let data = self.ask("query_range", &parameters);
-        let has_value = |it: &&Value| {
-            it["values"].as_array().into_iter().flatten().any(|sample| number(sample).is_some())
+        let has_value = |one: &&Value| {
+            one["values"].as_array().into_iter().flatten().any(|sample| number(sample).is_some())
         };
         let series = data["result"].as_array().into_iter().flatten();
-        series.filter(has_value).map(|it| it["metric"].clone()).collect()
+        series.filter(has_value).map(|one| one["metric"].clone()).collect()
     }
 }
 
 fn number(sample: &Value) -> Option<f64> {
-    sample[1].as_str()?.parse().ok().filter(|it: &f64| it.is_finite())
+    sample[1].as_str()?.parse().ok().filter(|number: &f64| number.is_finite())
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_secs()
+    unix_ms() / 1000
 }

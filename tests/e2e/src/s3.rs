@@ -56,7 +56,6 @@ impl S3 {
         format!("nsenter --net=/proc/{}/ns/net", self.network.pid())
     }
 
-    /// Kills the server.
     pub fn kill(&mut self) {
         self.server = None;
     }

@@ -28,18 +28,12 @@ pub struct Scratch {
 
 impl Scratch {
     /// Creates a folder named after the test and this process.
-    ///
-    /// # Panics
-    /// When the file system refuses.
     pub fn new(test: &str) -> Scratch {
         CLEAN_UP.call_once(clean_up);
         Scratch::below(&root(), test)
     }
 
     /// Creates a folder that other users can enter; they may have no access to `target`.
-    ///
-    /// # Panics
-    /// When the file system refuses.
     pub fn public(test: &str) -> Scratch {
         CLEAN_UP.call_once(clean_up);
         Scratch::below(&public_root(), test)
@@ -51,7 +45,6 @@ impl Scratch {
         Scratch { path }
     }
 
-    /// The folder.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -87,9 +80,6 @@ pub fn root() -> PathBuf {
 
 /// Waits for the lock of this name, which all test processes share, and holds it until the file is
 /// dropped.
-///
-/// # Panics
-/// When the file system refuses.
 pub fn lock(name: &str) -> File {
     let path = root().join(format!("{name}.lock"));
     let file = fs::create_dir_all(root()).and_then(|()| File::create(&path));
@@ -115,9 +105,6 @@ pub fn binaries() -> PathBuf {
 }
 
 /// A program of this project.
-///
-/// # Panics
-/// When it has not been built.
 pub fn program(name: &str) -> PathBuf {
     let path = binaries().join(name);
     assert!(path.exists(), "{} is missing: cargo build --workspace --bins", path.display());

@@ -3,14 +3,10 @@
 use std::fs::{self, File};
 use std::io::Write;
 
-/// The bit of `CAP_SYS_RESOURCE` in a mask of capabilities.
 const CAP_SYS_RESOURCE: u64 = 1 << 24;
 
 /// Whether this process may grow a mounted ext4. If not, the calling test is reported as skipped
 /// and must return at once.
-///
-/// # Panics
-/// When the capabilities can't be read, or the report can't be written.
 pub fn may_grow_ext4() -> bool {
     let status = fs::read_to_string("/proc/self/status").expect("a process has a status");
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));

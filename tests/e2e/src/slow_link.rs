@@ -10,9 +10,6 @@ const TICK: Duration = Duration::from_millis(50);
 
 /// Listens on a local port and forwards to `server` at `bytes_a_second` per connection. Replies
 /// return at full speed. Runs until this process exits.
-///
-/// # Panics
-/// When no port can be bound.
 pub fn to(server: &str, bytes_a_second: usize) -> u16 {
     relay(server, bytes_a_second, |client, server| (client, server))
 }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::machine::Machine;
 use crate::process::{self, Running};
 use crate::scratch::{self, Scratch};
 use crate::wait;
@@ -15,7 +14,6 @@ use crate::wait;
 /// Seconds that reading everything back may take.
 const READ_BACK: u64 = 180;
 
-/// A running load.
 pub struct Verify {
     process: Running,
     lines: Receiver<Value>,
@@ -25,7 +23,6 @@ pub struct Verify {
     pub lost: Vec<u64>,
 }
 
-/// A load's final report.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// Everything, as the tool printed it.
@@ -34,9 +31,6 @@ pub struct Report {
 
 impl Verify {
     /// Starts a load on these addresses; `options` as in the tool's help.
-    ///
-    /// # Panics
-    /// When the tool is not built.
     pub fn start(scratch: &Scratch, uris: &[&str], options: &[&str]) -> Verify {
         let program = scratch::program("ballast-verify");
         let program = program.display().to_string();
@@ -92,9 +86,6 @@ impl Verify {
     }
 
     /// Waits until this many more writes were acknowledged than now.
-    ///
-    /// # Panics
-    /// When they do not come in time, or the tool gives up.
     #[track_caller]
     pub fn progress(&mut self, more: u64, seconds: u64) {
         // Drain older lines first, so that the count starts from now.
@@ -108,9 +99,6 @@ impl Verify {
     }
 
     /// Waits for a progress line that satisfies this.
-    ///
-    /// # Panics
-    /// As [`Verify::progress`].
     #[track_caller]
     pub fn until(&mut self, what: &str, seconds: u64, fine: impl Fn(&Value) -> bool) {
         let start = Instant::now();
@@ -128,9 +116,6 @@ impl Verify {
     }
 
     /// Suspends the tool until [`Verify::go_on`]: it sends no requests and reads no replies.
-    ///
-    /// # Panics
-    /// When it has exited, or does not stop.
     #[track_caller]
     pub fn hold(&self) {
         self.process.signal(Signal::SIGSTOP);
@@ -138,19 +123,12 @@ impl Verify {
         wait::until_true("the load stands still", 20, || process::is_stopped(pid));
     }
 
-    /// Resumes the tool.
-    ///
-    /// # Panics
-    /// When it has exited.
     #[track_caller]
     pub fn go_on(&self) {
         self.process.signal(Signal::SIGCONT);
     }
 
     /// Ends the load, lets the tool read everything back, and returns its report.
-    ///
-    /// # Panics
-    /// When there is none.
     #[track_caller]
     pub fn finish(mut self) -> Report {
         drop(self.process.child().stdin.take());
@@ -178,10 +156,6 @@ impl Report {
         assert!(self.number("writes") > 0, "the load wrote nothing: {:#}", self.json);
     }
 
-    /// A number of the report.
-    ///
-    /// # Panics
-    /// When there is no such number.
     #[track_caller]
     pub fn number(&self, name: &str) -> u64 {
         self.json[name].as_u64().unwrap_or_else(|| panic!("no {name} in {}", self.json))
@@ -192,22 +166,8 @@ impl Report {
         self.stalls_between(from, to).map(|(_, ms)| ms).max().unwrap_or(0)
     }
 
-    /// Like `longest_stall_between`, but subtracts the machine's own pauses from each stall.
-    pub fn longest_stall_on(&self, machine: &Machine, from: u64, to: u64) -> u64 {
-        let theirs = |(begin, ms): (u64, u64)| {
-            let paused = machine.paused_between(begin, begin + ms);
-            if paused > 0 {
-                println!(
-                    "a stall of {ms} ms, of which the machine itself stood still for {paused}"
-                );
-            }
-            ms.saturating_sub(paused)
-        };
-        self.stalls_between(from, to).map(theirs).max().unwrap_or(0)
-    }
-
     /// Beginnings and lengths of the stalls that touch an interval.
-    fn stalls_between(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn stalls_between(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
         let stalls = self.json["stalls"].as_array().cloned().unwrap_or_default();
         let stalls = stalls.into_iter().map(|stall| {
             let number = |name: &str| stall[name].as_u64().unwrap_or(0);

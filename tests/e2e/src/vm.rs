@@ -38,7 +38,6 @@ const CONSOLE_LINES: usize = 120;
 
 static GUEST: Mutex<Option<Guest>> = Mutex::new(None);
 
-/// The machine.
 #[derive(Debug)]
 pub struct Guest {
     qemu: Running,
@@ -62,9 +61,6 @@ impl Deref for Held {
 
 impl Held {
     /// Powers the guest off as an init system does last, without a sync. The next test boots anew.
-    ///
-    /// # Panics
-    /// When it still runs after `seconds`.
     #[track_caller]
     pub fn power_off(mut self, seconds: u64) {
         let mut shell = TcpStream::connect(("127.0.0.1", self.shell)).expect("QEMU listens");
@@ -92,9 +88,6 @@ impl Drop for Held {
 
 impl Guest {
     /// Waits for its turn, and boots the machine if there is none.
-    ///
-    /// # Panics
-    /// When it does not come up.
     #[track_caller]
     pub fn take() -> Held {
         let mut slot = GUEST.lock().unwrap_or_else(PoisonError::into_inner);
@@ -105,9 +98,6 @@ impl Guest {
     }
 
     /// Runs a script in the guest under `set -e`, and returns its output.
-    ///
-    /// # Panics
-    /// When it fails; the message holds its output.
     #[track_caller]
     pub fn run(&self, script: &str) -> String {
         let (code, output) = self.output(script);
@@ -123,9 +113,6 @@ impl Guest {
     }
 
     /// Runs a script in it to its end, and returns its exit code and what it printed.
-    ///
-    /// # Panics
-    /// When it is silent for too long.
     #[track_caller]
     pub fn output(&self, script: &str) -> (i32, String) {
         let mut shell = TcpStream::connect(("127.0.0.1", self.shell)).expect("QEMU listens");

@@ -27,16 +27,13 @@ pub fn within<T>(seconds: u64, poll: impl FnMut() -> Option<T>) -> Option<T> {
 }
 
 /// Like [`until_true`] without the back-off, for a `poll` that also records peaks or times.
-///
-/// # Panics
-/// As [`until`].
 #[track_caller]
 pub fn sample_until(what: &str, seconds: u64, mut poll: impl FnMut() -> bool) {
     let ended = repeat(seconds, |_| SAMPLE_PAUSE, || poll().then_some(()));
     assert!(ended.is_some(), "{what} did not come in {seconds} s");
 }
 
-fn repeat<T>(
+pub(crate) fn repeat<T>(
     seconds: u64,
     pause: fn(Duration) -> Duration,
     mut poll: impl FnMut() -> Option<T>,
@@ -54,9 +51,6 @@ fn repeat<T>(
 }
 
 /// Like [`until`], for a boolean condition.
-///
-/// # Panics
-/// As [`until`].
 #[track_caller]
 pub fn until_true(what: &str, seconds: u64, mut poll: impl FnMut() -> bool) {
     until(what, seconds, || poll().then_some(()));

@@ -52,12 +52,9 @@ pub struct Selection {
     pub at_once: usize,
 }
 
-/// A test that ran.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// Its whole name.
     pub name: String,
-    /// Whether it passed.
     pub has_passed: bool,
 }
 
@@ -78,13 +75,11 @@ pub fn start(scratch: &Scratch, suite: &str) -> Cluster {
 }
 
 /// Runs the tests, and returns those that did not skip themselves.
-///
-/// # Panics
-/// When the suite leaves no report.
 pub fn run(cluster: &Cluster, selection: &Selection) -> Vec<Outcome> {
     let Selection { name, suite, focus, class, .. } = selection;
     let driver = read(&format!("tests/e2e/kubernetes/{suite}/driver.yaml"));
-    let lines = driver.lines().filter(|it| selection.has_topology || !it.contains("TopologyKeys:"));
+    let lines =
+        driver.lines().filter(|line| selection.has_topology || !line.contains("TopologyKeys:"));
     let with_class = |line: &str| match line.starts_with("StorageClass:") {
         true => format!("{}\n", line.replace("ballast", class)),
         false => format!("{line}\n"),
@@ -132,7 +127,10 @@ fn outcomes(report: &Value) -> Vec<Outcome> {
 /// Parts of the names of the tests that must fail.
 pub fn known_failures() -> Vec<String> {
     let text = read(&format!("{FOLDER}/known-failures.txt"));
-    text.lines().filter(|it| !it.is_empty() && !it.starts_with('#')).map(str::to_owned).collect()
+    text.lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// What is wrong with a run, a line each. Tests skip themselves for many reasons, so the number

@@ -49,7 +49,9 @@ impl Control {
         self.run("etcd", &[&format!("--data-dir={}", self.file("etcd")), "--unsafe-no-fsync"]);
         self.run_api(&key);
         until_true("an API server that is ready", 180, || {
-            self.kubectl(&["get", "--raw", "/readyz"]).output().is_ok_and(|it| it.status.success())
+            self.kubectl(&["get", "--raw", "/readyz"])
+                .output()
+                .is_ok_and(|output| output.status.success())
         });
         self.run_of_user(
             "kube-controller-manager",
@@ -62,7 +64,6 @@ impl Control {
         self.run_of_user("kube-scheduler", &[]);
     }
 
-    /// Its network namespace.
     pub(super) fn network(&self) -> String {
         format!("{}-control", self.place.prefix)
     }

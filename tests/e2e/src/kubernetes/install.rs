@@ -11,7 +11,6 @@ use crate::guide::{Section, Shell};
 use crate::process::{output, run};
 use crate::scratch;
 
-/// Ballast's namespace.
 pub const SYSTEM: &str = "ballast-system";
 
 /// Storage and driver on each node, and two controllers.
@@ -59,9 +58,6 @@ impl Steps {
 
 impl Cluster {
     /// The first installation, on empty disks.
-    ///
-    /// # Panics
-    /// When a pod does not get ready.
     pub fn install(&self) {
         self.copy_deploy();
         self.label_nodes();
@@ -139,9 +135,6 @@ impl Cluster {
     }
 
     /// Updates to another tag with kustomize, and waits for the rollout.
-    ///
-    /// # Panics
-    /// When a storage pod keeps the old image.
     pub fn update_manifests(&self) {
         let file = "deploy/kubernetes/kustomization.yaml";
         let old = concat!("newTag: ", env!("CARGO_PKG_VERSION"));
@@ -267,9 +260,6 @@ impl Cluster {
 }
 
 /// A program of `deploy/check`, built by Go; each has a go.sum of its own.
-///
-/// # Panics
-/// When it can't be built.
 pub fn build_check(package: &str, name: &str) -> String {
     let program = scratch::root().join(name).display().to_string();
     fs::create_dir_all(scratch::root()).expect("a folder can be made");

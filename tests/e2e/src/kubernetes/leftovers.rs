@@ -15,8 +15,7 @@ pub(super) fn own_prefix() -> String {
 
 /// Cleans up after clusters whose owning process was killed.
 pub(super) fn clear_dead() {
-    let names = fs::read_dir("/run/netns").into_iter().flatten().flatten();
-    for name in names.map(|it| it.file_name().to_string_lossy().into_owned()) {
+    for name in networks() {
         let prefix = name.split('-').next().expect("there is a first part");
         let owner = prefix.strip_prefix(PREFIX).and_then(|pid| pid.parse().ok());
         if owner.is_some_and(|pid| !process::is_alive(pid)) {
@@ -27,8 +26,7 @@ pub(super) fn clear_dead() {
 
 /// Removes the namespaces and control groups of a cluster whose processes have exited.
 pub(super) fn clear(prefix: &str) {
-    let names = fs::read_dir("/run/netns").into_iter().flatten().flatten();
-    for name in names.map(|it| it.file_name().to_string_lossy().into_owned()) {
+    for name in networks() {
         if name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('-')) {
             output("ip", &["netns", "delete", &name]);
         }
@@ -38,6 +36,11 @@ pub(super) fn clear(prefix: &str) {
         let group = group.display().to_string();
         output("find", &[&group, "-depth", "-type", "d", "-exec", "rmdir", "{}", ";"]);
     }
+}
+
+fn networks() -> impl Iterator<Item = String> {
+    let entries = fs::read_dir("/run/netns").into_iter().flatten().flatten();
+    entries.map(|entry| entry.file_name().to_string_lossy().into_owned())
 }
 
 fn trees() -> impl Iterator<Item = PathBuf> {

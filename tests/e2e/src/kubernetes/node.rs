@@ -61,17 +61,11 @@ impl Node {
     }
 
     /// Kills every process on it at once.
-    ///
-    /// # Panics
-    /// When it has none.
     pub fn power_off(&self) {
         power_off(&[self]);
     }
 
     /// Starts it after [`Node::power_off`].
-    ///
-    /// # Panics
-    /// When containerd does not come up.
     pub fn power_on(&self) {
         let script = repository().join("tests/e2e/kubernetes/node.sh").display().to_string();
         let (network, folder) =
@@ -102,9 +96,6 @@ impl Node {
     }
 
     /// Starts the kubelet. Pods keep running while it is down.
-    ///
-    /// # Panics
-    /// When the node is not running.
     pub fn start_kubelet(&self) {
         let log = self.log("kubelet");
         let kubelet = self.place.made.join("bin/kubelet").display().to_string();
@@ -122,9 +113,6 @@ impl Node {
     }
 
     /// Kills the kubelet, and nothing else.
-    ///
-    /// # Panics
-    /// When the node does not run.
     pub fn stop_kubelet(&self) {
         self.kill("kubelet");
         let mut running = self.running();
@@ -133,9 +121,6 @@ impl Node {
     }
 
     /// Runs a command on the node itself, to its end.
-    ///
-    /// # Panics
-    /// When the node does not run.
     pub fn output(&self, command: &[&str]) -> Output {
         let first = self.running().as_ref().expect("the node runs").first;
         let command = enter(first, command);
@@ -144,9 +129,6 @@ impl Node {
 
     /// Kills a program on this node, inside or outside a pod. Other nodes' processes are not
     /// visible from there.
-    ///
-    /// # Panics
-    /// When the program is not running.
     pub fn kill(&self, program: &str) {
         let killed = self.output(&["sh", "-c", &format!("kill -9 $(pidof {program})")]);
         assert!(killed.status.success(), "{program} on {}: {killed:?}", self.name);
@@ -199,7 +181,7 @@ impl Node {
         run("nsenter", &[&inside, "sysctl", "-qw", "net.ipv4.ip_forward=1"]);
         // Route pod traffic to other nodes' pods, and to the API, through the nodes.
         ip(&control_network, format!("route replace {} via {}", pods(self.number), self.address()));
-        for number in all_nodes().map(|it| it.0).filter(|&number| number != self.number) {
+        for number in all_nodes().map(|node| node.0).filter(|&number| number != self.number) {
             ip(&own, format!("route replace {} via {}", pods(number), address_of(number)));
         }
     }
@@ -226,9 +208,6 @@ impl Node {
     }
 
     /// Creates an empty disk with this name in `/dev/disk/by-id`, and returns its device.
-    ///
-    /// # Panics
-    /// When the machine has no loop device to spare.
     pub fn add_disk(&self, file: &str, name: &str, bytes: u64) -> String {
         let file = self.file(file);
         let disk = fs::File::create(&file).expect("a file can be made");
