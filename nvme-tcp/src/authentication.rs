@@ -5,9 +5,8 @@
 use thiserror::Error;
 
 use crate::connect::Connect;
-use crate::controller::Answer;
 use crate::limits::NVME_AUTHENTICATION_BYTES_MAX;
-use crate::status::Status;
+use crate::status::{Answer, Status};
 use crate::wire::{Command, fabrics, sgl, u16_at, u32_at};
 
 /// The bit of Connect's result that asks the host to authenticate (ATR).
@@ -100,7 +99,6 @@ pub enum Progress {
     Failed(AuthenticationError),
 }
 
-/// Why a queue is not authenticated.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum AuthenticationError {
     #[error("the host has no secret: connect with the line that `ballastctl volume attach` prints")]

@@ -34,7 +34,6 @@ pub struct Connect {
     pub keep_alive: Duration,
 }
 
-/// Why a Connect is refused.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum ConnectError {
     /// The name is none of Ballast's.

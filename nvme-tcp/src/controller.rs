@@ -8,11 +8,11 @@ use std::time::Duration;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 
 use crate::discovery::{self, Entry};
+use crate::identify::{self, ANA_EVENTS, EVENT_REQUESTS_MAX, Identity, NAMESPACE_EVENTS};
 use crate::limits::NVME_QUEUE_ENTRIES_MAX;
-use crate::names::Subsystem;
-use crate::status::Status;
+use crate::log_page::{self, AnaState};
+use crate::status::{Answer, Status};
 use crate::wire::{ALL_NAMESPACES, Command, NAMESPACE, admin, fabrics, sgl};
-use crate::{identify, log_page};
 
 /// Offsets of the registers.
 pub(crate) mod register {
@@ -43,47 +43,9 @@ const READY: u64 = 1;
 const FATAL: u64 = 2;
 const SHUT_DOWN: u64 = 8;
 
-/// The bits that allow each event, and the results that announce it.
-pub(crate) const NAMESPACE_EVENTS: u32 = 1 << 8;
-pub(crate) const ANA_EVENTS: u32 = 1 << 11;
+/// The results that announce each event.
 pub(crate) const NAMESPACE_CHANGED: u64 = 0x04_0002;
 pub(crate) const ANA_CHANGED: u64 = 0x0c_0302;
-
-/// Event requests that a host may have waiting.
-pub(crate) const EVENT_REQUESTS_MAX: usize = 4;
-
-/// What a controller says about itself.
-#[derive(Clone, Copy, Debug)]
-pub struct Identity {
-    /// `None` for the discovery subsystem.
-    pub subsystem: Option<Subsystem>,
-    /// Its id, which is unique in the subsystem.
-    pub controller: u16,
-    /// Whether the namespace is write-protected.
-    pub read_only: bool,
-}
-
-/// How a host may use a path (asymmetric namespace access).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AnaState {
-    /// In preference to others.
-    Optimized = 1,
-    /// If there is no better one.
-    NonOptimized = 2,
-    /// Not at all.
-    Inaccessible = 3,
-}
-
-/// The completion of an admin command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// Success, with this result.
-    Done(u64),
-    /// Success, with these bytes.
-    Data(Vec<u8>),
-    /// Failure.
-    Failed(Status),
-}
 
 /// What the caller must do for an admin command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,7 +146,6 @@ impl Controller {
         self.due_events |= NAMESPACE_EVENTS;
     }
 
-    /// Whether [`Self::next_event`] has one.
     pub fn has_event(&self) -> bool {
         let is_due = self.due_events & self.allowed_events != 0;
         is_due && !self.has_ended && !self.event_requests.is_empty()
@@ -201,7 +162,6 @@ impl Controller {
         Some((id, Answer::Done(result)))
     }
 
-    /// Takes an admin command.
     pub fn command(&mut self, command: &Command) -> Step {
         let step = match (command.fabrics_type(), command.opcode()) {
             (Some(fabrics::PROPERTY_GET), _) => self.property(command).map(done),

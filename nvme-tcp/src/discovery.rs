@@ -13,7 +13,6 @@ const ENTRY_BYTES: usize = 1024;
 /// One path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// What it leads to.
     pub subsystem: Subsystem,
     /// The node's number.
     pub port: u16,

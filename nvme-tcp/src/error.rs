@@ -35,10 +35,7 @@ pub enum SessionError {
     DataOutOfRange,
     /// More data than any command has.
     #[error("a PDU has {bytes} bytes of data; the limit is {TRANSFER_BYTES_MAX}")]
-    TooMuchData {
-        /// How much.
-        bytes: usize,
-    },
+    TooMuchData { bytes: usize },
     /// The other side sent a termination request.
     #[error("the other side has ended the connection with fatal status {0}")]
     Terminated(u16),

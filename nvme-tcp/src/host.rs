@@ -10,18 +10,18 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::authentication::{self, Challenge, HASH_BYTES, header, message};
 use crate::connect::{self, ANY_CONTROLLER, Connect, NO_FLOW_CONTROL};
-use crate::controller::{
-    ANA_CHANGED, ANA_EVENTS, AnaState, ENABLE, NAMESPACE_EVENTS, feature, register,
-};
+use crate::controller::{ANA_CHANGED, ENABLE, feature, register};
 use crate::error::SessionError;
+use crate::identify::{self, ANA_EVENTS, NAMESPACE_EVENTS};
 use crate::io_command::{DEALLOCATE, RANGE_BYTES};
 use crate::limits::NVME_QUEUE_ENTRIES_MAX;
+use crate::log_page::{self, AnaState};
+use crate::reply;
 use crate::status::Status;
 use crate::wire::{
     COMMAND_BYTES, COMMON_BYTES, Command, Digests, Framing, IC_BYTES, Layout, NAMESPACE,
     SHORT_HEADER_BYTES, admin, fabrics, flag, io, pdu, set, sgl, u16_at, u32_at, u64_at,
 };
-use crate::{identify, log_page, reply};
 
 /// A command, and the data that goes with it.
 #[derive(Clone, Debug)]
@@ -145,7 +145,6 @@ impl Request {
         Self::new(opcode, NAMESPACE, &[start as u32, (start >> 32) as u32, count - 1], length)
     }
 
-    /// Reads `count` blocks.
     pub fn read(start: u64, count: u32) -> Self {
         Self::on_blocks(io::READ, start, count, count as usize * BLOCK_SIZE)
     }
@@ -155,7 +154,6 @@ impl Request {
         Self::on_blocks(io::WRITE, start, (data.len() / BLOCK_SIZE) as u32, 0).with_data(data)
     }
 
-    /// Zeroes `count` blocks.
     pub fn write_zeroes(start: u64, count: u32) -> Self {
         Self::on_blocks(io::WRITE_ZEROES, start, count, 0)
     }
@@ -182,7 +180,6 @@ impl Request {
 pub struct Completion {
     /// What [`HostQueue::submit`] returned for it.
     pub id: u16,
-    /// Whether it succeeded.
     pub status: Status,
     /// Its result. That of Connect is the controller's id.
     pub result: u64,

@@ -6,9 +6,8 @@ use ballast_block::VolumeId;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 
-use crate::controller::{ANA_EVENTS, EVENT_REQUESTS_MAX, Identity, NAMESPACE_EVENTS};
 use crate::limits::{NVME_QUEUE_ENTRIES_MAX, NVME_TRIM_BLOCKS_MAX};
-use crate::names::{DISCOVERY, MODEL};
+use crate::names::{DISCOVERY, MODEL, Subsystem};
 use crate::wire::{COMMAND_BYTES, NAMESPACE, set, set_text};
 
 /// Which page is asked for.
@@ -33,6 +32,24 @@ pub(crate) const REVISION: &str = env!("CARGO_PKG_VERSION");
 
 /// The blocks that a write changes atomically, less one. The largest write is one log entry.
 const ATOMIC_BLOCKS: [u8; 2] = ((TRANSFER_BYTES_MAX / BLOCK_SIZE - 1) as u16).to_le_bytes();
+
+/// The bits that allow each event.
+pub(crate) const NAMESPACE_EVENTS: u32 = 1 << 8;
+pub(crate) const ANA_EVENTS: u32 = 1 << 11;
+
+/// Event requests that a host may have waiting.
+pub(crate) const EVENT_REQUESTS_MAX: usize = 4;
+
+/// What a controller says about itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Identity {
+    /// `None` for the discovery subsystem.
+    pub subsystem: Option<Subsystem>,
+    /// Its id, which is unique in the subsystem.
+    pub controller: u16,
+    /// Whether the namespace is write-protected.
+    pub read_only: bool,
+}
 
 pub(crate) fn controller(identity: &Identity) -> Vec<u8> {
     let mut page = vec![0; PAGE_BYTES];

@@ -33,7 +33,6 @@ pub(crate) enum Action {
 pub(crate) struct Incoming {
     /// The host's number for it.
     pub(crate) id: u16,
-    /// Bytes of data.
     pub(crate) length: usize,
     pub(crate) purpose: Purpose,
 }

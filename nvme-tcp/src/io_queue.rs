@@ -9,12 +9,14 @@ use ballast_session::{CommandId, InFlight, Input, READ_AHEAD_PAYLOAD_BYTES, Shar
 use bytes::Buf;
 
 use crate::error::SessionError;
+use crate::event::Event;
 use crate::io_command::{self, Action, Purpose};
 use crate::reply::Replier;
-use crate::session::{Event, next_header};
 use crate::status::Status;
 use crate::transfer::{Transfer, Transfers};
-use crate::wire::{COMMAND_HEADER_BYTES, COMMON_BYTES, Command, DIGEST_BYTES, Layout, pdu};
+use crate::wire::{
+    COMMAND_HEADER_BYTES, COMMON_BYTES, Command, DIGEST_BYTES, Layout, next_header, pdu,
+};
 
 /// What is read ahead behind large data: its digest, and the next header with its own. Large data
 /// is usually followed by more, which is to go straight into its buffer.
@@ -134,8 +136,11 @@ impl IoQueue {
         replier: &mut Replier,
         is_open: bool,
     ) -> Result<Stepped, SessionError> {
-        let layout =
-            if self.may_read(replier) { next_header(input, replier.digests())? } else { None };
+        let layout = if self.may_read(replier) {
+            next_header(input.waiting(), replier.digests())?
+        } else {
+            None
+        };
         let Some(Layout { before, data }) = layout else {
             return Ok(Stepped::Stuck(Receiving::Header));
         };

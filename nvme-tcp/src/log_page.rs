@@ -1,8 +1,7 @@
 //! The pages of Get Log Page, except that of discovery. All come from memory.
 
-use crate::controller::{AnaState, Answer};
 use crate::identify::REVISION;
-use crate::status::Status;
+use crate::status::{Answer, Status};
 use crate::wire::{Command, NAMESPACE, admin, io, set, set_text};
 
 /// Identifiers of the pages.
@@ -19,6 +18,17 @@ pub(crate) mod id {
 
 /// Where the ANA page has the state of its first group.
 pub(crate) const ANA_STATE_AT: usize = 32;
+
+/// How a host may use a path (asymmetric namespace access).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AnaState {
+    /// In preference to others.
+    Optimized = 1,
+    /// If there is no better one.
+    NonOptimized = 2,
+    /// Not at all.
+    Inaccessible = 3,
+}
 
 /// The part of `page` that `command` asks for, with zeroes behind the page's end.
 pub(crate) fn part(page: &[u8], command: &Command) -> Answer {

@@ -6,21 +6,21 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use ballast_block::command::ReadPart;
-use ballast_block::{AlignedBuf, ByteRange, IoCommand, IoError, IoReply};
+use ballast_block::{AlignedBuf, IoError, IoReply};
 use ballast_session::{CommandId, Input, ReplyQueue, RequestMemory, Share, Want};
 use bytes::Buf;
 
 use crate::authentication::{self, Challenge, Exchange, Progress, Verdict};
 use crate::connect::{self, Connect, ConnectError, NO_FLOW_CONTROL};
-use crate::controller::Answer;
 use crate::error::SessionError;
+use crate::event::Event;
 use crate::io_queue::IoQueue;
 use crate::limits::NVME_CONNECTION_OWN_BYTES;
 use crate::reply::Replier;
-use crate::status::Status;
+use crate::status::{Answer, Status};
 use crate::wire::{
-    COMMAND_HEADER_BYTES, COMMON_BYTES, Command, Digests, Framing, IC_BYTES, Layout,
-    SHORT_HEADER_BYTES, fabrics, pdu, u16_at, u32_at,
+    COMMON_BYTES, Command, Digests, Framing, IC_BYTES, Layout, fabrics, next_header, pdu, u16_at,
+    u32_at,
 };
 
 /// The input of a queue that has run no I/O: Connect, with the longest header that a PDU can name.
@@ -70,36 +70,6 @@ pub struct SuspendedSession {
     input: Input,
     replier: Replier,
     connect: Command,
-}
-
-/// What the caller is asked to do.
-#[derive(Debug)]
-pub enum Event {
-    /// Answer with [`Session::connected`] or [`Session::challenge`].
-    Connect(Connect),
-    /// What has come of [`Session::challenge`].
-    Authentication(Progress),
-    /// Pass it to the queue's [`crate::Controller`], and its answer to [`Session::answer`].
-    Admin(Command),
-    /// A command's data is arriving: answer with [`Session::payload_buffer`].
-    PayloadBuffer {
-        /// Bytes of it.
-        length: usize,
-    },
-    /// Run it, then [`Session::complete`] it.
-    Command {
-        /// Identifies the command when it is completed.
-        id: CommandId,
-        /// What to do.
-        command: IoCommand,
-    },
-    /// Trim all of the ranges, then [`Session::complete`] the command.
-    Trim {
-        /// Identifies the command when it is completed.
-        id: CommandId,
-        /// What to trim; perhaps nothing.
-        ranges: Vec<ByteRange>,
-    },
 }
 
 impl Default for Session {
@@ -380,7 +350,6 @@ impl Session {
         }
     }
 
-    /// Whether the session has ended.
     pub fn is_over(&self) -> bool {
         match &self.phase {
             Phase::Io(queue) => queue.is_over(),
@@ -391,23 +360,6 @@ impl Session {
     /// The bytes to send. The caller advances the queue as it sends them.
     pub fn replies(&mut self) -> &mut ReplyQueue {
         &mut self.replier.out
-    }
-}
-
-/// The layout of the command or data PDU at the front of `input`, once its header is there. Takes
-/// nothing, so that a termination request can quote the header.
-pub(crate) fn next_header(input: &Input, digests: Digests) -> Result<Option<Layout>, SessionError> {
-    let bytes = input.waiting();
-    if bytes.len() < COMMON_BYTES {
-        return Ok(None);
-    }
-    match bytes[0] {
-        pdu::COMMAND => Layout::of(bytes, COMMAND_HEADER_BYTES, digests),
-        pdu::H2C_DATA => Layout::of(bytes, SHORT_HEADER_BYTES, digests),
-        pdu::H2C_TERM if bytes.len() < SHORT_HEADER_BYTES => Ok(None),
-        pdu::H2C_TERM => Err(SessionError::Terminated(u16_at(bytes, 8))),
-        pdu::IC_REQ => Err(SessionError::Sequence("a second connection request")),
-        _ => Err(SessionError::HeaderField { offset: 0 }),
     }
 }
 
@@ -431,7 +383,7 @@ fn next_command(
     input: &Input,
     digests: Digests,
 ) -> Result<Option<(Command, Layout)>, SessionError> {
-    let Some(layout) = next_header(input, digests)? else { return Ok(None) };
+    let Some(layout) = next_header(input.waiting(), digests)? else { return Ok(None) };
     match input.waiting().split_at(COMMON_BYTES) {
         ([pdu::COMMAND, ..], rest) => {
             Ok(Some((Command(*rest.first_chunk().expect("its length is checked")), layout)))

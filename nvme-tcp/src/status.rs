@@ -12,7 +12,6 @@ use ballast_block::IoError;
 pub struct Status(pub u16);
 
 impl Status {
-    /// Done.
     pub const SUCCESS: Self = Self(0);
     /// Invalid Command Opcode.
     pub const INVALID_OPCODE: Self = Self(0x4001);
@@ -77,4 +76,14 @@ impl fmt::Debug for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "status {:#06x}", self.0)
     }
+}
+
+/// The completion of an admin command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// Success, with this result.
+    Done(u64),
+    /// Success, with these bytes.
+    Data(Vec<u8>),
+    Failed(Status),
 }

@@ -1,6 +1,6 @@
 //! Layouts and numbers of the TCP transport's PDUs and of NVMe commands. All are little-endian.
 //!
-//! Checks that a PDU's header is consistent. Never decides whether the PDU is in sequence.
+//! Checks that a PDU's header is consistent. The session decides which command may come next.
 
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use bytes::BufMut;
@@ -20,7 +20,6 @@ pub(crate) mod pdu {
     pub const R2T: u8 = 0x09;
 }
 
-/// Flags of PDUs.
 pub(crate) mod flag {
     pub const HEADER_DIGEST: u8 = 0x01;
     pub const DATA_DIGEST: u8 = 0x02;
@@ -170,7 +169,6 @@ impl Framing {
 pub(crate) struct Layout {
     /// Bytes before the data: the header, its digest and padding.
     pub(crate) before: usize,
-    /// Bytes of data.
     pub(crate) data: usize,
 }
 
@@ -213,6 +211,22 @@ impl Layout {
             }
             Some(data) => Ok((bytes.len() >= offset).then_some(Self { before: offset, data })),
         }
+    }
+}
+
+/// The layout of the command or data PDU at the front of `bytes`, once its header is there. The
+/// header stays in the input, so that a termination request can quote it.
+pub(crate) fn next_header(bytes: &[u8], digests: Digests) -> Result<Option<Layout>, SessionError> {
+    if bytes.len() < COMMON_BYTES {
+        return Ok(None);
+    }
+    match bytes[0] {
+        pdu::COMMAND => Layout::of(bytes, COMMAND_HEADER_BYTES, digests),
+        pdu::H2C_DATA => Layout::of(bytes, SHORT_HEADER_BYTES, digests),
+        pdu::H2C_TERM if bytes.len() < SHORT_HEADER_BYTES => Ok(None),
+        pdu::H2C_TERM => Err(SessionError::Terminated(u16_at(bytes, 8))),
+        pdu::IC_REQ => Err(SessionError::Sequence("a second connection request")),
+        _ => Err(SessionError::HeaderField { offset: 0 }),
     }
 }
 

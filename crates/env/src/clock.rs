@@ -16,14 +16,12 @@ impl Instant {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// This point plus `duration`.
     pub fn after(self, duration: Duration) -> Instant {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Instant(self.0.saturating_add(nanos))
     }
 }
 
-/// Clocks of the node.
 pub trait Clock {
     /// The monotonic clock.
     fn now(&self) -> Instant;

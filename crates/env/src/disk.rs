@@ -19,7 +19,6 @@ use std::path::Path;
 use ballast_block::AlignedBuf;
 use bytes::Bytes;
 
-/// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
     /// An existing file or device, for reading and writing, locked against a second opener: fails
@@ -37,9 +36,7 @@ pub enum OpenMode {
     },
 }
 
-/// Opens files.
 pub trait Disk {
-    /// An open file.
     type File: File;
 
     /// Opens a file, partition or disk for direct I/O.

@@ -1,6 +1,5 @@
 //! Randomness.
 
-/// Source of random numbers of the node.
 pub trait Entropy {
     /// A uniformly random number.
     fn random_u64(&self) -> u64;

@@ -15,7 +15,6 @@ pub enum Address {
     Tcp(SocketAddr),
     /// TCP, by a host's name and a port. The name is looked up each time it is used.
     Host(String, u16),
-    /// A Unix socket.
     Unix(PathBuf),
 }
 
@@ -58,7 +57,6 @@ pub trait Network {
     ///
     /// [`TCP_SILENCE_SECONDS_MAX`]: crate::limits::TCP_SILENCE_SECONDS_MAX
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
-    /// A listening socket.
     type Listener: Listener<Stream = Self::Stream>;
 
     /// Starts to listen. TCP port 0 picks a free one. A stale Unix socket is replaced.
@@ -80,7 +78,6 @@ pub trait Network {
     ) -> impl Future<Output = io::Result<Self::Stream>> + 'static;
 }
 
-/// A listening socket.
 pub trait Listener: 'static {
     /// The connections it accepts.
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;

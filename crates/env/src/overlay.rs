@@ -26,7 +26,6 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Wraps `inner`.
     pub fn new(inner: Env) -> Self {
         Self { inner }
     }

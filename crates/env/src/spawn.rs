@@ -13,7 +13,6 @@ pub trait Spawn {
 /// would add noticeably to every build.
 pub type AnyFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-/// A running task.
 #[derive(Debug)]
 pub struct Task {
     abort: tokio::task::AbortHandle,
@@ -31,7 +30,6 @@ impl Task {
         self.abort.abort();
     }
 
-    /// Whether the task has ended.
     pub fn is_finished(&self) -> bool {
         self.abort.is_finished()
     }

@@ -13,17 +13,14 @@ impl<T> Default for BlockRuns<T> {
 }
 
 impl<T: Copy + PartialEq> BlockRuns<T> {
-    /// Whether no block has a value.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The number of runs.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// All runs.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Range<u64>, T)> {
         self.0.iter().cloned()
     }

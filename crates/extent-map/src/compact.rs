@@ -112,7 +112,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
-    /// Whether the map has pins.
     pub fn is_pinned(&self) -> bool {
         !self.state.borrow().pins.is_empty()
     }

@@ -67,7 +67,6 @@ impl Change<'_> {
     }
 }
 
-/// The unmerged changes of one range.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delta {
     bytes: Vec<u8>,

@@ -14,12 +14,6 @@ use crate::state::{State, range_of};
 use crate::types::{DiffCursor, DiffPage, DiffRun, FreedSink, MapError, PageIo, PinId};
 use crate::version::{RANGE_BLOCKS, Version};
 
-/// What a pin holds.
-pub(crate) struct Pinned {
-    /// The sequences of its snapshots, ascending, and last its own.
-    sequences: Vec<u64>,
-}
-
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Pins what the map shows at `sequence`. That must be the newest sequence, so that none of
     /// those versions has been dropped yet.
@@ -41,14 +35,14 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let id = state.next_id;
         state.next_id += 1;
         sequences.iter().for_each(|&sequence| state.holds.pin(sequence));
-        state.pins.insert(id, Pinned { sequences });
+        state.pins.insert(id, sequences);
         PinId(id)
     }
 
     /// Releases a pin; [`Self::prune`] frees its space.
     pub fn unpin(&self, pin: PinId) {
         let state = &mut *self.state.borrow_mut();
-        let Some(Pinned { sequences }) = state.pins.remove(&pin.0) else { return };
+        let Some(sequences) = state.pins.remove(&pin.0) else { return };
         for sequence in sequences {
             state.holds.unpin(sequence);
             state.hold_dropped(sequence);
@@ -82,7 +76,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 if since.0 > 0 && since.0 < state.floor {
                     return Ok(Err(MapError::DiffTooOld { since, floor: Sequence(state.floor) }));
                 }
-                let step = match pinned.sequences[..] {
+                let step = match pinned[..] {
                     [only] => state
                         .diff_step(only, since.0, at.block, max_blocks, loaded)?
                         .map(|(next, runs)| (next.into(), runs)),

@@ -21,7 +21,6 @@ pub(crate) const LEAF_RANGES: usize = 256;
 const RANGE_ENTRY: usize = 14;
 const SLOT_ENTRY: usize = 21;
 
-/// One page of a range.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
     pub kind: PageKind,

@@ -47,6 +47,7 @@ mod page;
 mod place;
 mod places;
 mod prune;
+mod recount;
 mod root;
 mod scrub;
 mod shelf;
@@ -99,7 +100,6 @@ impl<I> Drop for ExtentMap<I> {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// An empty map.
     pub fn new(io: Rc<I>, cache: &PageCache) -> Self {
         let state = Rc::new(RefCell::new(State::new(Holds::default())));
         Self { state, io, cache: cache.clone() }

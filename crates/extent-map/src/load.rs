@@ -41,9 +41,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Loads what can be read of a map that had no version newer than `upto`. Without a page of
     /// changes it is stale ([`Self::is_stale`]).
-    ///
-    /// # Errors
-    /// [`MapError::DamagedRoot`].
     pub async fn load_partly(
         root: &[u8],
         io: Rc<I>,

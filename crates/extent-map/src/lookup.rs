@@ -9,6 +9,7 @@ use crate::delta::{Change, ChangeKind};
 use crate::directory::Slot;
 use crate::page::{Page, PageKind};
 use crate::place::Place;
+use crate::shelf::ShelvedPage;
 use crate::state::{State, range_of};
 use crate::types::{BlockVersion, PageAddress, Run, RunContent};
 use crate::version::{RANGE_BLOCKS, TOMBSTONE, Version};
@@ -29,6 +30,13 @@ impl Missing {
     pub fn of(range: u32, slot: &Slot) -> Self {
         let Slot { kind, crc, at, .. } = *slot;
         Self { range, kind, crc, at }
+    }
+}
+
+impl ShelvedPage {
+    /// `None` if the kind is unknown.
+    pub(crate) fn missing(self, range: u32) -> Option<Missing> {
+        Some(Missing { range, kind: PageKind::from_byte(self.kind)?, crc: self.crc, at: self.at })
     }
 }
 

@@ -61,7 +61,6 @@ impl Loss {
 pub struct LostBlocks(BlockRuns<Loss>);
 
 impl LostBlocks {
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -241,9 +240,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// Merges the changes of the range that has `block`.
-    ///
-    /// # Errors
-    /// As [`Self::merge`].
     pub async fn merge_at(&self, block: u64) -> Result<(), MapError> {
         self.merge_range(range_of(block), Prune::Changed).await
     }

@@ -66,7 +66,6 @@ impl Entry {
     }
 }
 
-/// What a merge did.
 #[derive(Default)]
 pub(crate) struct Merged {
     /// Places that no version refers to any more.
@@ -105,13 +104,11 @@ struct Trim {
 #[derive(Debug)]
 struct NeedsHistory;
 
-/// What a merge works on.
 struct Work {
     entries: Vec<Entry>,
     /// Per slot: whether its page must be rewritten or dropped.
     changed: Vec<bool>,
     gathered: Gathered,
-    /// Whether the range has history pages.
     has_history: bool,
     /// Per block: the sequence of its tip before the merge, or 0.
     old_tips: [u64; 256],

@@ -81,7 +81,6 @@ impl PageKind {
     }
 }
 
-/// The header of every page of the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageHeader {
     pub kind: PageKind,

@@ -5,7 +5,7 @@
 //! the directory then merges the ranges that have a chunk with such a label. Deletions during a
 //! pass wait for the next one, so that many share it.
 
-use crate::label::{Label, Labels};
+use crate::label::Labels;
 use crate::merge::Prune;
 use crate::state::State;
 use crate::types::{FreedSink, MapError, PageIo};
@@ -14,38 +14,6 @@ use crate::{ExtentMap, turn};
 /// Ranges whose labels are compared before other tasks get their turn: some 100 microseconds.
 const RANGES_PER_TURN: usize = 1024;
 
-/// The ends of versions that may be dead.
-#[derive(Default)]
-pub(crate) struct Unpruned {
-    /// What the running pass looks for; empty if none runs.
-    sought: Labels,
-    /// The first range that the pass has not finished.
-    next: u32,
-    /// Numbers the passes, because two tasks may prune at once.
-    pass: u64,
-    waiting: Labels,
-    /// Ranges whose changes are to be merged. Not stored.
-    changed: Vec<u32>,
-}
-
-impl Unpruned {
-    pub fn note(&mut self, label: Label) {
-        self.waiting.insert(label);
-    }
-
-    /// Everything that is not pruned everywhere yet.
-    pub fn labels(&self) -> Labels {
-        let mut all = self.waiting.clone();
-        self.sought.as_slice().iter().for_each(|label| all.insert(*label));
-        all
-    }
-
-    fn is_empty(&self) -> bool {
-        self.sought.is_empty() && self.waiting.is_empty()
-    }
-}
-
-/// What a pass has found.
 enum Found {
     /// This range must be merged, in this pass.
     Range(u32, u64),
@@ -118,9 +86,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// Merges the changes of some ranges, within the limits of [`Self::prune`].
-    ///
-    /// # Errors
-    /// As [`Self::merge`].
     pub async fn merge_step(&self, ranges: usize, dirty_bytes: usize) -> Result<(), MapError> {
         let most = self.dirty_bytes().saturating_add(dirty_bytes);
         for _ in 0..ranges {
@@ -138,9 +103,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// Merges and prunes everything. All accounting is exact afterwards (the quiet point).
-    ///
-    /// # Errors
-    /// As [`Self::merge`].
     pub async fn settle(&self) -> Result<(), MapError> {
         self.merge(0).await?;
         self.prune(usize::MAX, usize::MAX).await

@@ -32,7 +32,6 @@ pub(crate) struct WideTrim {
     pub end: u64,
 }
 
-/// The decoded root.
 #[derive(Debug)]
 pub(crate) struct Root {
     pub generation: u32,

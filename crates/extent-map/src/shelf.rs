@@ -6,26 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::lookup::Missing;
 use crate::page::PageKind;
 use crate::types::{Move, PageAddress};
 use crate::version::Version;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShelvedPage {
-    /// Where it is.
     pub at: PageAddress,
-    /// Its checksum.
     pub crc: u32,
     /// Its kind, as in its header.
     pub kind: u8,
-}
-
-impl ShelvedPage {
-    /// `None` if the kind is unknown.
-    pub(crate) fn missing(self, range: u32) -> Option<Missing> {
-        Some(Missing { range, kind: PageKind::from_byte(self.kind)?, crc: self.crc, at: self.at })
-    }
 }
 
 /// The shelved pages of one range. They have all that the range has lost.

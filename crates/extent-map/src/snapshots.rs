@@ -34,7 +34,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         was
     }
 
-    /// Whether the map has any snapshot.
     pub fn has_snapshots(&self) -> bool {
         self.state.borrow().holds.has_snapshots()
     }

@@ -5,12 +5,10 @@ use std::rc::Rc;
 
 use crate::charges::Charges;
 use crate::delta::{ChangeKind, Delta};
-use crate::diff::Pinned;
 use crate::directory::{Directory, split};
 use crate::holds::Holds;
-use crate::label::Label;
+use crate::label::{Label, Labels};
 use crate::page::Page;
-use crate::prune::Unpruned;
 use crate::shelf::Shelves;
 use crate::types::{Move, PageAddress};
 use crate::usage::Usage;
@@ -59,7 +57,37 @@ pub(crate) struct ChangesRun {
     pub bytes: usize,
 }
 
-/// The map in memory.
+/// The ends of versions that may be dead.
+#[derive(Default)]
+pub(crate) struct Unpruned {
+    /// What the running pass looks for; empty if none runs.
+    pub sought: Labels,
+    /// The first range that the pass has not finished.
+    pub next: u32,
+    /// Numbers the passes, because two tasks may prune at once.
+    pub pass: u64,
+    pub waiting: Labels,
+    /// Ranges whose changes are to be merged. Not stored.
+    pub changed: Vec<u32>,
+}
+
+impl Unpruned {
+    pub fn note(&mut self, label: Label) {
+        self.waiting.insert(label);
+    }
+
+    /// Everything that is not pruned everywhere yet.
+    pub fn labels(&self) -> Labels {
+        let mut all = self.waiting.clone();
+        self.sought.as_slice().iter().for_each(|label| all.insert(*label));
+        all
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.sought.is_empty() && self.waiting.is_empty()
+    }
+}
+
 pub(crate) struct State {
     pub directory: Directory,
     pub holds: Holds,
@@ -82,7 +110,8 @@ pub(crate) struct State {
     pub superseded: Vec<PageAddress>,
     /// Tombstones up to this sequence are kept only where they hide a version.
     pub floor: u64,
-    pub pins: BTreeMap<u64, Pinned>,
+    /// By pin: the sequences of its snapshots, ascending, and last its own.
+    pub pins: BTreeMap<u64, Vec<u64>>,
     pub next_id: u64,
     /// Ranges with history chunks.
     pub history: BTreeSet<u32>,
@@ -435,7 +464,6 @@ impl State {
     }
 }
 
-/// What an eviction did.
 pub(crate) enum Evicted {
     /// This many bytes were evicted.
     Bytes(usize),
@@ -443,7 +471,6 @@ pub(crate) enum Evicted {
     Used,
 }
 
-/// The range of a block.
 #[inline]
 pub(crate) fn range_of(block: u64) -> u32 {
     u32::try_from(block / RANGE_BLOCKS).expect("block numbers are below VOLUME_BYTES_MAX")

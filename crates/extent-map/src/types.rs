@@ -71,11 +71,9 @@ pub struct Run {
     pub start: u64,
     /// Number of blocks, at least 1.
     pub count: u32,
-    /// What they hold.
     pub what: RunContent,
 }
 
-/// What a run of blocks holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunContent {
     /// Zeroes.
@@ -86,7 +84,6 @@ pub enum RunContent {
     Data {
         /// Where the payload of the first block lies.
         first: Place,
-        /// The version of each block.
         versions: Vec<BlockVersion>,
     },
 }
@@ -96,7 +93,6 @@ pub enum RunContent {
 pub struct BlockVersion {
     /// CRC-32 of the payload block.
     pub crc: u32,
-    /// The sequence of the write.
     pub sequence: Sequence,
 }
 
@@ -104,11 +100,8 @@ pub struct BlockVersion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
     pub block: u64,
-    /// The version: its sequence.
     pub sequence: Sequence,
-    /// Where its payload lay.
     pub from: Place,
-    /// Where its payload lies now.
     pub to: Place,
 }
 
@@ -147,7 +140,6 @@ pub enum Lacks {
 /// One page of a diff: the changes of consecutive blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffPage {
-    /// What changed.
     pub runs: Vec<DiffRun>,
     /// The block to ask from next; `None` when this was the last page.
     pub next: Option<u64>,
@@ -177,29 +169,13 @@ pub struct DiffData {
     pub crcs: Vec<u32>,
 }
 
-/// Why a map operation failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum MapError {
     /// A page of the map failed validation: the replica must be resynced.
     #[error("map page of {what} at {at} is damaged ({problem}): resync this replica")]
-    DamagedPage {
-        /// What the page maps.
-        what: PageSubject,
-        /// Where it lies.
-        at: PageAddress,
-        /// What is wrong with it.
-        problem: &'static str,
-    },
-    /// A page could not be read.
+    DamagedPage { what: PageSubject, at: PageAddress, problem: &'static str },
     #[error("can't read map page of {what} at {at}: {source}")]
-    ReadPage {
-        /// What the page maps.
-        what: PageSubject,
-        /// Where it lies.
-        at: PageAddress,
-        /// Why.
-        source: PageIoError,
-    },
+    ReadPage { what: PageSubject, at: PageAddress, source: PageIoError },
     /// A page could not be queued for writing.
     #[error("can't write map page: {0}")]
     WritePage(PageIoError),
@@ -213,17 +189,14 @@ pub enum MapError {
         "the map no longer has the changes since {since}, only those since {floor}; resync in full"
     )]
     DiffTooOld {
-        /// The requested sequence.
         since: Sequence,
         /// The oldest sequence that a diff can start from.
         floor: Sequence,
     },
-    /// There is no such pin.
     #[error("the map has no pin {0:?}; take a new pin")]
     NotPinned(PinId),
 }
 
-/// What a page of the map maps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageSubject {
     /// 256 blocks from this one on.

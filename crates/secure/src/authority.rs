@@ -13,8 +13,8 @@ use rustls::pki_types::DnsName;
 use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
-use crate::certificates::{CertificateError, parse};
-use crate::files::{self, Files, TRUST};
+use crate::certificates::parse;
+use crate::files::{self, CertificateError, Files, TRUST};
 use crate::identity::{Identity, Role, cluster_uri, split_uri};
 use crate::request::PublicKey;
 
@@ -35,26 +35,17 @@ pub struct Key(Zeroizing<KeyPair>);
 
 impl Key {
     /// A new one for ECDSA with P-256, which every TLS library knows.
-    ///
-    /// # Errors
-    /// [`CertificateError::NotMade`].
     pub fn generate() -> Result<Self, CertificateError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(not_made)?;
         Ok(Self(Zeroizing::new(key)))
     }
 
     /// From PKCS #8.
-    ///
-    /// # Errors
-    /// [`CertificateError::NotMade`].
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         KeyPair::try_from(der).map(|key| Self(Zeroizing::new(key))).map_err(not_made)
     }
 
     /// A signing request for it, as PEM.
-    ///
-    /// # Errors
-    /// [`CertificateError::NotMade`].
     pub fn request(&self) -> Result<Vec<u8>, CertificateError> {
         let request = named("Ballast".to_owned()).serialize_request(&*self.0);
         Ok(request.and_then(|it| it.pem()).map_err(not_made)?.into_bytes())
@@ -69,13 +60,11 @@ impl Key {
 /// What a new certificate is to say.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// Its holder.
     pub identity: Identity,
     /// Further names and IP addresses of a node, for clients that check the one they have called.
     pub addresses: Vec<String>,
     /// Its first second, counted from 1970. Revocations go by it, so it must not be dated back.
     pub issued: u64,
-    /// How long it lasts.
     pub lifetime: Duration,
 }
 
@@ -88,9 +77,6 @@ pub struct Authority {
 
 impl Authority {
     /// A new one, at the second `now`.
-    ///
-    /// # Errors
-    /// [`CertificateError::NotMade`].
     pub fn new(cluster: ClusterId, key: Key, now: u64) -> Result<Self, CertificateError> {
         let mut params = own_params(&key);
         set_dates(&mut params, now.saturating_sub(DAY), Duration::from_secs(AUTHORITY_DAYS * DAY));
@@ -122,9 +108,6 @@ impl Authority {
     }
 
     /// A CA with the same key for another cluster.
-    ///
-    /// # Errors
-    /// [`CertificateError::NotMade`].
     pub fn for_cluster(self, cluster: ClusterId, now: u64) -> Result<Self, CertificateError> {
         Self::new(cluster, self.key, now)
     }
@@ -134,7 +117,6 @@ impl Authority {
         files::write_authority(folder, &self.certificate, &self.key.pem())
     }
 
-    /// The cluster that it is for.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }

@@ -15,39 +15,11 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite, Tls13CipherSuite};
-use thiserror::Error;
 use webpki::KeyUsage;
 
-use crate::files::{CHAIN, Files, KEY, TRUST};
+use crate::files::{CHAIN, CertificateError, Files, KEY, TRUST};
 use crate::identity::{Certified, Identity, Role};
 use crate::verifier::{self, Verifier};
-
-/// Why certificates can't be used or made.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum CertificateError {
-    #[error("can't {action} {}: {problem}; check the folder, and that this user owns it", path.display())]
-    File { action: &'static str, path: PathBuf, problem: String },
-    #[error("{0} is empty, cut short, or another kind of file: copy it again")]
-    NotPem(&'static str),
-    #[error("{KEY} is not the key of {CHAIN} ({0}): copy both again")]
-    KeyDiffers(String),
-    #[error("the certificate in {CHAIN} {0}")]
-    Unproven(String),
-    #[error("{CHAIN} is now that of {new}, and this program runs as {own}: put its own back")]
-    OtherIdentity { own: String, new: String },
-    #[error("{} has a CA already, or trusts one: use a new folder", .0.display())]
-    AuthorityExists(PathBuf),
-    #[error("{} has a CA's key, which must not travel with a certificate: use another folder", .0.display())]
-    BesideAuthority(PathBuf),
-    #[error("{} has no CA that `ballastctl cluster init-ca` has made", .0.display())]
-    NoAuthority(PathBuf),
-    #[error("{0:?} is neither an IP address nor a host's name: give it without a port")]
-    Address(String),
-    #[error("that is no signing request in PEM for a key of ECDSA with P-256")]
-    NoRequest,
-    #[error("the certificate can't be made: {0}")]
-    NotMade(String),
-}
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +56,13 @@ impl fmt::Debug for Certificates {
     }
 }
 
+impl Files {
+    /// What the certificate says, if the three fit together. Its dates do not matter.
+    pub fn certified(&self) -> Result<Certified, CertificateError> {
+        Ok(Certificates::of(self.clone())?.own())
+    }
+}
+
 impl Certificates {
     /// Those in a folder, which [`Self::reread`] follows.
     pub fn open(folder: &Path) -> Result<Arc<Self>, CertificateError> {
@@ -93,7 +72,6 @@ impl Certificates {
         Ok(Arc::new(Self { folder: Some(folder), ..read }))
     }
 
-    /// From their text.
     pub fn of(files: Files) -> Result<Self, CertificateError> {
         Self::new(files, aws_lc_rs::default_provider())
     }

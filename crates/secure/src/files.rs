@@ -9,12 +9,11 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::certificates::{CertificateError, Certificates};
-use crate::identity::Certified;
 use crate::limits::FILE_BYTES_MAX;
 
 pub(crate) const TRUST: &str = "ca.pem";
@@ -25,6 +24,33 @@ const AUTHORITY_KEY: &str = "ca-key.pem";
 /// The names under which QEMU and libnbd look for the same files.
 const LINKS: [(&str, &str); 3] =
     [("ca-cert.pem", TRUST), ("client-cert.pem", CHAIN), ("client-key.pem", KEY)];
+
+/// Why certificates can't be used or made.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum CertificateError {
+    #[error("can't {action} {}: {problem}; check the folder, and that this user owns it", path.display())]
+    File { action: &'static str, path: PathBuf, problem: String },
+    #[error("{0} is empty, cut short, or another kind of file: copy it again")]
+    NotPem(&'static str),
+    #[error("{KEY} is not the key of {CHAIN} ({0}): copy both again")]
+    KeyDiffers(String),
+    #[error("the certificate in {CHAIN} {0}")]
+    Unproven(String),
+    #[error("{CHAIN} is now that of {new}, and this program runs as {own}: put its own back")]
+    OtherIdentity { own: String, new: String },
+    #[error("{} has a CA already, or trusts one: use a new folder", .0.display())]
+    AuthorityExists(PathBuf),
+    #[error("{} has a CA's key, which must not travel with a certificate: use another folder", .0.display())]
+    BesideAuthority(PathBuf),
+    #[error("{} has no CA that `ballastctl cluster init-ca` has made", .0.display())]
+    NoAuthority(PathBuf),
+    #[error("{0:?} is neither an IP address nor a host's name: give it without a port")]
+    Address(String),
+    #[error("that is no signing request in PEM for a key of ECDSA with P-256")]
+    NoRequest,
+    #[error("the certificate can't be made: {0}")]
+    NotMade(String),
+}
 
 /// What one program needs for TLS, as PEM. It has no `Debug`, and wipes its key when dropped.
 #[derive(Clone, PartialEq, Eq)]
@@ -37,25 +63,15 @@ pub struct Files {
 }
 
 impl Files {
-    /// From their texts.
     pub fn new(trust: Vec<u8>, chain: Vec<u8>, key: Zeroizing<Vec<u8>>) -> Self {
         Self { trust, chain, key }
     }
 
-    /// The private key.
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// What the certificate says, if the three fit together. Its dates do not matter.
-    pub fn certified(&self) -> Result<Certified, CertificateError> {
-        Ok(Certificates::of(self.clone())?.own())
-    }
-
     /// Reads the three files of a folder.
-    ///
-    /// # Errors
-    /// [`CertificateError::File`].
     pub fn read(folder: &Path) -> Result<Self, CertificateError> {
         let (trust, chain) = (read(folder, TRUST)?.to_vec(), read(folder, CHAIN)?.to_vec());
         Ok(Self { trust, chain, key: read(folder, KEY)? })
@@ -99,9 +115,6 @@ impl Files {
 
     /// Writes them to a new folder beside the link `name`, and then turns that to it. So no power
     /// loss leaves a key with another's certificate, and the old CAs are not kept.
-    ///
-    /// # Errors
-    /// [`CertificateError::File`].
     pub fn write_behind(&self, folder: &Path, name: &str) -> Result<(), CertificateError> {
         let is_first = fs::read_link(folder.join(name)).is_ok_and(|it| it == Path::new("1"));
         let (old, new) = if is_first { ("1", "2") } else { ("2", "1") };

@@ -28,7 +28,6 @@ pub enum Role {
 }
 
 impl Role {
-    /// All of them.
     pub const ALL: [Self; 6] =
         [Self::Admin, Self::Reader, Self::Controller, Self::Node, Self::Host, Self::Backup];
 
@@ -72,10 +71,8 @@ pub enum IdentityError {
     /// It lacks the slash.
     #[error("{0:?} is no identity: write ROLE/NAME, as in host/web-1")]
     Form(String),
-    /// See the message.
     #[error("{0:?} is no role: use admin, reader, controller, node, host or backup")]
     Role(String),
-    /// See the message.
     #[error("{0:?} is no name: use 1 to {HOST_NAME_BYTES_MAX} letters, digits, '.', '-' and '_'")]
     Name(String),
 }
@@ -88,8 +85,6 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// # Errors
-    /// [`IdentityError::Name`].
     pub fn new(role: Role, name: &str) -> Result<Self, IdentityError> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         match (1..=HOST_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
@@ -145,9 +140,7 @@ impl FromStr for Identity {
 /// What a certificate says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certified {
-    /// The cluster that it is for.
     pub cluster: ClusterId,
-    /// Its holder.
     pub identity: Identity,
     /// Its first second, counted from 1970.
     pub issued: u64,

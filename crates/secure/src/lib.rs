@@ -17,8 +17,8 @@ mod stream;
 mod verifier;
 
 pub use authority::{Authority, Key, Order};
-pub use certificates::{CertificateError, Certificates, Profile};
-pub use files::Files;
+pub use certificates::{Certificates, Profile};
+pub use files::{CertificateError, Files};
 pub use identity::{Certified, Identity, IdentityError, Role};
 pub use lease_secrets::{LeaseSecrets, NVME_KEY, Secret};
 pub use stream::{RecordKey, Secured, TlsError};

@@ -35,7 +35,6 @@ pub enum TlsError {
     /// The other side does not trust this one.
     #[error("it refuses this side's certificate: {0}")]
     Rejected(&'static str),
-    /// Anything else.
     #[error("TLS has failed: {0}")]
     Broken(String),
 }
@@ -117,7 +116,6 @@ struct Tls {
 }
 
 impl<S> Secured<S> {
-    /// A plain stream.
     pub fn new(socket: S) -> Self {
         Self { socket, first: None, tls: None }
     }
@@ -181,9 +179,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Secured<S> {
 
     /// The client's side of a handshake with any node of the cluster. The server checks the client
     /// last, so its refusal is the error of the first read.
-    ///
-    /// # Errors
-    /// As for [`Self::accept`].
     pub async fn connect(&mut self, own: &Certificates, profile: Profile) -> io::Result<()> {
         let any = ServerName::try_from("ballast").expect("it is a name");
         let connection = ClientConnection::new(own.configs(profile).0, any);
@@ -193,9 +188,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Secured<S> {
     }
 
     /// Waits until a read would not, and takes nothing.
-    ///
-    /// # Errors
-    /// Those of a read.
     pub async fn until_readable(&mut self) -> io::Result<()> {
         let Self { socket, tls: Some(tls), .. } = self else { return Ok(()) };
         while tls.connection.reader().into_first_chunk().is_err() {

@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use crate::Env;
 use crate::spawn::OwnedTask;
 
-/// Every check of tasks.
 pub async fn all(env: &Env) {
     detached(env).await;
     aborted(env).await;

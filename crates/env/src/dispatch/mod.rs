@@ -25,7 +25,7 @@ use crate::clock::{Clock, Instant};
 use crate::disk::{Disk, OpenMode};
 use crate::entropy::Entropy;
 use crate::knobs::Knob;
-use crate::linux::LinuxEnv;
+use crate::linux::{LinuxEnv, LinuxShard};
 use crate::network::{Address, Network};
 use crate::planted::PlantedBug;
 use crate::spawn::{Spawn, Task};
@@ -47,6 +47,22 @@ pub struct Env {
     disk: Option<Rc<dyn BoxedDisk>>,
 }
 
+impl LinuxShard {
+    /// Runs `main` and the tasks it spawns on the calling thread until `main` returns. Then drops
+    /// the remaining tasks at their await points and waits for the kernel to finish their disk
+    /// operations.
+    ///
+    /// # Errors
+    /// When the runtime or the ring can't be created.
+    pub fn run<F, Fut>(main: F) -> io::Result<Fut::Output>
+    where
+        F: FnOnce(Env) -> Fut,
+        Fut: Future,
+    {
+        Self::run_on_backend(|linux| main(Env::linux(linux)))
+    }
+}
+
 impl Env {
     /// The real clock, disks and network.
     pub fn linux(linux: LinuxEnv) -> Self {
@@ -63,7 +79,6 @@ impl Env {
         Self { backend: self.backend.clone(), disk: Some(Rc::new(disk)) }
     }
 
-    /// See [`Clock::now`].
     #[inline]
     pub fn now(&self) -> Instant {
         match &self.backend {
@@ -72,7 +87,6 @@ impl Env {
         }
     }
 
-    /// See [`Clock::wall_ms`].
     pub fn wall_ms(&self) -> u64 {
         match &self.backend {
             Kind::Linux(linux) => Clock::wall_ms(linux),
@@ -80,7 +94,6 @@ impl Env {
         }
     }
 
-    /// See [`Clock::sleep`].
     #[inline]
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
         match &self.backend {
@@ -89,7 +102,6 @@ impl Env {
         }
     }
 
-    /// See [`Entropy::random_u64`].
     pub fn random_u64(&self) -> u64 {
         match &self.backend {
             Kind::Linux(linux) => linux.random_u64(),
@@ -105,7 +117,6 @@ impl Env {
         bytes
     }
 
-    /// See [`Spawn::spawn`].
     pub fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
         match &self.backend {
             Kind::Linux(linux) => linux.spawn(Box::pin(future)),
@@ -132,7 +143,6 @@ impl Env {
         other.turned(knob).and_then(|value| value.try_into().ok()).unwrap_or(usual)
     }
 
-    /// See [`Disk::open`].
     pub fn open(
         &self,
         path: &Path,
@@ -146,7 +156,6 @@ impl Env {
         opening
     }
 
-    /// See [`Network::listen`].
     pub async fn listen(&self, address: &Address) -> io::Result<AnyListener> {
         match &self.backend {
             Kind::Linux(linux) => linux.listen(address).await.map(AnyListener::linux),
@@ -154,7 +163,6 @@ impl Env {
         }
     }
 
-    /// See [`Network::resolve`].
     pub async fn resolve(&self, address: &Address) -> io::Result<Vec<Address>> {
         match &self.backend {
             Kind::Linux(linux) => linux.resolve(address).await,
@@ -162,7 +170,6 @@ impl Env {
         }
     }
 
-    /// See [`Network::connect`].
     pub fn connect(
         &self,
         address: &Address,

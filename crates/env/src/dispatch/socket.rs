@@ -121,7 +121,6 @@ impl AnyListener {
         Self(Kind::Boxed(Box::new(listener)))
     }
 
-    /// See [`Listener::accept`].
     pub async fn accept(&self) -> io::Result<(AnyStream, String)> {
         match &self.0 {
             Kind::Linux(listener) => {
@@ -132,7 +131,6 @@ impl AnyListener {
         }
     }
 
-    /// See [`Listener::address`].
     pub fn address(&self) -> Address {
         match &self.0 {
             Kind::Linux(listener) => Listener::address(listener),

@@ -96,7 +96,6 @@ impl Flushes {
         })
     }
 
-    /// Handles the completion of a flush.
     pub(super) fn complete(&mut self, number: usize, result: i32) -> Flushed {
         let place = &mut self.files[number];
         let file = place.as_mut().expect("a flush in flight keeps its file");

@@ -36,7 +36,6 @@ pub use reclaim::{lock_memory, mark_io_flusher};
 pub(crate) use clock::sleep;
 use ring::Ring;
 
-use crate::Env;
 use crate::planted::Planted;
 
 /// Turns of tasks after which a busy shard polls its sockets and its ring. A merge takes a turn of
@@ -76,21 +75,7 @@ impl LinuxEnv {
 pub struct LinuxShard;
 
 impl LinuxShard {
-    /// Runs `main` and the tasks it spawns on the calling thread until `main` returns. Then drops
-    /// the remaining tasks at their await points and waits for the kernel to finish their disk
-    /// operations.
-    ///
-    /// # Errors
-    /// When the runtime or the ring can't be created.
-    pub fn run<F, Fut>(main: F) -> io::Result<Fut::Output>
-    where
-        F: FnOnce(Env) -> Fut,
-        Fut: Future,
-    {
-        Self::run_on_backend(|linux| main(Env::linux(linux)))
-    }
-
-    /// As [`LinuxShard::run`], for tests and benchmarks of the backend itself.
+    /// Like [`LinuxShard::run`], but passes the backend itself, for its tests and benchmarks.
     ///
     /// # Errors
     /// When the runtime or the ring can't be created.

@@ -99,11 +99,9 @@ async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
     }
 }
 
-/// A connection.
 #[derive(Debug)]
 pub enum LinuxStream {
     Tcp(TcpStream),
-    /// A Unix socket.
     Unix(UnixStream),
 }
 
@@ -115,7 +113,6 @@ impl LinuxStream {
         Ok(Self::Tcp(stream))
     }
 
-    /// See [`crate::AnyStream::detach`].
     pub fn detach(self) -> io::Result<LinuxDetached> {
         Ok(match self {
             Self::Tcp(stream) => LinuxDetached::Tcp(stream.into_std()?),
@@ -128,12 +125,10 @@ impl LinuxStream {
 #[derive(Debug)]
 pub enum LinuxDetached {
     Tcp(std::net::TcpStream),
-    /// A Unix socket.
     Unix(std::os::unix::net::UnixStream),
 }
 
 impl LinuxDetached {
-    /// See [`crate::Detached::adopt`].
     pub fn adopt(self) -> io::Result<LinuxStream> {
         Ok(match self {
             Self::Tcp(socket) => LinuxStream::Tcp(TcpStream::from_std(socket)?),
@@ -219,7 +214,6 @@ impl AsyncWrite for LinuxStream {
     }
 }
 
-/// A listening socket.
 #[derive(Debug)]
 pub enum LinuxListener {
     Tcp(TcpListener),

@@ -47,22 +47,13 @@ pub enum OpenError {
         show_size(*size)
     )]
     Allocation {
-        /// The new file.
         path: PathBuf,
         /// Its size, in bytes.
         size: u64,
-        /// The file system's error.
         source: io::Error,
     },
-    /// A system call failed.
     #[error("{path}: {call}: {source}")]
-    Call {
-        /// The file.
-        path: PathBuf,
-        /// The system call.
-        call: &'static str,
-        source: io::Error,
-    },
+    Call { path: PathBuf, call: &'static str, source: io::Error },
 }
 
 impl From<OpenError> for io::Error {
@@ -95,10 +86,8 @@ enum Descriptor {
     ReadOnly(File),
 }
 
-/// What kind of file it is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A regular file.
     Regular,
     /// A block device.
     Device,
@@ -111,12 +100,7 @@ nix::ioctl_write_ptr_bad!(
     [u64; 2]
 );
 
-nix::ioctl_read_bad!(
-    /// Whether a device is read-only.
-    block_is_read_only,
-    nix::request_code_none!(0x12, 94),
-    libc::c_int
-);
+nix::ioctl_read_bad!(block_is_read_only, nix::request_code_none!(0x12, 94), libc::c_int);
 
 impl Handle {
     /// Its size in bytes, as it was when opened.

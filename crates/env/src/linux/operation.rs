@@ -26,7 +26,6 @@ pub(super) struct Operation {
     work: Work,
 }
 
-/// What to do.
 pub(super) enum Work {
     /// Fill the buffer.
     Read(AlignedBuf),
@@ -85,7 +84,6 @@ impl Operation {
         }
     }
 
-    /// The buffer of a read.
     pub(super) fn into_buffer(self) -> AlignedBuf {
         match self.work {
             Work::Read(buffer) => buffer,
@@ -157,7 +155,6 @@ impl Operation {
 /// The smallest unit of direct I/O, in bytes.
 const SECTOR: u64 = 512;
 
-/// Bytes of all parts.
 pub(super) fn total(parts: &[Bytes]) -> u64 {
     parts.iter().map(|part| part.len() as u64).sum()
 }

@@ -32,7 +32,6 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// one device queue, and it keeps the completion queue (twice as long) from ever overflowing.
 const RING_OPERATIONS_MAX: u32 = 256;
 
-/// The ring of a shard.
 pub(super) struct Ring {
     fd: RawFd,
     state: RefCell<State>,

@@ -48,13 +48,11 @@ impl<T> Drop for Senders<T> {
     }
 }
 
-/// A sending end.
 pub struct Sender<T>(Rc<Senders<T>>);
 
 /// A sending end that does not keep the queue open.
 pub struct WeakSender<T>(Weak<Senders<T>>);
 
-/// The receiving end.
 pub struct Receiver<T>(Rc<Shared<T>>);
 
 impl Mpsc for LocalQueue {

@@ -34,10 +34,8 @@ impl<T> Drop for Senders<T> {
     }
 }
 
-/// A sending end.
 pub struct Sender<T>(Rc<Senders<T>>);
 
-/// A receiving end.
 pub struct Receiver<T> {
     shared: Rc<Shared<T>>,
     seen: u64,

@@ -19,21 +19,13 @@ const STARTED: u8 = 2;
 const FINISHED: u8 = 3;
 const DISCARDED: u8 = 4;
 
-/// Why a record can't be loaded.
 #[derive(Debug, Error)]
 pub enum RecordError {
-    /// The file can't be read.
     #[error("record {path}: {source}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The file system's error.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The file is truncated, or was not written by this build.
     #[error("record {path}: not a whole record of this version, at byte {at}")]
     Malformed {
-        /// The file.
         path: PathBuf,
         /// Where, in bytes.
         at: usize,
@@ -42,9 +34,6 @@ pub enum RecordError {
 
 impl Log {
     /// Saves the record.
-    ///
-    /// # Errors
-    /// From writing the file.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let mut out = HEAD.to_vec();
         for file in &self.files {
@@ -58,9 +47,6 @@ impl Log {
     }
 
     /// Loads a saved record.
-    ///
-    /// # Errors
-    /// When the file can't be read or isn't a record.
     pub fn load(path: &Path) -> Result<Self, RecordError> {
         let bytes = std::fs::read(path)
             .map_err(|source| RecordError::Read { path: path.to_owned(), source })?;

@@ -35,7 +35,6 @@ pub struct Log {
     writes: usize,
 }
 
-/// A recorded disk event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A file was opened for writing.
@@ -82,7 +81,6 @@ impl Log {
         &self.files
     }
 
-    /// What happened, in order.
     pub fn events(&self) -> &[Event] {
         &self.events
     }
@@ -125,12 +123,10 @@ impl Recorder {
         self.inner.with_disk(self.clone())
     }
 
-    /// The number of events so far.
     pub fn events(&self) -> usize {
         self.log.borrow().events.len()
     }
 
-    /// The record so far.
     pub fn log(&self) -> Log {
         self.log.borrow().clone()
     }

@@ -101,7 +101,6 @@ impl KeyText {
 
 /// A file of a folder that is named like a key.
 pub struct KeyFile {
-    /// Where it is.
     pub path: PathBuf,
     name: String,
     version: u32,

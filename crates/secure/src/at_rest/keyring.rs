@@ -37,7 +37,6 @@ fn binding(volume: VolumeId, number: u32) -> Aad<Vec<u8>> {
 }
 
 impl WrappingKey {
-    /// The key with these bytes.
     pub fn new(name: &str, version: u32, bytes: &[u8; WRAPPING_KEY_BYTES]) -> Self {
         let id = KeyId { name: name.to_owned(), version, fingerprint: fingerprint(bytes) };
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, bytes).expect("it has 32 bytes"));
@@ -56,7 +55,6 @@ impl WrappingKey {
         Self { file_fingerprint, ..self }
     }
 
-    /// Its name, version and fingerprint.
     pub fn id(&self) -> &KeyId {
         &self.id
     }
@@ -117,7 +115,6 @@ impl Keyring {
         *self.held() = Held { keys, problems };
     }
 
-    /// All keys.
     pub fn keys(&self) -> Vec<Arc<WrappingKey>> {
         self.held().keys.clone()
     }
