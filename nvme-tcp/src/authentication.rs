@@ -45,7 +45,6 @@ pub struct Challenge {
     pub sequence: u32,
 }
 
-/// Who signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Host,
@@ -118,7 +117,6 @@ pub enum AuthenticationError {
     Invalid,
 }
 
-/// What must come next.
 enum Next {
     Negotiate,
     Challenge,

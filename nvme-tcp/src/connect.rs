@@ -21,7 +21,6 @@ pub(crate) const NO_FLOW_CONTROL: u8 = 0x04;
 /// The controller id with which an admin queue asks for any.
 pub(crate) const ANY_CONTROLLER: u16 = 0xffff;
 
-/// What a host asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connect {
     /// The subsystem's NQN.
@@ -54,7 +53,6 @@ pub enum ConnectError {
     /// The I/O queue's association has ended.
     #[error("its controller is gone, or has its I/O queue")]
     NoSuchController,
-    /// A field of the command is invalid.
     #[error("byte {0} of the Connect command is invalid")]
     Field(u16),
 }

@@ -50,7 +50,6 @@ pub(crate) const ANA_CHANGED: u64 = 0x0c_0302;
 /// What the caller must do for an admin command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send this.
     Answer(Answer),
     /// Nothing: [`Controller::next_event`] completes it.
     Held,

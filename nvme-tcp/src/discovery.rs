@@ -10,13 +10,11 @@ use crate::wire::{set, set_text};
 /// Bytes of the log's header, and of each entry.
 const ENTRY_BYTES: usize = 1024;
 
-/// One path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub subsystem: Subsystem,
     /// The node's number.
     pub port: u16,
-    /// Where the node listens.
     pub address: SocketAddr,
 }
 

@@ -3,7 +3,6 @@
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use thiserror::Error;
 
-/// Why a connection must be closed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum SessionError {
     /// The first bytes are no ICReq.
@@ -24,7 +23,6 @@ pub enum SessionError {
     /// A PDU that may not come now.
     #[error("a PDU is out of sequence: {0}")]
     Sequence(&'static str),
-    /// A header was damaged on its way.
     #[error("a header digest is wrong: check the network")]
     HeaderDigest,
     /// Data was damaged on its way. The host repeats the command on a new connection.

@@ -214,7 +214,6 @@ impl Completion {
 /// How a host sends.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
-    /// The digests that it asks for.
     pub digests: Digests,
     /// Data of more bytes waits for R2T. Connect's never does.
     pub in_capsule_max: usize,
@@ -233,7 +232,6 @@ impl Default for Habits {
 /// One connection. The caller sends [`HostQueue::output`], and appends what it receives to
 /// [`HostQueue::input`].
 pub struct HostQueue {
-    /// The bytes to send.
     pub output: BytesMut,
     /// Received bytes that are not parsed yet.
     pub input: BytesMut,

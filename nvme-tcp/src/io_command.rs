@@ -20,11 +20,9 @@ pub(crate) const DEALLOCATE: u32 = 0x04;
 /// The bit of Write Zeroes that lets the blocks be freed.
 const MAY_DEALLOCATE: u32 = 1 << 25;
 
-/// What a valid command needs.
 pub(crate) enum Action {
     /// To be run. The buffer of its reply will take so many bytes.
     Run(IoCommand, usize),
-    /// Its data.
     Receive(Incoming),
 }
 
@@ -37,7 +35,6 @@ pub(crate) struct Incoming {
     pub(crate) purpose: Purpose,
 }
 
-/// What a command's data is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
     Write(ByteRange),

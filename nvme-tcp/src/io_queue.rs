@@ -27,7 +27,6 @@ pub(crate) struct IoQueue {
     /// Keeps the host's number of each command.
     in_flight: InFlight<u16>,
     transfers: Transfers,
-    /// Bytes of data in the last PDU.
     last_data: usize,
 }
 

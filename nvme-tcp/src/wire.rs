@@ -239,7 +239,6 @@ impl Command {
         self.0[0]
     }
 
-    /// Whether it is one of a fused pair.
     pub(crate) fn is_fused(&self) -> bool {
         self.0[1] & 3 != 0
     }

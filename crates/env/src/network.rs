@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use ballast_block::limits::PEER_ADDRESS_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Where to listen or connect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
     Tcp(SocketAddr),
@@ -49,7 +48,6 @@ impl fmt::Display for Address {
     }
 }
 
-/// Opens and accepts byte streams.
 pub trait Network {
     /// A connection: reliable, ordered bytes. TCP has Nagle's algorithm off and fails once the
     /// peer's machine has been silent for [`TCP_SILENCE_SECONDS_MAX`], even on an idle connection.
@@ -79,7 +77,6 @@ pub trait Network {
 }
 
 pub trait Listener: 'static {
-    /// The connections it accepts.
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
 
     /// Returns the next connection and a description of its peer.

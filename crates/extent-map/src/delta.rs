@@ -16,17 +16,14 @@ const HEADER: usize = 13;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum ChangeKind {
-    /// Blocks point at payload.
     Write = 1,
     /// Blocks that are mapped become holes.
     Trim = 2,
-    /// A payload has moved to another place.
     Move = 3,
     /// Blocks become holes, and get tombstones even where nothing was mapped.
     Mark = 4,
 }
 
-/// A decoded record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change<'a> {
     pub kind: ChangeKind,

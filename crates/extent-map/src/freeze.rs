@@ -138,7 +138,6 @@ impl State {
     }
 }
 
-/// Builds pages of changes.
 struct ChangesPages {
     generation: u32,
     pages: Vec<Bytes>,

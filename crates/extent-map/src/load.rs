@@ -23,7 +23,6 @@ const LEAF: u32 = LEAF_RANGES as u32;
 /// Leaves read at a time at load: enough to keep a disk busy.
 const LOAD_DEPTH: usize = 16;
 
-/// What a load could not read.
 #[derive(Debug, Default)]
 pub struct Unread {
     /// One for each page.

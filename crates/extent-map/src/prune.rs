@@ -19,7 +19,6 @@ enum Found {
     Range(u32, u64),
     /// Nothing among the ranges that it has looked at so far.
     NothingYet,
-    /// Nothing is left to prune.
     Nothing,
 }
 

@@ -16,7 +16,6 @@ use crate::version::RANGE_BLOCKS;
 /// The result of verifying pages on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PagesSeen {
-    /// Bytes read.
     pub bytes: u64,
     /// Damaged pages that the next checkpoint will rewrite.
     pub renewed: u64,

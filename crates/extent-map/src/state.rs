@@ -319,7 +319,6 @@ impl State {
         }
     }
 
-    /// Every range with changes.
     pub fn changed(&self) -> Vec<(u32, &Delta)> {
         let leaves = self.directory.leaves.iter().enumerate();
         let leaves = leaves.filter_map(|(i, leaf)| Some((i, leaf.as_ref()?)));

@@ -110,7 +110,6 @@ pub struct Move {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PinId(pub(crate) u64);
 
-/// Where a diff continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiffCursor {
     /// The first block that is not complete.
@@ -150,7 +149,6 @@ pub struct DiffPage {
 /// Versions of consecutive blocks, all from one write or trim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffRun {
-    /// First block.
     pub start: u64,
     /// Number of blocks, at least 1.
     pub count: u32,

@@ -67,7 +67,6 @@ impl Usage {
         }
     }
 
-    /// Notes a change of any kind.
     pub fn changed(&mut self, range: u32) {
         if !std::mem::replace(&mut self.count_mut(range).is_stale, true) {
             self.stale.push_back(range);

@@ -57,7 +57,6 @@ impl Key {
     }
 }
 
-/// What a new certificate is to say.
 #[derive(Clone, Debug)]
 pub struct Order {
     pub identity: Identity,
@@ -68,7 +67,6 @@ pub struct Order {
     pub lifetime: Duration,
 }
 
-/// A CA with its key.
 pub struct Authority {
     cluster: ClusterId,
     key: Key,

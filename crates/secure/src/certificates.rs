@@ -21,7 +21,6 @@ use crate::files::{CHAIN, CertificateError, Files, KEY, TRUST};
 use crate::identity::{Certified, Identity, Role};
 use crate::verifier::{self, Verifier};
 
-/// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
     /// Both ends keep their TLS library: between nodes, and for administration.

@@ -19,7 +19,6 @@ pub enum Role {
     Reader,
     /// Makes and deletes volumes and snapshots, and grants leases.
     Controller,
-    /// A storage node.
     Node,
     /// Uses the volumes that are leased to its name.
     Host,
@@ -65,7 +64,6 @@ impl FromStr for Role {
     }
 }
 
-/// A text that is no identity.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum IdentityError {
     /// It lacks the slash.
@@ -137,7 +135,6 @@ impl FromStr for Identity {
     }
 }
 
-/// What a certificate says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certified {
     pub cluster: ClusterId,

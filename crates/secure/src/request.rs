@@ -10,7 +10,6 @@ use crate::limits::REQUEST_BYTES_MAX;
 /// Bytes of an uncompressed point on P-256.
 const POINT_BYTES: usize = 65;
 
-/// Such a point.
 pub(crate) struct PublicKey([u8; POINT_BYTES]);
 
 impl PublicKey {

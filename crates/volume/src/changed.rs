@@ -9,7 +9,6 @@ use thiserror::Error;
 
 use crate::volume_group::VolumeGroup;
 
-/// Why a replica lists no changes.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum NotListed {
     /// Another replica may answer.
@@ -18,7 +17,6 @@ pub enum NotListed {
     /// The older snapshot was never this volume's, or its bookmark is gone.
     #[error("the volume does not know the older snapshot")]
     SinceUnknown,
-    /// The two snapshots are swapped.
     #[error("the older snapshot is the newer one")]
     SinceIsNewer,
 }

@@ -18,13 +18,12 @@ use ballast_secure::at_rest::{BlockCipher, DataKey, Keyring};
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::keys::{DataKeyV1, Keys, Under};
+use crate::state::keys::{DataKeyV1, Keys, Under};
 use crate::state::keys_in;
 
 /// Why blocks can't be encrypted or decrypted here.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Locked {
-    /// This process lacks the wrapping key.
     #[error("the key {0} with the fingerprint {print:016x} is missing", print = .0.fingerprint)]
     Missing(KeyId),
     /// The replica's state has no key for them, or none that opens.
@@ -57,11 +56,11 @@ impl Unwrapped {
         key: &DataKeyV1,
     ) -> Result<Rc<BlockCipher>, Locked> {
         let mut all = self.ciphers.borrow_mut();
-        if let Some((_, cipher)) = all.get(&key.number).filter(|it| it.0 == key.wrapped) {
+        if let Some((_, cipher)) = all.get(&key.number).filter(|known| known.0 == key.wrapped) {
             return Ok(cipher.clone());
         }
         let cipher = Rc::new(BlockCipher::new(&self.unwrap(ring, keys, key)?));
-        all.retain(|_, (wrapped, _)| keys.all().iter().any(|it| it.wrapped == *wrapped));
+        all.retain(|_, (wrapped, _)| keys.all().iter().any(|kept| kept.wrapped == *wrapped));
         all.insert(key.number, (key.wrapped.clone(), cipher.clone()));
         Ok(cipher)
     }
@@ -218,7 +217,7 @@ impl Ciphers {
         data: &[u8],
         source: &Source,
     ) -> Result<Option<Payload>, Locked> {
-        if source.sequences().all(|it| known[0].is_plain(it)) {
+        if source.sequences().all(|sequence| known[0].is_plain(sequence)) {
             return Ok(None);
         }
         assert_eq!(

@@ -1,41 +1,26 @@
-//! Keeps hosts' writes out of the log until a snapshot is cut: guarantee **one-cut**. Before step 3
-//! of a write.
+//! Takes a snapshot while the hosts' writes are held back: guarantee **one-cut**. The writes wait
+//! in `crates/volume/src/write/holds.rs`.
 //!
-//! A hold is only in the leader's memory, and ends by itself. It never stops a read, or a write
-//! that is under way. Its timer decides only how long hosts wait: a cut is confirmed by what has
-//! happened in which order.
+//! A hold is only in the leader's memory, and expires by itself. A hold never stops a read, or a
+//! write in flight. Its timer decides only how long hosts wait: a snapshot is confirmed by the
+//! order of events.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::SnapshotId;
-use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::Command;
-use tokio::sync::watch;
 
-use crate::command::{SetSnapshotsV1, VolumeCommand};
-use crate::limits::{HOLD_MS_MAX, HOLDS_MAX};
-use crate::proposal::Proposal;
-use crate::snapshots::Cut;
-use crate::split::Operation;
-use crate::volume_group::{ExecuteError, VolumeGroup};
+use crate::limits::HOLD_MS_MAX;
+use crate::operation::ExecuteError;
+use crate::raft::proposal::Proposal;
+use crate::state::command::{SetSnapshotsV1, VolumeCommand};
+use crate::state::snapshots::Cut;
+use crate::volume_group::VolumeGroup;
+use crate::write::holds::Hold;
 
 /// How long a hold lasts if nobody ends it.
 pub const HOLD_MAX: Duration = Duration::from_millis(HOLD_MS_MAX);
-
-/// The open holds of one member, by their tickets.
-#[derive(Default)]
-pub(crate) struct Holds(Rc<RefCell<BTreeMap<u64, Hold>>>);
-
-struct Hold {
-    term: u64,
-    began: Instant,
-    /// Dropping it lets the writes go, too.
-    has_expired: watch::Sender<bool>,
-}
 
 /// A cut that has no write which arrived after its hold began.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,63 +30,21 @@ pub struct HeldCut {
     pub held: Duration,
 }
 
-impl Holds {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.borrow().is_empty()
-    }
-}
-
-/// Waits for the holds that are open now. For a later one the operation is under way, so holds that
-/// overlap keep nobody waiting for longer than one does.
-pub(crate) async fn pass(member: &VolumeGroup, operation: &Operation) {
-    let waits = match operation {
-        Operation::Read(_) | Operation::Status(_) => false,
-        Operation::Write { .. } | Operation::Zero(_) => true,
-        Operation::Trim { .. } => !member.group().env().is_planted(PlantedBug::TrimsPassHold),
-    };
-    if !waits {
-        return;
-    }
-    let open = &member.inner.holds.0;
-    let all = Vec::from_iter(open.borrow().values().map(|it| it.has_expired.subscribe()));
-    for mut hold in all {
-        let _ = hold.wait_for(|&has_expired| has_expired).await;
-    }
-}
-
-/// Has the writes and trims wait that arrive from now on. Returns a ticket that no other hold has,
-/// so a request that is repeated can't pass two holds off as one.
-///
-/// # Errors
-/// [`ExecuteError`] if this member does not lead, or has too many holds.
+/// Holds the writes and trims that arrive from now on. Returns a ticket that no other hold has, so
+/// a repeated request can't pass two holds off as one. Fails if this member does not lead, or has
+/// too many holds.
 pub fn begin(member: &VolumeGroup) -> Result<u64, ExecuteError> {
-    let (group, open) = (member.group(), member.inner.holds.0.clone());
-    let term = group.leading_term().ok_or(ExecuteError::NotLeader { hint: group.leader() })?;
-    let (env, ticket) = (group.env().clone(), group.env().random_u64());
-    if open.borrow().len() >= HOLDS_MAX || open.borrow().contains_key(&ticket) {
-        return Err(ExecuteError::NotAdmittedYet);
-    }
-    let hold = Hold { term, began: env.now(), has_expired: watch::Sender::new(false) };
-    open.borrow_mut().insert(ticket, hold);
-    group.env().spawn(async move {
-        env.sleep(HOLD_MAX).await;
-        if !env.is_planted(PlantedBug::ExpiredHoldConfirms) {
-            open.borrow_mut().remove(&ticket);
-        } else if let Some(hold) = open.borrow().get(&ticket) {
-            hold.has_expired.send_replace(true);
-        }
-    });
-    Ok(ticket)
+    let group = member.group();
+    let term = group.leading_term().ok_or_else(|| member.context.redirect())?;
+    member.writes.holds.open(group.env(), term, HOLD_MAX).ok_or(ExecuteError::NotAdmittedYet)
 }
 
-/// Whether the member holds writes now.
 pub fn is_open(member: &VolumeGroup) -> bool {
-    !member.inner.holds.is_empty()
+    !member.writes.holds.is_empty()
 }
 
-/// Ends a hold at once.
 pub fn end(member: &VolumeGroup, ticket: u64) {
-    member.inner.holds.0.borrow_mut().remove(&ticket);
+    member.writes.holds.remove(ticket);
 }
 
 /// Proposes `command`, which cuts `snapshot`, and ends the hold as soon as the entry is queued.
@@ -113,12 +56,12 @@ pub async fn cut(
     snapshot: SnapshotId,
     command: SetSnapshotsV1,
 ) -> Option<HeldCut> {
-    let (group, open) = (member.group(), &member.inner.holds.0);
+    let (group, holds) = (member.group(), &member.writes.holds);
     let command = Command::control(VolumeCommand::SetSnapshots(command).to_log());
     let (proposal, answer) = Proposal::new(command, Some(term));
     proposal.send(group).await;
     // A hold that is still open has let no write get ahead of the entry.
-    let hold = open.borrow_mut().remove(&ticket).filter(|it| it.term == term)?;
+    let hold = holds.remove(ticket).filter(|hold| hold.term == term)?;
     let held = group.env().now().since(hold.began);
     drop(hold);
     answer.wait().await.ok()?;
@@ -132,9 +75,9 @@ pub async fn end_at_cut(
     ticket: u64,
     snapshot: SnapshotId,
 ) -> Option<HeldCut> {
-    let (group, open) = (member.group(), &member.inner.holds.0);
+    let (group, holds) = (member.group(), &member.writes.holds);
     let mut controlled = group.controlled();
-    let mut ended = open.borrow().get(&ticket)?.has_expired.subscribe();
+    let mut ended = holds.subscribe(ticket)?;
     let cut = loop {
         if let Some(cut) = member.state().snapshots().get(snapshot) {
             break cut.clone();
@@ -145,7 +88,7 @@ pub async fn end_at_cut(
             changed = controlled.changed() => changed.ok()?,
         }
     };
-    let Hold { term, began, .. } = open.borrow_mut().remove(&ticket)?;
+    let Hold { term, began, .. } = holds.remove(ticket)?;
     // Another leader has held nothing. Without an entry of a later term, the cut is this one's.
     let is_own = group.applied_id().is_some_and(|(applied_term, _)| applied_term == term);
     (is_own || group.env().is_planted(PlantedBug::OtherTermConfirms))

@@ -1,43 +1,29 @@
-//! A running volume group: admission, propose, apply, read gate, attachments.
+//! A volume's Raft group on one node: the write path, the read path and the replicated state.
 //!
 //! Steps 3 (admission), 4 (propose) and 7 (apply's decision) of a write, and all of a read except
-//! its disk access. Both enter at `crates/volume/src/volume_group.rs`. This crate knows no sockets
-//! or peers: the node supplies the network.
+//! its disk access. This crate knows no sockets or peers: the node supplies the network, and the
+//! other [`services`]. Each layer uses only the layers below it:
+//!
+//! | layer | owns |
+//! |---|---|
+//! | [`volume_group`], [`hold`], [`changed`], [`offline`] | what the node and the tools call |
+//! | [`mod@write`] | the stages of a write on the leader, and the queues in which a write waits |
+//! | `read` | the steps of a read, and the repair of damaged blocks |
+//! | `context`, [`ciphers`] | what reads and writes share: group, state, buffers and keys |
+//! | [`state`] | the replicated state, and apply's decision on each command. No I/O |
+//! | [`raft`] | one member of any Raft group, including the cluster group |
 
-pub mod acks;
-mod admission;
-mod batching;
-pub mod bookmarks;
 pub mod changed;
 pub mod ciphers;
-pub mod command;
-pub mod content;
-pub mod elections;
-mod encryption;
-mod forks;
-pub mod group;
+mod context;
 pub mod hold;
-pub mod in_sync;
-mod intake;
-pub mod keys;
-pub mod leases;
 pub mod limits;
-pub mod locks;
-pub mod machine;
 pub mod offline;
-mod outrun;
-mod proposal;
-pub mod quiesce;
-pub mod raft_snapshot;
-pub mod read;
-pub mod read_gate;
-pub mod retention;
-pub mod rewrite;
-pub mod rewrites;
-pub mod snapshots;
+pub mod operation;
+pub mod raft;
+mod read;
+pub mod services;
 pub mod split;
-mod stages;
 pub mod state;
 pub mod volume_group;
 pub mod write;
-mod writers;

@@ -15,24 +15,21 @@ use ballast_raft_store::replica::{Health, ReadContent, Replica, Salvaged};
 use ballast_raft_store::types::{EntryPayload, LogId};
 use ballast_secure::at_rest::Keyring;
 use bytes::Bytes;
-use openraft::storage::RaftLogReader;
-use openraft::storage::RaftLogStorage;
+use openraft::storage::{RaftLogReader, RaftLogStorage};
 use tokio::sync::watch;
 
 use crate::ciphers::{Ciphers, Locked};
-use crate::keys::Keys;
-use crate::machine::{DecodeStateError, Machine, StateMachine};
-use crate::snapshots::Snapshots;
+use crate::raft::machine::{Checkpoint, DecodeStateError, Machine, StateMachine};
 use crate::state::VolumeState;
+use crate::state::keys::Keys;
+use crate::state::snapshots::Snapshots;
 
-/// A volume as one replica has it.
 #[derive(Clone, Debug)]
 pub struct OfflineVolume {
     pub name: String,
     /// Its size in bytes.
     pub size: u64,
     pub snapshots: Snapshots,
-    /// Its data keys.
     pub keys: Keys,
     /// The sequence of its last write. The keys say nothing about later ones.
     pub sequence: Sequence,
@@ -151,7 +148,7 @@ pub fn has_nothing(replica: &Replica) -> bool {
 /// The control commands in the log of `replica` that it has not applied. `None` if it may lack
 /// some.
 pub async fn unapplied_commands(replica: &Replica) -> Option<Vec<Bytes>> {
-    let next = replica.applied().map_or(0, |id| id.index + 1);
+    let next = next_index(replica);
     let entries = replica.log().try_get_log_entries(next..).await.ok()?;
     let is_whole = entries.first().is_none_or(|first| first.log_id.index == next)
         && replica.health() == Health::Good
@@ -168,9 +165,6 @@ pub async fn unapplied_commands(replica: &Replica) -> Option<Vec<Bytes>> {
 ///
 /// That includes entries that were not on a majority yet: had the nodes come back, the replica's
 /// group would have applied them too.
-///
-/// # Errors
-/// [`DecodeStateError`]: this version can't read the state.
 pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateError> {
     let (founding, state) = VolumeState::of(&replica.descriptor())?;
     let state = Rc::new(RefCell::new(state));
@@ -195,26 +189,28 @@ pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateE
     })
 }
 
+/// The index of the first entry that `replica` has not applied.
+fn next_index(replica: &Replica) -> u64 {
+    replica.applied().map_or(0, |id| id.index + 1)
+}
+
 fn unreadable(error: io::Error) -> DecodeStateError {
     DecodeStateError(error.to_string())
 }
 
 /// Replays the log into the state machine of any group. Returns the reason if it stopped early.
-///
-/// # Errors
-/// [`DecodeStateError`]: this version can't read the state.
 pub async fn replay<M: Machine>(
     replica: &Replica,
     machine: Rc<RefCell<M>>,
 ) -> Result<Option<String>, DecodeStateError> {
     let (applied, _) = watch::channel(None);
-    let no_checkpoint: crate::raft_snapshot::Checkpoint =
+    let no_checkpoint: Checkpoint =
         Rc::new(|| Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into()))));
     let machine = StateMachine::new(replica.clone(), machine, Rc::new(applied), no_checkpoint)?;
-    let next = replica.applied().map_or(0, |id| id.index + 1);
-    for entry in replica.log().try_get_log_entries(next..).await.map_err(unreadable)? {
-        let expected = replica.applied().map_or(0, |id| id.index + 1);
-        let result = match entry.log_id.index == expected {
+    for entry in
+        replica.log().try_get_log_entries(next_index(replica)..).await.map_err(unreadable)?
+    {
+        let result = match entry.log_id.index == next_index(replica) {
             true => machine.apply_entry(&entry).map(|_| ()),
             false => Err(io::Error::other("entries before it are missing")),
         };

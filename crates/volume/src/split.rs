@@ -6,46 +6,11 @@
 //! Before: `crates/node/src/hosts/client/commands.rs`. After: `crates/node/src/hosts/client.rs`,
 //! which takes the operations to the leader.
 
-use std::rc::Rc;
-
-use ballast_block::checksum::crcs_at;
+use ballast_block::ByteRange;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{BlockRange, ByteRange};
-use bytes::Bytes;
 
-/// An operation on a volume, small enough for one entry or one answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Operation {
-    Read(ByteRange),
-    /// Write bytes; partial blocks are merged with their current contents.
-    Write {
-        /// First byte.
-        offset: u64,
-        data: Bytes,
-        /// Their checksums, computed by [`crcs_at`] on the node that received them from the host.
-        crcs: Rc<[u32]>,
-    },
-    /// Write that many zero bytes, less than a block at each end.
-    Zero(ByteRange),
-    /// Unmap whole blocks.
-    Trim {
-        /// First block.
-        start: u64,
-        /// Number of blocks.
-        count: u64,
-    },
-    /// Which parts hold data.
-    Status(BlockRange),
-}
-
-impl Operation {
-    /// A write of a host's data. Computes the checksums.
-    pub fn write(offset: u64, data: Bytes) -> Self {
-        let crcs = crcs_at(offset, &data).collect();
-        Operation::Write { offset, data, crcs }
-    }
-}
+use crate::operation::Operation;
 
 /// Splits `range` into pieces that each fit one operation.
 pub fn pieces(range: ByteRange) -> impl Iterator<Item = ByteRange> {

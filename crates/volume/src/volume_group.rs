@@ -1,211 +1,44 @@
 //! A volume's group on this node: the interface that the node calls to read, write and attach.
 //!
-//! Steps 3 and 4 of a write begin here (`execute`). A replica that does not lead returns an error
-//! with a hint; nothing is forwarded from here.
+//! A replica that does not lead returns an error with a hint; nothing is forwarded from here.
 //!
 //! Before: `crates/node/src/hosts/client.rs`, or `crates/node/src/hosts/mod.rs` for an operation
-//! from another node. After: `crates/volume/src/write.rs` or `crates/volume/src/read.rs`.
+//! from another node. After: `crates/volume/src/write/mod.rs` or `crates/volume/src/read/mod.rs`.
 
-use std::any::Any;
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::command::ReadPart;
-use ballast_block::{
-    AttachmentId, ByteRange, GroupId, IoError, KeyId, NodeId, NodeShard, Payload, ReplicaId,
-};
+use ballast_block::{BlockRange, ByteRange, Epoch, KeyId, SnapshotId};
 use ballast_env::Env;
-use ballast_env::planted::PlantedBug;
 use ballast_env::spawn::OwnedTask;
-use ballast_raft_store::entry::{Command, Origin};
-use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
-use ballast_raft_store::types::{ApplyReply, Member, TypeConfig};
-use ballast_secure::at_rest::Keyring;
-use futures_util::future::LocalBoxFuture;
+use ballast_raft_store::entry::Origin;
+use ballast_raft_store::replica::{Goal, ReadPart, Replica};
+use ballast_raft_store::types::{Rejection, TypeConfig};
+use ballast_secure::at_rest::DataKey;
 use openraft::RaftNetworkFactory;
 use openraft::network::NetSnapshot;
-use prost::Message;
-use thiserror::Error;
 
-use crate::acks::NotesAcks;
-use crate::admission::Patch;
-use crate::batching::{self, WriteBatcher};
-use crate::ciphers::Ciphers;
-use crate::command::{ControlReply, VolumeCommand};
-use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
-use crate::hold::{self, Holds};
-use crate::intake::Intake;
-use crate::locks::RangeLocks;
-use crate::outrun::Lead;
-use crate::raft_snapshot::{Checkpoint, GroupSnapshot};
-use crate::read_gate::GateShut;
-use crate::rewrite::Progress;
-use crate::split::Operation;
-use crate::stages::Stages;
+use crate::ciphers::{Ciphers, Locked};
+use crate::context::{Stages, VolumeContext};
+use crate::limits::DATA_KEYS_MAX;
+use crate::operation::{ExecuteError, Operation, OperationReply};
+use crate::raft::acks::NotesAcks;
+use crate::raft::machine::{Checkpoint, GroupSnapshot};
+use crate::raft::{Group, RaftSettings, StartGroupError};
+use crate::services::NodeServices;
+use crate::state::command::{ControlReply, VolumeCommand};
+use crate::state::keys::SetKeysV1;
 use crate::state::{FoundingV1, PLANTED, VolumeState};
+use crate::write::rewrite::{self, Cost, Progress};
+use crate::write::{Patch, WritePath, run_batch_timer};
 
-/// What a write waits for between its reservation and its proposal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waits {
-    /// Its turn on the leader's pool.
-    ForItsPool,
-    /// A follower on a crowded pool.
-    ForAFollower,
-}
-
-/// The services that a volume group needs from its node.
-pub trait NodeServices: 'static {
-    /// Tries to reserve space for a write in the pools of all `members`, without waiting
-    /// (hazard **full-follower**). A node that sends no space reports is ignored: it lags, and
-    /// either catches up or is not part of the majority.
-    fn reserve_space(&self, members: &[NodeShard], ask: SpaceRequest) -> Reservation;
-
-    /// Queues for a reservation, so that small writes can't starve a large one. Returns
-    /// [`Reservation::Wait`] when this attempt times out; a prompt retry keeps its queue position.
-    fn wait_for_space(
-        &self,
-        members: Vec<NodeShard>,
-        ask: SpaceRequest,
-    ) -> LocalBoxFuture<'static, Reservation>;
-
-    /// Keeps a reservation of `bytes` until the result is dropped. Otherwise it ends with each
-    /// member's next space report, which does not know of a write that still waits here.
-    fn keep_reserved(&self, members: Vec<NodeShard>, bytes: u64, waits: Waits) -> Box<dyn Any>;
-
-    /// The node's wrapping keys.
-    fn keyring(&self) -> Arc<Keyring>;
-
-    /// Whether the cluster has abandoned that replica. It stays a voter until it has a successor.
-    fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool;
-
-    /// Whether a member's pool is so nearly full that writes must count the live data they add.
-    fn is_scarce(&self, members: &[NodeShard]) -> bool;
-
-    /// Reports that `bytes` of the volume were freed: they no longer count against its share of the
-    /// remaining space.
-    fn give_back(&self, bytes: u64);
-
-    /// Asks the other replicas of `group_id` for a block that is damaged here.
-    fn fetch_block(
-        &self,
-        group_id: GroupId,
-        wanted: DamagedBlock,
-    ) -> LocalBoxFuture<'static, Option<Payload>>;
-
-    /// Whether the maps of all other replicas of its volume have lost that block too.
-    fn is_lost_everywhere(&self, lost: LostBlock) -> LocalBoxFuture<'static, bool>;
-}
-
-/// A write's request for space. Attachment and request number identify a retry, which keeps its
-/// queue position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SpaceRequest {
-    /// The attachment that writes.
-    pub attachment: AttachmentId,
-    /// The write's request number.
-    pub request: u64,
-    /// The space that the write takes in a pool, in bytes.
-    pub bytes: u64,
-    /// The live data that the write adds, in bytes. A full pool accepts only writes that add none.
-    pub adds: u64,
-    /// The term in which this replica leads.
-    pub term: u64,
-}
-
-/// The result of a request for space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reservation {
-    /// The space is reserved: propose the write.
-    Taken,
-    /// Not yet: space is being freed, writers are throttled to allow that, or a pool is full.
-    Wait,
-    /// The write has waited as long as it may, and got no space.
-    Full,
-}
-
-/// Why an operation has no result here.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum ExecuteError {
-    /// Ask another node; the outcome of a write is unknown, a retry must carry the same request.
-    #[error("this replica does not lead")]
-    NotLeader {
-        /// The node to ask next, if it is known.
-        hint: Option<Member>,
-    },
-    /// The volume's group has stopped on this node: ask another.
-    #[error("the volume's group has stopped on this node")]
-    Stopped,
-    /// The write has had no effect: it waits for space in a pool or for earlier writes to be
-    /// answered, or the volume's data key has changed. Retry with the same request number.
-    #[error("not admitted yet: the write was not proposed")]
-    NotAdmittedYet,
-    /// The operation failed for good.
-    #[error(transparent)]
-    Failed(#[from] IoError),
-}
-
-impl From<ProposeError> for ExecuteError {
-    fn from(error: ProposeError) -> Self {
-        match error {
-            ProposeError::NotLeader { hint } => ExecuteError::NotLeader { hint },
-            ProposeError::Stopped => ExecuteError::Stopped,
-        }
-    }
-}
-
-impl From<GateShut> for ExecuteError {
-    fn from(shut: GateShut) -> Self {
-        ExecuteError::NotLeader { hint: shut.hint }
-    }
-}
-
-/// The result of an operation.
-#[derive(Clone, Debug)]
-pub enum OperationReply {
-    /// The bytes read, in order, and for each block with data the checksum of the part that was
-    /// read (`crcs_at`). There are no checksums if all blocks were decrypted.
-    Data(Vec<ReadPart>, Vec<u32>),
-    /// Written and durable on a majority.
-    Done,
-    /// Runs of blocks: allocated or not, and how many.
-    Status(Vec<(bool, u32)>),
-}
-
-pub(crate) struct Inner {
-    pub(crate) group: Group,
-    pub(crate) state: Rc<RefCell<VolumeState>>,
-    pub(crate) holds: Holds,
-    pub(crate) locks: RangeLocks,
-    pub(crate) intake: Intake,
-    pub(crate) lead: Lead,
-    pub(crate) buffers: BufferPool,
-    pub(crate) services: Rc<dyn NodeServices>,
-    pub(crate) stages: Stages,
-    pub(crate) batcher: Rc<WriteBatcher>,
-    _batches: OnceCell<OwnedTask>,
-    founding: FoundingV1,
-    /// Whether the volume reads through to a base.
-    pub(crate) is_clone: bool,
-    pub(crate) ciphers: Ciphers,
-    /// See [`VolumeGroup::take_missed_key`].
-    pub(crate) missed_key: Cell<Option<KeyId>>,
-    /// Set while this member runs a rewrite.
-    pub(crate) progress: Cell<Option<Progress>>,
-    /// See [`VolumeGroup::reads_answered`].
-    pub(crate) reads: Cell<u64>,
-}
-
-/// This node's member of a volume's group. Clones share it.
+/// This node's member of a volume's group. Clones share the member.
+#[derive(Clone)]
 pub struct VolumeGroup {
-    pub(crate) inner: Rc<Inner>,
-}
-
-impl Clone for VolumeGroup {
-    fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
-    }
+    pub(crate) context: Rc<VolumeContext>,
+    pub(crate) writes: Rc<WritePath>,
 }
 
 impl VolumeGroup {
@@ -231,95 +64,186 @@ impl VolumeGroup {
         let ciphers = Ciphers::new(services.keyring(), replica.clone(), buffers.clone());
         let group =
             Group::start(env, replica, state.clone(), network, settings, checkpoint).await?;
-        let inner = Inner {
+        let context = Rc::new(VolumeContext {
             group,
             state,
-            holds: Holds::default(),
-            locks: RangeLocks::default(),
-            intake: Intake::default(),
-            lead: Lead::default(),
             buffers,
             services,
             stages: Stages::default(),
-            batcher: Rc::default(),
-            _batches: OnceCell::new(),
+            batch_timer: OnceCell::new(),
             founding,
             is_clone,
             ciphers,
             missed_key: Cell::new(None),
-            progress: Cell::new(None),
-            reads: Cell::new(0),
-        };
-        let inner = Rc::new(inner);
-        let batches = batching::run_timer(Rc::downgrade(&inner), inner.batcher.clone());
-        let task = OwnedTask(inner.group.env().spawn(batches));
-        inner._batches.set(task).expect("set once");
-        Ok(Self { inner })
+            reads_answered: Cell::new(0),
+        });
+        let writes = Rc::<WritePath>::default();
+        let timer = run_batch_timer(Rc::downgrade(&context), writes.clone());
+        context.batch_timer.set(OwnedTask(context.group.env().spawn(timer))).expect("set once");
+        Ok(Self { context, writes })
     }
 
-    /// The Raft group.
+    pub async fn stop(&self) {
+        self.group().stop().await;
+    }
+
     pub fn group(&self) -> &Group {
-        &self.inner.group
+        &self.context.group
     }
 
     /// The replicated state as it is applied here.
     pub fn state(&self) -> Ref<'_, VolumeState> {
-        self.inner.state.borrow()
-    }
-
-    /// How many reads of hosts this member has answered since its start, also of snapshots.
-    pub fn reads_answered(&self) -> u64 {
-        self.inner.reads.get()
+        self.context.state()
     }
 
     /// The name and size that the volume was created with.
     pub fn founding(&self) -> &FoundingV1 {
-        &self.inner.founding
+        &self.context.founding
     }
 
-    /// Does one operation, if this replica leads. Reads are linearizable; a write is durable on a
+    /// Runs one operation, if this replica leads. Reads are linearizable; a write is durable on a
     /// majority and applied here when it is answered.
     pub async fn execute(
         &self,
         origin: Origin,
         operation: Operation,
     ) -> Result<OperationReply, ExecuteError> {
+        let (volume, writes) = (&*self.context, &*self.writes);
         // Rare paths are boxed, here and below: every command allocates and copies this future.
-        if !self.inner.holds.is_empty() {
-            Box::pin(hold::pass(self, &operation)).await;
-        }
         match operation {
-            Operation::Read(range) => self.read(&origin, range).await,
-            Operation::Status(range) => Box::pin(self.status(&origin, range)).await,
+            Operation::Read(range) => volume.read(&origin, range).await,
+            Operation::Status(range) => Box::pin(volume.status(&origin, range)).await,
             Operation::Write { offset, data, crcs } => {
                 let range = ByteRange::new(offset, data.len() as u64);
-                self.write(origin, range, Patch::Data(data, crcs)).await
+                writes.write(volume, origin, range, Patch::Data(data, crcs)).await
             }
-            Operation::Zero(range) => self.write(origin, range, Patch::Zeroes).await,
-            Operation::Trim { start, count } => Box::pin(self.trim(origin, start, count)).await,
+            Operation::Zero(range) => writes.write(volume, origin, range, Patch::Zeroes).await,
+            Operation::Trim { start, count } => {
+                Box::pin(writes.trim(volume, origin, start, count)).await
+            }
         }
     }
 
     /// Proposes a control command, and returns the state after it.
     pub async fn control(&self, command: VolumeCommand) -> Result<ControlReply, ExecuteError> {
-        let command = Command::control(command.to_log());
-        match self.inner.group.propose(command, None).await? {
-            (_, ApplyReply::Control(bytes)) => {
-                Ok(ControlReply::decode(bytes).expect("our own machine's encoding"))
-            }
-            (id, reply) => unreachable!("control entry {id} was answered {reply}"),
-        }
+        self.context.control(command).await
+    }
+
+    /// Whether this replica leads, and has applied the write already.
+    pub fn has_applied(&self, origin: &Origin) -> bool {
+        self.group().leading_term().is_some()
+            && self.state().certain_rejection(origin) == Some(Rejection::Duplicate)
     }
 
     /// Whether the leader of `term` serves no host yet, because the volume may have lost
     /// acknowledged writes and still has the leases of that time.
     pub fn awaits_end_of_leases(&self, term: u64) -> bool {
-        self.state().leases().predates_rewind(term)
-            && !self.inner.group.env().is_planted(PlantedBug::LeasesOutliveRewind)
+        self.context.awaits_end_of_leases(term)
     }
 
-    /// Stops the member on this node.
-    pub async fn stop(&self) {
-        self.inner.group.stop().await;
+    /// How many reads of hosts this member has answered since its start, also of snapshots.
+    pub fn reads_answered(&self) -> u64 {
+        self.context.reads_answered.get()
+    }
+
+    /// Reads what the volume holds for as long as the readers' lease `epoch` is in force, whether
+    /// this replica leads or not. Only the leader knows if the lease still is (hazard
+    /// **stale-reader**). Any error means only that the leader should be asked.
+    pub async fn read_for_reader(
+        &self,
+        epoch: Epoch,
+        range: ByteRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.context.read_for_reader(epoch, range).await
+    }
+
+    /// Reads a snapshot on this replica, whether it leads or not. [`ExecuteError::NotLeader`]
+    /// without a hint means that another replica should be asked.
+    pub async fn read_snapshot(
+        &self,
+        id: SnapshotId,
+        range: ByteRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.context.read_snapshot(id, range).await
+    }
+
+    /// Which blocks of a snapshot are allocated. Fails like [`Self::read_snapshot`].
+    pub async fn snapshot_status(
+        &self,
+        id: SnapshotId,
+        range: BlockRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.context.snapshot_status(id, range).await
+    }
+
+    /// Runs the volume's rewrites until none is left or this member no longer leads. Returns at
+    /// once if another task runs them.
+    pub async fn run_rewrites(&self) {
+        rewrite::run(&self.context, &self.writes).await;
+    }
+
+    /// The progress of the rewrite that this member runs.
+    pub fn progress(&self) -> Option<Progress> {
+        self.writes.rewrite_progress.get()
+    }
+
+    /// Counts what a rewrite would write from block `from` on, for about `patience`. Reads only
+    /// maps, and does not wake a quiesced group.
+    pub async fn cost(
+        &self,
+        goal: Goal,
+        from: u64,
+        patience: Duration,
+    ) -> Result<Cost, ExecuteError> {
+        rewrite::cost(&self.context, goal, from, patience).await
+    }
+
+    /// Decrypts what was read from this member's replica, from block `start` on. A decrypted part
+    /// has no checksums: only one that goes to a peer or into an entry needs new ones.
+    pub fn decrypt(&self, start: u64, parts: &mut [ReadPart]) -> Result<(), Locked> {
+        self.context.decrypt(start, parts)
+    }
+
+    /// The wrapping key that this member has lacked as the leader since the last call. Another
+    /// member may have that key.
+    pub fn take_missed_key(&self) -> Option<KeyId> {
+        self.context.missed_key.take()
+    }
+
+    /// Whether this member can't encrypt a write: it lacks the wrapping key, and has not unwrapped
+    /// the data key while it had that.
+    pub fn is_locked(&self) -> bool {
+        matches!(self.context.ciphers.newest(self.state().keys()), Err(Locked::Missing(_)))
+    }
+
+    /// Commits the volume's data keys as `wrapper` wraps them. With `asked`, adds a new one under
+    /// that number of the cluster's. Changes nothing if other keys were committed meanwhile.
+    /// Fails with `NotAdmittedYet` while snapshots keep too many keys.
+    pub async fn set_keys(&self, wrapper: &KeyId, asked: Option<u64>) -> Result<(), ExecuteError> {
+        if asked.is_some() && self.state().keys().count() >= DATA_KEYS_MAX {
+            return Err(ExecuteError::NotAdmittedYet);
+        }
+        let command =
+            self.wrap_keys(wrapper, asked).map_err(|locked| self.context.locked(&locked))?;
+        self.control(VolumeCommand::SetKeys(command)).await?;
+        self.context.ciphers.keep_all(self.state().keys());
+        Ok(())
+    }
+
+    fn wrap_keys(&self, id: &KeyId, asked: Option<u64>) -> Result<SetKeysV1, Locked> {
+        let (state, ciphers, group) = (self.state(), &self.context.ciphers, self.group());
+        let (keys, volume) = (state.keys(), group.replica().descriptor().volume);
+        let wrapper = ciphers.ring().find(id).ok_or_else(|| Locked::Missing(id.clone()))?;
+        let random = || group.env().random_u64();
+        let old = keys.all().iter().map(|key| Ok((key.number, ciphers.unwrap(keys, key)?)));
+        let new = asked.map(|_| Ok((keys.newest() + 1, DataKey::draw(random))));
+        let wrap =
+            |(number, key): (u32, DataKey)| (number, wrapper.wrap(&key, volume, number, random));
+        Ok(SetKeysV1 {
+            seen: keys.changes(),
+            asked: asked.unwrap_or(keys.asked()),
+            wrapper: id.clone().into(),
+            wrapped: old.chain(new).map(|key| key.map(wrap)).collect::<Result<_, Locked>>()?,
+        })
     }
 }

@@ -109,7 +109,6 @@ impl AsyncWrite for AnyStream {
     }
 }
 
-/// A listening socket of any backend.
 pub struct AnyListener(Kind<LinuxListener, Box<dyn BoxedListener>>);
 
 impl AnyListener {

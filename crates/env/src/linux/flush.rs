@@ -60,7 +60,6 @@ pub(super) fn is_put_off(result: i32) -> bool {
     matches!(-result, libc::EINTR | libc::EAGAIN)
 }
 
-/// What a flush's completion means.
 pub(super) enum Flushed {
     /// Submit this again.
     Again(squeue::Entry),

@@ -40,13 +40,11 @@ pub(super) enum Work {
     Punch(u64),
 }
 
-/// What follows a completion.
 pub(super) enum Step {
     /// Submit the rest.
     Again,
     /// All data is written; the file must now be flushed.
     Flush,
-    /// The operation has ended.
     Done(io::Result<()>),
 }
 

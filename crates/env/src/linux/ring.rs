@@ -62,7 +62,6 @@ struct InFlight {
     _permit: OwnedSemaphorePermit,
 }
 
-/// A finished operation and its result.
 pub(super) type Finished = (io::Result<()>, Operation);
 
 type Ended = (oneshot::Sender<Finished>, Finished);

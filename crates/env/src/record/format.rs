@@ -33,7 +33,6 @@ pub enum RecordError {
 }
 
 impl Log {
-    /// Saves the record.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let mut out = HEAD.to_vec();
         for file in &self.files {
@@ -46,7 +45,6 @@ impl Log {
         std::fs::write(path, out)
     }
 
-    /// Loads a saved record.
     pub fn load(path: &Path) -> Result<Self, RecordError> {
         let bytes = std::fs::read(path)
             .map_err(|source| RecordError::Read { path: path.to_owned(), source })?;

@@ -27,7 +27,6 @@ pub use format::RecordError;
 use crate::disk::{Disk, File, OpenMode};
 use crate::{AnyFile, Env};
 
-/// The recorded events, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     files: Vec<PathBuf>,
@@ -152,7 +151,6 @@ impl Disk for Recorder {
     }
 }
 
-/// A file whose writes are recorded.
 pub struct RecordedFile<F> {
     inner: Rc<F>,
     log: Rc<RefCell<Log>>,

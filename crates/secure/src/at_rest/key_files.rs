@@ -52,7 +52,6 @@ pub enum KeyFileError {
 
 /// What a key's file holds. It has no `Debug`.
 pub enum KeyText {
-    /// The key itself.
     Plain(KeyBytes),
     /// The key as Vault's transit engine has encrypted it.
     Vault(String),
@@ -65,7 +64,6 @@ impl KeyText {
         Self::parse(&bytes).ok_or_else(|| KeyFileError::NoKey(path.to_owned()))
     }
 
-    /// Reads standard input.
     pub fn read_input() -> Result<Self, KeyFileError> {
         let (path, mut bytes) = (Path::new("-"), Zeroizing::new(Vec::new()));
         io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(failed("read", path))?;

@@ -1,14 +1,12 @@
 //! What apply decides on each command, and the state's stored form.
 
-mod restored;
-
 use std::assert_matches;
 
 use ballast_block::{AlignedBuf, SnapshotId, VolumeId};
 use ballast_raft_store::pool::Base;
 
+use super::command::{EndRewriteV1, GrantV1, RewriteV1};
 use super::*;
-use crate::command::{EndRewriteV1, GrantV1, RewriteV1};
 use crate::limits::FLATTEN_RECENT_WRITES_MAX;
 
 fn attach(state: &mut VolumeState, attachment: u64, seen_generation: u64) -> ControlReply {
@@ -90,10 +88,10 @@ fn only_the_newest_generation_writes() {
     assert!(attach(&mut state, 8, 1).refusal().is_none(), "a retry is answered alike");
     let detach = DetachV1 { attachment: 7, generation: 1 };
     control(&mut state, VolumeCommand::Detach(detach));
-    assert_eq!(state.writer().map(|it| it.attachment.0), Some(8));
+    assert_eq!(state.writer().map(|writer| writer.attachment.0), Some(8));
     let detach = DetachV1 { attachment: 8, generation: 2 };
     control(&mut state, VolumeCommand::Detach(detach));
-    assert_eq!(state.writer().map(|it| it.attachment.0), None);
+    assert_eq!(state.writer().map(|writer| writer.attachment.0), None);
     assert_eq!(write(&mut state, 8, 2, 2), rejected(Rejection::StaleGeneration));
 }
 
@@ -286,10 +284,13 @@ fn a_write_under_another_lease_ends_formatting() {
     assert_eq!(set(&mut used, 0, 2), (Some(Refusal::ContentConflict), 4));
 }
 
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// The golden files are frozen: a changed encoding needs a new version.
 #[test]
 fn states_of_each_version_stay_as_they_are() {
-    let hex = |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<String>();
     let mut state = fresh();
     lease(&mut state, 1, &[(5, true, true), (6, false, true)]);
     attach_under(&mut state, 7, 0, 5);
@@ -365,8 +366,7 @@ fn the_end_comes_after_the_cuts_of_its_entry_and_fences_every_writer() {
     assert!(attach(&mut state, 8, 1).refusal().is_some());
     assert_eq!(set_snapshots(&mut state, 3, [&[2], &[]], true), SnapshotChange::default());
 
-    let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, include_str!("../golden/state-v4.txt").trim());
+    assert_eq!(hex(&state.encode()), include_str!("../golden/state-v4.txt").trim());
     let mut again = fresh();
     again.restore(&state.encode()).unwrap();
     assert_eq!(again.snapshots(), state.snapshots());
@@ -510,8 +510,7 @@ fn state_v5_is_frozen() {
     ask(&mut state, 2, 2, Some(1));
     end_rewrite(&mut state, 2);
     ask(&mut state, 3, 3, None);
-    let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(include_str!("../golden/state-v5.txt").trim(), hex);
+    assert_eq!(include_str!("../golden/state-v5.txt").trim(), hex(&state.encode()));
 }
 
 #[test]
@@ -544,7 +543,7 @@ fn joined_writes_are_decided_as_if_each_had_its_own_entry() {
 }
 
 fn add_key(state: &mut VolumeState) {
-    let command = crate::keys::tests::change(state.keys(), 1, true);
+    let command = crate::state::keys::tests::change(state.keys(), 1, true);
     control(state, VolumeCommand::SetKeys(command));
 }
 
@@ -590,4 +589,22 @@ fn a_rekey_gives_way_and_its_earlier_copies_do_not_count_when_it_goes_on() {
     assert!(is_written(restored.decide(&copy(&restored))));
     end_rewrite(&mut restored, second.number);
     assert!(restored.rewrites().running().is_none() && !restored.keys().has_old_blocks());
+}
+
+#[test]
+fn only_its_jobs_lease_declares_a_volume_restored() {
+    let mut state = fresh();
+    lease(&mut state, 1, &[(5, true, false)]);
+    attach_under(&mut state, 7, 0, 5);
+    assert!(is_written(write_under(&mut state, (7, 1, 5), 1)));
+    for epoch in [4, 5] {
+        let content = Some(SetContentV1 { kind: 3, fs_type: "xfs".into() });
+        let said = SetContentCommandV1 { content, epoch, ends_restore: true };
+        control(&mut state, VolumeCommand::SetContent(said));
+        let mut again = fresh();
+        again.restore(&state.encode()).unwrap();
+        let is_xfs = again.content().0 == &Content::Filesystem("xfs".into());
+        assert_eq!((again.is_restored(), is_xfs), (epoch == 5, epoch == 5));
+    }
+    assert_eq!(StateV1::decode(state.encode()).unwrap().version, 5);
 }
