@@ -1,7 +1,7 @@
 //! Encryption at rest: the cipher for blocks, the keys that wrap its keys, and their files.
 //!
 //! Draws no random number for a node, which passes its own in. Knows no volume's state:
-//! `crates/volume/src/keys.rs` says which key a block has.
+//! `crates/volume/src/state/keys.rs` says which key a block has.
 
 mod cipher;
 mod key_files;

@@ -34,19 +34,13 @@ pub struct DecodeStateError(pub String);
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decision {
     /// Map the payload.
-    Write {
-        sequence: Sequence,
-    },
+    Write { sequence: Sequence },
     /// Map the payload of those coalesced writes that have a sequence.
     Joined(Vec<Result<Sequence, Rejection>>),
-    Trim {
-        sequence: Sequence,
-    },
+    /// Unmap the blocks.
+    Trim { sequence: Sequence },
     /// Take or delete snapshots.
-    Snapshots {
-        change: SnapshotChange,
-        reply: ApplyReply,
-    },
+    Snapshots { change: SnapshotChange, reply: ApplyReply },
     /// No extents are touched; a payload the entry may have is dead.
     Nothing(ApplyReply),
     /// The command comes from a newer version. This replica must stop before it and never skip it

@@ -399,7 +399,8 @@ impl Group {
         read(self.inner.raft.server_metrics().borrow_watched().membership_config.membership())
     }
 
-    pub(crate) fn has_other_voters(&self) -> bool {
+    /// Whether the group has voters besides this replica.
+    pub fn has_other_voters(&self) -> bool {
         self.with_membership(|members| members.voter_ids().any(|id| id != self.replica().id().0))
     }
 

@@ -19,10 +19,7 @@ use crate::limits::APPLIED_AHEAD_MAX;
 pub(crate) struct Writers(BTreeMap<AttachmentId, WriterState>);
 
 struct WriterState {
-    generation: Generation,
-    node: NodeId,
-    /// The lease that it was made under.
-    epoch: Option<Epoch>,
+    writer: Writer,
     /// Requests below this number were answered to the host, so they are not retried any more.
     answered_below: u64,
     /// Requests at or above `answered_below` that were applied: few, unless an early one hangs; see
@@ -49,7 +46,7 @@ pub(crate) struct WriterV1 {
 
 impl Writers {
     pub(crate) fn all(&self) -> impl Iterator<Item = Writer> {
-        self.0.iter().map(|(&attachment, state)| state.named(attachment))
+        self.0.values().map(|state| state.writer)
     }
 
     /// The writer with the highest generation.
@@ -58,27 +55,21 @@ impl Writers {
     }
 
     pub(crate) fn get(&self, attachment: AttachmentId) -> Option<Writer> {
-        self.0.get(&attachment).map(|state| state.named(attachment))
+        self.0.get(&attachment).map(|state| state.writer)
     }
 
     /// Adds a writer. It replaces the writer under the same lease, and all others too unless the
     /// lease is shared.
     pub(crate) fn admit(&mut self, new: Writer, shared: bool) {
         assert!(self.all().all(|old| old.generation < new.generation), "generations only grow");
-        self.0.retain(|_, writer| shared && writer.epoch != new.epoch);
-        let state = WriterState {
-            generation: new.generation,
-            node: new.node,
-            epoch: new.epoch,
-            answered_below: 0,
-            applied: BTreeSet::new(),
-        };
+        self.0.retain(|_, old| shared && old.writer.epoch != new.epoch);
+        let state = WriterState { writer: new, answered_below: 0, applied: BTreeSet::new() };
         self.0.insert(new.attachment, state);
     }
 
     /// Removes the writers whose lease is no longer in force.
     pub(crate) fn keep_leased(&mut self, leases: &LeaseTable) {
-        self.0.retain(|_, writer| leases.lets_write(writer.epoch));
+        self.0.retain(|_, state| leases.lets_write(state.writer.epoch));
     }
 
     pub(crate) fn remove(&mut self, attachment: AttachmentId, generation: Generation) {
@@ -89,7 +80,8 @@ impl Writers {
 
     /// Checks that a request may be applied. After [`Writers::note`], it counts as a duplicate.
     pub(crate) fn check(&self, origin: &Origin, leases: &LeaseTable) -> Result<(), Rejection> {
-        let Some(writer) = self.0.get(&origin.attachment) else {
+        let Some(WriterState { writer, answered_below, applied }) = self.0.get(&origin.attachment)
+        else {
             let lease_ended = leases.has_ended(origin.epoch);
             let stale =
                 if lease_ended { Rejection::StaleEpoch } else { Rejection::StaleGeneration };
@@ -101,7 +93,7 @@ impl Writers {
         if writer.epoch != origin.epoch {
             return Err(Rejection::StaleEpoch);
         }
-        if origin.request < writer.answered_below || writer.applied.contains(&origin.request) {
+        if origin.request < *answered_below || applied.contains(&origin.request) {
             return Err(Rejection::Duplicate);
         }
         Ok(())
@@ -130,36 +122,30 @@ impl Writers {
     }
 
     pub(crate) fn to_state(&self) -> Vec<WriterV1> {
-        let state = |(attachment, writer): (&AttachmentId, &WriterState)| WriterV1 {
-            attachment: attachment.0,
+        let stored = |WriterState { writer, answered_below, applied }: &WriterState| WriterV1 {
+            attachment: writer.attachment.0,
             node: writer.node.0,
-            answered_below: writer.answered_below,
-            applied: writer.applied.iter().copied().collect(),
+            answered_below: *answered_below,
+            applied: applied.iter().copied().collect(),
             generation: writer.generation.0,
             epoch: Epoch::encode(writer.epoch),
         };
-        self.0.iter().map(state).collect()
+        self.0.values().map(stored).collect()
     }
 
     pub(crate) fn from_state(writers: Vec<WriterV1>) -> Self {
-        let state = |writer: WriterV1| {
-            let state = WriterState {
-                generation: Generation(writer.generation),
-                node: NodeId(writer.node),
-                epoch: Epoch::new(writer.epoch),
-                answered_below: writer.answered_below,
-                applied: writer.applied.into_iter().collect(),
+        let state = |stored: WriterV1| {
+            let writer = Writer {
+                attachment: AttachmentId(stored.attachment),
+                generation: Generation(stored.generation),
+                node: NodeId(stored.node),
+                epoch: Epoch::new(stored.epoch),
             };
-            (AttachmentId(writer.attachment), state)
+            let (answered_below, applied) =
+                (stored.answered_below, stored.applied.into_iter().collect());
+            (writer.attachment, WriterState { writer, answered_below, applied })
         };
         Self(writers.into_iter().map(state).collect())
-    }
-}
-
-impl WriterState {
-    fn named(&self, attachment: AttachmentId) -> Writer {
-        let (generation, node, epoch) = (self.generation, self.node, self.epoch);
-        Writer { attachment, generation, node, epoch }
     }
 }
 

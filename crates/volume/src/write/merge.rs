@@ -23,8 +23,8 @@ pub(super) async fn read_modify_write(
 ) -> Result<(Option<(Bytes, Rc<[u32]>)>, u64), ExecuteError> {
     let blocks = range.covering_blocks();
     let mut buffer = volume.buffers.get(blocks.count as usize * BLOCK_SIZE);
-    // The entry must be appended in the term in which its edge blocks were read. In a later
-    // term, other writes may have come in between (hazard **partial-block-race**).
+    // The entry must be appended in the term in which its edge blocks were read. In a later term,
+    // other writes may have come in between (hazard **partial-block-race**).
     let term = read_edges(volume, range, blocks, &mut buffer).await?;
     let at = usize::try_from(range.offset % BLOCK_SIZE_U64).expect("less than a block");
     let length = usize::try_from(range.length).expect("admitted");
