@@ -5,9 +5,8 @@
 use thiserror::Error;
 
 use crate::connect::Connect;
-use crate::controller::Answer;
 use crate::limits::NVME_AUTHENTICATION_BYTES_MAX;
-use crate::status::Status;
+use crate::status::{Answer, Status};
 use crate::wire::{Command, fabrics, sgl, u16_at, u32_at};
 
 /// The bit of Connect's result that asks the host to authenticate (ATR).
@@ -46,7 +45,6 @@ pub struct Challenge {
     pub sequence: u32,
 }
 
-/// Who signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Host,
@@ -100,7 +98,6 @@ pub enum Progress {
     Failed(AuthenticationError),
 }
 
-/// Why a queue is not authenticated.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum AuthenticationError {
     #[error("the host has no secret: connect with the line that `ballastctl volume attach` prints")]
@@ -120,7 +117,6 @@ pub enum AuthenticationError {
     Invalid,
 }
 
-/// What must come next.
 enum Next {
     Negotiate,
     Challenge,

@@ -9,13 +9,11 @@ use std::path::PathBuf;
 use ballast_block::limits::PEER_ADDRESS_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Where to listen or connect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
     Tcp(SocketAddr),
     /// TCP, by a host's name and a port. The name is looked up each time it is used.
     Host(String, u16),
-    /// A Unix socket.
     Unix(PathBuf),
 }
 
@@ -50,7 +48,6 @@ impl fmt::Display for Address {
     }
 }
 
-/// Opens and accepts byte streams.
 pub trait Network {
     /// A connection: reliable, ordered bytes. TCP has Nagle's algorithm off and fails once the
     /// peer's machine has been silent for [`TCP_SILENCE_SECONDS_MAX`], even on an idle connection.
@@ -58,7 +55,6 @@ pub trait Network {
     ///
     /// [`TCP_SILENCE_SECONDS_MAX`]: crate::limits::TCP_SILENCE_SECONDS_MAX
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
-    /// A listening socket.
     type Listener: Listener<Stream = Self::Stream>;
 
     /// Starts to listen. TCP port 0 picks a free one. A stale Unix socket is replaced.
@@ -80,9 +76,7 @@ pub trait Network {
     ) -> impl Future<Output = io::Result<Self::Stream>> + 'static;
 }
 
-/// A listening socket.
 pub trait Listener: 'static {
-    /// The connections it accepts.
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
 
     /// Returns the next connection and a description of its peer.

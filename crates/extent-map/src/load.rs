@@ -23,7 +23,6 @@ const LEAF: u32 = LEAF_RANGES as u32;
 /// Leaves read at a time at load: enough to keep a disk busy.
 const LOAD_DEPTH: usize = 16;
 
-/// What a load could not read.
 #[derive(Debug, Default)]
 pub struct Unread {
     /// One for each page.
@@ -41,9 +40,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Loads what can be read of a map that had no version newer than `upto`. Without a page of
     /// changes it is stale ([`Self::is_stale`]).
-    ///
-    /// # Errors
-    /// [`MapError::DamagedRoot`].
     pub async fn load_partly(
         root: &[u8],
         io: Rc<I>,

@@ -109,7 +109,6 @@ impl AsyncWrite for AnyStream {
     }
 }
 
-/// A listening socket of any backend.
 pub struct AnyListener(Kind<LinuxListener, Box<dyn BoxedListener>>);
 
 impl AnyListener {
@@ -121,7 +120,6 @@ impl AnyListener {
         Self(Kind::Boxed(Box::new(listener)))
     }
 
-    /// See [`Listener::accept`].
     pub async fn accept(&self) -> io::Result<(AnyStream, String)> {
         match &self.0 {
             Kind::Linux(listener) => {
@@ -132,7 +130,6 @@ impl AnyListener {
         }
     }
 
-    /// See [`Listener::address`].
     pub fn address(&self) -> Address {
         match &self.0 {
             Kind::Linux(listener) => Listener::address(listener),

@@ -60,7 +60,6 @@ pub(super) fn is_put_off(result: i32) -> bool {
     matches!(-result, libc::EINTR | libc::EAGAIN)
 }
 
-/// What a flush's completion means.
 pub(super) enum Flushed {
     /// Submit this again.
     Again(squeue::Entry),
@@ -96,7 +95,6 @@ impl Flushes {
         })
     }
 
-    /// Handles the completion of a flush.
     pub(super) fn complete(&mut self, number: usize, result: i32) -> Flushed {
         let place = &mut self.files[number];
         let file = place.as_mut().expect("a flush in flight keeps its file");

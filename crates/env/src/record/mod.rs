@@ -27,7 +27,6 @@ pub use format::RecordError;
 use crate::disk::{Disk, File, OpenMode};
 use crate::{AnyFile, Env};
 
-/// The recorded events, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     files: Vec<PathBuf>,
@@ -35,7 +34,6 @@ pub struct Log {
     writes: usize,
 }
 
-/// A recorded disk event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A file was opened for writing.
@@ -82,7 +80,6 @@ impl Log {
         &self.files
     }
 
-    /// What happened, in order.
     pub fn events(&self) -> &[Event] {
         &self.events
     }
@@ -125,12 +122,10 @@ impl Recorder {
         self.inner.with_disk(self.clone())
     }
 
-    /// The number of events so far.
     pub fn events(&self) -> usize {
         self.log.borrow().events.len()
     }
 
-    /// The record so far.
     pub fn log(&self) -> Log {
         self.log.borrow().clone()
     }
@@ -156,7 +151,6 @@ impl Disk for Recorder {
     }
 }
 
-/// A file whose writes are recorded.
 pub struct RecordedFile<F> {
     inner: Rc<F>,
     log: Rc<RefCell<Log>>,
