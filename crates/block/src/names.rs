@@ -5,6 +5,10 @@ use crate::limits::NAME_BYTES_MAX;
 /// The CSI driver's name, which every PersistentVolume carries.
 pub const DRIVER: &str = "csi.ballast.storage";
 
+/// Part of the message with which an NBD server refuses a lease that has ended. NBD has no field
+/// for a reason, so clients, including released ones, search the message for this text.
+pub const LEASE_NOT_IN_FORCE: &str = "is not in force";
+
 /// Separates the readable prefix from the hash.
 const MARK: &str = "-x";
 /// Hexadecimal digits of 128 bits.

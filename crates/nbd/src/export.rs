@@ -4,6 +4,7 @@
 
 use ballast_block::Epoch;
 use ballast_block::limits::NAME_BYTES_MAX;
+use ballast_block::names::LEASE_NOT_IN_FORCE;
 use thiserror::Error;
 
 use crate::multi_conn::{SESSION_CONNECTIONS_MAX, SessionConnection};
@@ -259,7 +260,7 @@ pub enum OpenExportError {
     },
     /// The lease that the client named is not in force, or does not allow this access.
     #[error(
-        "lease {0} of the volume is not in force, or only lets its holder read; acquire one: \
+        "lease {0} of the volume {LEASE_NOT_IN_FORCE}, or only lets its holder read; acquire one: \
          `ballastctl volume attach`"
     )]
     LeaseNotInForce(Epoch),
@@ -401,6 +402,12 @@ mod tests {
             let parsed = ExportName::parse(format!("db@{refused}").as_bytes());
             assert_eq!(parsed, Err(ExportNameError::UnknownSuffix), "{refused}");
         }
+    }
+
+    #[test]
+    fn the_refusal_of_an_ended_lease_has_the_text_that_released_clients_search_for() {
+        let refusal = OpenExportError::LeaseNotInForce(Epoch::new(41).unwrap()).to_string();
+        assert!(refusal.starts_with("lease epoch-41 of the volume is not in force, "), "{refusal}");
     }
 
     #[test]
