@@ -65,7 +65,7 @@ struct Asked {
 impl Asked {
     fn by(body: &Bytes) -> Result<Self, PeerError> {
         let tag = body.first().copied().and_then(Tag::from_byte);
-        let tag = tag.ok_or_else(|| refused("unknown call: upgrade this node"))?;
+        let tag = tag.ok_or(PeerError::UnknownCall)?;
         Ok(Self { tag, body: body.slice(1..) })
     }
 

@@ -1,7 +1,7 @@
 //! Calls between nodes: a tag byte, then a Raft message (`crates/node/src/peers/raft_codec.rs`) or
 //! protobuf.
 //!
-//! Fields are only ever added. An unknown tag is refused as an "unknown call".
+//! Fields are only ever added. An unknown tag fails with [`PeerError::UnknownCall`].
 
 use ballast_block::{GroupId, NodeShard, ReplicaId};
 use bytes::{BufMut, Bytes};

@@ -25,31 +25,36 @@ use super::out_queue::OutQueue;
 use super::wire::{Frame, Kind};
 use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUES_BYTES_MAX};
 
-/// A peer that can't be asked, or did not answer.
+/// Why a call to a peer has failed. Callers react to the variant, never to its text.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum PeerError {
-    /// No connection to it.
     #[error("no connection to the peer")]
     NotConnected,
-    /// The connection ended before the answer.
     #[error("connection to the peer ended before its answer")]
     ConnectionEnded,
-    /// The send queue is full: the peer is slow or hangs.
+    /// The peer is slow or hangs.
     #[error("queue to the peer is full")]
     QueueFull,
     /// The peer has not acknowledged entries that are due to be purged.
     #[error("peer is slower than the log may grow")]
     BehindRetention,
-    /// No answer within the limit.
     #[error("peer did not answer in time")]
     TimedOut,
-    /// The peer has no such replica.
     #[error("replica is not on the peer")]
     ReplicaNotHere,
-    /// The replica lacks what it acknowledged.
     #[error("replica has forgotten what it acknowledged")]
     HasForgotten,
-    /// The peer refused, with a human-readable reason.
+    /// The sender of a resync has dropped its pin. Release 0.2.0 searches for this text.
+    #[error("peer refused: transfer is over")]
+    TransferOver,
+    /// The sender has ended one round of a move, and will offer a newer pin. Release 0.2.0
+    /// searches for this text.
+    #[error("peer refused: transfer is over: another round follows")]
+    RoundOver,
+    /// The peer's version does not have the call. Release 0.2.0 searches for this text.
+    #[error("peer refused: unknown call: upgrade this node")]
+    UnknownCall,
+    /// Any other rejection. The reason is only for people.
     #[error("peer refused: {0}")]
     Refused(String),
 }
@@ -315,22 +320,40 @@ impl Drop for PendingCall<'_> {
     }
 }
 
+// The first byte of a `Kind::Failed` frame. Every release reads an unknown byte as a refusal with
+// the text that follows.
 const FAILURE_REPLICA_NOT_HERE: u8 = 1;
 const FAILURE_REFUSED: u8 = 2;
+const FAILURE_TRANSFER_OVER: u8 = 3;
+const FAILURE_ROUND_OVER: u8 = 4;
+const FAILURE_UNKNOWN_CALL: u8 = 5;
 
 /// The body of a [`Kind::Failed`] frame.
 pub fn encode_failure(error: &PeerError) -> bytes::Bytes {
-    match error {
-        PeerError::ReplicaNotHere => vec![FAILURE_REPLICA_NOT_HERE].into(),
-        other => [&[FAILURE_REFUSED], other.to_string().as_bytes()].concat().into(),
-    }
+    let code = match error {
+        PeerError::ReplicaNotHere => return vec![FAILURE_REPLICA_NOT_HERE].into(),
+        PeerError::TransferOver => FAILURE_TRANSFER_OVER,
+        PeerError::RoundOver => FAILURE_ROUND_OVER,
+        PeerError::UnknownCall => FAILURE_UNKNOWN_CALL,
+        _ => FAILURE_REFUSED,
+    };
+    [&[code], error.to_string().as_bytes()].concat().into()
 }
 
 fn decode_failure(body: &[u8]) -> PeerError {
-    match body.split_first() {
-        Some((&FAILURE_REPLICA_NOT_HERE, _)) => PeerError::ReplicaNotHere,
-        Some((_, text)) => PeerError::Refused(String::from_utf8_lossy(text).into_owned()),
-        None => PeerError::Refused("no reason given".into()),
+    match body {
+        [] => PeerError::Refused("no reason given".into()),
+        [FAILURE_REPLICA_NOT_HERE, ..] => PeerError::ReplicaNotHere,
+        [FAILURE_TRANSFER_OVER, ..] => PeerError::TransferOver,
+        [FAILURE_ROUND_OVER, ..] => PeerError::RoundOver,
+        [FAILURE_UNKNOWN_CALL, ..] => PeerError::UnknownCall,
+        // Release 0.2.0 sends those three as plain refusals.
+        [_, text @ ..] => match text {
+            b"peer refused: transfer is over" => PeerError::TransferOver,
+            b"peer refused: transfer is over: another round follows" => PeerError::RoundOver,
+            b"peer refused: unknown call: upgrade this node" => PeerError::UnknownCall,
+            _ => PeerError::Refused(String::from_utf8_lossy(text).into_owned()),
+        },
     }
 }
 
@@ -339,6 +362,45 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+
+    /// Each error with its first byte, and the frame in which release 0.2.0 sends it.
+    const FAILURES: [(PeerError, u8, &[u8]); 4] = [
+        (PeerError::ReplicaNotHere, 1, b"\x01"),
+        (PeerError::TransferOver, 3, b"\x02peer refused: transfer is over"),
+        (PeerError::RoundOver, 4, b"\x02peer refused: transfer is over: another round follows"),
+        (PeerError::UnknownCall, 5, b"\x02peer refused: unknown call: upgrade this node"),
+    ];
+
+    #[test]
+    fn the_failures_of_release_0_2_0_become_variants() {
+        for (error, _, released) in FAILURES {
+            assert_eq!(decode_failure(released), error);
+        }
+    }
+
+    /// That release reads the text after every first byte but 1, and searches it.
+    #[test]
+    fn a_failure_has_its_own_first_byte_and_the_text_of_release_0_2_0() {
+        for (error, code, released) in FAILURES {
+            assert_eq!(encode_failure(&error), [&[code], &released[1..]].concat());
+        }
+    }
+
+    #[test]
+    fn the_first_byte_decides_whatever_the_text_says() {
+        for (error, code, _) in FAILURES {
+            assert_eq!(decode_failure(&[&[code], &b"reworded"[..]].concat()), error);
+        }
+    }
+
+    #[test]
+    fn any_other_failure_is_a_refusal_with_its_text() {
+        let refused = |text: &str| PeerError::Refused(text.to_owned());
+        assert_eq!(encode_failure(&refused("full")), &b"\x02peer refused: full"[..]);
+        assert_eq!(decode_failure(b"\x02peer refused: full"), refused("peer refused: full"));
+        assert_eq!(decode_failure(b"\x63of a later release"), refused("of a later release"));
+        assert_eq!(decode_failure(b""), refused("no reason given"));
+    }
 
     #[test]
     fn many_slow_peers_share_one_limit_and_leave_a_frame_to_each_other_one() {

@@ -28,13 +28,6 @@ use crate::peers::wire::Frame;
 /// overwritten, so that no peer has the old version; the next pin no longer includes it.
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
-/// The refusal of a page whose pin was dropped. Part of the wire format: the receiver matches on
-/// this text.
-pub(super) const PIN_DROPPED: &str = "transfer is over";
-
-/// The same between two rounds of a move ([`super::rounds`]). It contains that text.
-pub(super) const ROUND_OVER: &str = "transfer is over: another round follows";
-
 impl Repair {
     /// Returns one page of a pin to a peer.
     ///
@@ -48,14 +41,14 @@ impl Repair {
         let lent = || self.lent_pins.get(ask.transfer, self.env.now());
         let pin = self.transfers.get(ask.transfer).or_else(lent);
         let pin = pin.filter(|pin| pin.replica().id() == call.to);
-        let pin = pin.ok_or_else(|| refused(PIN_DROPPED))?;
+        let pin = pin.ok_or(PeerError::TransferOver)?;
         if !ask.history && !pin.snapshots().is_empty() {
             return Err(refused("the volume has snapshots: upgrade the node that asks"));
         }
         let copying = self.copying(&pin, call.from, ask);
         let page = self.read_page(&pin, call.from, ask, copying).await?;
         if page.next.is_none() && copying.is_some() && self.ends_round(&pin, call.from, ask.room) {
-            return Err(refused(ROUND_OVER));
+            return Err(PeerError::RoundOver);
         }
         let bytes = page_bytes(&page);
         self.pace_page(copying, bytes).await;

@@ -24,7 +24,6 @@ use prost::Message;
 
 use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_snapshots};
-use super::pages::PIN_DROPPED;
 use super::resync::Source;
 use crate::groups::catch_up;
 use crate::limits::PIN_WAIT_MS_MAX;
@@ -279,7 +278,7 @@ async fn pull_lost(
     {
         let from = if lost.start == at.block { at } else { lost.start.into() };
         let mut page = match source.pull(ResyncPageAskV1::new(transfer, Sequence(0), from)).await {
-            Err(PeerError::Refused(reason)) if !reason.contains(PIN_DROPPED) => {
+            Err(PeerError::Refused(reason)) => {
                 at = lost.end.min(from.block / PAGE_BLOCKS * PAGE_BLOCKS + step).into();
                 step = if at.block == lost.end { PAGE_BLOCKS } else { 2 * step };
                 refusals.push(reason);

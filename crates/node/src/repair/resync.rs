@@ -28,7 +28,7 @@ use openraft::storage::Snapshot;
 use super::Repair;
 use super::fit::Share;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
-use super::pages::{PIN_DROPPED, ROUND_OVER, page_bytes};
+use super::pages::page_bytes;
 use super::reach::{Gap, Reach};
 use crate::counter;
 use crate::peers::calls::{Callee, refused};
@@ -197,7 +197,7 @@ impl Incoming {
 /// kept.
 fn keep(repair: &Repair, replica: &Replica, mut incoming: Incoming, error: &PeerError) {
     match error {
-        PeerError::Refused(why) if why.contains(ROUND_OVER) => incoming.is_later_round = true,
+        PeerError::RoundOver => incoming.is_later_round = true,
         _ => tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach,
             "the resync was interrupted"),
     }
@@ -390,9 +390,7 @@ impl Pulling<'_> {
         let ask =
             ResyncPageAskV1 { holes, room, ..ResyncPageAskV1::new(self.transfer, since, from) };
         match self.source.pull(ask).await {
-            Err(PeerError::Refused(reason))
-                if is_first && since > Sequence(0) && !reason.contains(PIN_DROPPED) =>
-            {
+            Err(PeerError::Refused(reason)) if is_first && since > Sequence(0) => {
                 Err(Stopped::NoDelta(reason))
             }
             page => page.map_err(Stopped::Peer),
