@@ -15,6 +15,7 @@ pub mod admin;
 pub mod cluster_group;
 pub mod config;
 mod context;
+pub mod controller;
 mod counter;
 pub mod error;
 pub mod groups;

@@ -20,8 +20,9 @@ use tokio::sync::{mpsc, watch};
 use crate::admin::Admin;
 use crate::config::{Contact, NodeConfig};
 use crate::context::check;
+use crate::controller::Runner;
 use crate::error::StartNodeError;
-use crate::groups::{Rota, linking};
+use crate::groups::{DeepClones, DeletedBases, Rewrites, Rota, Snapshots, linking};
 use crate::modules::Modules;
 use crate::offline::stand_in::open_or_stand_in;
 use crate::peers::identity::Identity;
@@ -133,18 +134,20 @@ impl Node {
         Ok(())
     }
 
-    /// The loops that follow the cluster's records visit only the groups on their agenda
-    /// (`crates/node/src/groups/agenda.rs`). Retention, repair and usage poll the pool, which does
-    /// not signal what they wait for (`crates/node/src/groups/rota.rs`). The pool's level follows
-    /// events, and the rest are timers.
+    /// The loops that follow the cluster's records visit only the groups that are due
+    /// ([`crate::controller`]). Retention, repair and usage poll the pool, which does not signal
+    /// what they wait for ([`Rota`]). The pool's level follows events, and the rest are timers.
     fn run_background(&self) {
         let Modules { upkeep, admin, hosts, repair, groups, space, cluster, context, .. } =
             &*self.modules;
         crate::groups::record_crash(groups, &context.recovery);
         self.spawn(groups.clone().run_reconcile());
         self.spawn(crate::groups::doubt::run_doubts(groups.clone()));
-        self.spawn(groups.clone().run_snapshots());
-        self.spawn(crate::groups::run_flattening(groups.clone()));
+        let runner = || Runner::new(context, cluster);
+        self.spawn(runner().run_triggered(Snapshots(groups.clone()), groups.subscribe()));
+        self.spawn(runner().run_triggered(Rewrites(groups.clone()), groups.subscribe()));
+        self.spawn(runner().run(DeepClones(groups.clone())));
+        self.spawn(runner().run(DeletedBases(groups.clone())));
         let known = groups.clone();
         self.spawn(space.clone().run_reports(move || linking::partners(&known)));
         self.spawn(repair.clone().run_retention());

@@ -4,7 +4,6 @@
 //! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. It asks only
 //! if the pools have room for the copy at that time.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,8 +18,8 @@ use ballast_raft_store::replica::Goal;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::Groups;
-use super::agenda::{Agenda, Due, SAFETY_PASS};
 use super::rewrite_cost::{COUNT_MAX, check_room_beside, running_beside};
+use crate::controller::{Controller, Requeue, SAFETY_PASS, Schedule};
 
 /// Time between two polls of all clones.
 const ROUND: Duration = Duration::from_secs(1);
@@ -36,66 +35,65 @@ const GAIN_ONE_IN: u64 = 16;
 const WITH_SNAPSHOTS_TIMES: u64 = 4;
 
 /// The last count of what a clone inherits.
-#[derive(Clone, Copy)]
-struct Counted {
+#[derive(Default)]
+pub(crate) struct Counted {
     /// It is not counted again before this.
     again_at: Instant,
     /// The clone's sequence and the most that it could have copied, if the copy was too large.
     too_large_at: Option<(Sequence, u64)>,
 }
 
-/// Two loops, so that a long count for space delays no deep clone.
-pub(crate) async fn run_flattening(groups: Rc<Groups>) {
-    tokio::select! {
-        biased;
-        () = shorten_chains(&groups) => {}
-        () = free_bases(&groups) => {}
-    }
-}
+/// One clone at a time, so that each check for room counts the flattens that began before.
+const SCHEDULE: Schedule = Schedule::on_change(SAFETY_PASS).concurrency(1);
 
-/// Acts as soon as a deep clone is ready, before it has a snapshot that would keep the chain.
-async fn shorten_chains(groups: &Groups) {
-    let (mut changes, agenda) = (groups.cluster.changes(), Agenda::new(SAFETY_PASS));
-    let mut counts = BTreeMap::new();
-    loop {
-        changes.seen();
-        let is_deep = |volume: &Volume| volume.depth() >= CLONE_DEPTH_MAX;
-        let deep = own_volumes(groups, &agenda, is_deep);
-        counts.retain(|id, _| deep.contains(id));
-        for (member, clone) in deep.into_iter().filter_map(|id| candidate(groups, id)) {
-            if serves_a_reader(&groups.cluster.state(), &clone) {
-                continue;
-            }
+/// Flattens a deep clone as soon as it is ready, before it has a snapshot that would keep the
+/// chain. Separate from [`DeletedBases`], whose counts may take long.
+pub(crate) struct DeepClones(pub(crate) Rc<Groups>);
+
+impl Controller for DeepClones {
+    type Key = GroupId;
+    type Memory = Counted;
+
+    const SCHEDULE: Schedule = SCHEDULE;
+
+    fn all(&self, state: &ClusterState) -> Vec<GroupId> {
+        state.volumes().filter(|volume| is_deep(volume)).map(|volume| volume.group_id).collect()
+    }
+
+    fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
+        Vec::from_iter(new.groups_changed_since(old))
+    }
+
+    async fn reconcile(&self, id: GroupId, counted: &mut Counted) -> Requeue {
+        let groups = &*self.0;
+        if !is_on_pool(groups, id, is_deep) {
+            return Requeue::Done;
+        }
+        if let Some((member, clone)) = candidate(groups, id)
+            && !serves_a_reader(&groups.cluster.state(), &clone)
+        {
             let base = |state: &ClusterState| Some(state.snapshot(clone.held()?)?.1.data_bytes);
             let at_most = base(&groups.cluster.state()).unwrap_or(0);
             let percent = SNAPSHOT_POOL_PERCENT_MAX;
             if !flatten_if_room(groups, &member, &clone, at_most, percent).await
-                && let Some(bytes) = count(groups, &member, u64::MAX, &mut counts).await
+                && let Some(bytes) = count(groups, &member, u64::MAX, counted).await
             {
                 flatten_if_room(groups, &member, &clone, bytes, percent).await;
             }
         }
-        tokio::select! {
-            biased;
-            going_on = changes.next() => if !going_on { return },
-            () = groups.env.sleep(ROUND) => {}
-        }
+        Requeue::Within(ROUND)
     }
 }
 
-/// The volumes that are `such`, and have a replica on this pool. They stay on the agenda.
-fn own_volumes(groups: &Groups, agenda: &Agenda, such: fn(&Volume) -> bool) -> BTreeSet<GroupId> {
-    let (state, pool) = (groups.cluster.state(), groups.pool.id());
-    let mut ids = match agenda.take(&state, groups.env.now()) {
-        Due::All => state.volumes().filter(|it| such(it)).map(|it| it.group_id).collect(),
-        Due::Only(ids) => ids,
-    };
-    ids.retain(|&id| {
-        state.volume_of_group(id).is_some_and(such)
-            && state.members_of(id).any(|it| it.pool == pool)
-    });
-    ids.iter().for_each(|&id| agenda.keep(id));
-    ids
+fn is_deep(volume: &Volume) -> bool {
+    volume.depth() >= CLONE_DEPTH_MAX
+}
+
+/// Whether the group's volume is `such`, and has a replica on this pool.
+fn is_on_pool(groups: &Groups, id: GroupId, such: fn(&Volume) -> bool) -> bool {
+    let state = groups.cluster.state();
+    state.volume_of_group(id).is_some_and(such)
+        && state.members_of(id).any(|replica| replica.pool == groups.pool.id())
 }
 
 /// Whether it may be the copy through which a host mounts a volume for reading. That lasts only as
@@ -109,29 +107,54 @@ fn serves_a_reader(state: &ClusterState, clone: &Volume) -> bool {
         && state.volume(id).is_some_and(Volume::has_only_readers)
 }
 
-async fn free_bases(groups: &Groups) {
-    let (mut counts, agenda) = (BTreeMap::new(), Agenda::new(SAFETY_PASS));
-    loop {
-        groups.env.sleep(ROUND).await;
-        let clones = own_volumes(groups, &agenda, Volume::can_be_flattened);
-        counts.retain(|id, _| clones.contains(id));
-        let on_deleted = clones.into_iter().filter(|&id| {
-            let state = groups.cluster.state();
-            state.volume_of_group(id).is_some_and(|clone| deleted_base(&state, clone).is_some())
-        });
-        for (member, clone) in on_deleted.filter_map(|id| candidate(groups, id)) {
-            let kept = kept_for(groups, &groups.cluster.state(), &clone);
-            let Some(most) = worth_copying(kept, !clone.snapshots.is_empty()) else { continue };
-            if let Some(bytes) = count(groups, &member, most, &mut counts).await {
-                let is_last = deleted_base(&groups.cluster.state(), &clone)
-                    .is_some_and(|(_, base)| base.clones == 1);
-                let frees_now = is_last && clone.snapshots.is_empty();
-                let percent =
-                    if frees_now { REWRITE_POOL_PERCENT_MAX } else { SNAPSHOT_POOL_PERCENT_MAX };
-                flatten_if_room(groups, &member, &clone, bytes, percent).await;
-            }
-        }
+/// Flattens a clone whose deleted base keeps more space than a copy would take.
+pub(crate) struct DeletedBases(pub(crate) Rc<Groups>);
+
+impl Controller for DeletedBases {
+    type Key = GroupId;
+    type Memory = Counted;
+
+    const SCHEDULE: Schedule = SCHEDULE;
+
+    fn all(&self, state: &ClusterState) -> Vec<GroupId> {
+        state
+            .volumes()
+            .filter(|volume| volume.can_be_flattened())
+            .map(|volume| volume.group_id)
+            .collect()
     }
+
+    fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
+        Vec::from_iter(new.groups_changed_since(old))
+    }
+
+    async fn reconcile(&self, id: GroupId, counted: &mut Counted) -> Requeue {
+        let groups = &*self.0;
+        if !is_on_pool(groups, id, Volume::can_be_flattened) {
+            return Requeue::Done;
+        }
+        let is_on_deleted = |state: &ClusterState| {
+            state.volume_of_group(id).is_some_and(|clone| deleted_base(state, clone).is_some())
+        };
+        if is_on_deleted(&groups.cluster.state())
+            && let Some((member, clone)) = candidate(groups, id)
+        {
+            Box::pin(free_base(groups, &member, &clone, counted)).await;
+        }
+        // Neither the deletion of the base nor its growth changes the clone's record.
+        Requeue::Within(ROUND)
+    }
+}
+
+async fn free_base(groups: &Groups, member: &VolumeGroup, clone: &Volume, counted: &mut Counted) {
+    let kept = kept_for(groups, &groups.cluster.state(), clone);
+    let Some(most) = worth_copying(kept, !clone.snapshots.is_empty()) else { return };
+    let Some(bytes) = count(groups, member, most, counted).await else { return };
+    let is_last =
+        deleted_base(&groups.cluster.state(), clone).is_some_and(|(_, base)| base.clones == 1);
+    let frees_now = is_last && clone.snapshots.is_empty();
+    let percent = if frees_now { REWRITE_POOL_PERCENT_MAX } else { SNAPSHOT_POOL_PERCENT_MAX };
+    flatten_if_room(groups, member, clone, bytes, percent).await;
 }
 
 /// A clone that is led here, and that a flatten could begin on now.
@@ -180,12 +203,11 @@ async fn count(
     groups: &Groups,
     member: &VolumeGroup,
     most: u64,
-    counts: &mut BTreeMap<GroupId, Counted>,
+    last: &mut Counted,
 ) -> Option<u64> {
     let (replica, began) = (member.group().replica(), groups.env.now());
     let now_at = Some((replica.applied_sequence(), most));
-    let last = counts.get(&replica.group_id());
-    if last.is_some_and(|last| began < last.again_at || last.too_large_at == now_at) {
+    if began < last.again_at || last.too_large_at == now_at {
         return None;
     }
     let (mut bytes, mut next) = (0, Some(0));
@@ -194,10 +216,7 @@ async fn count(
         (bytes, next) = (bytes + part.write_bytes, part.next);
     }
     let again_at = began.after(groups.env.now().since(began) * COUNT_PAUSE_TIMES);
-    counts.insert(
-        replica.group_id(),
-        Counted { again_at, too_large_at: now_at.filter(|_| bytes > most) },
-    );
+    *last = Counted { again_at, too_large_at: now_at.filter(|_| bytes > most) };
     (next.is_none() && bytes <= most).then_some(bytes)
 }
 

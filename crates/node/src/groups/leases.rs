@@ -152,7 +152,7 @@ impl Groups {
         }
         catch_up_or_hand_over(self, &member, ask).await?;
         if ask.cluster_revision > 0 {
-            self.snapshot_agenda.add(group_id);
+            self.trigger(group_id);
         }
         commit_leases_and_size(self, &member).await?;
         let lease = Epoch::new(ask.epoch);

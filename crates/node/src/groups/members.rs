@@ -25,8 +25,9 @@ use super::changes::{Changer, cancel_if_full, limit_space};
 use super::leading::Leading;
 use super::voters::Voters;
 use super::{Groups, member_of};
+use crate::controller::{Due, SAFETY_PASS, WorkQueue};
 
-/// Paces the steps of a repair. A round visits only the groups on the agenda.
+/// Paces the steps of a repair. A round visits only the groups in the work queue.
 const ROUND: Duration = Duration::from_secs(1);
 
 /// The pace while a volume here changes its replicas. A joint membership needs two majorities, so
@@ -44,13 +45,16 @@ const STEPS_MAX: usize = 64;
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 
 impl Groups {
+    /// No [`Controller`](crate::controller::Controller): a step changes the state and the log, and
+    /// reacting to that at once would repeat a failing step without a pause.
     pub(crate) async fn run_membership(self: Rc<Self>) {
         let (mut probes, mut voters) = (BTreeMap::new(), Voters::default());
+        let mut queue = WorkQueue::new(self.subscribe(), SAFETY_PASS);
         loop {
             let roster = |state: &ClusterState| (state.level(), state.nodes().count());
             let before = roster(&self.cluster.state());
-            let is_changing =
-                self.refusal().is_none() && round(&self, &mut probes, &mut voters).await;
+            let is_changing = self.refusal().is_none()
+                && round(&self, &mut queue, &mut probes, &mut voters).await;
             self.env.sleep(CHANGE_ROUND).await;
             if !is_changing {
                 // A founder's vote is recorded as soon as the founder is.
@@ -65,6 +69,7 @@ impl Groups {
 /// members. Returns whether a group with a member here is changing its members.
 async fn round(
     groups: &Groups,
+    queue: &mut WorkQueue<GroupId>,
     probes: &mut BTreeMap<GroupId, Instant>,
     voters: &mut Voters,
 ) -> bool {
@@ -75,14 +80,18 @@ async fn round(
     {
         is_changing = timeout(env, STEP_MAX, voters.step(groups, group)).await == Some(true);
     }
+    let due = match groups.take_due(queue) {
+        Due { is_full_pass: true, .. } => groups.volume_groups(),
+        Due { keys, .. } => keys.into_iter().filter_map(|id| groups.volume_group(id)).collect(),
+    };
     let mut led = Vec::new();
-    for member in groups.take_due(&groups.member_agenda) {
+    for member in due {
         let (group, id) = (member.group(), member.group().replica().group_id());
         let Some(work) = Work::of(&groups.cluster.state(), group) else { continue };
         limit_space(&groups.cluster.state(), group.replica());
         is_changing |= work.is_changing;
         if work.is_unsettled || work.lacks_replica {
-            groups.member_agenda.keep(id);
+            queue.keep(id);
         }
         if group.leading_term().is_some() {
             led.push((member, work));

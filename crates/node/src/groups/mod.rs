@@ -3,7 +3,6 @@
 //! Owns the running members, the attachments that this node vouches for, and whether the cluster
 //! has accepted the pool. Knows no host protocol, and repairs nothing.
 
-mod agenda;
 mod ask_leader;
 mod attach;
 mod attach_messages;
@@ -52,7 +51,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use self::agenda::{Agenda, Due, SAFETY_PASS};
 use self::standing::Standing;
 use ballast_block::buffer::BufferPool;
 use ballast_block::{AttachmentId, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
@@ -69,6 +67,7 @@ use tokio::sync::{Notify, watch};
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
+use crate::controller::{Due, Triggers, WorkQueue};
 use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 use crate::space::Space;
@@ -81,7 +80,7 @@ pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;
 pub(crate) use self::events::record_crash;
 pub(crate) use self::fetch::{NoCopy, Told};
-pub(crate) use self::flattening::run_flattening;
+pub(crate) use self::flattening::{DeepClones, DeletedBases};
 pub(crate) use self::forgotten::{answer_forgotten, answer_log_end};
 pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
 pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
@@ -91,6 +90,7 @@ pub use self::report_messages::Cover;
 pub(crate) use self::report_messages::ReportAskV1;
 pub(crate) use self::rota::Rota;
 pub(crate) use self::snapshot_bytes::SnapshotBytesAskV1;
+pub(crate) use self::snapshots::{Rewrites, Snapshots};
 pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
@@ -117,12 +117,8 @@ pub(crate) struct Groups {
     changing: RefCell<BTreeSet<GroupId>>,
     /// Notified when a volume group has started.
     started: Notify,
-    /// Volume groups led here whose snapshots a task is committing right now.
-    committing_snapshots: RefCell<BTreeSet<GroupId>>,
-    /// The groups whose snapshots may differ from the cluster's records.
-    snapshot_agenda: Agenda,
-    /// The groups whose members may differ from the cluster's records.
-    member_agenda: Agenda,
+    /// The loops that follow what the volume groups apply.
+    subscribers: RefCell<Vec<Rc<Triggers<GroupId>>>>,
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
     held_leads: leadership::HeldLeads,
@@ -166,9 +162,7 @@ impl Groups {
             logged_as_inactive: RefCell::default(),
             changing: RefCell::default(),
             started: Notify::new(),
-            committing_snapshots: RefCell::default(),
-            snapshot_agenda: Agenda::new(SAFETY_PASS),
-            member_agenda: Agenda::new(SAFETY_PASS),
+            subscribers: RefCell::default(),
             led: Cell::new(None),
             held_leads: leadership::HeldLeads::default(),
             doubts: doubt::Doubts::default(),
@@ -207,12 +201,25 @@ impl Groups {
         self.volume_groups.borrow().values().cloned().collect()
     }
 
-    /// Takes the volume groups that are due on `agenda` and run on this shard.
-    fn take_due(&self, agenda: &Agenda) -> Vec<VolumeGroup> {
-        match agenda.take(&self.cluster.state(), self.env.now()) {
-            Due::All => self.volume_groups(),
-            Due::Only(ids) => ids.into_iter().filter_map(|id| self.volume_group(id)).collect(),
-        }
+    /// Triggers a group when its member starts, and whenever that applies more than writes and
+    /// trims: a change of members or snapshots, a resync, or the first entry of a new leader.
+    pub(crate) fn subscribe(&self) -> Rc<Triggers<GroupId>> {
+        self.subscribers.borrow_mut().push_mut(Rc::default()).clone()
+    }
+
+    fn trigger(&self, group_id: GroupId) {
+        self.subscribers.borrow().iter().for_each(|triggers| triggers.add(group_id));
+    }
+
+    /// Empties `queue` for a round, after adding the groups whose records have changed.
+    fn take_due(&self, queue: &mut WorkQueue<GroupId>) -> Due<GroupId> {
+        queue.note_state(&self.cluster.state(), |old, new| new.groups_changed_since(old));
+        queue.take(self.env.now())
+    }
+
+    /// The ids of all volume groups that run on this shard.
+    fn running_ids(&self) -> Vec<GroupId> {
+        self.volume_groups.borrow().keys().copied().collect()
     }
 
     /// How many buffers have been allocated for hosts' and peers' data.

@@ -20,10 +20,10 @@ use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{Replica as Stored, UnloadedMap};
 use ballast_volume::volume_group::VolumeGroup;
 
-use super::agenda::{Agenda, Due};
 use super::standing::{self, announce, space};
 use super::{Groups, birth, forming, leases, successor};
 use crate::cluster_group::cluster_replica;
+use crate::controller::{Due, WorkQueue};
 
 /// How long a round waits for a change of the cluster's state before it polls anyway.
 const ROUND_MAX: Duration = Duration::from_secs(1);
@@ -51,12 +51,15 @@ impl Groups {
         unloaded::accept_loss(self, reason).await
     }
 
+    /// No [`Controller`](crate::controller::Controller): a round orders the replicas of different
+    /// groups, and runs only once the cluster has accepted the pool.
     pub(crate) async fn run_reconcile(self: Rc<Self>) {
         start_existing(&self).await;
         form_cluster(&self).await;
         // The pool does not signal what it holds, so the full pass is frequent: only that finds
         // predecessors and strays.
-        let (mut changes, agenda) = (self.cluster.changes(), Agenda::new(ROUND_MAX));
+        let mut queue = WorkQueue::new(Rc::default(), ROUND_MAX);
+        let mut changes = self.cluster.changes();
         loop {
             let env = &self.env;
             changes.seen();
@@ -70,7 +73,7 @@ impl Groups {
                 announce(&self).await;
             }
             if self.is_accepted() {
-                round(&self, &agenda).await;
+                round(&self, &mut queue).await;
             }
             tokio::select! {
                 biased;
@@ -79,7 +82,7 @@ impl Groups {
                     return self.refuse("shard 0 of this node takes no part any more");
                 },
                 () = self.doubts.resolved.notified() => {}
-                () = env.sleep(pause(&agenda, env.now())) => {}
+                () = env.sleep(pause(&queue, env.now())) => {}
             }
         }
     }
@@ -155,28 +158,28 @@ async fn form_cluster(groups: &Rc<Groups>) {
 }
 
 /// How long the next round may wait for a change.
-fn pause(agenda: &Agenda, now: Instant) -> Duration {
-    Some(agenda.full_pass_at().since(now))
+fn pause(queue: &WorkQueue<GroupId>, now: Instant) -> Duration {
+    Some(queue.full_pass_at().since(now))
         .filter(|left| !left.is_zero())
         .map_or(ROUND_MAX, |left| left.min(ROUND_MAX))
 }
 
-/// The replicas on this pool that need work, by id. They stay on the agenda.
-fn due_replicas(groups: &Groups, agenda: &Agenda) -> Vec<(Replica, Option<Volume>)> {
+/// The replicas on this pool that need work, by id. They stay in the queue.
+fn due_replicas(groups: &Groups, queue: &mut WorkQueue<GroupId>) -> Vec<(Replica, Option<Volume>)> {
     let (state, pool) = (groups.cluster.state(), groups.pool.id());
     if state.pool(pool).is_none_or(|it| it.shard != groups.shard) {
-        agenda.add_all();
+        queue.set_full_pass_at(groups.env.now());
     }
     let rounds = groups.volume_groups.borrow().len().div_ceil(FULL_PASS_GROUPS_PER_ROUND).max(1);
     let rounds = rounds.max(state.replica_count().div_ceil(FULL_PASS_RECORDS_PER_ROUND));
-    agenda.set_full_pass_every(ROUND_MAX * u32::try_from(rounds).expect("a pool has few replicas"));
-    let own = match agenda.take(&state, groups.env.now()) {
-        Due::Only(ids) => {
+    queue.set_full_pass_every(ROUND_MAX * u32::try_from(rounds).expect("a pool has few replicas"));
+    let own = match groups.take_due(queue) {
+        Due { keys: ids, is_full_pass: false } => {
             let mut some: Vec<_> = ids.iter().flat_map(|&id| state.all_replicas_of(id)).collect();
             some.sort_by_key(|replica| replica.id);
             own_replicas(&state, some.into_iter(), pool, |it, of| is_in_line(groups, it, of))
         }
-        Due::All => {
+        Due { is_full_pass: true, .. } => {
             set_strays_aside(groups, &state);
             let replaced = groups_with_predecessors(groups);
             let is_done = |replica: &Replica, volume: &Volume| {
@@ -186,12 +189,12 @@ fn due_replicas(groups: &Groups, agenda: &Agenda) -> Vec<(Replica, Option<Volume
             own_replicas(&state, all, pool, is_done)
         }
     };
-    own.iter().for_each(|(replica, _)| agenda.keep(replica.group_id));
+    own.iter().for_each(|(replica, _)| queue.keep(replica.group_id));
     own
 }
 
-async fn round(groups: &Rc<Groups>, agenda: &Agenda) {
-    let mut own = due_replicas(groups, agenda);
+async fn round(groups: &Rc<Groups>, queue: &mut WorkQueue<GroupId>) {
+    let mut own = due_replicas(groups, queue);
     // Removals first, newest group first: a pool drops a clone before the volume of its base.
     own.sort_by_key(|(it, _)| Reverse((it.state == ReplicaState::Removing).then_some(it.group_id)));
     let mut awaited = BTreeSet::new();

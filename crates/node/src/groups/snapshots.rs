@@ -3,17 +3,16 @@
 //!
 //! The volume's leader proposes all that is open in one entry, under the cluster's snapshot
 //! revision, and reports the result to the cluster group. Both are idempotent, so the next leader
-//! goes on where one has stopped. Each group has its own task: one without a majority delays no
-//! other. Never decides which snapshots there are to be.
+//! goes on where one has stopped. A group without a majority delays no other. Never decides which
+//! snapshots there are to be.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, SnapshotId};
 use ballast_cluster::{
-    Command, CutReport, Listing, RewritesApplied, Snapshot, SnapshotContent, SnapshotPhase,
-    SnapshotsApplied, Volume, VolumePhase,
+    ClusterState, Command, CutReport, Listing, RewritesApplied, Snapshot, SnapshotContent,
+    SnapshotPhase, SnapshotsApplied, Volume, VolumePhase,
 };
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
@@ -25,74 +24,94 @@ use ballast_volume::state::VolumeState;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::{Groups, keys, leases};
+use crate::controller::{Controller, Requeue, SAFETY_PASS, Schedule};
 use crate::peers::redirect::Redirect;
 
-/// How long a round waits for an event. It then visits only what is on the agenda.
-const ROUND_MAX: Duration = Duration::from_secs(1);
+/// Time between two polls of a follower that lags, or whose group runs a rewrite.
+const POLL: Duration = Duration::from_secs(1);
 
-/// The same while a volume here has open snapshots: this node may become its leader at any time.
-const BUSY_ROUND_MAX: Duration = Duration::from_millis(100);
+/// The same while a volume has open snapshots: this node may become its leader at any time.
+const BUSY_POLL: Duration = Duration::from_millis(100);
 
-/// Longest wait for a volume's entry and the report of it. A later round begins again.
+/// Longest wait for a volume's entry and the report of it. A retry follows.
 const STEP_MAX: Duration = Duration::from_secs(15);
 
 /// Time between a follower's probes of a leader that reports nothing. That leader may be cut off
 /// from the cluster group, and then hands over.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 
-impl Groups {
-    pub(crate) async fn run_snapshots(self: Rc<Self>) {
-        let mut changes = self.cluster.changes();
-        let mut open = BTreeMap::new();
-        loop {
-            changes.seen();
-            open = round(&self, &open);
-            let pause = if open.is_empty() { ROUND_MAX } else { BUSY_ROUND_MAX };
-            tokio::select! {
-                biased;
-                going_on = changes.next() => if !going_on { return },
-                () = self.snapshot_agenda.until_added() => {}
-                () = self.env.sleep(pause) => {}
-            }
-        }
-    }
-}
+/// Commits the open snapshots and keys of the groups that are led here.
+pub(crate) struct Snapshots(pub(crate) Rc<Groups>);
 
-/// Starts a task for each group led here that has open snapshots. Returns all groups here that have
-/// some, each with its next probe; `before` is the last round's result.
-fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<GroupId, Instant> {
-    let due = groups.take_due(&groups.snapshot_agenda);
-    let (now, state) = (groups.env.now(), groups.cluster.state());
-    let mut open = BTreeMap::new();
-    for member in due {
-        let id = member.group().replica().group_id();
-        let Some(volume) = state.volume_of_group(id) else { continue };
-        if member.state().rewrites().running().is_some() {
-            groups.snapshot_agenda.keep(id);
-            if member.progress().is_none() && member.group().leading_term().is_some() {
-                groups.env.spawn(rewrite(groups.clone(), member.clone()));
+impl Controller for Snapshots {
+    type Key = GroupId;
+    /// When this follower probes its leader next.
+    type Memory = Option<Instant>;
+
+    const SCHEDULE: Schedule = Schedule::on_change(SAFETY_PASS).backoff(BUSY_POLL, BUSY_POLL);
+
+    fn all(&self, _: &ClusterState) -> Vec<GroupId> {
+        self.0.running_ids()
+    }
+
+    fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
+        Vec::from_iter(new.groups_changed_since(old))
+    }
+
+    async fn reconcile(&self, id: GroupId, next_probe: &mut Option<Instant>) -> Requeue {
+        let (groups, now) = (&self.0, self.0.env.now());
+        let Some(member) = groups.volume_group(id) else { return Requeue::Done };
+        let is_reported = match groups.cluster.state().volume_of_group(id) {
+            Some(volume)
+                if is_due(volume, &member.state()) || has_key_work(groups, volume, &member) =>
+            {
+                volume.snapshots_reported == volume.snapshot_revision
             }
-        }
-        if !is_due(volume, &member.state()) && !has_key_work(groups, volume, &member) {
-            continue;
-        }
-        groups.snapshot_agenda.keep(id);
-        let mut probe = before.get(&id).copied().unwrap_or(now.after(PROBE_AFTER));
+            _ => return Requeue::Done,
+        };
+        let probe_at = next_probe.get_or_insert(now.after(PROBE_AFTER));
         if member.group().leading_term().is_some() {
-            if groups.committing_snapshots.borrow_mut().insert(id) {
-                groups.env.spawn(take_all(groups.clone(), member));
-            }
-        } else if volume.snapshots_reported == volume.snapshot_revision {
+            return Box::pin(lead(groups, &member)).await;
+        }
+        if is_reported {
             // This follower only lags.
-            continue;
-        } else if let Some(leader) = member.group().leader_place().filter(|_| now >= probe) {
-            probe = now.after(PROBE_AFTER);
+            *next_probe = None;
+            return Requeue::Within(POLL);
+        }
+        if let Some(leader) = member.group().leader_place().filter(|_| now >= *probe_at) {
+            *probe_at = now.after(PROBE_AFTER);
+            // In a task, because this node may become the leader before the probe times out.
             let asker = groups.clone();
             groups.env.spawn(async move { asker.probe_leader(leader, id).await });
         }
-        open.insert(id, probe);
+        Requeue::Within(BUSY_POLL)
     }
-    open
+}
+
+/// Does the writes of the rollbacks and flattens that are led here. The volume's log says what is
+/// to be written, so a rewrite does not wait for [`Snapshots`], which needs the cluster group.
+pub(crate) struct Rewrites(pub(crate) Rc<Groups>);
+
+impl Controller for Rewrites {
+    type Key = GroupId;
+    type Memory = ();
+
+    const SCHEDULE: Schedule = Schedule::poll(SAFETY_PASS);
+
+    fn all(&self, _: &ClusterState) -> Vec<GroupId> {
+        self.0.running_ids()
+    }
+
+    async fn reconcile(&self, id: GroupId, (): &mut ()) -> Requeue {
+        let is_rewriting = |member: &VolumeGroup| member.state().rewrites().running().is_some();
+        let Some(member) = self.0.volume_group(id).filter(is_rewriting) else {
+            return Requeue::Done;
+        };
+        if member.group().leading_term().is_some() {
+            Box::pin(member.run_rewrites()).await;
+        }
+        Requeue::Within(POLL)
+    }
 }
 
 /// Whether the group has not taken the cluster's revision, or the cluster does not know what it has
@@ -113,47 +132,24 @@ fn has_key_work(groups: &Groups, volume: &Volume, member: &VolumeGroup) -> bool 
             || keys::forgotten(groups, volume, &applied).is_some())
 }
 
-/// The volume's log says what is to be written, so this needs no cluster group.
-async fn rewrite(groups: Rc<Groups>, member: VolumeGroup) {
-    let mut stopping = groups.stopping.subscribe();
-    tokio::select! {
-        biased;
-        _ = stopping.wait_for(|&stop| stop) => {}
-        () = member.run_rewrites() => {}
-    }
-}
-
-/// Takes steps until the cluster asks for nothing newer, or one fails.
-async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
+/// Takes one [`step`] on the leader, once no group of snapshots has reserved the volume.
+async fn lead(groups: &Groups, member: &VolumeGroup) -> Requeue {
     let id = member.group().replica().group_id();
-    let mut stopping = groups.stopping.subscribe();
-    let steps = async {
-        let mut done = 0;
-        loop {
-            // No await may come between this and the copy, which could then have a reserved cut.
-            groups.reservations.until_free(id).await;
-            let known = groups.cluster.state().volume_of_group(id).cloned();
-            let Some(volume) = known.filter(|it| it.snapshot_revision > done) else { return };
-            match timeout(&groups.env, STEP_MAX, step(&groups, &member, &volume)).await {
-                Some(Ok(())) => done = volume.snapshot_revision,
-                outcome => {
-                    tracing::debug!(
-                        volume = volume.name,
-                        ?outcome,
-                        "snapshot changes are not committed yet"
-                    );
-                    // Keeps a change of the cluster's state from starting the next attempt at once.
-                    return groups.env.sleep(BUSY_ROUND_MAX).await;
-                }
-            }
+    // No await may come between this and the copy, which could then have a reserved cut.
+    groups.reservations.until_free(id).await;
+    let known = groups.cluster.state().volume_of_group(id).cloned();
+    if let Some(volume) = known.filter(|volume| volume.snapshot_revision > 0) {
+        let outcome = timeout(&groups.env, STEP_MAX, step(groups, member, &volume)).await;
+        if outcome != Some(Ok(())) {
+            tracing::debug!(
+                volume = volume.name,
+                ?outcome,
+                "snapshot changes are not committed yet"
+            );
+            return Requeue::Retry;
         }
-    };
-    tokio::select! {
-        biased;
-        _ = stopping.wait_for(|&stop| stop) => {}
-        () = steps => {}
     }
-    groups.committing_snapshots.borrow_mut().remove(&id);
+    Requeue::Within(BUSY_POLL)
 }
 
 /// Commits what is open in `volume`, a copy of the cluster's record.

@@ -80,14 +80,11 @@ impl NodeServices for Services {
     }
 }
 
-/// Queues a group when its member starts, and whenever that applies more than writes and trims: a
-/// change of members or snapshots, a resync, or the first entry of a new leader. Ends with the
-/// member.
-async fn feed_agendas(groups: Weak<Groups>, id: GroupId, mut controlled: watch::Receiver<()>) {
+/// Feeds [`Groups::subscribe`] until the member ends.
+async fn feed_subscribers(groups: Weak<Groups>, id: GroupId, mut controlled: watch::Receiver<()>) {
     loop {
         if let Some(groups) = groups.upgrade() {
-            groups.snapshot_agenda.add(id);
-            groups.member_agenda.add(id);
+            groups.trigger(id);
         }
         if controlled.changed().await.is_err() {
             return;
@@ -133,7 +130,7 @@ impl Groups {
                 tracing::info!(family = %group_id, volume = member.founding().name, "volume group started");
                 survivors::compare_before_campaigning(self, member.group());
                 let controlled = member.group().controlled();
-                self.env.spawn(feed_agendas(Rc::downgrade(self), group_id, controlled));
+                self.env.spawn(feed_subscribers(Rc::downgrade(self), group_id, controlled));
                 let woken = self.woken.clone();
                 let note = move || _ = woken.borrow_mut().insert(group_id);
                 note();
