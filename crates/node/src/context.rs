@@ -79,6 +79,16 @@ impl ShardContext {
     }
 }
 
+/// Runs `work` until it ends or the shard stops serving.
+pub(crate) async fn until_stopped(stopping: &watch::Sender<bool>, work: impl Future<Output = ()>) {
+    let mut stopping = stopping.subscribe();
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|&stop| stop) => {}
+        () = work => {}
+    }
+}
+
 pub(crate) fn check(config: &NodeConfig) -> Result<&Contact, StartNodeError> {
     let ids: BTreeSet<NodeId> = config.listed.iter().map(|it| it.node).collect();
     let count = config.listed.len();

@@ -1,7 +1,8 @@
 //! This crate's memory budgets, and the limits that several of its files share (guarantee
 //! **bounded**).
 
-use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::limits::{CLUSTER_STATE_BYTES_MAX, VOLUME_BYTES_MAX};
 use ballast_raft_store::limits::APPEND_BYTES_MAX;
 
 /// Default for what moves copy into a pool and out of it, in bytes a second: a sixth of a 10 Gbit/s
@@ -64,6 +65,9 @@ pub const STAND_IN_BYTES: u64 = 160 << 20;
 /// Longest wait for one replica to apply entries that another has applied, in milliseconds.
 /// Replicas are milliseconds apart, unless one is cut off from the leader.
 pub const PIN_WAIT_MS_MAX: u64 = 500;
+
+/// Blocks of the largest possible volume.
+pub(crate) const VOLUME_BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 
 /// Bytes of a volume that one block status reply covers. Each block is looked up, and the result
 /// must fit one peer message however fragmented the range is.

@@ -22,15 +22,16 @@ use crate::config::{Contact, NodeConfig};
 use crate::context::check;
 use crate::controller::Runner;
 use crate::error::StartNodeError;
-use crate::groups::{DeepClones, DeletedBases, Rewrites, Rota, Snapshots, linking};
+use crate::groups::{DeepClones, DeletedBases, Rewrites, RoundRobin, Snapshots};
 use crate::modules::Modules;
 use crate::offline::stand_in::open_or_stand_in;
 use crate::peers::identity::Identity;
 use crate::peers::inbound;
 use crate::peers::links::Handler;
-use crate::server::{self, Server};
-use crate::shards::{self, HandOver, ShardRole, ShardWiring};
+use crate::server::Server;
+use crate::shards::{HandOver, ShardRole, ShardWiring};
 use crate::upkeep::Upkeep;
+use crate::{server, shards};
 
 /// How often a stand-in looks whether it has caught up with the cluster group.
 const ACCEPTED_POLL: Duration = Duration::from_millis(100);
@@ -110,9 +111,9 @@ impl Node {
             self.listen(own, &handler).await?;
         }
         self.spawn(adopt_connections(self.modules.clone(), hand_overs, handler.clone()));
-        self.spawn(linking::run_links(groups.clone(), own.peer_address.clone(), handler));
+        self.spawn(groups.clone().run_links(own.peer_address.clone(), handler));
         if cluster.member().is_some() && !context.config.lists_nodes() {
-            self.spawn(linking::run_search(groups.clone()));
+            self.spawn(groups.clone().run_search());
         }
         Ok(())
     }
@@ -136,20 +137,20 @@ impl Node {
 
     /// The loops that follow the cluster's records visit only the groups that are due
     /// ([`crate::controller`]). Retention, repair and usage poll the pool, which does not signal
-    /// what they wait for ([`Rota`]). The pool's level follows events, and the rest are timers.
+    /// what they wait for ([`RoundRobin`]). The pool's level follows events, and the rest are timers.
     fn run_background(&self) {
         let Modules { upkeep, admin, hosts, repair, groups, space, cluster, context, .. } =
             &*self.modules;
-        crate::groups::record_crash(groups, &context.recovery);
+        groups.record_crash(&context.recovery);
         self.spawn(groups.clone().run_reconcile());
-        self.spawn(crate::groups::doubt::run_doubts(groups.clone()));
+        self.spawn(groups.clone().run_doubts());
         let runner = || Runner::new(context, cluster);
         self.spawn(runner().run_triggered(Snapshots(groups.clone()), groups.subscribe()));
         self.spawn(runner().run_triggered(Rewrites(groups.clone()), groups.subscribe()));
         self.spawn(runner().run(DeepClones(groups.clone())));
         self.spawn(runner().run(DeletedBases(groups.clone())));
         let known = groups.clone();
-        self.spawn(space.clone().run_reports(move || linking::partners(&known)));
+        self.spawn(space.clone().run_reports(move || known.partners()));
         self.spawn(repair.clone().run_retention());
         self.spawn(groups.clone().run_quiesce());
         self.spawn(repair.clone().run_replica_repair());
@@ -160,8 +161,8 @@ impl Node {
             self.spawn(repair.clone().run_scrub(period));
         }
         self.spawn(groups.clone().run_membership());
-        let (known, mut rota) = (groups.clone(), Rota::default());
-        self.spawn(space.clone().run_usage(move || rota.replicas(&known)));
+        let (known, mut scan) = (groups.clone(), RoundRobin::default());
+        self.spawn(space.clone().run_usage(move || scan.replicas(&known)));
         if context.stands_in.is_none() {
             self.spawn(groups.clone().run_renewal());
             self.spawn(upkeep.clone().run_maintenance());

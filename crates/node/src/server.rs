@@ -17,16 +17,15 @@ use openraft::raft::VoteResponse;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::admin::load::{self, LoadAskV1};
+use crate::admin::load;
+use crate::admin::load::LoadAskV1;
 use crate::cluster_group::inquiries;
-use crate::groups::doubt::answer_log_report;
-use crate::groups::holds::{self, EndHoldV1, HoldV1, PrepareHoldV1};
 use crate::groups::{
-    AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SnapshotBytesAskV1,
-    TakeLeadV1, answer_forgotten, answer_log_end, answer_sleep, changed_blocks, lost_everywhere,
-    restored, rewrite_cost, serve_append_stream,
+    AttachReplyV1, CommitLeasesV1, ContentAskV1, CostAskV1, EndHoldV1, Groups, HoldV1, LeaderCall,
+    MovedV1, PrepareHoldV1, ReportAskV1, RestoredAskV1, SnapshotBytesAskV1, TakeLeadV1,
+    answer_forgotten, answer_log_end, answer_sleep,
 };
-use crate::hosts::job_rate::{self, JobRateAskV1};
+use crate::hosts::job_rate::JobRateAskV1;
 use crate::hosts::{OpenPathsV1, PortalAskV1};
 use crate::modules::Modules;
 use crate::peers::calls::{Call, CallReply, Tag, decode, refused};
@@ -34,9 +33,9 @@ use crate::peers::connection::PeerError;
 use crate::peers::identity::{Identity, Refusal};
 use crate::peers::inquiry::{AnswerV1, InquiryV1};
 use crate::peers::links::Handler;
-use crate::peers::raft_codec as codec;
 use crate::peers::tls::check_name;
 use crate::peers::wire::Frame;
+use crate::peers::{raft_codec as codec, redirect};
 use crate::repair::encode_page;
 use crate::security::{Caller, Denial, check_dates};
 use crate::shards::SiblingCall;
@@ -86,6 +85,12 @@ impl Asked {
     ) -> CallReply {
         let (reply, payload) = by(self.request()?).await?;
         self.reply::<C>(&reply, payload)
+    }
+
+    async fn as_leader<C: LeaderCall>(&self, groups: &Groups, group_id: GroupId) -> CallReply {
+        assert_eq!(self.tag, C::TAG, "a call is answered as another one");
+        let reply = groups.answer_as_leader::<C>(group_id, self.request()?).await;
+        Ok((redirect::encode_reply(reply), Vec::new()))
     }
 
     fn request<M: Message + Default>(&self) -> Result<M, PeerError> {
@@ -177,7 +182,7 @@ impl Handler for Server {
             let groups = groups?;
             let group = groups.addressed_soon(&first).await?;
             drop(first);
-            serve_append_stream(&groups, group, frames, reply).await
+            groups.serve_append_stream(group, frames, reply).await
         })
     }
 
@@ -266,9 +271,9 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::Block => {
             call.with_payload(async |it| Ok(((), groups.answer_block(&frame, it).await?))).await
         }
-        Tag::HasLost => call.try_answer(|it| lost_everywhere::answer(groups, &frame, it)).await,
+        Tag::HasLost => call.try_answer(|it| groups.answer_has_lost(&frame, it)).await,
         Tag::Entry => call.with_payload(|it| groups.answer_entry(&frame, it)).await,
-        Tag::LogReport => call.try_answer(|it| answer_log_report(groups, &frame, it)).await,
+        Tag::LogReport => call.try_answer(|it| groups.answer_log_report(&frame, it)).await,
         Tag::AcceptLoss => call.try_answer(|it| admin.answer_accept_loss(it)).await,
         Tag::Attach => {
             call.answer(|it| groups.attach_here(id, it).map(AttachReplyV1::of_attach)).await
@@ -277,10 +282,8 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
             call.answer(|it| groups.detach_here(id, it).map(AttachReplyV1::of_detach)).await
         }
         Tag::AttachmentAlive => call.answer(|it| groups.attachment_alive_on_node(it)).await,
-        Tag::CommitLeases => {
-            call.answer(|it| groups.commit_leases_here(id, it).map(CommitLeasesReplyV1::of)).await
-        }
-        Tag::Content => call.answer(|it| groups.content_here(id, it).map(ContentReplyV1::of)).await,
+        Tag::CommitLeases => call.as_leader::<CommitLeasesV1>(groups, id).await,
+        Tag::Content => call.as_leader::<ContentAskV1>(groups, id).await,
         Tag::MoveLeader => {
             call.answer(|it| groups.answer_move_leader(id, it).map(MovedV1::of)).await
         }
@@ -291,13 +294,13 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::SnapshotBytes => {
             call.try_answer(async |SnapshotBytesAskV1 {}| groups.snapshot_bytes_here(id)).await
         }
-        Tag::ChangedBlocks => call.answer(|it| changed_blocks::answer(groups, id, it)).await,
-        Tag::JobRate => call.answer(async |JobRateAskV1 {}| job_rate::answer(hosts)).await,
-        Tag::Restored => call.answer(|it| restored::answer(groups, id, it)).await,
-        Tag::PrepareHold => call.answer(|it: PrepareHoldV1| holds::answer(groups, id, it)).await,
-        Tag::Hold => call.answer(|it: HoldV1| holds::answer(groups, id, it)).await,
-        Tag::EndHold => call.answer(|it: EndHoldV1| holds::answer(groups, id, it)).await,
-        Tag::RewriteCost => call.answer(|it| rewrite_cost::answer(groups, id, it)).await,
+        Tag::ChangedBlocks => call.answer(|it| groups.answer_changed_blocks(id, it)).await,
+        Tag::JobRate => call.answer(async |JobRateAskV1 {}| hosts.job_rate()).await,
+        Tag::Restored => call.as_leader::<RestoredAskV1>(groups, id).await,
+        Tag::PrepareHold => call.as_leader::<PrepareHoldV1>(groups, id).await,
+        Tag::Hold => call.as_leader::<HoldV1>(groups, id).await,
+        Tag::EndHold => call.as_leader::<EndHoldV1>(groups, id).await,
+        Tag::RewriteCost => call.as_leader::<CostAskV1>(groups, id).await,
         Tag::Forgotten => call.try_answer(async |it| answer_forgotten(&group()?, it).await).await,
         Tag::LogEnd => call.try_answer(async |it| answer_log_end(&group()?, it).await).await,
         Tag::Sleep => call.try_answer(async |it| Ok(answer_sleep(&group()?, it))).await,

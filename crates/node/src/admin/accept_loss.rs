@@ -9,7 +9,7 @@ use ballast_block::{GroupId, NodeId, NodeShard, ShardId};
 use ballast_cluster::health::Observation;
 
 use super::{Admin, AdminError};
-use crate::groups::doubt::{AcceptLossV1, AcceptedLossV1, accept_loss};
+use crate::groups::{AcceptLossV1, AcceptedLossV1};
 use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
 
@@ -53,7 +53,7 @@ impl Admin {
     ) -> Result<AcceptedLossV1, PeerError> {
         let other = ask.shard.map(ShardId).filter(|&shard| shard != self.groups.place().shard);
         let Some(shard) = other else {
-            let mut accepted = accept_loss(&self.groups, &ask.reason).await?;
+            let mut accepted = self.groups.accept_loss(&ask.reason).await?;
             let unread = self.groups.accept_unread_maps(&ask.reason).await.map_err(refused)?;
             accepted.groups.extend(unread.iter().map(|id| id.0));
             return Ok(accepted);

@@ -7,7 +7,7 @@ use ballast_cluster::{ClusterState, Snapshot, SnapshotRefusal};
 use ballast_volume::changed::NotListed;
 
 use super::{Admin, AdminError};
-use crate::groups::changed_blocks::{self, ChangedAskV1};
+use crate::groups::ChangedAskV1;
 
 /// What the names of a request stand for.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ pub(super) async fn page_of(
     let (group_id, volume) = volume.ok_or(AdminError::SnapshotUnknown(snapshot.name.clone()))?;
     let ask = ChangedAskV1::new(snapshot.id, since, from.min(snapshot.size_bytes / BLOCK_SIZE_U64));
     let since = since.unwrap_or_default();
-    changed_blocks::find(&admin.groups, group_id, &ask).await.map_err(|refusal| match refusal {
+    admin.groups.changed_blocks(group_id, &ask).await.map_err(|refusal| match refusal {
         NotListed::NotHere => {
             AdminError::NotRead(volume, "none that answers has the snapshot".to_owned())
         }

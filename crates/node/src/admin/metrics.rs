@@ -16,7 +16,6 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::Admin;
 use crate::groups::Cover;
-use crate::groups::doubt::{self, survivors};
 use crate::hosts::KINDS;
 use crate::peers::links::Lane;
 use crate::repair::Finding;
@@ -185,7 +184,7 @@ impl Admin {
         let damaged = |group: &Group| group.replica().damaged_entries().len();
         let damaged: usize = self.groups.all().iter().map(damaged).sum();
         gauge!("ballast_damaged_entries").set(damaged as f64);
-        gauge!("ballast_attachments").set(self.groups.attachment_count() as f64);
+        gauge!("ballast_attachments").set(self.groups.attachments().count() as f64);
         if let Some(member) = self.cluster.group() {
             counter!("ballast_cluster_changes_total").absolute(self.cluster.state().revision());
             group(self, CLUSTER_GROUP, member);
@@ -374,7 +373,7 @@ fn volumes(admin: &Admin) {
 
 fn recovery(admin: &Admin) {
     gauge!("ballast_recovery_seconds").set(admin.opened_in.as_secs_f64());
-    for doubt in doubt::waiting(&admin.groups, Cover::All) {
+    for doubt in admin.groups.open_doubts(Cover::All) {
         let volume = match GroupId(doubt.group_id) {
             GroupId::CLUSTER => CLUSTER_GROUP.to_owned(),
             group_id => volume_name(admin, group_id),
@@ -386,7 +385,7 @@ fn recovery(admin: &Admin) {
             gauge!("ballast_write_in_doubt", &labels).set(1.0);
         }
     }
-    for (group_id, node) in survivors::awaited(&admin.groups, Cover::All) {
+    for (group_id, node) in admin.groups.awaited_survivors(Cover::All) {
         let labels = [("volume", volume_name(admin, group_id)), ("peer", peer_name(admin, node))];
         gauge!("ballast_survivor_awaited", &labels).set(1.0);
     }

@@ -41,7 +41,7 @@ use crate::cluster_group::{ClusterGroup, Members};
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::error::StartNodeError;
-use crate::groups::{Cover, Groups, NodeReportV1, ReportAskV1, survey};
+use crate::groups::{Cover, Groups, NodeReportV1, ReportAskV1};
 use crate::hosts::Hosts;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
@@ -261,13 +261,13 @@ impl Admin {
 
     /// The reports alone.
     pub async fn reports_on(&self, cover: Cover) -> BTreeMap<NodeShard, NodeReportV1> {
-        survey::all_reports(&self.groups, cover, self.report(cover)).await
+        self.groups.all_reports(cover, self.report(cover)).await
     }
 
     /// Answers a peer that asks for the report of this shard, or of another of this node.
     pub(crate) async fn answer_report(&self, ask: ReportAskV1) -> Result<NodeReportV1, PeerError> {
         let Some(shard) = ask.shard.map(ShardId) else { return Ok(self.report(ask.cover())) };
-        let report = survey::report_of(&self.groups, self.config.node.at(shard), ask.cover()).await;
+        let report = self.groups.report_of(self.config.node.at(shard), ask.cover()).await;
         report.ok_or_else(|| refused(format!("{shard} does not serve")))
     }
 

@@ -16,7 +16,7 @@ use ballast_cluster::{
 use super::Admin;
 use super::error::AdminError;
 use crate::groups::Cover;
-use crate::groups::rewrite_cost::{self, check_room_beside, running_beside};
+use crate::groups::{check_room_beside, running_beside};
 
 /// How long a node may take to notice that its client has gone.
 const LEAVING_MAX: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ impl Admin {
     ) -> Result<(), AdminError> {
         let end = self.env.now().after(LEAVING_MAX);
         loop {
-            match rewrite_cost::writer_without_lease(&self.groups, volume).await? {
+            match self.groups.writer_without_lease(volume).await? {
                 Some(_) if force => return Ok(()),
                 Some(_) if self.env.now() < end => self.env.sleep(POLL).await,
                 Some(connection) => {
@@ -154,7 +154,7 @@ impl Admin {
         if fits(at_most, &beside, &[], remedy).is_ok() {
             return Ok(at_most);
         }
-        let cost = rewrite_cost::count(&self.groups, volume, rollback.map(|(to, _)| to)).await?;
+        let cost = self.groups.rewrite_cost(volume, rollback.map(|(to, _)| to)).await?;
         let freed_bytes = if matches!(rollback, Some((_, true))) { cost.freed_bytes } else { 0 };
         let (own, absent) =
             (cost.write_bytes.saturating_sub(freed_bytes), self.uncounted(volume).await);

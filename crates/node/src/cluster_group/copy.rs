@@ -1,5 +1,5 @@
-//! The cluster group as seen from shards other than 0: they read the state that shard 0 publishes,
-//! and send it their commands to propose.
+//! The cluster group for the shards other than 0: shard 0 publishes the state, and proposes their
+//! commands.
 //!
 //! The copy may lag behind the leader, like any member's state, and is never ahead of shard 0's.
 //! Once shard 0 stops, the copy no longer changes and all commands fail.
@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::ClusterGroup;
 use super::member::{PROPOSE_MAX, ProposeClusterError};
 use crate::config::NodeConfig;
 use crate::shards::Proposal;
@@ -67,11 +69,65 @@ impl ClusterCopy {
             self.proposals.send(proposal).await.ok()?;
             answer.await.ok()?
         };
-        tokio::select! {
-            biased;
-            answered = asked => answered.ok_or(ProposeClusterError::NoQuorum),
-            // Allows for queueing on shard 0. The caller retries.
-            () = self.env.sleep(PROPOSE_MAX * 2) => Err(ProposeClusterError::NoQuorum),
+        // Allows for queueing on shard 0. The caller retries.
+        timeout(&self.env, PROPOSE_MAX * 2, asked)
+            .await
+            .flatten()
+            .ok_or(ProposeClusterError::NoQuorum)
+    }
+}
+
+impl ClusterGroup {
+    /// Publishes each new state to the other shards, and proposes their commands. Returns when
+    /// shard 0 stops serving, which takes the other shards out of the cluster too.
+    pub(crate) async fn serve_other_shards(
+        self: Rc<Self>,
+        env: Env,
+        mut stopping: watch::Receiver<bool>,
+        publish: watch::Sender<Arc<ClusterState>>,
+        mut proposals: mpsc::Receiver<Proposal>,
+    ) {
+        if publish.receiver_count() == 0 {
+            return;
+        }
+        let publish = Rc::new(publish);
+        publish.send_replace(Arc::new(self.state().clone()));
+        let mut changes = self.changes();
+
+        loop {
+            let proposal = tokio::select! {
+                biased;
+                _ = stopping.wait_for(|&stop| stop) => return,
+                going_on = changes.next() => match going_on {
+                    true => None,
+                    false => return,
+                },
+                Some(proposal) = proposals.recv() => Some(proposal),
+            };
+            publish_state(&self, &publish);
+            if let Some(Proposal { command, reply }) = proposal {
+                let (cluster, publish) = (self.clone(), Rc::downgrade(&publish));
+                env.spawn(async move {
+                    let proposed = cluster.propose(&command).await;
+                    if let Some(publish) = publish.upgrade() {
+                        publish_state(&cluster, &publish);
+                    }
+                    // The requesting shard may have timed out.
+                    let _ = reply.send(proposed.ok());
+                });
+            }
         }
     }
+}
+
+fn publish_state(cluster: &ClusterGroup, publish: &watch::Sender<Arc<ClusterState>>) {
+    let state = cluster.state();
+    publish.send_if_modified(|published| {
+        // Every change raises the revision.
+        let changed = published.revision() != state.revision();
+        if changed {
+            *published = Arc::new(state.clone());
+        }
+        changed
+    });
 }

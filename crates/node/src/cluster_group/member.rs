@@ -167,11 +167,8 @@ impl ClusterMember {
                 self.env.sleep(backoff.pause()).await;
             }
         };
-        let reply = tokio::select! {
-            biased;
-            reply = attempts => reply,
-            () = self.env.sleep(PROPOSE_MAX) => return Err(ProposeClusterError::NoQuorum),
-        };
+        let reply = timeout(&self.env, PROPOSE_MAX, attempts).await;
+        let reply = reply.ok_or(ProposeClusterError::NoQuorum)?;
         // A new member gets the log only after it has introduced itself.
         if !precedes_first_rise || self.group.replica().last().is_some() {
             self.wait_applied(reply.index).await;
@@ -202,11 +199,7 @@ impl ClusterMember {
     async fn wait_applied(&self, index: u64) {
         let mut applied = self.group.applied();
         let reached = applied.wait_for(|id| id.is_some_and(|id| id.index >= index));
-        tokio::select! {
-            biased;
-            _ = reached => {}
-            () = self.env.sleep(ATTEMPT_MAX) => {}
-        }
+        timeout(&self.env, ATTEMPT_MAX, reached).await;
     }
 
     async fn propose_at(&self, target: NodeShard, bytes: Bytes) -> Result<ClusterCallV1, Redirect> {

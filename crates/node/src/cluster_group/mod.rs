@@ -6,7 +6,6 @@ pub(crate) mod inquiries;
 mod machine;
 mod member;
 mod members;
-mod publish;
 
 use std::cell::Ref;
 use std::sync::Arc;
@@ -14,17 +13,17 @@ use std::time::Duration;
 
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use ballast_raft_store::types::LogId;
 use ballast_volume::group::Group;
 use tokio::sync::watch;
-
-use crate::config::NodeConfig;
 
 pub(crate) use self::copy::ClusterCopy;
 pub(crate) use self::machine::ClusterMachine;
 pub use self::member::ProposeClusterError;
 pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
 pub use self::members::Members;
+use crate::config::NodeConfig;
 use crate::peers::connection::PeerError;
 
 /// One shard's handle on the cluster group.
@@ -118,11 +117,7 @@ impl ClusterGroup {
             let mut changes = self.changes();
             while !such(&self.state()) && changes.next().await {}
         };
-        tokio::select! {
-            biased;
-            () = heard => {}
-            () = env.sleep(limit) => {}
-        }
+        timeout(env, limit, heard).await;
         such(&self.state())
     }
 

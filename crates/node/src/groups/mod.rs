@@ -1,96 +1,78 @@
 //! The Raft groups that have a member on this shard, kept as the cluster group says they should be.
 //!
-//! Owns the running members, the attachments that this node vouches for, and whether the cluster
-//! has accepted the pool. Knows no host protocol, and repairs nothing.
+//! [`Groups`] owns the running members. Knows no host protocol, and repairs nothing.
+//!
+//! | module | job |
+//! |---|---|
+//! | `lifecycle` | registers the pool; creates, starts and removes replicas |
+//! | `membership` | changes the members of the groups that are led here |
+//! | `leadership` | finds and moves leaders; quiesces idle groups and wakes them |
+//! | `attachments` | admits writers; copies leases into a volume's log |
+//! | `snapshots` | snapshots, rollbacks, flattens and keys |
+//! | `damage`, `doubt` | what members ask each other after a disk has lost something |
 
-mod ask_leader;
-mod attach;
-mod attach_messages;
-mod bases;
-mod birth;
-mod catch_up;
-pub(crate) mod changed_blocks;
-mod changes;
-mod content;
-pub(crate) mod doubt;
+mod attachments;
+mod damage;
+mod doubt;
 mod events;
-mod fetch;
-mod flattening;
-mod forgotten;
-mod forming;
-pub(crate) mod holds;
-mod keys;
 mod leadership;
-mod leading;
-mod leases;
-pub(crate) mod linking;
-pub(crate) mod lost_everywhere;
-mod members;
-pub(crate) mod not_created;
-mod quiesce;
+mod lifecycle;
+mod membership;
 mod raft_server;
-mod reconcile;
-mod renewal;
 mod report;
-mod report_messages;
-mod reservations;
-pub(crate) mod restored;
-pub(crate) mod rewrite_cost;
-mod rota;
-mod snapshot_bytes;
+mod round_robin;
 mod snapshots;
-mod standing;
-mod successor;
-pub(crate) mod survey;
-mod unserved;
-mod volume_groups;
-mod voters;
-mod waking;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
-use self::standing::Standing;
 use ballast_block::buffer::BufferPool;
-use ballast_block::{AttachmentId, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
-use ballast_cluster::{ClusterState, PoolStart, Replica};
+use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, Sequence, ShardId};
+use ballast_cluster::{ClusterState, Replica};
 use ballast_env::Env;
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::pool::Pool;
+use ballast_raft_store::replica::Replica as Stored;
 use ballast_raft_store::types::Member;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
+use self::attachments::Attachments;
+pub use self::attachments::content::ContentReply;
+pub(crate) use self::attachments::content::{ContentAskV1, RestoredAskV1};
+pub(crate) use self::attachments::leases::{COPY_LAG_MAX, CommitLeasesV1};
+pub(crate) use self::attachments::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
+use self::damage::fetch::Unserved;
+pub(crate) use self::damage::fetch::{NoCopy, Told};
+pub(crate) use self::damage::forgotten::{answer_forgotten, answer_log_end};
+pub(crate) use self::doubt::{AcceptLossV1, AcceptedLossV1};
+pub(crate) use self::leadership::calls::LeaderCall;
+pub use self::leadership::calls::LeaseError;
+pub(crate) use self::leadership::quiesce::answer_sleep;
+pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
+use self::lifecycle::registration::Registration;
+pub use self::report::Cover;
+pub(crate) use self::report::ReportAskV1;
+pub(crate) use self::round_robin::RoundRobin;
+pub(crate) use self::snapshots::flattening::{DeepClones, DeletedBases};
+use self::snapshots::holds::Reservations;
+pub(crate) use self::snapshots::holds::{EndHoldV1, Held, HoldV1, Leader, PrepareHoldV1};
+pub(crate) use self::snapshots::queries::{ChangedAskV1, SnapshotBytesAskV1};
+pub(crate) use self::snapshots::rewrite_cost::{CostAskV1, check_room_beside, running_beside};
+pub(crate) use self::snapshots::{Rewrites, Snapshots};
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::controller::{Due, Triggers, WorkQueue};
+use crate::limits::PIN_WAIT_MS_MAX;
 use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 use crate::space::Space;
 
-pub use self::ask_leader::LeaseError;
-pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
-pub(crate) use self::bases::give_up_held_bases;
-pub(crate) use self::catch_up::catch_up;
-pub use self::content::ContentReply;
-pub(crate) use self::content::ContentReplyV1;
-pub(crate) use self::events::record_crash;
-pub(crate) use self::fetch::{NoCopy, Told};
-pub(crate) use self::flattening::{DeepClones, DeletedBases};
-pub(crate) use self::forgotten::{answer_forgotten, answer_log_end};
-pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
-pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
-pub(crate) use self::quiesce::answer_sleep;
-pub(crate) use self::raft_server::serve_append_stream;
-pub use self::report_messages::Cover;
-pub(crate) use self::report_messages::ReportAskV1;
-pub(crate) use self::rota::Rota;
-pub(crate) use self::snapshot_bytes::SnapshotBytesAskV1;
-pub(crate) use self::snapshots::{Rewrites, Snapshots};
 pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
@@ -123,19 +105,13 @@ pub(crate) struct Groups {
     led: Cell<Option<(Instant, u64)>>,
     held_leads: leadership::HeldLeads,
     doubts: doubt::Doubts,
-    reservations: reservations::Reservations,
+    reservations: Reservations,
     /// The replicas that the pool fails to create: since when, and why.
     not_created: RefCell<BTreeMap<ReplicaId, (Instant, String)>>,
     /// Blocks that a read found damaged, and no other replica supplied.
-    unserved: unserved::Unserved,
-    /// Attachments that a client of this node holds now.
-    attachments: RefCell<BTreeMap<AttachmentId, GroupId>>,
-    /// Whether the cluster has accepted this start of the pool.
-    standing: RefCell<Standing>,
-    /// A later start of this pool, as reported to this process by the cluster group.
-    told: Cell<Option<PoolStart>>,
-    /// Why the cluster group last refused this start. The node keeps retrying.
-    not_accepted: RefCell<Option<String>>,
+    unserved: Unserved,
+    attachments: Attachments,
+    registration: Registration,
 }
 
 impl Groups {
@@ -166,13 +142,11 @@ impl Groups {
             led: Cell::new(None),
             held_leads: leadership::HeldLeads::default(),
             doubts: doubt::Doubts::default(),
-            unserved: unserved::Unserved::default(),
+            unserved: Unserved::default(),
             not_created: RefCell::default(),
-            reservations: reservations::Reservations::default(),
-            attachments: RefCell::default(),
-            standing: RefCell::new(Standing::Unannounced),
-            told: Cell::new(None),
-            not_accepted: RefCell::default(),
+            reservations: Reservations::default(),
+            attachments: Attachments::default(),
+            registration: Registration::default(),
         })
     }
 
@@ -182,6 +156,11 @@ impl Groups {
             GroupId::CLUSTER => self.cluster.group().cloned(),
             _ => self.volume_groups.borrow().get(&group_id).map(|member| member.group().clone()),
         }
+    }
+
+    /// The member that runs on `replica`. Its group may run on a successor instead.
+    pub(crate) fn member_on(&self, replica: &Stored) -> Option<Group> {
+        self.group(replica.group_id()).filter(|group| group.replica().id() == replica.id())
     }
 
     /// All groups that have a member here.
@@ -227,22 +206,12 @@ impl Groups {
         self.buffers.made()
     }
 
-    /// Whether the cluster has accepted this start of the pool.
-    pub(crate) fn is_accepted(&self) -> bool {
-        *self.standing.borrow() == Standing::Accepted
-    }
-
-    /// Why the cluster has refused this pool for good, if it has.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        match &*self.standing.borrow() {
-            Standing::Refused(reason) => Some(reason.clone()),
-            Standing::Unannounced | Standing::Accepted => None,
+    /// Stops a volume's member, if it runs. Its replica stays on the pool.
+    async fn stop_member(&self, group_id: GroupId) {
+        let member = self.volume_groups.borrow_mut().remove(&group_id);
+        if let Some(member) = member {
+            member.stop().await;
         }
-    }
-
-    /// Why the cluster group last refused this start.
-    pub(crate) fn not_accepted(&self) -> Option<String> {
-        self.not_accepted.borrow().clone()
     }
 
     /// Stops all members. Their replicas stay on the pool.
@@ -308,4 +277,13 @@ impl Groups {
 fn member_of(state: &ClusterState, replica: &Replica) -> Member {
     let volume = state.volume_of_group(replica.group_id).expect("volumes and replicas agree");
     Member::new(state.place_of(replica), volume.shard)
+}
+
+/// Waits briefly for the local replica to apply `sequence`, before it is compared or combined with
+/// a peer's. Returns whether it has.
+pub(crate) async fn catch_up(group: &Group, sequence: Sequence) -> bool {
+    let mut applied = group.applied();
+    let reached = applied.wait_for(|_| group.replica().applied_sequence() >= sequence);
+    let reached = timeout(group.env(), Duration::from_millis(PIN_WAIT_MS_MAX), reached).await;
+    reached.is_some_and(|reached| reached.is_ok())
 }

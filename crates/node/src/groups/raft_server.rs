@@ -125,36 +125,39 @@ impl Groups {
         };
         Ok((answer, Vec::new()))
     }
-}
 
-/// Step 5 of a write on a follower: appends one leader's entries to the log, in order.
-pub(crate) async fn serve_append_stream(
-    groups: &Groups,
-    group: Group,
-    frames: mpsc::Receiver<Frame>,
-    reply: Box<dyn Fn(Bytes)>,
-) -> Result<(), PeerError> {
-    // openraft may keep the requests' stream after this ends, but must not keep their turns.
-    let (stop, turns) = (Rc::new(Cell::new(None)), Rc::new(RefCell::new(VecDeque::new())));
-    let (member, failed, kept) = (group.clone(), stop.clone(), Rc::downgrade(&turns));
-    let requests = in_turn(&group, frames).scan((), move |(), arrived| {
-        let accepted = arrived.and_then(|((request, log), turn)| {
-            accept_from(&member, &request, log)?;
-            kept.upgrade().ok_or(PeerError::ConnectionEnded)?.borrow_mut().push_back(turn);
-            Ok(request)
+    /// Step 5 of a write on a follower: appends one leader's entries to the log, in order.
+    pub(crate) async fn serve_append_stream(
+        &self,
+        group: Group,
+        frames: mpsc::Receiver<Frame>,
+        reply: Box<dyn Fn(Bytes)>,
+    ) -> Result<(), PeerError> {
+        // openraft may keep the requests' stream after this ends, but must not keep their turns.
+        let (stop, turns) = (Rc::new(Cell::new(None)), Rc::new(RefCell::new(VecDeque::new())));
+        let (member, failed, kept) = (group.clone(), stop.clone(), Rc::downgrade(&turns));
+        let requests = in_turn(&group, frames).scan((), move |(), arrived| {
+            let accepted = arrived.and_then(|((request, log), turn)| {
+                accept_from(&member, &request, log)?;
+                kept.upgrade().ok_or(PeerError::ConnectionEnded)?.borrow_mut().push_back(turn);
+                Ok(request)
+            });
+            ready(accepted.map_err(|error| failed.set(Some(error))).ok())
         });
-        ready(accepted.map_err(|error| failed.set(Some(error))).ok())
-    });
-    let mut answers = std::pin::pin!(group.raft().stream_append(requests));
-    while let Some(answer) = answers.next().await {
-        let was_queued = turns.borrow_mut().pop_front().is_some_and(|it: Turn| it.was_queued());
-        let is_crowded = was_queued && group.replica().is_voter() && !has_bad_disk(groups);
-        reply(codec::encode_append_reply(&answer.map_err(refused)?, remark(&group, is_crowded)));
-        // Wake only after the entry has shown that the leader is alive. Otherwise the member would
-        // campaign at once (hazard **election-on-wake**).
-        group.wake_for_append(group.env().now());
+        let mut answers = std::pin::pin!(group.raft().stream_append(requests));
+        while let Some(answer) = answers.next().await {
+            let was_queued = turns.borrow_mut().pop_front().is_some_and(|it: Turn| it.was_queued());
+            let is_crowded = was_queued && group.replica().is_voter() && !has_bad_disk(self);
+            reply(codec::encode_append_reply(
+                &answer.map_err(refused)?,
+                remark(&group, is_crowded),
+            ));
+            // Wake only after the entry has shown that the leader is alive. Otherwise the member would
+            // campaign at once (hazard **election-on-wake**).
+            group.wake_for_append(group.env().now());
+        }
+        stop.take().map_or(Ok(()), Err)
     }
-    stop.take().map_or(Ok(()), Err)
 }
 
 /// A leader does not wait for a pool that the cluster has marked.

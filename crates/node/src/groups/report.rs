@@ -1,26 +1,38 @@
-//! Builds this node's status report for peers and administrators.
+//! Builds this shard's status report for peers and administrators, and collects those of others.
+//! The format is in `crates/cluster/src/health/reports.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ballast_block::{Epoch, Feature};
-use ballast_cluster::PoolSpace;
-use ballast_cluster::health::{ErasureV1, NodeReportV1, ReplicaReportV1, Role, WriterV1};
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{Epoch, Feature, GroupId, NodeId, NodeShard, ShardId};
+use ballast_cluster::health::{
+    ErasureV1, NodeReportV1, ReplicaReportV1, RewriteReportV1, Role, WriterV1,
+};
+use ballast_cluster::{PoolSpace, PoolState};
 use ballast_raft_store::pool::Space;
 use ballast_raft_store::replica::{Replica, UnloadedMap};
 use ballast_raft_store::types::StoredMembership;
 use ballast_volume::command::Writer;
 use ballast_volume::group::Group;
+use ballast_volume::rewrite::Progress;
+use futures_util::future::join_all;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use prost::Message;
 
-use super::report_messages::{Cover, rewrite_report};
-use super::{Groups, bases, doubt, keys, linking};
+use super::Groups;
+use super::snapshots::{bases, keys};
+use crate::peers::calls::{Call, Callee, Tag};
+use crate::peers::links::Lane;
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
 /// How long such a count is used again: this for each group, and a second at least.
 const COUNT_AGE_PER_GROUP: Duration = Duration::from_millis(1);
+
+/// Longest wait for a peer's report: an administrator waits for it.
+const REPORT_MAX: Duration = Duration::from_secs(1);
 
 /// A pool's space as reported to users, placement and schedulers: the capacity available to
 /// volumes, and how much of it they use.
@@ -48,19 +60,10 @@ impl Groups {
             pool_failure: failure.unwrap_or_default(),
             links: links.collect(),
             pool_path: self.config.pool.display().to_string(),
-            pool_in_memory: false,
-            pool_unused: 0,
             version: self.config.version.to_owned(),
             wall_ms: self.env.wall_ms(),
             refusals: self.links.refusals().into_iter().map(|(node, why)| (node.0, why)).collect(),
-            nbd_addresses: Vec::new(),
-            nvme_address: String::new(),
-            watch: None,
-            security: None,
-            keys: Vec::new(),
-            key_problems: Vec::new(),
-            zones_missing: Vec::new(),
-            doubts: doubt::waiting(self, cover),
+            doubts: self.open_doubts(cover),
             disk_stalls: self.pool.is_stalled(),
             not_created: self
                 .not_created
@@ -72,8 +75,6 @@ impl Groups {
                 left_bytes: it.left_bytes,
                 obstacle: it.obstacle.map_or_default(|it| it.to_string()),
             }),
-            write_micros: None,
-            pool_outgrown: false,
             is_stand_in: self.links.identity().is_stand_in,
             meets_other_cluster: self.links.meets_other_creation(),
             leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
@@ -81,10 +82,12 @@ impl Groups {
             kept_keys: keys::kept(&stored),
             stray_clones: bases::stray_clones(self, &stored),
             unloaded: self.unloaded(cover),
-            awaited_survivors: doubt::survivors::awaited(self, cover)
+            awaited_survivors: self
+                .awaited_survivors(cover)
                 .into_iter()
                 .map(|(id, node)| (id.0, node.0))
                 .collect(),
+            ..NodeReportV1::default()
         }
     }
 
@@ -142,7 +145,7 @@ impl Groups {
 
     /// Sleeping groups are not asked one by one, unless a link is down.
     fn count_led_volumes(&self) -> u64 {
-        let are_linked = linking::partners(self).into_iter().all(|it| self.links.is_up(it));
+        let are_linked = self.partners().into_iter().all(|it| self.links.is_up(it));
         let is_led = |group: &Group| match group.is_asleep() {
             true if are_linked => group.sleeps_as_leader(),
             _ => self.is_followed(group),
@@ -153,6 +156,39 @@ impl Groups {
     /// Whether this node's replica leads as far as hosts are concerned.
     pub(crate) fn is_followed(&self, group: &Group) -> bool {
         group.is_followed(|place| self.links.is_up(place))
+    }
+
+    /// The reports of the shards that answer, with `own` for this one.
+    pub(crate) async fn all_reports(
+        &self,
+        cover: Cover,
+        own: NodeReportV1,
+    ) -> BTreeMap<NodeShard, NodeReportV1> {
+        let others = surveyed(self, cover).into_iter().filter(|&it| it != self.place());
+        let asks = others.map(async |place| Some((place, self.report_of(place, cover).await?)));
+        join_all(asks).await.into_iter().flatten().chain([(self.place(), own)]).collect()
+    }
+
+    /// The reports of a group's members that answer, each with its shard.
+    pub(crate) async fn member_reports(&self, group_id: GroupId) -> MemberReports {
+        let cover = Cover::Group(group_id);
+        let reports = self.all_reports(cover, self.report(cover)).await.into_iter();
+        let all = reports
+            .flat_map(|(place, node)| node.replicas.into_iter().map(move |report| (place, report)));
+        MemberReports(all.filter(|(_, report)| report.group_id == group_id.0).collect())
+    }
+
+    /// The report of another shard, if it answers. Shard 0 asks through shard 0 of the other node,
+    /// unless it has a link to `place` anyway.
+    pub(crate) async fn report_of(&self, place: NodeShard, cover: Cover) -> Option<NodeReportV1> {
+        let mut ask = ReportAskV1::from(cover);
+        if place.node == self.config.node {
+            return self.links.ask_sibling((place.shard, GroupId(0)), &ask, REPORT_MAX).await;
+        }
+        let is_direct = self.shard != ShardId(0) || self.links.peer(place).is_some();
+        let way = if is_direct { place } else { place.node.first_shard() };
+        ask.shard = (way != place).then_some(place.shard.0);
+        self.links.ask(Callee::shard(way), &ask, REPORT_MAX).await.ok()
     }
 }
 
@@ -187,27 +223,17 @@ fn replica(group: &Group) -> ReplicaReportV1 {
         suspect: !group.is_whole(),
         outvoted: store.is_outvoted(),
         matched,
-        writer_node: 0,
-        size: 0,
-        writers: Vec::new(),
         voters: voters_in_force(&metrics.membership_config, applied_index),
         caught_up,
         reports_caught_up: true,
-        differing: 0,
-        unrepaired: 0,
-        waits_ms: 0,
-        alone: false,
         asleep: group.is_asleep(),
         used_bytes: Some(store.used_bytes()),
-        rebuilds: Vec::new(),
-        stalls: Vec::new(),
         cramped: store.lacks_space_for_resync(),
         map_lost: store.lost().is_some(),
         history_bytes: store.history_bytes(),
         base_missing: !store.has_base(),
         diverged: store.has_diverged(),
-        rewrite: None,
-        key: None,
+        ..ReplicaReportV1::default()
     }
 }
 
@@ -221,6 +247,93 @@ fn voters_in_force(members: &StoredMembership, applied_index: u64) -> Vec<u64> {
         return Vec::new();
     }
     last.iter().filter(|id| before.iter().all(|config| config.contains(id))).copied().collect()
+}
+
+/// Which replicas a report is to cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cover {
+    /// All of them. The time grows with their number.
+    All,
+    Group(GroupId),
+}
+
+impl Cover {
+    /// No volume, but the number of those that the shard leads.
+    pub const NODE: Self = Self::Group(GroupId::CLUSTER);
+
+    pub(super) fn has(self, group_id: GroupId) -> bool {
+        self == Self::All || self == Self::Group(group_id)
+    }
+}
+
+/// Asks for a node's report.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ReportAskV1 {
+    /// The one group whose replica is wanted; none = all.
+    #[prost(uint64, optional, tag = "1")]
+    only_group: Option<u64>,
+    /// Another shard of the receiver's node, which is to be asked in its place.
+    #[prost(uint32, optional, tag = "2")]
+    pub(crate) shard: Option<u32>,
+}
+
+impl Call for ReportAskV1 {
+    const TAG: Tag = Tag::NodeReport;
+    const LANE: Lane = Lane::Control;
+    type Reply = NodeReportV1;
+}
+
+impl From<Cover> for ReportAskV1 {
+    fn from(cover: Cover) -> Self {
+        match cover {
+            Cover::All => Self { only_group: None, shard: None },
+            Cover::Group(id) => Self { only_group: Some(id.0), shard: None },
+        }
+    }
+}
+
+impl ReportAskV1 {
+    pub(crate) fn cover(self) -> Cover {
+        self.only_group.map_or(Cover::All, |id| Cover::Group(GroupId(id)))
+    }
+}
+
+fn rewrite_report(progress: Progress) -> RewriteReportV1 {
+    RewriteReportV1 {
+        number: progress.number,
+        percent: (progress.windows_done * 100).checked_div(progress.windows).unwrap_or(0).min(100)
+            as u32,
+        written_bytes: progress.written_bytes,
+        damaged_offset: progress.damaged.map(|block| block * BLOCK_SIZE_U64),
+        waits_for_space: progress.waits_for_space,
+    }
+}
+
+pub(crate) struct MemberReports(Vec<(NodeShard, ReplicaReportV1)>);
+
+impl MemberReports {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &ReplicaReportV1> {
+        self.0.iter().map(|(_, report)| report)
+    }
+
+    /// The leader of the highest term.
+    pub(crate) fn leader(&self) -> Option<&(NodeShard, ReplicaReportV1)> {
+        let leaders = self.0.iter().filter(|(_, report)| report.role() == Role::Leader);
+        leaders.max_by_key(|(_, report)| report.term)
+    }
+}
+
+/// Shard 0 asks all pools of the cluster, and any other shard those that it shares a volume with.
+fn surveyed(groups: &Groups, cover: Cover) -> BTreeSet<NodeShard> {
+    let (state, mut places) = (groups.cluster.state(), groups.partners());
+    if groups.shard == ShardId(0) {
+        places.extend(groups.cluster.members().ids().map(NodeId::first_shard));
+        let pools = state.pools().filter(|it| it.state != PoolState::Lost);
+        places.extend(pools.map(|it| it.place()));
+    } else if let Cover::Group(group_id) = cover {
+        places.extend(groups.recorded_places(group_id));
+    }
+    places
 }
 
 #[cfg(test)]

@@ -34,18 +34,20 @@ impl Call for JobRateAskV1 {
     type Reply = JobRateV1;
 }
 
-/// In bytes a second; `None` for any rate. A shard that does not answer has no say.
-pub(crate) async fn lowest(hosts: &Hosts, group_id: GroupId) -> Option<u64> {
-    let mut others = hosts.groups.recorded_places(group_id);
-    others.retain(|&it| it != hosts.groups.place() && hosts.links.is_up(it));
-    let ask = async |place| {
-        hosts.links.ask(Callee::group(place, group_id), &JobRateAskV1 {}, ANSWER_MAX).await.ok()
-    };
-    let answers = join_all(others.into_iter().map(ask)).await;
-    answers.into_iter().flatten().chain([answer(hosts)]).filter_map(|it| it.rate).min()
-}
+impl Hosts {
+    /// In bytes a second; `None` for any rate. A shard that does not answer has no say.
+    pub(crate) async fn lowest_job_rate(&self, group_id: GroupId) -> Option<u64> {
+        let mut others = self.groups.recorded_places(group_id);
+        others.retain(|&it| it != self.groups.place() && self.links.is_up(it));
+        let ask = async |place| {
+            self.links.ask(Callee::group(place, group_id), &JobRateAskV1 {}, ANSWER_MAX).await.ok()
+        };
+        let answers = join_all(others.into_iter().map(ask)).await;
+        answers.into_iter().flatten().chain([self.job_rate()]).filter_map(|it| it.rate).min()
+    }
 
-/// This shard's part in [`lowest`].
-pub(crate) fn answer(hosts: &Hosts) -> JobRateV1 {
-    JobRateV1 { rate: hosts.pace.rate_for_job(hosts.env.now()) }
+    /// This shard's part in [`Self::lowest_job_rate`].
+    pub(crate) fn job_rate(&self) -> JobRateV1 {
+        JobRateV1 { rate: self.pace.rate_for_job(self.env.now()) }
+    }
 }

@@ -8,12 +8,7 @@
 mod client;
 pub(crate) mod job_rate;
 mod meters;
-mod nbd_access;
-mod nbd_exports;
-mod nbd_sessions;
-mod nbd_sizes;
-mod nbd_snapshots;
-mod nbd_target;
+mod nbd;
 mod nvme;
 mod operate;
 mod repeats;
@@ -27,6 +22,7 @@ use std::rc::Rc;
 use ballast_block::buffer::BufferPool;
 use ballast_block::{ByteRange, Epoch, GroupId, ShardId, SnapshotId};
 use ballast_cluster::Volume;
+use ballast_env::clock::timeout;
 use ballast_env::network::Address;
 use ballast_env::{AnyListener, Env};
 use ballast_raft_store::entry::Origin;
@@ -36,27 +32,26 @@ use ballast_volume::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::{Notify, watch};
 
+pub(crate) use self::client::job::JobClient;
+pub use self::meters::BUCKET_BOUNDS_US;
+use self::meters::Meters;
+pub(crate) use self::meters::{KINDS, Times};
+use self::nbd::sessions::Sessions;
+use self::nbd::sizes::SizesTold;
+pub(crate) use self::nvme::{OpenPathsV1, PortalAskV1};
+use self::operate::{OperateV1, SnapshotQuery};
+use self::repeats::Repeats;
+use self::socket::CLOSING_MAX;
+use self::throttle::Throttles;
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
-use crate::context::ShardContext;
+use crate::context::{ShardContext, until_stopped};
 use crate::groups::Groups;
 use crate::pace::Pace;
 use crate::peers::connection::PeerError;
 use crate::peers::links::Links;
 use crate::peers::wire::Frame;
 use crate::shards::ShardChannels;
-
-pub(crate) use self::client::job::JobClient;
-pub use self::meters::BUCKET_BOUNDS_US;
-use self::meters::Meters;
-pub(crate) use self::meters::{KINDS, Times};
-use self::nbd_sessions::Sessions;
-use self::nbd_sizes::SizesTold;
-pub(crate) use self::nvme::{OpenPathsV1, PortalAskV1};
-use self::operate::{OperateV1, SnapshotQuery};
-use self::repeats::Repeats;
-use self::socket::CLOSING_MAX;
-use self::throttle::Throttles;
 
 /// The hosts that one shard serves.
 pub(crate) struct Hosts {
@@ -122,7 +117,7 @@ impl Hosts {
         listener: AnyListener,
     ) -> impl Future<Output = ()> + use<> {
         self.nbd_addresses.borrow_mut().push(listener.address());
-        nbd_target::accept(self.clone(), listener)
+        nbd::accept(self.clone(), listener)
     }
 
     /// Waits until all client connections are closed, for at most `CLOSING_MAX`.
@@ -136,22 +131,13 @@ impl Hosts {
                 next.await;
             }
         };
-        tokio::select! {
-            biased;
-            () = closed => {}
-            () = self.env.sleep(CLOSING_MAX) => {}
-        }
+        timeout(&self.env, CLOSING_MAX, closed).await;
     }
 
     /// Lets a closed connection's commands finish, unless the node stops. A dropped write would
     /// release its range lock while its entry is still in flight.
     async fn let_finish(&self, running: &mut (impl Stream + Unpin)) {
-        let mut stopping = self.stopping.subscribe();
-        tokio::select! {
-            biased;
-            _ = stopping.wait_for(|&stop| stop) => {}
-            () = async { while running.next().await.is_some() {} } => {}
-        }
+        until_stopped(&self.stopping, async { while running.next().await.is_some() {} }).await;
     }
 
     /// Where NBD clients connect.

@@ -1,6 +1,6 @@
 //! Encodes host operations, and their replies, between the serving node and the leader.
 //!
-//! A forwarded read or write comes from `crates/node/src/hosts/client.rs` and leaves through
+//! A forwarded read or write comes from `crates/node/src/hosts/client/part.rs` and leaves through
 //! `crates/node/src/peers/connection.rs`. On the leader, `crates/node/src/hosts/mod.rs` decodes and
 //! runs it.
 //!

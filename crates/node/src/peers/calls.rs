@@ -58,7 +58,7 @@ impl Callee {
 }
 
 /// What a call asks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
 pub enum Tag {
     /// Raft: a vote.
@@ -149,52 +149,7 @@ pub enum Tag {
 
 impl Tag {
     pub fn from_byte(byte: u8) -> Option<Self> {
-        use Tag::*;
-        [
-            Vote,
-            PreVote,
-            Transfer,
-            Append,
-            Offer,
-            ResyncPage,
-            Block,
-            Operate,
-            Attach,
-            Detach,
-            AttachmentAlive,
-            Propose,
-            NodeReport,
-            MoveLeader,
-            SpaceReport,
-            Sleep,
-            Entry,
-            TakeLead,
-            CommitLeases,
-            Content,
-            Forgotten,
-            Pin,
-            Level,
-            Stretch,
-            LogEnd,
-            Retire,
-            SnapshotBytes,
-            OpenPaths,
-            Portal,
-            RewriteCost,
-            HasLost,
-            StatePart,
-            Load,
-            ChangedBlocks,
-            Restored,
-            PrepareHold,
-            Hold,
-            EndHold,
-            JobRate,
-            LogReport,
-            AcceptLoss,
-        ]
-        .into_iter()
-        .find(|&tag| tag as u8 == byte)
+        Self::try_from(i32::from(byte)).ok()
     }
 
     /// The body of a call.
@@ -211,13 +166,8 @@ impl Tag {
     }
 }
 
-/// Decodes a protobuf body.
-///
-/// # Errors
-/// [`PeerError::Refused`].
 pub fn decode<M: Message + Default>(body: Bytes) -> Result<M, PeerError> {
-    M::decode(body)
-        .map_err(|error| PeerError::Refused(format!("message can't be decoded: {error}")))
+    M::decode(body).map_err(|error| refused(format!("message can't be decoded: {error}")))
 }
 
 /// Yes or no.

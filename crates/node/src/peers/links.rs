@@ -1,13 +1,17 @@
 //! The links to all peers, with their state and each peer's identity. Connections are made in
-//! `super::dial` and `super::inbound`, and `super::demand` begins and ends the dialling.
+//! `super::dial` and `super::inbound`.
+//!
+//! Some links are *kept*: `crates/node/src/groups/linking.rs` names them. Any other is made when it
+//! is first needed, and ends when it has not been for a while. So a group still reaches a member of
+//! which this node's copy of the cluster's state has not heard.
 //!
 //! A link first exchanges cluster, node, pool and boot counter (hazard **amnesia**), and a process
 //! incarnation, so that peers notice a restart at once (hazard **unnoticed-restart**). A link that
 //! is silent for [`SILENCE_MAX`] is closed: a stopped process keeps its sockets open for ever.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +20,7 @@ use ballast_block::{GroupId, Level, NodeId, NodeShard, ShardId};
 use ballast_cluster::{Marks, Pool};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::network::Address;
+use ballast_env::spawn::OwnedTask;
 use ballast_env::{AnyListener, Env};
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join_all};
@@ -24,11 +29,12 @@ use tokio::sync::{Notify, mpsc};
 use super::addresses::{Addresses, Source};
 use super::calls::{Call, Callee, decode};
 use super::connection::{Connection, PeerError};
-use super::demand::{Demand, Dialling};
+use super::dial::Dialler;
 use super::identity::{Identity, Refusal};
-use super::inbound;
 use super::inquiry::{AnswerV1, InquiryV1};
+use super::redirect::Redirect;
 use super::wire::Frame;
+use super::{inbound, redirect};
 use crate::limits::PEER_STRANGERS_MAX;
 use crate::security::{Caller, Denial, Security};
 use crate::shards::ShardChannels;
@@ -118,7 +124,7 @@ pub(super) struct Dialled {
     pub(super) identity: Option<Identity>,
     /// Why the last handshake with it failed, although it answered.
     pub(super) refusal: Option<String>,
-    pub(super) demand: Demand,
+    demand: Demand,
 }
 
 /// All links of a shard.
@@ -133,9 +139,9 @@ pub struct Links {
     pub(super) security: Arc<Security>,
     pub(super) peers: RefCell<BTreeMap<NodeShard, Dialled>>,
     /// `None` before the first nodes are known, and after [`Self::hang_up`].
-    pub(super) dialling: RefCell<Option<Dialling>>,
+    dialling: RefCell<Option<Dialling>>,
     /// Notified when a first attempt to connect has ended.
-    pub(super) tried: Notify,
+    tried: Notify,
     pub(crate) addresses: Addresses,
     /// Each caller's last refusal and its time. Callers that are not dialled share the key
     /// `None`.
@@ -233,6 +239,18 @@ impl Links {
         limit: Duration,
     ) -> Result<C::Reply, PeerError> {
         decode(self.call(callee.place, C::LANE, call.frame(callee), limit).await?.body)
+    }
+
+    /// Like [`Self::ask`], for a call that only a group's leader can answer.
+    pub(crate) async fn ask_as_leader<C: Call>(
+        &self,
+        callee: Callee,
+        call: &C,
+        limit: Duration,
+    ) -> Result<C::Reply, Redirect> {
+        redirect::decode_reply(
+            self.call(callee.place, C::LANE, call.frame(callee), limit).await?.body,
+        )
     }
 
     /// Like [`Self::ask`], with blocks beside the request or the reply.
@@ -345,7 +363,7 @@ impl Links {
     }
 
     /// Closes the connections that this shard has made to a peer, and dials it no more.
-    pub(super) fn end_link(&self, peer: NodeShard) {
+    fn end_link(&self, peer: NodeShard) {
         let dialled = self.peers.borrow_mut().remove(&peer);
         dialled.iter().flat_map(|it| it.connections.values()).for_each(Connection::close);
         self.turned_away.borrow_mut().remove(&Some(peer));
@@ -446,4 +464,118 @@ impl Links {
         }
         Ok(())
     }
+
+    /// Allows links to `nodes` from now on. `own` is this node's address.
+    pub(crate) fn allow(
+        self: &Rc<Self>,
+        own: &Address,
+        handler: &Rc<dyn Handler>,
+        nodes: BTreeSet<NodeId>,
+    ) {
+        let (links, own, handler) = (Rc::downgrade(self), own.clone(), handler.clone());
+        self.dialling.replace(Some(Dialling { links, own, handler, nodes }));
+    }
+
+    /// Has a link to `peer` made, or kept beyond the next sweep.
+    pub(crate) fn need(&self, peer: NodeShard) {
+        if let Some(known) = self.peers.borrow().get(&peer) {
+            return known.demand.was_needed.set(true);
+        }
+        let (dialling, here) = (self.dialling.borrow(), self.identity().place());
+        let Some(Dialling { links, own, handler, nodes }) = &*dialling else { return };
+        let Some(links) = links.upgrade().filter(|_| peer != here && nodes.contains(&peer.node))
+        else {
+            return;
+        };
+        let lanes = [Lane::Data, Lane::Control];
+        let dial = |lane| {
+            let (links, own, handler) = (links.clone(), own.clone(), handler.clone());
+            OwnedTask(self.env.spawn(Dialler { links, to: peer, lane, own, handler }.run()))
+        };
+        // A link that is there from the start fails its callers at once, so they ask another node.
+        let is_from_start = peer.shard == here.shard && here.shard.0 == 0;
+        let untried = lanes.into_iter().filter(|_| !is_from_start).collect();
+        let demand = Demand { was_needed: true.into(), untried, _tasks: lanes.map(dial).into() };
+        self.peers.borrow_mut().insert(peer, Dialled { demand, ..Dialled::default() });
+    }
+
+    /// Ends the links that were not needed since the last call, and returns their peers.
+    pub(crate) fn sweep(&self) -> Vec<NodeShard> {
+        let mut idle = self.dialled();
+        idle.retain(|peer| !self.peers.borrow()[peer].demand.was_needed.take());
+        idle.iter().for_each(|&peer| self.end_link(peer));
+        idle
+    }
+
+    /// The connection to a peer, if it is up. Counts as a need.
+    ///
+    /// # Errors
+    /// [`PeerError::NotConnected`].
+    pub fn connection(&self, peer: NodeShard, lane: Lane) -> Result<Connection, PeerError> {
+        self.need(peer);
+        self.existing(peer, lane).ok_or(PeerError::NotConnected)
+    }
+
+    /// Like [`Self::connection`], but lets a new link make its first attempt. Also returns what is
+    /// left of `limit`.
+    pub(super) async fn first_connection(
+        &self,
+        peer: NodeShard,
+        lane: Lane,
+        limit: Duration,
+    ) -> Result<(Connection, Duration), PeerError> {
+        self.need(peer);
+        let begun = self.env.now();
+        let tried = async {
+            while self.is_untried(peer, lane) {
+                self.tried.notified().await;
+            }
+        };
+        timeout(&self.env, limit.min(HANDSHAKE_MAX), tried).await;
+        let connection = self.existing(peer, lane).ok_or(PeerError::NotConnected)?;
+        Ok((connection, limit.saturating_sub(self.env.now().since(begun))))
+    }
+
+    /// Whether that is this shard or one that it has a link to, and has its pool. Counts as a need.
+    pub(crate) fn is_up(&self, peer: NodeShard) -> bool {
+        self.need(peer);
+        let own = Some(self.identity()).filter(|it| it.place() == peer);
+        own.or_else(|| self.peer(peer)).is_some_and(|it| !it.is_stand_in)
+    }
+
+    /// Like [`Self::is_up`], and also true while a new link makes its first attempt.
+    pub(crate) fn may_be_up(&self, peer: NodeShard) -> bool {
+        self.is_up(peer) || self.is_untried(peer, Lane::Control)
+    }
+
+    fn is_untried(&self, peer: NodeShard, lane: Lane) -> bool {
+        self.peers.borrow().get(&peer).is_some_and(|it| it.demand.untried.contains(&lane))
+    }
+
+    pub(super) fn note_tried(&self, peer: NodeShard, lane: Lane) {
+        let mut peers = self.peers.borrow_mut();
+        if peers.get_mut(&peer).is_some_and(|it| it.demand.untried.remove(&lane)) {
+            self.tried.notify_waiters();
+        }
+    }
+}
+
+/// What a shard needs to dial.
+struct Dialling {
+    links: Weak<Links>,
+    /// This node's address.
+    own: Address,
+    handler: Rc<dyn Handler>,
+    /// The nodes that may be dialled.
+    nodes: BTreeSet<NodeId>,
+}
+
+/// Why a peer is dialled, and the tasks that do it.
+#[derive(Default)]
+struct Demand {
+    /// It was needed since the last sweep.
+    was_needed: Cell<bool>,
+    /// The lanes whose first attempt has not ended, if callers are to wait for that.
+    untried: BTreeSet<Lane>,
+    _tasks: Vec<OwnedTask>,
 }

@@ -5,11 +5,9 @@
 
 pub(crate) mod addresses;
 pub(crate) mod admission;
-mod append_sender;
 mod append_stream;
 pub mod calls;
 pub mod connection;
-mod demand;
 mod dial;
 pub(crate) mod forgotten;
 pub mod identity;
@@ -22,7 +20,6 @@ pub mod raft_codec;
 pub(crate) mod raft_net;
 pub(crate) mod redirect;
 mod stalls;
-pub(crate) mod state_parts;
 pub(crate) mod tls;
 pub(crate) mod transfers;
 pub mod wire;

@@ -27,15 +27,14 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 
-use super::append_sender::waits_for;
-use super::append_stream::OpenStream;
+use super::append_stream::{OpenStream, waits_for};
 use super::calls::{Callee, Tag};
 use super::connection::PeerError;
 use super::links::{Lane, Links};
 use super::raft_codec::Remark;
-use super::transfers::{OfferV1, Transfers};
+use super::transfers::{OfferV1, Transfers, part_bytes};
 use super::wire::{Frame, Kind};
-use super::{forgotten, raft_codec as codec, state_parts};
+use super::{forgotten, raft_codec as codec};
 
 /// Longest wait for the answer to a vote: a campaign is over by then.
 const VOTE_MAX: Duration = Duration::from_secs(1);
@@ -338,7 +337,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let (hidden, held_bytes) = (pin.hidden().encode(), Some(pin.held_bytes()));
         let transfer = self.transfers.begin(pin, self.to, self.env.now());
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
-        let is_large = state.len() > state_parts::part_bytes(&self.env);
+        let is_large = state.len() > part_bytes(&self.env);
         let parts = is_large.then(|| transfer.keep_state(std::mem::take(&mut state)));
         let TermHistory { edges: terms, ids: term_ids } = self.replica.term_history();
         let offer = OfferV1 {

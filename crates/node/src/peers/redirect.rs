@@ -1,14 +1,18 @@
 //! The answer of a node that was asked as a group's leader and can't act as one.
 //!
 //! Every reply to such a call begins with a code and a hint. Codes 0 to 2 mean the same in all of
-//! them; a call's own refusals follow from 3 on.
+//! them; a call's own refusals follow from 3 on. A reply without such refusals leaves the fields 1
+//! and 2 to [`RedirectV1`].
 
 use ballast_block::{NodeId, ShardId};
 use ballast_raft_store::types::Member;
 use ballast_volume::group::ProposeError;
 use ballast_volume::read_gate::GateShut;
 use ballast_volume::volume_group::ExecuteError;
+use bytes::Bytes;
+use prost::Message;
 
+use super::calls::decode;
 use super::connection::PeerError;
 
 /// The code of a call that succeeded.
@@ -23,6 +27,31 @@ pub(crate) enum Redirect {
     NotLeader(Option<Member>),
     /// No member runs there, or the node gave no answer that this one understands.
     Unavailable,
+}
+
+/// Fields 1 and 2 of a leader's reply. Protobuf omits zeroes, so a success has neither field, and a
+/// failure has no other.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct RedirectV1 {
+    #[prost(uint32, tag = "1")]
+    code: u32,
+    #[prost(uint64, tag = "2")]
+    hint: u64,
+}
+
+/// Encodes a leader's reply, whose own fields begin at 3.
+pub(crate) fn encode_reply(reply: Result<impl Message, Redirect>) -> Bytes {
+    match reply.map_err(Redirect::encode) {
+        Ok(reply) => reply.encode_to_vec().into(),
+        Err((code, hint)) => RedirectV1 { code, hint }.encode_to_vec().into(),
+    }
+}
+
+/// The reverse of [`encode_reply`].
+pub(super) fn decode_reply<M: Message + Default>(body: Bytes) -> Result<M, Redirect> {
+    let RedirectV1 { code, hint } = decode(body.clone())?;
+    Redirect::check(code, hint)?;
+    Ok(decode(body)?)
 }
 
 impl Redirect {
@@ -95,6 +124,25 @@ impl From<PeerError> for Redirect {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(Clone, Copy, PartialEq, Message)]
+    struct ReplyV1 {
+        #[prost(bool, tag = "7")]
+        flag: bool,
+    }
+
+    #[test]
+    fn a_reply_has_either_the_redirect_or_its_own_fields() {
+        for (reply, bytes) in [
+            (Ok(ReplyV1 { flag: true }), &[56, 1][..]),
+            (Ok(ReplyV1 { flag: false }), &[]),
+            (Err(Redirect::NotLeader(Some(Member::on(NodeId(3))))), &[8, 1, 16, 3]),
+            (Err(Redirect::Unavailable), &[8, 2]),
+        ] {
+            assert_eq!(encode_reply(reply), bytes);
+            assert_eq!(decode_reply(Bytes::from_static(bytes)), reply);
+        }
+    }
 
     #[test]
     fn codes_are_frozen_and_an_unknown_one_is_no_success() {

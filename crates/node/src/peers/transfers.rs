@@ -3,15 +3,26 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
+use ballast_block::checksum::crc32;
 use ballast_block::{GroupId, ReplicaId};
+use ballast_cluster::limits::LARGE_STATE_BYTES_MAX;
+use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{HiddenV1, Pin, SnapshotV1};
 use bytes::Bytes;
 use prost::Message;
 
+use super::calls::{Call, Callee, Tag, refused};
+use super::connection::PeerError;
+use super::links::{Lane, Links};
 use super::stalls::{Stall, Stalls};
-use super::state_parts::PartsV1;
+use crate::limits::STATE_PART_BYTES;
+
+/// Longest wait for one part, which its sender has in memory.
+const PART_MAX: Duration = Duration::from_secs(30);
 
 /// Offers the sender's state.
 #[derive(Clone, PartialEq, Message)]
@@ -70,9 +81,12 @@ impl Transfers {
         self.pins.borrow().get(&transfer).cloned()
     }
 
-    /// The state of a transfer that still runs, if it comes in parts.
-    pub(super) fn state(&self, transfer: u64) -> Option<Bytes> {
-        self.states.borrow().get(&transfer).cloned()
+    /// Returns one part of an offered state.
+    pub(crate) fn answer_part(&self, env: &Env, ask: PartAskV1) -> Result<PartV1, PeerError> {
+        let states = self.states.borrow();
+        let state = states.get(&ask.transfer).ok_or_else(|| refused("the offer is over"))?;
+        let start = ask.offset.min(state.len() as u64) as usize;
+        Ok(PartV1 { bytes: state.slice(start..state.len().min(start + part_bytes(env))) })
     }
 
     /// Drops pins that fill the pool, because host writes take priority over a resync. The peer
@@ -124,5 +138,72 @@ impl Drop for RunningTransfer {
     fn drop(&mut self) {
         self.transfers.pins.borrow_mut().remove(&self.id);
         self.transfers.states.borrow_mut().remove(&self.id);
+    }
+}
+
+/// Describes a state that is too large for the offer of a resync, as only the cluster group's gets.
+/// The receiver pulls the parts, so it has one in flight.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct PartsV1 {
+    #[prost(uint64, tag = "1")]
+    bytes: u64,
+    /// A sender that restarts between two parts may give another state the same transfer id.
+    #[prost(fixed32, tag = "2")]
+    crc: u32,
+}
+
+impl PartsV1 {
+    fn of(state: &[u8]) -> Self {
+        Self { bytes: state.len() as u64, crc: crc32(state) }
+    }
+}
+
+/// Asks for the part that begins at `offset`.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct PartAskV1 {
+    #[prost(uint64, tag = "1")]
+    transfer: u64,
+    #[prost(uint64, tag = "2")]
+    offset: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct PartV1 {
+    #[prost(bytes = "bytes", tag = "1")]
+    bytes: Bytes,
+}
+
+impl Call for PartAskV1 {
+    const TAG: Tag = Tag::StatePart;
+    const LANE: Lane = Lane::Data;
+    type Reply = PartV1;
+}
+
+/// The most bytes of a state that one frame takes.
+pub(super) fn part_bytes(env: &Env) -> usize {
+    env.knob(Knob::StatePartBytes, STATE_PART_BYTES)
+}
+
+/// The state of an offer, which is fetched from its `sender` if it comes in parts.
+pub(crate) async fn state_of(
+    links: &Links,
+    sender: Callee,
+    offer: &OfferV1,
+) -> Result<Bytes, PeerError> {
+    let Some(parts) = offer.parts else { return Ok(offer.state.clone()) };
+    if parts.bytes > 2 * LARGE_STATE_BYTES_MAX as u64 {
+        return Err(refused("the offered state is larger than any can be"));
+    }
+    let mut state = Vec::with_capacity(parts.bytes as usize);
+    while (state.len() as u64) < parts.bytes {
+        let ask = PartAskV1 { transfer: offer.transfer, offset: state.len() as u64 };
+        match links.ask(sender, &ask, PART_MAX).await?.bytes {
+            part if part.is_empty() => break,
+            part => state.extend_from_slice(&part),
+        }
+    }
+    match PartsV1::of(&state) == parts {
+        true => Ok(state.into()),
+        false => Err(refused("the parts are not those of the offered state")),
     }
 }

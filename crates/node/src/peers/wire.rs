@@ -27,7 +27,7 @@ const MAGIC: u16 = 0x4c42;
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// What a frame is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(u8)]
 pub enum Kind {
     /// First frame of a connection, from the side that dialled.
@@ -50,15 +50,6 @@ pub enum Kind {
     Ping = 9,
     /// Its answer.
     Pong = 10,
-}
-
-impl Kind {
-    fn from_byte(byte: u8) -> Option<Self> {
-        use Kind::*;
-        [Hello, HelloReply, Append, AppendReply, AppendEnd, Call, CallReply, Failed, Ping, Pong]
-            .into_iter()
-            .find(|&kind| kind as u8 == byte)
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -218,7 +209,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(ReadFrameError::VersionUnknown(version));
         }
         let kind = input.get_u8();
-        let kind = Kind::from_byte(kind).ok_or(ReadFrameError::FrameDamaged("unknown kind"))?;
+        let kind = Kind::try_from(i32::from(kind))
+            .map_err(|_| ReadFrameError::FrameDamaged("unknown kind"))?;
         let body_len = input.get_u32_le() as usize;
         let payload_len = input.get_u32_le() as usize;
         let body_crc = input.get_u32_le();

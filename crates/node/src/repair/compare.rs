@@ -11,8 +11,6 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, Sequence};
 use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::replica::{Stretch, Written};
@@ -23,7 +21,7 @@ use thiserror::Error;
 use super::messages::ChangeV1;
 use super::{Finding, Repair, scrub};
 use crate::groups::catch_up;
-use crate::limits::SCRUB_FINDINGS_MAX;
+use crate::limits::{SCRUB_FINDINGS_MAX, VOLUME_BLOCKS_MAX};
 use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -34,9 +32,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// How long a read for a peer yields to host I/O. Short, because the caller is waiting.
 const PATIENCE: Duration = Duration::from_millis(5);
-
-/// One past the last block of the largest possible volume.
-const BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 
 /// Asks for a replica's block versions in a range.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -126,10 +121,10 @@ impl Repair {
         group: &Group,
         ask: StretchAskV1,
     ) -> Result<StretchV1, PeerError> {
-        if ask.from >= ask.end || ask.from > BLOCKS_MAX {
+        if ask.from >= ask.end || ask.from > VOLUME_BLOCKS_MAX {
             return Err(refused("there are no such blocks"));
         }
-        if !catch_up(&self.env, group, Sequence(ask.applied)).await {
+        if !catch_up(group, Sequence(ask.applied)).await {
             return Err(refused("has not applied as much as the asker"));
         }
         let replica = group.replica();
@@ -197,7 +192,7 @@ pub(crate) async fn ask(
     } else {
         repair.links.ask(Callee::replica(node, group_id, to), &ask, ANSWER_MAX).await?
     };
-    let is_block = |it: &ChangeV1| it.branch == ONLY_BRANCH && it.start < BLOCKS_MAX;
+    let is_block = |it: &ChangeV1| it.branch == ONLY_BRANCH && it.start < VOLUME_BLOCKS_MAX;
     if said.next <= ask.from || !said.written.iter().all(is_block) {
         return Err(refused("its answer is about no blocks").into());
     }

@@ -4,7 +4,6 @@
 //! Owns the running transfers and the scrub findings. Never changes the members of a group.
 
 mod compare;
-mod fit;
 mod messages;
 mod pages;
 mod progress;
@@ -12,7 +11,6 @@ mod reach;
 mod refill;
 mod replicas;
 mod resync;
-mod retention;
 mod rounds;
 mod scrub;
 mod scrub_state;
@@ -21,32 +19,35 @@ mod verify;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_block::ReplicaId;
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 
-use crate::cluster_group::ClusterGroup;
-use crate::config::NodeConfig;
-use crate::context::ShardContext;
-use crate::groups::Groups;
-use crate::pace::Pace;
-use crate::peers::links::Links;
-use crate::peers::transfers::Transfers;
-
 pub use self::compare::{Difference, Side};
-use self::fit::Awaited;
 pub(crate) use self::messages::encode_page;
 use self::progress::Rebuilds;
 use self::refill::LentPins;
-use self::resync::Incoming;
+use self::resync::{Awaited, Incoming};
 use self::rounds::Rounds;
 pub use self::scrub::ScrubNow;
 pub(crate) use self::scrub_state::Finding;
 use self::scrub_state::Scrubs;
 pub(crate) use self::verify::Layer;
 pub use self::verify::Verified;
+use crate::cluster_group::ClusterGroup;
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::groups::{Groups, RoundRobin};
+use crate::pace::Pace;
+use crate::peers::links::Links;
+use crate::peers::transfers::Transfers;
+
+/// How often logs are checked against their retention bound.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's resync totals since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,5 +139,25 @@ impl Repair {
             }
         }
         true
+    }
+
+    /// Bounds what is kept only for peers that are behind: log entries and pins.
+    pub(crate) async fn run_retention(self: Rc<Self>) {
+        let (mut scan, mut is_wanted) = (RoundRobin::default(), false);
+        loop {
+            let env = &self.env;
+            let keep = self.config.retention_bytes;
+            self.transfers.evict();
+            self.lent_pins.evict(env.now());
+            self.rounds.borrow_mut().retain(|to| self.motive_of(to).is_some());
+            let groups = if is_wanted { self.groups.all() } else { scan.groups(&self.groups) };
+            let all = self.pool.retained_bytes();
+            let wanted = self.pool.purge_wanted();
+            // Concurrently, so that a hung group does not keep the others from trimming their logs.
+            let due =
+                groups.iter().filter(|it| it.replica().purge_target_among(keep, all).is_some());
+            futures_util::future::join_all(due.map(|one| one.trim_log(keep, all))).await;
+            is_wanted = timeout(env, RETENTION_INTERVAL, wanted).await.is_some();
+        }
     }
 }

@@ -11,17 +11,16 @@ use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
 };
 
-use super::Repair;
 use super::messages::ResyncPageAskV1;
-use super::progress::{self, Given};
-use super::rounds;
+use super::progress::Given;
+use super::{Repair, progress, rounds};
 use crate::counter;
 use crate::groups::NoCopy;
 use crate::limits::RESYNC_PAGE_BYTES_MAX;
 use crate::pace::Copying;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
-use crate::peers::state_parts::{self, PartAskV1, PartV1};
+use crate::peers::transfers::{PartAskV1, PartV1};
 use crate::peers::wire::Frame;
 
 /// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
@@ -60,7 +59,7 @@ impl Repair {
 
     /// Returns one part of an offered state to a peer.
     pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<PartV1, PeerError> {
-        state_parts::answer(&self.env, &self.transfers, ask)
+        self.transfers.answer_part(&self.env, ask)
     }
 
     /// Why a replica joins its volume, if it does.
@@ -175,9 +174,7 @@ impl Repair {
             NoCopy::InReach
         })
     }
-}
 
-impl Repair {
     /// The refusal of a page, which `ballastctl` shows as the reason why a change is blocked.
     fn waits_for_consent(&self, replica: &Replica, damaged: DamagedBlock) -> String {
         let name = self.cluster.state().volume_of_group(replica.group_id()).map_or_default(handle);

@@ -10,9 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{Feature, ReplicaId, Sequence};
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{
     DiffCursor, Hidden, HiddenV1, Pin, Replica, Resync, ResyncBase, ResyncError, SnapshotV1,
@@ -26,7 +25,7 @@ use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_snapshots};
 use super::resync::Source;
 use crate::groups::catch_up;
-use crate::limits::PIN_WAIT_MS_MAX;
+use crate::limits::{PIN_WAIT_MS_MAX, VOLUME_BLOCKS_MAX};
 use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -39,9 +38,6 @@ const FULL_PAUSE: Duration = Duration::from_mins(1);
 
 /// Blocks of one page of the extent map.
 const PAGE_BLOCKS: u64 = 256;
-
-/// No volume has more blocks.
-const BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 
 /// The first id of lent pins. The ids of offered pins start at 1.
 const NAMES: u64 = 1 << 63;
@@ -141,17 +137,15 @@ impl Repair {
         ask: PinAskV1,
     ) -> Result<PinV1, PeerError> {
         let replica = group.replica();
-        let reached = || replica.applied().is_some_and(|id| id.index >= ask.index);
         let mut applied = group.applied();
-        let waited = self.env.sleep(Duration::from_millis(PIN_WAIT_MS_MAX));
-        let mut waited = std::pin::pin!(waited);
-        while !reached() {
-            tokio::select! {
-                biased;
-                changed = applied.changed() => changed.map_err(refused)?,
-                () = &mut waited => return Err(refused("has not applied as much as the asker")),
-            }
-        }
+        let reached =
+            applied.wait_for(|_| replica.applied().is_some_and(|id| id.index >= ask.index));
+        let reached = timeout(&self.env, Duration::from_millis(PIN_WAIT_MS_MAX), reached).await;
+        drop(
+            reached
+                .ok_or_else(|| refused("has not applied as much as the asker"))?
+                .map_err(refused)?,
+        );
         if replica.is_partly_resynced() || replica.is_draining() {
             return Err(refused("is being resynced itself"));
         }
@@ -259,7 +253,7 @@ async fn fill(
     resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, &hidden, sequence);
     excerpt.iter().for_each(|it| resync.expect_excerpt(it));
     // Until it has applied as much, the replica mixes different points in time and can't be read.
-    catch_up(&repair.env, group, sequence).await;
+    catch_up(group, sequence).await;
     pull_lost(group.replica(), resync, &source, transfer).await
 }
 
@@ -274,7 +268,7 @@ async fn pull_lost(
     let (mut at, mut step, mut refusals) = (DiffCursor::from(0), PAGE_BLOCKS, Vec::new());
     let first_from = |block| Some(replica.lost()?.within(block..u64::MAX).next()?.0);
     while let Some(lost) = first_from(at.block)
-        .filter(|it| it.start < BLOCKS_MAX && refusals.len() < REFILL_REFUSALS_MAX)
+        .filter(|it| it.start < VOLUME_BLOCKS_MAX && refusals.len() < REFILL_REFUSALS_MAX)
     {
         let from = if lost.start == at.block { at } else { lost.start.into() };
         let mut page = match source.pull(ResyncPageAskV1::new(transfer, Sequence(0), from)).await {

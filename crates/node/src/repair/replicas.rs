@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::refill::Refills;
 use super::{Repair, resync};
-use crate::groups::{MoveLeaderV1, Moved, Rota, Told, give_up_held_bases};
+use crate::groups::{MoveLeaderV1, Moved, RoundRobin, Told};
 
 const ROUND: Duration = Duration::from_secs(2);
 
@@ -42,12 +42,12 @@ const CLUSTER_DIVERGED: &str = "its replica of the cluster group has diverged, w
 impl Repair {
     pub(crate) async fn run_replica_repair(self: Rc<Self>) {
         let (mut held_up, mut refills) = (BTreeMap::new(), Refills::default());
-        let mut rota = Rota::default();
+        let mut scan = RoundRobin::default();
         loop {
             let env = &self.env;
             resync::drop_stale(&self);
-            give_up_held_bases(&self.groups).await;
-            for group in rota.groups(&self.groups) {
+            self.groups.give_up_held_bases().await;
+            for group in scan.groups(&self.groups) {
                 // It has the only copy of some entries, so an administrator decides on it.
                 if group.replica().has_diverged() {
                     if group.replica().group_id() == ballast_block::GroupId::CLUSTER {
@@ -72,10 +72,10 @@ impl Repair {
     /// Repairs blocks that the cleaner found damaged or that a crash tore. Runs as its own task,
     /// because it may have to wait for space.
     pub(crate) async fn run_block_repair(self: Rc<Self>) {
-        let mut rota = Rota::within(PASS_ROUNDS);
+        let mut scan = RoundRobin::within(PASS_ROUNDS);
         loop {
             let env = &self.env;
-            for replica in rota.replicas(&self.groups) {
+            for replica in scan.replicas(&self.groups) {
                 for block in replica.take_damaged() {
                     self.repair_blocks(&replica, vec![block]).await;
                 }

@@ -7,7 +7,8 @@
 //! space for staging, changes replace the old data as they arrive
 //! (docs/decisions/0004-resync-in-place.md).
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, GroupId, NodeShard, Sequence};
@@ -26,16 +27,15 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
 use super::Repair;
-use super::fit::Share;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
 use super::pages::page_bytes;
 use super::reach::{Gap, Reach};
 use crate::counter;
 use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::transfers::OfferV1;
+use crate::peers::raft_codec;
+use crate::peers::transfers::{OfferV1, state_of};
 use crate::peers::wire::Frame;
-use crate::peers::{raft_codec, state_parts};
 
 /// Longest wait for a page: the leader reads it from disk.
 const PAGE_MAX: Duration = Duration::from_secs(30);
@@ -77,7 +77,7 @@ impl Repair {
         let bytes = Cell::new(0);
         let transfer = offer.transfer;
         let callee = Callee::replica(from, frame.group_id, frame.from).asked_by(frame.to);
-        let state = state_parts::state_of(&self.links, callee, &offer).await?;
+        let state = state_of(&self.links, callee, &offer).await?;
         let keys = (frame.group_id != GroupId::CLUSTER).then(|| Keys::in_state(&state)).flatten();
         let source = Source { repair: self, callee };
         let pulling = Pulling {
@@ -416,5 +416,50 @@ impl Source<'_> {
         let asked = self.repair.links.ask_with_payload(self.callee, &ask, Vec::new(), PAGE_MAX);
         let (page, payload) = asked.await?;
         decode_page(page, &payload)
+    }
+}
+
+/// The bytes that the resyncs under way have yet to bring. A resync that can't fit would fill the
+/// pool in vain, and a full pool holds the writes of all its other volumes.
+#[derive(Default)]
+pub(super) struct Awaited(RefCell<Vec<Weak<Cell<u64>>>>);
+
+/// One resync's part of [`Awaited`], until it is dropped.
+#[derive(Default)]
+struct Share(Rc<Cell<u64>>);
+
+impl Awaited {
+    /// Sets `bytes` aside, if `available` has them beside what the other resyncs will bring.
+    fn take(&self, bytes: u64, available: u64) -> Option<Share> {
+        let mut all = self.0.borrow_mut();
+        all.retain(|one| one.strong_count() > 0);
+        let others: u64 = all.iter().filter_map(Weak::upgrade).map(|one| one.get()).sum();
+        (bytes <= available.saturating_sub(others)).then(|| {
+            let share = Share(Rc::new(Cell::new(bytes)));
+            all.push(Rc::downgrade(&share.0));
+            share
+        })
+    }
+}
+
+impl Share {
+    fn note_received(&self, bytes: u64) {
+        self.0.set(self.0.get().saturating_sub(bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resyncs_that_fit_only_one_at_a_time_do_not_both_begin() {
+        let awaited = Awaited::default();
+        let first = awaited.take(60, 100).expect("it fits");
+        assert!(awaited.take(60, 100).is_none() && awaited.take(0, 10).is_some());
+        first.note_received(50);
+        assert!(awaited.take(41, 50).is_none() && awaited.take(40, 50).is_some());
+        drop(first);
+        assert!(awaited.take(60, 60).is_some());
     }
 }

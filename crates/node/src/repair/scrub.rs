@@ -51,21 +51,6 @@ pub struct ScrubNow {
     pub differing: usize,
 }
 
-impl Repair {
-    /// The scrub status of this shard's pool.
-    pub fn scrubbed(&self) -> ScrubNow {
-        let scrubs = &self.scrubs;
-        ScrubNow {
-            passes: scrubs.passes.get(),
-            whole_ms: scrubs.progress().whole_ms,
-            bytes: scrubs.bytes.get(),
-            compared: scrubs.compared.get(),
-            unrepaired: scrubs.count(Finding::Unrepaired),
-            differing: scrubs.count(Finding::Differing),
-        }
-    }
-}
-
 /// The result of reading a stretch.
 #[derive(Default)]
 pub(crate) struct Read {
@@ -220,6 +205,18 @@ impl Pace {
 }
 
 impl Repair {
+    pub fn scrubbed(&self) -> ScrubNow {
+        let scrubs = &self.scrubs;
+        ScrubNow {
+            passes: scrubs.passes.get(),
+            whole_ms: scrubs.progress().whole_ms,
+            bytes: scrubs.bytes.get(),
+            compared: scrubs.compared.get(),
+            unrepaired: scrubs.count(Finding::Unrepaired),
+            differing: scrubs.count(Finding::Differing),
+        }
+    }
+
     /// Scrubs the pool once per `period`. A start continues the pass under way, or begins one.
     pub(crate) async fn run_scrub(self: Rc<Self>, period: Duration) {
         let env = &self.env;

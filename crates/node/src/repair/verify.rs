@@ -10,17 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{GroupId, NodeId, NodeShard, Sequence};
-use ballast_cluster::health::Role;
 use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::replica::Written;
 use futures_util::future::join_all;
 
-use super::compare::{self, Difference, Member, Side, StretchAskV1};
-use super::{Repair, scrub};
-use crate::groups::{Cover, survey};
+use super::compare::{Difference, Member, Side, StretchAskV1};
+use super::{Repair, compare, scrub};
+use crate::limits::VOLUME_BLOCKS_MAX;
 
 /// Target duration of a piece, so that the caller sees steady progress.
 const PIECE: Duration = Duration::from_secs(1);
@@ -38,7 +35,7 @@ const UNSERVED_PAUSE: Duration = Duration::from_secs(30);
 const UNSERVED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Positions of one layer: a position is a layer's number times this, plus a block.
-const LAYER_BLOCKS: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
+const LAYER_BLOCKS: u64 = VOLUME_BLOCKS_MAX;
 
 /// A volume, as far as what is verified reads it.
 #[derive(Clone, Copy, Debug)]
@@ -211,21 +208,16 @@ async fn forget_replaced(
 async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap<NodeId, String>) {
     let mut members = compare::members(repair, group_id);
     members.sort_by_key(|(place, _)| *place != repair.groups.place());
-    let cover = Cover::Group(group_id);
-    let reports = survey::all_reports(&repair.groups, cover, repair.groups.report(cover)).await;
-    let all = reports.values().flat_map(|node| &node.replicas);
-    let all: Vec<_> = all.filter(|it| it.group_id == group_id.0).collect();
-    let leaders = all.iter().filter(|it| it.role() == Role::Leader);
-    let leader = leaders.max_by_key(|it| it.term);
+    let reports = repair.groups.member_reports(group_id).await;
     let mut left_out = BTreeMap::new();
     members.retain(|&(NodeShard { node, .. }, id)| {
-        let Some(it) = all.iter().find(|it| it.replica == id.0) else { return true };
-        if it.base_missing {
+        let Some(report) = reports.all().find(|report| report.replica == id.0) else { return true };
+        if report.base_missing {
             left_out.insert(node, "the snapshot that it rests on is not whole there".to_owned());
         }
-        let Some(leader) = leader else { return true };
-        let behind = leader.applied_index.saturating_sub(it.applied_index);
-        if behind == 0 || leader.says_in_sync(it) {
+        let Some((_, leader)) = reports.leader() else { return true };
+        let behind = leader.applied_index.saturating_sub(report.applied_index);
+        if behind == 0 || leader.says_in_sync(report) {
             return true;
         }
         left_out.insert(node, format!("its replica is {behind} log entries behind"));

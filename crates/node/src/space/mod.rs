@@ -121,11 +121,7 @@ impl Space {
             }
             // Only a new report can release a write that a full pool holds.
             let pause = if place.held.get() { TELL_INTERVAL } else { ASK_AGAIN };
-            tokio::select! {
-                biased;
-                () = place.answered.notified() => {}
-                () = self.env.sleep(pause) => {}
-            }
+            timeout(&self.env, pause, place.answered.notified()).await;
         }
     }
 

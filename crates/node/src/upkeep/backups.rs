@@ -19,7 +19,6 @@ use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;
 use crate::admin::backups;
-use crate::groups::restored;
 
 /// A series without a job for so long gets one, which checks it and frees deleted backups. It is
 /// over a day, so that a nightly backup comes first.
@@ -151,7 +150,7 @@ async fn settled_doubt(upkeep: &Upkeep, turn: u64) -> Option<Command> {
         let job = all[(turn as usize).checked_rem(all.len())?];
         (job.clone(), state.volume(job.volume?.volume())?.clone())
     };
-    let asked = timeout(&upkeep.env, LEADER_MAX, restored::ask(&upkeep.groups, &volume));
+    let asked = timeout(&upkeep.env, LEADER_MAX, upkeep.groups.restore_state(&volume));
     let (outcome, problem) = match asked.await?.ok()?.is_restored {
         false => (Outcome::Failed, "the cluster was recovered before it had ended: restore again"),
         true if job.restore().is_some_and(|restore| restore.skips_damaged) => (

@@ -10,7 +10,7 @@ use ballast_cluster::limits::SLOW_WRITE_MICROS;
 use ballast_cluster::{Command, Pool};
 
 use super::Upkeep;
-use crate::groups::{Cover, not_created};
+use crate::groups::Cover;
 
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ impl Upkeep {
         let mut slow_at = self.env.now();
         for round in 0..u64::MAX {
             self.env.sleep(ROUND).await;
-            not_created::place_elsewhere(&self.groups).await;
+            self.groups.place_elsewhere().await;
             let Some(pool) = self.own_pool() else { continue };
             let is_slow = self.pool.is_stalled()
                 || round.is_multiple_of(COMPARISON_ROUNDS) && self.is_slow(&pool).await;

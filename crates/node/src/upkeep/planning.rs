@@ -17,7 +17,7 @@ use ballast_env::planted::PlantedBug;
 use super::Upkeep;
 use super::events::Recorder;
 use super::watch::Watch;
-use crate::groups::{Cover, linking};
+use crate::groups::Cover;
 
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -98,7 +98,7 @@ impl Upkeep {
 
     /// The partners that this shard does not hear, and on shard 0 also the nodes.
     fn silent(&self) -> BTreeSet<NodeShard> {
-        let (state, mut all) = (self.cluster.state(), linking::partners(&self.groups));
+        let (state, mut all) = (self.cluster.state(), self.groups.partners());
         all.extend(
             state.nodes().filter(|_| self.shard == ShardId(0)).map(|node| node.id.first_shard()),
         );

@@ -14,7 +14,7 @@ use ballast_env::planted::PlantedBug;
 
 use super::BackupError;
 use crate::admin::{Admin, AdminError, changed_blocks};
-use crate::hosts::{JobClient, job_rate};
+use crate::hosts::JobClient;
 
 /// Longest wait until this node has heard what the worker was told by another.
 const HEARD_MAX: Duration = Duration::from_secs(3);
@@ -136,7 +136,7 @@ pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminErr
     if is_urgent_job_waiting(admin, &ask) {
         return Ok(Answer::default());
     }
-    Ok(Answer { rate: job_rate::lowest(&admin.hosts, volume.group_id).await, ..Answer::default() })
+    Ok(Answer { rate: admin.hosts.lowest_job_rate(volume.group_id).await, ..Answer::default() })
 }
 
 pub(super) async fn write(admin: &Admin, ask: Write) -> Result<Answer, AdminError> {

@@ -14,7 +14,6 @@ use ballast_env::planted::PlantedBug;
 
 use super::{BackupError, CUT_MAX, job_of_request, new_id, one_series, repository};
 use crate::admin::{Admin, AdminError};
-use crate::groups::restored;
 
 /// Proposes a step for the volume as it was seen.
 async fn take(admin: &Admin, volume: &Volume, random: Id, step: Step) -> Result<(), AdminError> {
@@ -97,7 +96,7 @@ pub async fn follow(admin: &Admin, ask: FollowAsk) -> Result<Volume, AdminError>
     }
     check_unused(admin, &volume).await?;
     let is_half_written = volume.standby().is_some_and(|standby| standby.is_in_doubt)
-        && restored::ask(&admin.groups, &volume).await?.is_half_written;
+        && admin.groups.restore_state(&volume).await?.is_half_written;
     let (series, max_age_seconds) = (series.id, ask.max_age_seconds);
     let followed = Followed { repository, series, max_age_seconds, is_half_written };
     take(admin, &volume, new_id(admin), Step::Follow(followed)).await?;
@@ -137,7 +136,7 @@ pub async fn promote(admin: &Admin, volume: &str, how: How) -> Result<Promotion,
     if how != How::Planned {
         // Hosts may have written since a promotion that the recovery has lost.
         let keeps_head = standby.is_in_doubt
-            && !restored::ask(&admin.groups, &volume).await?.is_half_written
+            && !admin.groups.restore_state(&volume).await?.is_half_written
             || admin.env.is_planted(PlantedBug::PromotedHalfWay);
         let forced = Forced { keeps_head, leaves_series: how == How::Apart };
         take(admin, &volume, new_id(admin), Step::Force(forced)).await?;
@@ -203,7 +202,7 @@ async fn update(admin: &Admin, volume: &Volume, newest: &ListedBackup) -> Result
         }
         .into());
     }
-    let recoveries = restored::ask(&admin.groups, volume).await?.recoveries;
+    let recoveries = admin.groups.restore_state(volume).await?.recoveries;
     take(admin, volume, new_id(admin), Step::Update(FollowWork { recoveries, ..work(newest) }))
         .await
 }
@@ -259,6 +258,6 @@ pub(super) async fn cut_result(
     if !admin.until_snapshots(volume.id, CUT_MAX, is_cut).await {
         return Err(BackupError::NotCut { job }.into());
     }
-    let recoveries = restored::ask(&admin.groups, volume).await?.recoveries;
+    let recoveries = admin.groups.restore_state(volume).await?.recoveries;
     Ok(recoveries == work.recoveries || admin.env.is_planted(PlantedBug::RecoveredRestoreEnds))
 }

@@ -14,7 +14,6 @@ use ballast_volume::content::Content as VolumeContent;
 use super::desk::WAIT_MAX;
 use super::{BackupError, absent, blocks, standby, until_cut};
 use crate::admin::{Admin, AdminError};
-use crate::groups::restored;
 
 /// How often a waiting worker's call looks whether a job has been silent for long enough.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -202,7 +201,7 @@ async fn is_filled(
     epoch: Epoch,
 ) -> Result<bool, AdminError> {
     let declare = |declared: &Option<Content>, recoveries| {
-        restored::declare(&admin.groups, volume, content(declared.clone()), (epoch, recoveries))
+        admin.groups.declare_restored(volume, content(declared.clone()), (epoch, recoveries))
     };
     Ok(match job.what() {
         Work::Restore(work) => declare(&work.content, 0).await?,

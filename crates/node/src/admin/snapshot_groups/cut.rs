@@ -17,7 +17,7 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::Wanted;
 use crate::admin::{Admin, AdminError};
-use crate::groups::holds::{Held, Leader};
+use crate::groups::{Held, Leader};
 
 /// How an attempt has ended.
 pub(super) enum Attempt {

@@ -10,7 +10,6 @@ use ballast_raft_store::types::{LogId, log_id, term_of};
 use prost::Message;
 
 use crate::groups::Groups;
-use crate::groups::fetch::is_own_pool_of;
 use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -93,7 +92,7 @@ pub(super) async fn ask_for_report(
 ) -> Option<(LogReportV1, Vec<MemberV1>)> {
     let callee = Callee::replica(place, group_id, id);
     let answer = groups.links.ask(callee, &LogReportAskV1 {}, ANSWER_MAX).await.ok()?;
-    let without_log = || is_own_pool_of(groups, place, id).then(LogReportV1::default);
+    let without_log = || groups.is_own_pool_of(place, id).then(LogReportV1::default);
     Some((answer.log.or_else(without_log)?, answer.members))
 }
 
@@ -136,31 +135,33 @@ impl LogReportV1 {
     }
 }
 
-/// Works even while the local replica has not joined its group.
-pub(crate) async fn answer_log_report(
-    groups: &Groups,
-    frame: &Frame,
-    _ask: LogReportAskV1,
-) -> Result<LogAnswerV1, PeerError> {
-    let replica = groups.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
-    // If the asked replica was replaced, the log of its successor names the members. The cluster's
-    // state lists no members of the cluster group.
-    let local = replica.clone().or_else(|| {
-        let replicas = groups.pool.replicas().into_iter();
-        replicas.filter(|other| other.group_id() == frame.group_id).max_by_key(Replica::id)
-    });
-    let members = known_members(groups, frame.group_id, local.as_ref()).into_values().collect();
-    let is_kept =
-        groups.cluster.state().replicas_of(frame.group_id).any(|one| one.state.may_serve());
-    let log = match &replica {
-        Some(replica) => Some(report_on(groups, frame, replica).await?),
-        // The caller stops asking when its copy of the cluster's state shows the deletion.
-        None if frame.group_id != GroupId::CLUSTER && !is_kept => {
-            return Err(refused("the volume is deleted, or not known here yet"));
-        }
-        None => None,
-    };
-    Ok(LogAnswerV1 { log, members })
+impl Groups {
+    /// Works even while the local replica has not joined its group.
+    pub(crate) async fn answer_log_report(
+        &self,
+        frame: &Frame,
+        _ask: LogReportAskV1,
+    ) -> Result<LogAnswerV1, PeerError> {
+        let replica = self.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
+        // If the asked replica was replaced, the log of its successor names the members. The cluster's
+        // state lists no members of the cluster group.
+        let local = replica.clone().or_else(|| {
+            let replicas = self.pool.replicas().into_iter();
+            replicas.filter(|other| other.group_id() == frame.group_id).max_by_key(Replica::id)
+        });
+        let members = known_members(self, frame.group_id, local.as_ref()).into_values().collect();
+        let is_kept =
+            self.cluster.state().replicas_of(frame.group_id).any(|one| one.state.may_serve());
+        let log = match &replica {
+            Some(replica) => Some(report_on(self, frame, replica).await?),
+            // The caller stops asking when its copy of the cluster's state shows the deletion.
+            None if frame.group_id != GroupId::CLUSTER && !is_kept => {
+                return Err(refused("the volume is deleted, or not known here yet"));
+            }
+            None => None,
+        };
+        Ok(LogAnswerV1 { log, members })
+    }
 }
 
 async fn report_on(

@@ -9,7 +9,7 @@
 //! runs as a suspect.
 
 mod log_report;
-pub(crate) mod survivors;
+pub(super) mod survivors;
 mod verdict;
 
 use std::cell::RefCell;
@@ -26,9 +26,8 @@ use openraft::raft::VoteRequest;
 use prost::Message;
 use tokio::sync::{Mutex, Notify};
 
-pub(crate) use self::log_report::answer_log_report;
 use self::verdict::{Absent, OnEntry, OnTail};
-use super::{Cover, Groups, events};
+use super::{Cover, Groups};
 use crate::peers::calls::{Call, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -70,36 +69,53 @@ fn has_questions(replica: &Replica) -> bool {
         || matches!(replica.health(), Health::Suspect { vote_lost: false, .. })
 }
 
-/// The replicas on this shard that wait for absent nodes.
-pub(crate) fn waiting(groups: &Groups, cover: Cover) -> Vec<DoubtV1> {
-    let of = |(&id, absent): (&ReplicaId, &Vec<NodeId>)| {
-        let group_id = groups.pool.replica(id).filter(|_| !absent.is_empty())?.group_id();
-        let is_covered = [Cover::All, Cover::Group(group_id)].contains(&cover);
-        let absent = absent.iter().map(|node| node.0).collect();
-        is_covered.then_some(DoubtV1 { group_id: group_id.0, absent })
-    };
-    groups.doubts.open.borrow().iter().filter_map(of).collect()
-}
+impl Groups {
+    /// The replicas on this shard that wait for absent nodes.
+    pub(crate) fn open_doubts(&self, cover: Cover) -> Vec<DoubtV1> {
+        let of = |(&id, absent): (&ReplicaId, &Vec<NodeId>)| {
+            let group_id = self.pool.replica(id).filter(|_| !absent.is_empty())?.group_id();
 
-/// Asks the peers until no doubt is left.
-pub(crate) async fn run_doubts(groups: Rc<Groups>) {
-    if let Some(member) = groups.cluster.group() {
-        groups.doubts.watch(member.replica());
-    }
-    let mut pause = PAUSES.0;
-    loop {
-        let outcomes = round(&groups, false).await;
-        let dropped = outcomes.iter().filter(|(_, it)| it.as_ref().is_ok_and(|it| it.has_dropped));
-        if let Some(names) = names_of(&groups, dropped.map(|(group_id, _)| *group_id)) {
-            let why = "no replica has it intact, so it was unfinished or is damaged everywhere";
-            events::record(&groups, format!("dropped a damaged last write ({why}) of {names}"));
-        }
-        let is_idle = groups.doubts.open.borrow().is_empty();
-        pause = tokio::select! {
-            biased;
-            () = groups.doubts.added.notified() => PAUSES.0,
-            () = groups.env.sleep(pause), if !is_idle => PAUSES.1.min(2 * pause),
+            let absent = absent.iter().map(|node| node.0).collect();
+            cover.has(group_id).then_some(DoubtV1 { group_id: group_id.0, absent })
         };
+        self.doubts.open.borrow().iter().filter_map(of).collect()
+    }
+
+    /// Asks the peers until no doubt is left.
+    pub(crate) async fn run_doubts(self: Rc<Self>) {
+        if let Some(member) = self.cluster.group() {
+            self.doubts.watch(member.replica());
+        }
+        let mut pause = PAUSES.0;
+        loop {
+            let outcomes = round(&self, false).await;
+            let dropped =
+                outcomes.iter().filter(|(_, it)| it.as_ref().is_ok_and(|it| it.has_dropped));
+            if let Some(names) = names_of(&self, dropped.map(|(group_id, _)| *group_id)) {
+                let why = "no replica has it intact, so it was unfinished or is damaged everywhere";
+                self.record_event(format!("dropped a damaged last write ({why}) of {names}"));
+            }
+            let is_idle = self.doubts.open.borrow().is_empty();
+            pause = tokio::select! {
+                biased;
+                () = self.doubts.added.notified() => PAUSES.0,
+                () = self.env.sleep(pause), if !is_idle => PAUSES.1.min(2 * pause),
+            };
+        }
+    }
+
+    /// Asks the peers once more, and drops the last writes that still wait for an absent one.
+    pub(crate) async fn accept_loss(&self, reason: &str) -> Result<AcceptedLossV1, PeerError> {
+        let outcomes = round(self, true).await;
+        let accepted = outcomes.iter().filter(|(_, it)| it.as_ref().is_ok_and(|it| it.is_rewound));
+        let accepted = Vec::from_iter(accepted.map(|(group_id, _)| *group_id));
+        if let Some(names) = names_of(self, accepted.iter().copied()) {
+            self.record_event(format!("accepted the loss of a last write ({reason}) of {names}"));
+        }
+        match outcomes.into_iter().find_map(|(_, outcome)| outcome.err()) {
+            Some(error) => Err(refused(error)),
+            None => Ok(AcceptedLossV1 { groups: accepted.iter().map(|id| id.0).collect() }),
+        }
     }
 }
 
@@ -125,23 +141,6 @@ impl Call for AcceptLossV1 {
 pub(crate) struct AcceptedLossV1 {
     #[prost(uint64, repeated, tag = "1")]
     pub(crate) groups: Vec<u64>,
-}
-
-/// Asks the peers once more, and drops the last writes that still wait for an absent one.
-pub(crate) async fn accept_loss(
-    groups: &Groups,
-    reason: &str,
-) -> Result<AcceptedLossV1, PeerError> {
-    let outcomes = round(groups, true).await;
-    let accepted = outcomes.iter().filter(|(_, it)| it.as_ref().is_ok_and(|it| it.is_rewound));
-    let accepted = Vec::from_iter(accepted.map(|(group_id, _)| *group_id));
-    if let Some(names) = names_of(groups, accepted.iter().copied()) {
-        events::record(groups, format!("accepted the loss of a last write ({reason}) of {names}"));
-    }
-    match outcomes.into_iter().find_map(|(_, outcome)| outcome.err()) {
-        Some(error) => Err(refused(error)),
-        None => Ok(AcceptedLossV1 { groups: accepted.iter().map(|id| id.0).collect() }),
-    }
 }
 
 fn names_of(groups: &Groups, ids: impl Iterator<Item = GroupId>) -> Option<String> {

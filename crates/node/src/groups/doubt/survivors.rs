@@ -47,17 +47,12 @@ pub(in crate::groups) fn compare_before_campaigning(groups: &Rc<Groups>, group: 
     }
 }
 
-/// The groups of this shard that wait for a survivor which does not answer, each with that node.
-pub(crate) fn awaited(groups: &Groups, cover: Cover) -> Vec<(GroupId, NodeId)> {
-    let is_covered = |&(id, _): &(GroupId, NodeId)| [Cover::All, Cover::Group(id)].contains(&cover);
-    groups
-        .doubts
-        .survivors
-        .borrow()
-        .iter()
-        .map(|(&id, &node)| (id, node))
-        .filter(is_covered)
-        .collect()
+impl Groups {
+    /// The groups of this shard that wait for a survivor which does not answer, each with that node.
+    pub(crate) fn awaited_survivors(&self, cover: Cover) -> Vec<(GroupId, NodeId)> {
+        let survivors = self.doubts.survivors.borrow();
+        survivors.iter().map(|(&id, &node)| (id, node)).filter(|&(id, _)| cover.has(id)).collect()
+    }
 }
 
 fn ends_in_recovery(replica: &Replica) -> bool {
@@ -68,8 +63,7 @@ fn ends_in_recovery(replica: &Replica) -> bool {
 async fn wait(groups: &Weak<Groups>, replica: &Replica) {
     let mut logged = Wait::OldState;
     while let Some(groups) = groups.upgrade()
-        && let Some(group) = groups.group(replica.group_id())
-        && group.replica().id() == replica.id()
+        && let Some(group) = groups.member_on(replica)
         && ends_in_recovery(replica)
         && let Some(reason) = reason_to_wait(&groups, replica).await
     {
@@ -97,14 +91,10 @@ async fn wait(groups: &Weak<Groups>, replica: &Replica) {
 /// Stops the member and drops its forced entries. `reconcile` starts the member again.
 async fn give_way(groups: &Groups, replica: &Replica) {
     let group_id = replica.group_id();
-    let is_running = groups.group(group_id).is_some_and(|it| it.replica().id() == replica.id());
-    if !is_running || !groups.changing.borrow_mut().insert(group_id) {
+    if groups.member_on(replica).is_none() || !groups.changing.borrow_mut().insert(group_id) {
         return;
     }
-    let member = groups.volume_groups.borrow_mut().remove(&group_id);
-    if let Some(member) = member {
-        member.stop().await;
-    }
+    groups.stop_member(group_id).await;
     if let Some(end) = replica.end_before_recovery().filter(|_| ends_in_recovery(replica)) {
         // A pool that fails reports that itself.
         drop(replica.void_from(log_id(term_of(&end), end.index + 1)).await);

@@ -21,7 +21,7 @@ use super::log_report::{
     ANSWER_MAX, LogReportAskV1, LogReportV1, MemberV1, ask_for_report, known_members,
 };
 use crate::groups::Groups;
-use crate::groups::fetch::Told;
+use crate::groups::damage::fetch::Told;
 use crate::peers::calls::Call;
 
 /// What becomes of an entry in doubt.

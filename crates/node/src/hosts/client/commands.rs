@@ -3,7 +3,7 @@
 //!
 //! Reads and writes come from `crates/node/src/hosts/nbd_target.rs` and
 //! `crates/node/src/hosts/nvme/io_queue.rs`. Each operation continues in
-//! [`VolumeClient::run_at_leader`] (`crates/node/src/hosts/client.rs`), or for a snapshot in
+//! `crates/node/src/hosts/client/part.rs`, or for a snapshot in
 //! `crates/node/src/hosts/client/snapshot.rs`.
 
 use std::time::Duration;

@@ -35,7 +35,7 @@ pub(crate) struct BlocksRead {
 impl JobClient {
     pub(crate) fn of_snapshot(hosts: &Rc<Hosts>, volume: &Volume, snapshot: &Snapshot) -> Self {
         let mut client = VolumeClient::of_snapshot(hosts.clone(), volume, snapshot, None);
-        client.is_for_job = true;
+        client.part.is_for_job = true;
         Self(client)
     }
 
@@ -47,7 +47,7 @@ impl JobClient {
         read_only: bool,
     ) -> Result<Self, IoError> {
         let mut client = VolumeClient::unattached(hosts.clone(), volume, read_only, Some(epoch));
-        client.is_for_job = true;
+        client.part.is_for_job = true;
         match timeout(&hosts.env, ATTACH_MAX, client.attach()).await {
             Some(Ok(())) => Ok(Self(client)),
             // An earlier call still runs, on another node.

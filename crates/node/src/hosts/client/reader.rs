@@ -6,16 +6,17 @@
 
 use std::cell::Cell;
 
-use ballast_block::{BlockRange, ByteRange, Epoch, NodeShard};
+use ballast_block::{ByteRange, Epoch, NodeShard};
 use ballast_cluster::readers;
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_volume::split::Operation;
-use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use ballast_volume::volume_group::OperationReply;
 use futures_util::future::join;
 use tokio::sync::{Mutex, oneshot};
 
-use super::{ATTEMPT_MAX, VolumeClient};
+use super::VolumeClient;
+use super::part::ATTEMPT_MAX;
 use crate::hosts::operate;
 
 /// A replica that has not answered is left alone for so many times as long as that has taken.
@@ -37,7 +38,7 @@ impl VolumeClient {
     pub(super) fn replica_to_read(&self) -> Option<(NodeShard, Epoch)> {
         let epoch = self.epoch.filter(|_| self.read_only)?;
         let state = self.hosts.cluster.state();
-        let volume = state.volume_of_group(self.group_id)?;
+        let volume = state.volume_of_group(self.part.group_id)?;
         let place = readers::replica_under(&state, volume, epoch, Some(self.hosts.config.node))?;
         (self.hosts.env.now() >= self.reader.rests_until.get()).then_some((place, epoch))
     }
@@ -64,12 +65,12 @@ impl VolumeClient {
             // A task of its own: the host does not wait for a disk that hangs, and no repair is
             // dropped half-way.
             let (hosts, group_id, (tell, told)) =
-                (self.hosts.clone(), self.group_id, oneshot::channel());
+                (self.hosts.clone(), self.part.group_id, oneshot::channel());
             env.spawn(async move { _ = tell.send(hosts.read_here(group_id, epoch, range).await) });
             timeout(env, ATTEMPT_MAX, told).await.and_then(|told| told.ok()?.ok())
         } else {
             let message = operate::encode_reader(epoch, range);
-            self.forward(place, &Operation::Read(range), message, Vec::new()).await.ok()
+            self.part.forward(place, &Operation::Read(range), message, Vec::new()).await.ok()
         };
         if reply.is_none() {
             let until = env.now().after(env.now().since(start).min(ATTEMPT_MAX) * REST_FACTOR);
@@ -91,18 +92,9 @@ impl VolumeClient {
         let mut answered = reader.answered.lock().await;
         if answered.0 < needed {
             reader.asked.set(reader.asked.get() + 1);
-            self.doubt_leader_in_maintenance();
-            let (question, target) = (Operation::Status(BlockRange::new(0, 0)), self.target());
-            let request = self.requests.begin(&question);
-            let answer = self.attempt(target, request.number, &question).await;
-            *answered = (reader.asked.get(), answer.is_ok());
-            match answer {
-                Ok(_) => self.search.found(target),
-                Err(error @ (ExecuteError::NotLeader { .. } | ExecuteError::Stopped)) => {
-                    self.redirected(target, error.into()).await
-                }
-                Err(_) => {}
-            }
+            self.part
+                .ask_about_lease(|is_in_force| *answered = (reader.asked.get(), is_in_force))
+                .await;
         }
         answered.1
     }

@@ -1,6 +1,6 @@
 //! The numbers of an attachment's requests, and which of its writes may still take effect.
 //!
-//! Never sends anything. Before and after: `crates/node/src/hosts/client.rs`.
+//! Never sends anything. Before and after: `crates/node/src/hosts/client/part.rs`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

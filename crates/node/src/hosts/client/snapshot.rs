@@ -84,8 +84,9 @@ impl VolumeClient {
             if let Some(error) = failed {
                 return Err(error);
             }
-            self.may_retry(start)?;
-            if self.is_for_job && self.hosts.env.now().since(start) > JOB_READ_MAX {
+            // A deleted volume keeps its snapshots.
+            self.part.may_retry(start, |_| false)?;
+            if self.part.is_for_job && self.hosts.env.now().since(start) > JOB_READ_MAX {
                 return Err(IoError::TimedOut);
             }
             self.hosts.env.sleep(backoff.pause()).await;
@@ -95,8 +96,9 @@ impl VolumeClient {
     /// Fails once the snapshot is deleted or the lease has ended. Both errors end the session.
     fn may_read(&self, open: &OpenSnapshot) -> Result<(), IoError> {
         let state = self.hosts.cluster.state();
+        // A job also reads hidden snapshots.
         let ready = state.snapshot(open.id).filter(|(_, it)| {
-            it.is_readable() || (self.is_for_job && it.phase == SnapshotPhase::Ready)
+            it.is_readable() || (self.part.is_for_job && it.phase == SnapshotPhase::Ready)
         });
         let (_, snapshot) = ready.ok_or(IoError::ShuttingDown)?;
         match self.epoch {
@@ -109,10 +111,11 @@ impl VolumeClient {
     /// leader's disk to the hosts, if it can.
     fn replica_places(&self, snapshot: &OpenSnapshot) -> Vec<NodeShard> {
         let (own, state) = (self.hosts.groups.place(), self.hosts.cluster.state());
-        let mut all = Vec::from_iter(state.replicas_of(self.group_id).map(|it| state.place_of(it)));
+        let mut all =
+            Vec::from_iter(state.replicas_of(self.part.group_id).map(|it| state.place_of(it)));
         all.sort_by_key(|&it| (it != own, Some(it) != snapshot.answered.get(), it));
-        if self.is_for_job {
-            let leader = self.hosts.groups.leader_candidates(self.group_id).believed;
+        if self.part.is_for_job {
+            let leader = self.hosts.groups.leader_candidates(self.part.group_id).believed;
             all.sort_by_key(|&it| (it != own && !self.hosts.links.is_up(it), Some(it) == leader));
         }
         all
@@ -125,10 +128,10 @@ impl VolumeClient {
         query: SnapshotQuery,
     ) -> Result<OperationReply, ExecuteError> {
         if target == self.hosts.groups.place() {
-            return self.hosts.query_here(self.group_id, snapshot.id, query).await;
+            return self.hosts.query_here(self.part.group_id, snapshot.id, query).await;
         }
         let message = operate::encode_query(snapshot.id, query);
-        let reply = self.forward(target, &query.into(), message, Vec::new()).await?;
+        let reply = self.part.forward(target, &query.into(), message, Vec::new()).await?;
         snapshot.answered.set(Some(target));
         Ok(reply)
     }

@@ -1,0 +1,108 @@
+//! Gets an administrator's request to the leader of a volume, wherever that is.
+
+use std::time::Duration;
+
+use ballast_block::{Epoch, GroupId, NodeShard, VolumeId};
+use ballast_cluster::Volume;
+use ballast_volume::volume_group::VolumeGroup;
+use thiserror::Error;
+
+use crate::groups::Groups;
+use crate::peers::calls::{Call, Callee};
+use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
+use crate::peers::redirect::Redirect;
+
+/// Longest that an administrator waits for a volume's group to commit leases or content: an
+/// election plus a margin.
+const SEARCH_MAX: Duration = Duration::from_secs(10);
+
+/// Longest wait for one answer of one node.
+pub(in crate::groups) const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+
+/// Why a volume's group did not commit a change of leases, size or content.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum LeaseError {
+    #[error("there is no volume {0}: see the list of volumes")]
+    VolumeUnknown(VolumeId),
+    /// No leader replied in time. The cluster group's decision stands, and a retry completes it.
+    #[error("volume {0:?} has no quorum of replicas: check its nodes, then ask again")]
+    NoQuorum(String),
+    /// The caller tried to set a volume's content under a lease that does not allow writing.
+    #[error(
+        "lease {} of volume {volume:?} is not in force, or only reads: its statement about the content is ignored", .epoch.get()
+    )]
+    NotLeased { volume: String, epoch: Epoch },
+}
+
+/// A call that only a volume's leader answers. Its reply's fields begin at 3
+/// ([`encode_reply`](crate::peers::redirect::encode_reply)).
+pub(crate) trait LeaderCall: Call + Clone {
+    /// The leader's side.
+    async fn answer(self, groups: &Groups, member: &VolumeGroup) -> Result<Self::Reply, Redirect>;
+}
+
+impl Groups {
+    /// Finds the volume's leader, and returns its reply.
+    pub(in crate::groups) async fn ask_leader<C: LeaderCall>(
+        &self,
+        volume: &Volume,
+        call: C,
+    ) -> Result<C::Reply, LeaseError> {
+        self.at_leader(volume, async |target| self.ask_at(target, volume.group_id, &call).await)
+            .await
+    }
+
+    /// Tries `attempt` on one shard after another until the volume's leader has answered.
+    pub(in crate::groups) async fn at_leader<T>(
+        &self,
+        volume: &Volume,
+        attempt: impl AsyncFn(NodeShard) -> Result<T, Redirect>,
+    ) -> Result<T, LeaseError> {
+        let end = self.env.now().after(SEARCH_MAX);
+        let (search, mut backoff) = (LeaderSearch::new(volume.shard), Backoff::new());
+        loop {
+            if let Some(target) = search.next(|| self.leader_candidates(volume.group_id)) {
+                match attempt(target).await {
+                    Ok(reply) => return Ok(reply),
+                    Err(redirect) => _ = search.failed(target, redirect),
+                }
+            }
+            if self.env.now() >= end || *self.stopping.borrow() {
+                return Err(LeaseError::NoQuorum(volume.name.clone()));
+            }
+            self.env.sleep(backoff.pause()).await;
+        }
+    }
+
+    /// One attempt, on this shard or another.
+    pub(in crate::groups) async fn ask_at<C: LeaderCall>(
+        &self,
+        target: NodeShard,
+        group_id: GroupId,
+        call: &C,
+    ) -> Result<C::Reply, Redirect> {
+        if target == self.place() {
+            return self.answer_as_leader(group_id, call.clone()).await;
+        }
+        self.links.ask_as_leader(Callee::group(target, group_id), call, ATTEMPT_MAX).await
+    }
+
+    pub(crate) async fn answer_as_leader<C: LeaderCall>(
+        &self,
+        group_id: GroupId,
+        call: C,
+    ) -> Result<C::Reply, Redirect> {
+        call.answer(self, &self.volume_group(group_id).ok_or(Redirect::Unavailable)?).await
+    }
+
+    /// A copy of the cluster's record of a volume.
+    pub(in crate::groups) fn known_volume(&self, volume: VolumeId) -> Result<Volume, LeaseError> {
+        self.cluster.state().volume(volume).cloned().ok_or(LeaseError::VolumeUnknown(volume))
+    }
+
+    /// Where a volume's leader may be.
+    pub(crate) fn leader_candidates(&self, group_id: GroupId) -> Candidates {
+        let believed = self.group(group_id).and_then(|group| group.leader_place());
+        Candidates { believed, members: self.recorded_places(group_id) }
+    }
+}

@@ -1,0 +1,268 @@
+//! Decides which of the clones that are led here get flattened without being asked for: those that
+//! are deep, and those whose deleted bases keep more space than a copy would take.
+//!
+//! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. It asks only
+//! if the pools have room for the copy at that time.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::limits::{BASES_MAX, CLONE_DEPTH_MAX};
+use ballast_block::{GroupId, NodeId, Sequence};
+use ballast_cluster::limits::{REWRITE_POOL_PERCENT_MAX, SNAPSHOT_POOL_PERCENT_MAX};
+use ballast_cluster::{
+    ClusterState, Command, FlattenVolume, Snapshot, Source, Volume, VolumePhase,
+};
+use ballast_env::clock::Instant;
+use ballast_raft_store::replica::Goal;
+use ballast_volume::volume_group::VolumeGroup;
+
+use super::rewrite_cost::{COUNT_MAX, check_room_beside, running_beside};
+use crate::controller::{Controller, Requeue, SAFETY_PASS, Schedule};
+use crate::groups::Groups;
+
+/// Time between two polls of all clones.
+const ROUND: Duration = Duration::from_secs(1);
+
+/// A clone's blocks are counted again after this many times as long as the last count took.
+const COUNT_PAUSE_TIMES: u32 = 100;
+
+/// The least that a flatten must free, in bytes, and as one part in this many of what it copies.
+const GAIN_BYTES_MIN: u64 = 1 << 20;
+const GAIN_ONE_IN: u64 = 16;
+
+/// Snapshots of a clone keep its base after a flatten. It must then be this many times the copy.
+const WITH_SNAPSHOTS_TIMES: u64 = 4;
+
+/// The last count of what a clone inherits.
+#[derive(Default)]
+pub(crate) struct Counted {
+    /// It is not counted again before this.
+    again_at: Instant,
+    /// The clone's sequence and the most that it could have copied, if the copy was too large.
+    too_large_at: Option<(Sequence, u64)>,
+}
+
+/// One clone at a time, so that each check for room counts the flattens that began before.
+const SCHEDULE: Schedule = Schedule::on_change(SAFETY_PASS).concurrency(1);
+
+/// Flattens a deep clone as soon as it is ready, before it has a snapshot that would keep the
+/// chain. Separate from [`DeletedBases`], whose counts may take long.
+pub(crate) struct DeepClones(pub(crate) Rc<Groups>);
+
+impl Controller for DeepClones {
+    type Key = GroupId;
+    type Memory = Counted;
+
+    const SCHEDULE: Schedule = SCHEDULE;
+
+    fn all(&self, state: &ClusterState) -> Vec<GroupId> {
+        state.volumes().filter(|volume| is_deep(volume)).map(|volume| volume.group_id).collect()
+    }
+
+    fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
+        Vec::from_iter(new.groups_changed_since(old))
+    }
+
+    async fn reconcile(&self, id: GroupId, counted: &mut Counted) -> Requeue {
+        let groups = &*self.0;
+        if !is_on_pool(groups, id, is_deep) {
+            return Requeue::Done;
+        }
+        if let Some((member, clone)) = candidate(groups, id)
+            && !serves_a_reader(&groups.cluster.state(), &clone)
+        {
+            let base = |state: &ClusterState| Some(state.snapshot(clone.held()?)?.1.data_bytes);
+            let at_most = base(&groups.cluster.state()).unwrap_or(0);
+            let percent = SNAPSHOT_POOL_PERCENT_MAX;
+            if !flatten_if_room(groups, &member, &clone, at_most, percent).await
+                && let Some(bytes) = count(groups, &member, u64::MAX, counted).await
+            {
+                flatten_if_room(groups, &member, &clone, bytes, percent).await;
+            }
+        }
+        Requeue::Within(ROUND)
+    }
+}
+
+fn is_deep(volume: &Volume) -> bool {
+    volume.depth() >= CLONE_DEPTH_MAX
+}
+
+/// Whether the group's volume is `such`, and has a replica on this pool.
+fn is_on_pool(groups: &Groups, id: GroupId, such: fn(&Volume) -> bool) -> bool {
+    let state = groups.cluster.state();
+    state.volume_of_group(id).is_some_and(such)
+        && state.members_of(id).any(|replica| replica.pool == groups.pool.id())
+}
+
+/// Whether it may be the copy through which a host mounts a volume for reading. That lasts only as
+/// long as the mount, and gets no deeper.
+fn serves_a_reader(state: &ClusterState, clone: &Volume) -> bool {
+    let Some(Source::Volume(id)) = clone.ancestry.as_ref().map(|it| it.source) else {
+        return false;
+    };
+    clone.depth() < BASES_MAX
+        && clone.snapshots.is_empty()
+        && state.volume(id).is_some_and(Volume::has_only_readers)
+}
+
+/// Flattens a clone whose deleted base keeps more space than a copy would take.
+pub(crate) struct DeletedBases(pub(crate) Rc<Groups>);
+
+impl Controller for DeletedBases {
+    type Key = GroupId;
+    type Memory = Counted;
+
+    const SCHEDULE: Schedule = SCHEDULE;
+
+    fn all(&self, state: &ClusterState) -> Vec<GroupId> {
+        state
+            .volumes()
+            .filter(|volume| volume.can_be_flattened())
+            .map(|volume| volume.group_id)
+            .collect()
+    }
+
+    fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
+        Vec::from_iter(new.groups_changed_since(old))
+    }
+
+    async fn reconcile(&self, id: GroupId, counted: &mut Counted) -> Requeue {
+        let groups = &*self.0;
+        if !is_on_pool(groups, id, Volume::can_be_flattened) {
+            return Requeue::Done;
+        }
+        let is_on_deleted = |state: &ClusterState| {
+            state.volume_of_group(id).is_some_and(|clone| deleted_base(state, clone).is_some())
+        };
+        if is_on_deleted(&groups.cluster.state())
+            && let Some((member, clone)) = candidate(groups, id)
+        {
+            Box::pin(free_base(groups, &member, &clone, counted)).await;
+        }
+        // Neither the deletion of the base nor its growth changes the clone's record.
+        Requeue::Within(ROUND)
+    }
+}
+
+async fn free_base(groups: &Groups, member: &VolumeGroup, clone: &Volume, counted: &mut Counted) {
+    let kept = kept_for(groups, &groups.cluster.state(), clone);
+    let Some(most) = worth_copying(kept, !clone.snapshots.is_empty()) else { return };
+    let Some(bytes) = count(groups, member, most, counted).await else { return };
+    let is_last =
+        deleted_base(&groups.cluster.state(), clone).is_some_and(|(_, base)| base.clones == 1);
+    let frees_now = is_last && clone.snapshots.is_empty();
+    let percent = if frees_now { REWRITE_POOL_PERCENT_MAX } else { SNAPSHOT_POOL_PERCENT_MAX };
+    flatten_if_room(groups, member, clone, bytes, percent).await;
+}
+
+/// A clone that is led here, and that a flatten could begin on now.
+fn candidate(groups: &Groups, id: GroupId) -> Option<(VolumeGroup, Volume)> {
+    let member = groups.volume_group(id).filter(|it| it.group().leading_term().is_some())?;
+    let state = groups.cluster.state();
+    let clone = state.volume_of_group(id).filter(|it| {
+        it.is_live()
+            && it.phase == VolumePhase::Ready
+            && it.can_be_flattened()
+            && it.rewrites.open().is_none()
+    })?;
+    Some((member, clone.clone()))
+}
+
+/// The base of `clone` and its volume, if it stays only for clones.
+fn deleted_base<'a>(state: &'a ClusterState, clone: &Volume) -> Option<(&'a Volume, &'a Snapshot)> {
+    state.snapshot(clone.base()?.snapshot).filter(|(_, base)| !base.is_listed())
+}
+
+/// The clone's share of the bytes that this pool keeps only for deleted bases, at least.
+fn kept_for(groups: &Groups, state: &ClusterState, clone: &Volume) -> u64 {
+    let Some((source, base)) = deleted_base(state, clone) else { return 0 };
+    let Some(member) = groups.volume_group(source.group_id) else { return 0 };
+    let charged = member.group().replica().snapshot_bytes().get(&base.id).copied().unwrap_or(0);
+    // What an older snapshot shows passes to that one.
+    let older =
+        source.snapshots.iter().filter(|it| it.id != base.id && it.sequence <= base.sequence);
+    let stays = older.max_by_key(|it| it.sequence).map_or(0, |it| it.data_bytes);
+    let goes_too = source.headless && source.snapshots.len() == 1;
+    let below = if goes_too { kept_for(groups, state, source) } else { 0 };
+    (charged.saturating_sub(stays) + below) / u64::from(base.clones.max(1))
+}
+
+/// The most bytes that are worth copying to free `kept` bytes.
+fn worth_copying(kept: u64, has_snapshots: bool) -> Option<u64> {
+    let most = match has_snapshots {
+        true => kept / WITH_SNAPSHOTS_TIMES,
+        false => kept / (GAIN_ONE_IN + 1) * GAIN_ONE_IN,
+    };
+    Some(most.min(kept.checked_sub(GAIN_BYTES_MIN)?))
+}
+
+/// The bytes that a flatten would copy, unless they are more than `most` or no count is due.
+async fn count(
+    groups: &Groups,
+    member: &VolumeGroup,
+    most: u64,
+    last: &mut Counted,
+) -> Option<u64> {
+    let (replica, began) = (member.group().replica(), groups.env.now());
+    let now_at = Some((replica.applied_sequence(), most));
+    if began < last.again_at || last.too_large_at == now_at {
+        return None;
+    }
+    let (mut bytes, mut next) = (0, Some(0));
+    while let Some(from) = next.filter(|_| bytes <= most) {
+        let Ok(part) = member.cost(Goal::Flatten, from, COUNT_MAX / 10).await else { break };
+        (bytes, next) = (bytes + part.write_bytes, part.next);
+    }
+    let again_at = began.after(groups.env.now().since(began) * COUNT_PAUSE_TIMES);
+    *last = Counted { again_at, too_large_at: now_at.filter(|_| bytes > most) };
+    (next.is_none() && bytes <= most).then_some(bytes)
+}
+
+/// Asks for the flatten, unless it and those that run beside it would take a pool over `percent`.
+/// Returns whether there is room.
+async fn flatten_if_room(
+    groups: &Groups,
+    member: &VolumeGroup,
+    clone: &Volume,
+    adds_bytes: u64,
+    percent: u64,
+) -> bool {
+    let has_room = {
+        let state = groups.cluster.state();
+        let beside = running_beside(&state, clone);
+        let places = state.replicas_of(clone.group_id).map(|it| state.place_of(it));
+        let absent: Vec<NodeId> =
+            places.filter(|&it| !groups.links.is_up(it)).map(|it| it.node).collect();
+        let room = check_room_beside(&state, clone, (adds_bytes, percent), &beside, &absent, "");
+        adds_bytes == 0 || room.is_ok()
+    };
+    if has_room && member.group().leading_term().is_some() {
+        tracing::info!(
+            volume = clone.name,
+            depth = clone.depth(),
+            adds_bytes,
+            "flattening a clone"
+        );
+        let flatten = FlattenVolume { volume: clone.id, skip_damaged: false, adds_bytes };
+        // The next round finds the clone again if this fails.
+        let _ = groups.cluster.propose(&Command::FlattenVolume(flatten)).await;
+    }
+    has_room
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_copy_must_free_more_than_it_takes() {
+        assert_eq!(worth_copying(MIB - 1, false), None);
+        assert_eq!(worth_copying(4 * MIB, false), Some(3 * MIB));
+        assert_eq!(worth_copying(170 * MIB, false), Some(160 * MIB));
+        assert_eq!(worth_copying(160 * MIB, true), Some(40 * MIB));
+    }
+}

@@ -1,0 +1,316 @@
+//! Volumes as NBD exports: lists them, and attaches a client to the volume or snapshot that it
+//! opens.
+//!
+//! Never touches a socket: `crates/node/src/hosts/nbd_target.rs` owns the connection.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::ShardId;
+use ballast_cluster::{ClusterState, ReplicaState, Snapshot, SnapshotPhase, Volume, VolumePhase};
+use ballast_env::clock::timeout;
+use ballast_nbd::{
+    Access, ExportInfo, ExportName, ListExportsError, OpenExport, OpenExportError, Purpose,
+};
+use ballast_secure::AUDIT;
+
+use super::sessions::SessionMember;
+use super::{access, sessions};
+use crate::config::{LeasePolicy, NodeConfig};
+use crate::groups::COPY_LAG_MAX;
+use crate::hosts::Hosts;
+use crate::hosts::client::{AttachError, VolumeClient};
+use crate::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
+use crate::security::Caller;
+use crate::shards::HandOverError;
+
+/// The exports of a shard, for one client.
+pub(crate) struct Exports<'a> {
+    pub(crate) hosts: &'a Rc<Hosts>,
+    /// The client's address, for the log.
+    pub(crate) from: &'a str,
+    pub(crate) caller: &'a Caller,
+}
+
+/// An export that a client has opened.
+pub(crate) struct Opened {
+    pub(crate) info: ExportInfo,
+    pub(crate) attached: Attached,
+}
+
+/// How a connection is attached to its volume.
+pub(crate) enum Attached {
+    /// Not at all: the client is in its handshake, or has only asked for a description.
+    No,
+    /// By an attachment of its own.
+    Alone(Rc<VolumeClient>),
+    /// By the attachment that all connections of its client share.
+    Shared(Rc<VolumeClient>, SessionMember),
+}
+
+impl Attached {
+    pub(crate) fn client(&self) -> Option<&Rc<VolumeClient>> {
+        match self {
+            Self::No => None,
+            Self::Alone(client) | Self::Shared(client, _) => Some(client),
+        }
+    }
+}
+
+impl Exports<'_> {
+    /// The volumes that the client may open.
+    pub(crate) fn list(&self) -> Result<Vec<String>, ListExportsError> {
+        access::check_caller(self.hosts, self.caller, self.from)?;
+        self.volume_names()
+    }
+
+    fn volume_names(&self) -> Result<Vec<String>, ListExportsError> {
+        if *self.hosts.stopping.borrow() {
+            return Err(ListExportsError::ShuttingDown);
+        }
+        let state = self.hosts.cluster.state();
+        let ready = state
+            .volumes()
+            .filter(|it| it.phase_for_users() == VolumePhase::Ready && !it.is_deleted());
+        let host = self.caller.host();
+        let is_own =
+            |it: &&Volume| host.is_none_or(|host| it.leases.iter().any(|it| it.host == host));
+        Ok(ready.filter(is_own).map(|volume| volume.name.clone()).collect())
+    }
+
+    /// The other shard of this node that should serve an export.
+    pub(crate) fn better_shard(&self, open: &OpenExport) -> Option<ShardId> {
+        let Some(wanted) = &open.name.snapshot else {
+            return self.hosts.better_shard(&self.volume_of(open).ok()?);
+        };
+        let state = self.hosts.cluster.state();
+        let volume = state.find_snapshot(wanted).map(|(volume, _)| volume);
+        // This node may not have heard of the snapshot yet.
+        self.hosts.better_shard(volume.or_else(|| state.find_volume(open.name.volume.as_ref()?))?)
+    }
+
+    /// The volume that a client's export name refers to.
+    fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
+        if *self.hosts.stopping.borrow() {
+            return Err(OpenExportError::ShuttingDown);
+        }
+        let only = || {
+            let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
+            match names.len() {
+                1 => Ok(names.remove(0)),
+                volumes => Err(OpenExportError::NotTheOnlyVolume { volumes }),
+            }
+        };
+        let name = open.name.volume.clone().map_or_else(only, Ok)?;
+        let state = self.hosts.cluster.state();
+        if state.nodes().next().is_none() {
+            let why = "the node has not joined its cluster yet".to_owned();
+            return Err(OpenExportError::NotServedHere { why });
+        }
+        state.volume_by_name(&name).cloned().ok_or(OpenExportError::Unknown)
+    }
+
+    /// Opens an export, or refuses it when the volume has had no leader for too long.
+    pub(crate) async fn open_in_time(
+        &self,
+        open: &OpenExport,
+        handed_over: bool,
+    ) -> Result<Opened, OpenExportError> {
+        access::check_export(self.hosts, self.caller, self.from, &open.name).await?;
+        if let Some(wanted) = &open.name.snapshot {
+            return self.open_snapshot(open, wanted).await;
+        }
+        let opening = async {
+            if handed_over {
+                // The shard that handed the client over may have a newer cluster state.
+                let is_known = |_: &ClusterState| self.volume_of(open).is_ok();
+                self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_known).await;
+            }
+            self.open(open).await
+        };
+        let opened = timeout(&self.hosts.env, open_max(&self.hosts.config), opening).await;
+        opened.unwrap_or_else(|| Err(self.no_leader(open)))
+    }
+
+    /// Opens a snapshot. Before refusing it waits briefly: the snapshot or its lease may have been
+    /// made through another node a moment ago.
+    async fn open_snapshot(
+        &self,
+        open: &OpenExport,
+        wanted: &str,
+    ) -> Result<Opened, OpenExportError> {
+        let (hosts, policy) = (self.hosts, self.hosts.config.leases);
+        let may_open = |state: &ClusterState| admit_snapshot(state, open, wanted, policy).is_ok();
+        hosts.cluster.until(&hosts.env, COPY_LAG_MAX, may_open).await;
+        if *hosts.stopping.borrow() {
+            return Err(OpenExportError::ShuttingDown);
+        }
+        let state = hosts.cluster.state();
+        let (volume, snapshot) = admit_snapshot(&state, open, wanted, policy)?;
+        let description = snapshot.id.to_string();
+        let info = ExportInfo { description, ..export_info(volume, snapshot.size_bytes, open) };
+        if open.purpose == Purpose::Describe {
+            return Ok(Opened { info, attached: Attached::No });
+        }
+        self.check_shard(volume)?;
+        let client = VolumeClient::of_snapshot(hosts.clone(), volume, snapshot, open.name.lease);
+        let (from, volume, snapshot) = (self.from, &volume.name, &snapshot.name);
+        let caller = self.caller.to_string();
+        tracing::info!(target: AUDIT, from, volume, snapshot, caller, "NBD client attached");
+        Ok(Opened { info, attached: Attached::Alone(Rc::new(client)) })
+    }
+
+    /// Refuses a volume of another shard: the connection could not be handed over.
+    fn check_shard(&self, volume: &Volume) -> Result<(), OpenExportError> {
+        let Some(shard) = self.hosts.awaited_shard(volume) else { return Ok(()) };
+        let error = self.hosts.channels.reserve(shard).err();
+        let error = error.unwrap_or(HandOverError::ShardBusy(shard));
+        Err(OpenExportError::NotServedHere { why: error.to_string() })
+    }
+
+    /// The error for a volume without a leader. It lists the replicas' nodes that this node can't
+    /// reach.
+    fn no_leader(&self, open: &OpenExport) -> OpenExportError {
+        let volume = match self.volume_of(open) {
+            Ok(volume) => volume,
+            Err(error) => return error,
+        };
+        if volume.rewrites.rolling_back().is_some() {
+            return OpenExportError::RollingBack;
+        }
+        let hosts = &self.hosts;
+        let state = hosts.cluster.state();
+        let replicas = state.replicas_of(volume.group_id);
+        let ready = replicas.filter(|it| it.state == ReplicaState::Ready);
+        let away = ready.filter(|it| !hosts.links.is_up(state.place_of(it)));
+        let name = |id| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
+        let unreachable = away.map(|it| name(it.node)).collect::<Vec<_>>().join(", ");
+        let (from, volume) = (&self.from, volume.name);
+        tracing::warn!(from, volume, unreachable, "NBD client refused: no leader");
+        OpenExportError::NoQuorum { unreachable }
+    }
+
+    async fn open(&self, open: &OpenExport) -> Result<Opened, OpenExportError> {
+        let volume = self.volume_of(open)?;
+        let read_only = open.name.access == Access::ReadOnly;
+        if open.purpose == Purpose::Describe {
+            // Nothing is attached: the size is what the cluster knows.
+            let info = export_info(&volume, volume.size_bytes, open);
+            return Ok(Opened { info, attached: Attached::No });
+        }
+        self.check_shard(&volume)?;
+        // Another node may have called it ready, or promoted it, a moment ago.
+        let is_promoted =
+            |it: &ClusterState| it.volume(volume.id).and_then(Volume::standby).is_none();
+        if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_promoted).await {
+            return Err(OpenExportError::Standby);
+        }
+        let is_filled = |it: &Volume| !it.changes.widening && !it.is_restoring();
+        let is_copied = |it: &ClusterState| it.volume(volume.id).is_none_or(is_filled);
+        if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_copied).await {
+            return Err(OpenExportError::BeingCopied);
+        }
+        let epoch = open.name.lease;
+        if epoch.is_none() && self.hosts.config.leases == LeasePolicy::Required {
+            return Err(OpenExportError::LeaseNeeded);
+        }
+        let attach = || VolumeClient::open(self.hosts.clone(), &volume.name, read_only, epoch);
+        let join = |conn| sessions::join(self.hosts, (volume.group_id, epoch), conn);
+        let member = open.name.conn.map(join);
+        let client = match &member {
+            None => attach().await.map(|client| Some(Rc::new(client))),
+            Some(member) => member.attached(attach).await,
+        };
+        let client = client.map_err(|error| refusal(error, &volume))?;
+        let client = client.ok_or_else(|| OpenExportError::NotServedHere {
+            why: "another connection of this session has ended".to_owned(),
+        })?;
+        let (from, caller) = (self.from, self.caller.to_string());
+        tracing::info!(target: AUDIT, from, volume = volume.name, read_only, caller, "NBD client attached");
+        let info = export_info(&volume, client.size(), open);
+        let state = self.hosts.cluster.state();
+        let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);
+        self.hosts.nbd_sizes.tell(volume.group_id, info.size, known);
+        client.throttle().inspect(|it| it.note_size_told(info.size));
+        let attached = match member {
+            Some(member) => Attached::Shared(client, member),
+            None => Attached::Alone(client),
+        };
+        Ok(Opened { info, attached })
+    }
+}
+
+fn refusal(error: AttachError, volume: &Volume) -> OpenExportError {
+    match error {
+        AttachError::VolumeUnknown(_) => OpenExportError::Unknown,
+        AttachError::Held(node) => {
+            OpenExportError::AlreadyAttached { holder: format!("a client of {node}") }
+        }
+        AttachError::NotLeased(epoch) => OpenExportError::LeaseNotInForce(epoch),
+        AttachError::Leased => OpenExportError::LeasedElsewhere { holder: holders(volume) },
+    }
+}
+
+/// How long a client waits until its export is open.
+fn open_max(config: &NodeConfig) -> Duration {
+    let elections = config.raft.election_max * NBD_OPEN_ELECTIONS;
+    let most = Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX - 1);
+    Duration::from_secs(NBD_OPEN_SECONDS_MAX).max(elections).min(most)
+}
+
+/// A human-readable list of the volume's lease holders.
+fn holders(volume: &Volume) -> String {
+    let hosts: Vec<&str> = volume.leases.iter().map(|lease| &lease.host[..]).collect();
+    if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }
+}
+
+fn export_info(volume: &Volume, size: u64, open: &OpenExport) -> ExportInfo {
+    let read_only = open.name.access == Access::ReadOnly;
+    let multi_connection = read_only || open.name.conn.is_some();
+    // Names and epochs can repeat across clusters. The id lets a client check that it has the right
+    // volume.
+    let (name, description) = (volume.name.clone(), volume.id.to_string());
+    ExportInfo { name, description, size, read_only, multi_connection }
+}
+
+/// The snapshot `wanted` of the volume in `name`.
+///
+/// The snapshot is looked up first: a deleted volume keeps its snapshots, while another volume may
+/// have its name.
+fn find_snapshot<'a>(
+    state: &'a ClusterState,
+    name: &ExportName,
+    wanted: &str,
+) -> Result<(&'a Volume, &'a Snapshot), OpenExportError> {
+    let unknown = || OpenExportError::SnapshotUnknown(wanted.to_owned());
+    let (volume, snapshot) = state.find_snapshot(wanted).ok_or_else(unknown)?;
+    let is_other = |named: &String| *named != volume.name && *named != volume.id.to_string();
+    if name.volume.as_ref().is_some_and(is_other) {
+        let (snapshot, volume) = (wanted.to_owned(), volume.name.clone());
+        return Err(OpenExportError::SnapshotForeign { snapshot, volume });
+    }
+    match snapshot.phase {
+        SnapshotPhase::Ready => Ok((volume, snapshot)),
+        SnapshotPhase::Cutting => Err(OpenExportError::SnapshotNotReady(wanted.to_owned())),
+        SnapshotPhase::Deleting | SnapshotPhase::Lost => Err(unknown()),
+    }
+}
+
+/// The snapshot `wanted` with its volume, if the client may open it.
+fn admit_snapshot<'a>(
+    state: &'a ClusterState,
+    open: &OpenExport,
+    wanted: &str,
+    policy: LeasePolicy,
+) -> Result<(&'a Volume, &'a Snapshot), OpenExportError> {
+    let (volume, snapshot) = find_snapshot(state, &open.name, wanted)?;
+    let is_allowed = match open.name.lease {
+        _ if open.purpose == Purpose::Describe => true,
+        Some(epoch) => snapshot.lease_of_epoch(epoch).is_some(),
+        None => policy != LeasePolicy::Required,
+    };
+    if !is_allowed {
+        return Err(OpenExportError::SnapshotNotLeased(wanted.to_owned()));
+    }
+    Ok((volume, snapshot))
+}
