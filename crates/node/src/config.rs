@@ -31,9 +31,7 @@ pub const VOTER_PATIENCE: Duration = Duration::from_mins(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
     pub node: NodeId,
-    /// Its human-readable name.
     pub name: String,
-    /// Where it listens for peers.
     pub peer_address: Address,
 }
 
@@ -45,7 +43,6 @@ pub struct Scratch {
     pub create: Option<u64>,
 }
 
-/// Settings of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     pub cluster: ClusterId,
@@ -59,7 +56,6 @@ pub struct NodeConfig {
     pub listed: Vec<Contact>,
     /// Addresses of any nodes of the cluster, if the file does not list them.
     pub join: Vec<Address>,
-    /// This node's labels.
     pub labels: BTreeMap<String, String>,
     /// See [`VOTER_PATIENCE`].
     pub voter_patience: Duration,
@@ -71,9 +67,7 @@ pub struct NodeConfig {
     pub move_rate_min: u64,
     /// Where to listen for peers, if not at this node's own address.
     pub peer_listen: Option<Address>,
-    /// Where to listen for NBD clients.
     pub nbd_listen: Vec<Address>,
-    /// Where to listen for NVMe/TCP hosts.
     pub nvme_listen: Option<Address>,
     /// Who may connect. All shards of a process must have the same one.
     pub security: Arc<Security>,
@@ -85,11 +79,9 @@ pub struct NodeConfig {
     pub nbd_connections: usize,
     /// Most NVMe connections to this shard.
     pub nvme_connections: usize,
-    /// Raft's timing.
     pub raft: RaftSettings,
     /// Whether a volume's leader moves to the node that serves its writer.
     pub leader_follows_writer: bool,
-    /// Whether an export needs a lease.
     pub leases: LeasePolicy,
     /// Log kept per volume for followers that lag, in bytes.
     pub retention_bytes: u64,
@@ -153,7 +145,7 @@ impl NodeConfig {
 
     /// This node among the listed ones.
     pub fn own(&self) -> Option<&Contact> {
-        self.listed.iter().find(|it| it.node == self.node)
+        self.listed.iter().find(|contact| contact.node == self.node)
     }
 
     /// Whether the file lists the nodes. Otherwise the cluster gives this one its id.
@@ -163,8 +155,8 @@ impl NodeConfig {
 
     /// The addresses at which the file says that other nodes are.
     pub(crate) fn others(&self) -> Vec<Address> {
-        let listed = self.listed.iter().filter(|it| it.node != self.node);
-        listed.map(|it| &it.peer_address).chain(&self.join).cloned().collect()
+        let listed = self.listed.iter().filter(|contact| contact.node != self.node);
+        listed.map(|contact| &contact.peer_address).chain(&self.join).cloned().collect()
     }
 
     /// Whether volumes are served in a cluster at `level`. Only the simulator sets a `level_max`
@@ -175,7 +167,7 @@ impl NodeConfig {
 
     /// The listed nodes that form a new cluster: the lowest 1, 3 or 5. The others join it.
     pub fn founders(&self) -> Vec<NodeId> {
-        let mut all: Vec<NodeId> = self.listed.iter().map(|it| it.node).collect();
+        let mut all: Vec<NodeId> = self.listed.iter().map(|contact| contact.node).collect();
         all.sort_unstable();
         all.truncate(voters_among(all.len()));
         all
@@ -188,10 +180,8 @@ impl NodeConfig {
     }
 }
 
-/// Whether an export needs a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeasePolicy {
-    /// Always.
     Required,
     /// Any client may write a volume that has no lease, and read any volume. For development.
     Optional,

@@ -90,7 +90,7 @@ pub(crate) async fn until_stopped(stopping: &watch::Sender<bool>, work: impl Fut
 }
 
 pub(crate) fn check(config: &NodeConfig) -> Result<&Contact, StartNodeError> {
-    let ids: BTreeSet<NodeId> = config.listed.iter().map(|it| it.node).collect();
+    let ids: BTreeSet<NodeId> = config.listed.iter().map(|contact| contact.node).collect();
     let count = config.listed.len();
     if ids.len() != count || count > CLUSTER_NODES_MAX {
         return Err(StartNodeError::ListInvalid(count));

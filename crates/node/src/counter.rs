@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 
-/// Adds to a counter.
 pub(crate) fn add(counter: &Cell<u64>, more: u64) {
     counter.set(counter.get().wrapping_add(more));
 }

@@ -9,10 +9,8 @@ use ballast_raft_store::pool::{CreateReplicaError, FormatPoolError, OpenPoolErro
 use ballast_volume::group::StartGroupError;
 use thiserror::Error;
 
-/// A node could not be formatted or started.
 #[derive(Debug, Error)]
 pub enum StartNodeError {
-    /// This node is not among the listed ones.
     #[error("{0} is not among the nodes of the configuration: add it to `nodes`")]
     NodeNotListed(NodeId),
     /// Too many nodes, or one twice.
@@ -28,34 +26,19 @@ pub enum StartNodeError {
          migrates the cluster",
         Level::OLDEST
     )]
-    ReleaseSkipped {
-        /// The other node.
-        name: String,
-        /// Where it answers.
-        address: Address,
-        /// The cluster's level.
-        level: Level,
-    },
+    ReleaseSkipped { name: String, address: Address, level: Level },
     /// This node takes itself for the only voter, and another node knows better.
     #[error(
         "this node's pool would run a cluster by itself, but {0} knows a later state of that \
          cluster. So the pool is an old copy, or has lost data: see docs/guide/recover.md"
     )]
     Outdated(Address),
-    /// The pool can't be formatted.
     #[error(transparent)]
     FormatPool(#[from] FormatPoolError),
-    /// The pool can't be opened.
     #[error("{path}: {problem}")]
-    OpenPool {
-        path: String,
-        /// Why.
-        problem: OpenPoolError,
-    },
-    /// The cluster group's replica can't be made.
+    OpenPool { path: String, problem: OpenPoolError },
     #[error("can't make the cluster group's replica: {0}")]
     CreateReplica(#[from] CreateReplicaError),
-    /// The pool has no replica of the cluster group.
     #[error(
         "pool {0} has no replica of the cluster group: either it is not the node's first one, then \
          add that one's disk to the configuration; or formatting it was cut short \
@@ -67,22 +50,12 @@ pub enum StartNodeError {
         "pool {path} is a node's first one, and can't run as {shard}: the configuration must name \
          only one first pool"
     )]
-    ClusterReplicaUnexpected {
-        path: String,
-        /// The shard that it is configured for.
-        shard: ShardId,
-    },
+    ClusterReplicaUnexpected { path: String, shard: ShardId },
     /// Shard 0 could not be started, or has ended.
     #[error("shard 0 of this node is not there: {0} can't start without it")]
     FirstShardEnded(ShardId),
-    /// A group can't be started.
     #[error(transparent)]
     StartGroup(#[from] StartGroupError),
-    /// An address can't be listened on.
     #[error("can't listen on {address}: {problem}")]
-    Listen {
-        address: Address,
-        /// The operating system's error.
-        problem: io::Error,
-    },
+    Listen { address: Address, problem: io::Error },
 }

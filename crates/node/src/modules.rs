@@ -26,7 +26,6 @@ use crate::shards::{PoolLevels, ShardChannels, ShardRole};
 use crate::space::Space;
 use crate::upkeep::Upkeep;
 
-/// The modules of one shard, from the top down.
 pub(crate) struct Modules {
     pub(crate) upkeep: Rc<Upkeep>,
     pub(crate) admin: Rc<Admin>,

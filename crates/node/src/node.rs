@@ -217,7 +217,6 @@ impl Node {
         self.modules.context.pool.failure()
     }
 
-    /// Where NBD clients connect.
     pub fn nbd_addresses(&self) -> Vec<Address> {
         self.modules.hosts.nbd_addresses()
     }
@@ -232,7 +231,6 @@ impl Node {
         self.modules.context.stands_in.as_deref()
     }
 
-    /// What opening the pool found.
     pub fn recovery(&self) -> &RecoveryReport {
         &self.modules.context.recovery
     }
@@ -251,7 +249,6 @@ impl Node {
         self.modules.cluster.group()
     }
 
-    /// Which shard of its node it is.
     pub fn shard(&self) -> ShardId {
         self.modules.context.shard
     }

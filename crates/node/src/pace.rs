@@ -107,7 +107,9 @@ impl Pace {
     /// worker keeps to that, and has its own least rate.
     pub(crate) fn rate_for_job(&self, now: Instant) -> Option<u64> {
         self.paid_at.set(self.paid_at.get().max(Some(now)));
-        Some(self.rate_at(now, Copying::Move)).filter(|it| *it < self.rate_max).map(|it| it as u64)
+        Some(self.rate_at(now, Copying::Move))
+            .filter(|rate| *rate < self.rate_max)
+            .map(|rate| rate as u64)
     }
 
     /// How large the next page should be at most. A command may have to wait for a whole one.
@@ -165,7 +167,7 @@ mod tests {
         let pace = Pace::new(1 << 20, 1 << 20);
         let all = [Move, Changes(0.0), Repair, Repair, Changes(0.0), Move];
         assert_eq!(
-            all.map(|it| pace.charge(Instant(0), 1 << 20, it).as_secs()),
+            all.map(|copying| pace.charge(Instant(0), 1 << 20, copying).as_secs()),
             [0, 1, 0, 1, 1, 5]
         );
     }
@@ -201,7 +203,7 @@ mod tests {
                 pace.note_command(Instant(tick), Duration::from_micros(micros), false);
                 pace.rate_for_job(Instant(tick));
             }
-            pace.rate_for_job(Instant(tick)).map(|it| it >> 20)
+            pace.rate_for_job(Instant(tick)).map(|rate| rate >> 20)
         };
         assert_eq!(Pace::new(1 << 20, 200 << 20).rate_for_job(Instant(0)), None);
         assert_eq!(mib_after(1, 1_000), Some(4));

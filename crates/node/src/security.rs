@@ -33,7 +33,6 @@ const REPORTED_CALLERS_MAX: usize = 8;
 /// The table `[tls]` of a node's file.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
-    /// The node's own.
     pub certificates: Arc<Certificates>,
     /// Whether all traffic must have TLS, whatever the cluster's rules allow.
     pub require: bool,
@@ -50,7 +49,6 @@ pub enum Caller {
     Local,
     /// Anybody, from this address.
     Plain(Option<IpAddr>),
-    /// The holder of a certificate.
     Certified(Certified),
     /// An NVMe host without TLS that has its lease's secret.
     Authenticated(Identity),
@@ -63,7 +61,9 @@ impl Caller {
         match stream.peer() {
             Some(certified) => Self::Certified(certified.clone()),
             None if from.starts_with("unix:") => Self::Local,
-            None => Self::Plain(from.parse().ok().map(|it: SocketAddr| it.ip().to_canonical())),
+            None => Self::Plain(
+                from.parse().ok().map(|address: SocketAddr| address.ip().to_canonical()),
+            ),
         }
     }
 
@@ -83,7 +83,7 @@ impl Caller {
 
     /// Its name, if it is a host.
     pub fn host(&self) -> Option<&str> {
-        self.identity().filter(|it| it.role() == Role::Host).map(Identity::name)
+        self.identity().filter(|identity| identity.role() == Role::Host).map(Identity::name)
     }
 }
 
@@ -149,9 +149,6 @@ fn remedy(traffic: Traffic) -> &'static str {
 }
 
 /// Refuses a certificate that is not between its dates at `now_ms`.
-///
-/// # Errors
-/// [`Denial::Expired`] or [`Denial::Early`].
 pub fn check_dates(certified: &Certified, now_ms: u64) -> Result<(), Denial> {
     let (now, identity) = (now_ms / 1000, || certified.identity.clone());
     match certified.is_valid_at(now) {
@@ -166,7 +163,9 @@ pub fn check_dates(certified: &Certified, now_ms: u64) -> Result<(), Denial> {
 /// As [`check_dates`], for the roles whose dates count.
 fn check_expiry(caller: &Caller, now_ms: u64) -> Result<(), Denial> {
     match caller {
-        Caller::Certified(it) if it.identity.role().expires() => check_dates(it, now_ms),
+        Caller::Certified(certified) if certified.identity.role().expires() => {
+            check_dates(certified, now_ms)
+        }
         _ => Ok(()),
     }
 }
@@ -254,8 +253,8 @@ impl Security {
     /// Withdraws the passes of the hosts that could not connect anew at `now_ms`, because of their
     /// certificates' dates.
     pub(crate) fn withdraw_outdated(&self, cluster: &ClusterState, now_ms: u64) {
-        let is_outdated = |it: &&Arc<Holder>| {
-            it.traffic == Traffic::Hosts && check_expiry(&it.caller, now_ms).is_err()
+        let is_outdated = |holder: &&Arc<Holder>| {
+            holder.traffic == Traffic::Hosts && check_expiry(&holder.caller, now_ms).is_err()
         };
         let outdated = Vec::from_iter(self.state().passes.values().filter(is_outdated).cloned());
         for holder in outdated {
@@ -282,7 +281,8 @@ impl Security {
 
     fn is_excused(&self, traffic: Traffic, ip: Option<IpAddr>) -> bool {
         let mut networks = self.tls.iter().flat_map(|tls| &tls.plain_hosts);
-        traffic == Traffic::Hosts && ip.is_some_and(|ip| networks.any(|it| it.contains(&ip)))
+        traffic == Traffic::Hosts
+            && ip.is_some_and(|ip| networks.any(|network| network.contains(&ip)))
     }
 
     /// Whether the node's file lets NVMe hosts in by their secrets.
@@ -300,7 +300,7 @@ impl Security {
 
     fn judge(&self, rules: &Rules, traffic: Traffic, caller: &Caller) -> Result<(), Denial> {
         let (identity, issued) = match caller {
-            Caller::Certified(it) => (&it.identity, it.issued),
+            Caller::Certified(certified) => (&certified.identity, certified.issued),
             // A secret has no date. It ends with its lease.
             Caller::Authenticated(identity) => (identity, u64::MAX),
             Caller::Plain(ip)
@@ -318,7 +318,8 @@ impl Security {
             (Traffic::Peers, _) => return Err(Denial::NoNode(identity.clone())),
             (Traffic::Hosts, _) => return Err(Denial::NoHost(identity.clone())),
         }
-        match rules.revoked.get(&identity.to_string()).map(|it| it.readmitted_from) {
+        match rules.revoked.get(&identity.to_string()).map(|revocation| revocation.readmitted_from)
+        {
             Some(None) => Err(Denial::Revoked(identity.clone())),
             Some(Some(from)) if issued < from => Err(Denial::Void(identity.clone())),
             _ => Ok(()),
@@ -336,9 +337,6 @@ impl Security {
 
     /// Whether a caller may open an export under `lease`, if it names one that is known. A device
     /// that an administrator has mapped outlasts that certificate, which opens nothing else then.
-    ///
-    /// # Errors
-    /// As [`Self::check`].
     pub(crate) fn check_export(
         &self,
         caller: &Caller,
@@ -346,11 +344,11 @@ impl Security {
         now_ms: u64,
     ) -> Result<(), Denial> {
         match (self.check(Traffic::Hosts, caller, now_ms), caller, lease) {
-            (Err(Denial::Expired(..) | Denial::Early(..)), Caller::Certified(it), Some(lease))
-                if has_mapped(it, lease) =>
-            {
-                Ok(())
-            }
+            (
+                Err(Denial::Expired(..) | Denial::Early(..)),
+                Caller::Certified(certified),
+                Some(lease),
+            ) if has_mapped(certified, lease) => Ok(()),
             (checked, ..) => checked,
         }
     }
@@ -389,14 +387,11 @@ impl Security {
     /// The address of a connection that writes to a volume without a lease.
     pub(crate) fn unleased_writer(&self, group_id: GroupId) -> Option<String> {
         let state = self.state();
-        let mut all = state.passes.values().filter_map(|it| it.unleased.get());
+        let mut all = state.passes.values().filter_map(|holder| holder.unleased.get());
         all.rfind(|(of, _)| *of == group_id).map(|(_, from)| from.clone())
     }
 
     /// Begins TLS if a new client asks for it, and this node has a certificate.
-    ///
-    /// # Errors
-    /// Those of the socket and of the handshake.
     pub async fn accept_if_offered<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: &mut Secured<S>,
@@ -449,12 +444,15 @@ impl Security {
 
     /// What administrators are told at `now_ms`. The time grows with the connections.
     pub fn report(&self, now_ms: u64) -> SecurityV1 {
-        let dates = |it: &Certified| DatesV1 { issued: it.issued, expires: it.expires };
+        let dates = |certified: &Certified| DatesV1 {
+            issued: certified.issued,
+            expires: certified.expires,
+        };
         let mut report = SecurityV1::default();
         if let Some(TlsConfig { certificates, require, plain_hosts, takes_secrets }) = &self.tls {
             report.takes_secrets = *takes_secrets;
             (report.certificate, report.requires) = (Some(dates(&certificates.own())), *require);
-            report.problem = certificates.problem().map_or_default(|it| it.to_string());
+            report.problem = certificates.problem().map_or_default(|problem| problem.to_string());
             report.plain_hosts = plain_hosts.iter().map(IpNet::to_string).collect();
         }
         let state = self.state();
@@ -469,14 +467,15 @@ impl Security {
                     note_plain(report.plain.entry(traffic.to_string()).or_default(), *ip);
                 }
                 // A link outlives renewals, and each node reports its own.
-                Caller::Certified(it) if *traffic == Traffic::Admin => due.push(it),
+                Caller::Certified(certified) if *traffic == Traffic::Admin => due.push(certified),
                 _ => {}
             }
         }
-        let due = due.into_iter().filter(|it| it.is_due_at(now_ms / 1000));
-        report
-            .due
-            .extend(due.take(REPORTED_CALLERS_MAX).map(|it| (it.identity.to_string(), it.expires)));
+        let due = due.into_iter().filter(|certified| certified.is_due_at(now_ms / 1000));
+        report.due.extend(
+            due.take(REPORTED_CALLERS_MAX)
+                .map(|certified| (certified.identity.to_string(), certified.expires)),
+        );
         report
     }
 }

@@ -40,7 +40,6 @@ use crate::repair::encode_page;
 use crate::security::{Caller, Denial, check_dates};
 use crate::shards::SiblingCall;
 
-/// The node as its peers see it.
 pub(crate) struct Server {
     modules: Weak<Modules>,
 }
@@ -155,7 +154,7 @@ impl Handler for Server {
     }
 
     fn inquire(&self, inquiry: InquiryV1) -> LocalBoxFuture<'static, Option<AnswerV1>> {
-        let modules = self.modules.upgrade().filter(|it| it.groups.refusal().is_none());
+        let modules = self.modules.upgrade().filter(|modules| modules.groups.refusal().is_none());
         Box::pin(async move {
             let Modules { cluster, links, .. } = &*modules?;
             Some(inquiries::answer(cluster, links, inquiry).await)
@@ -208,7 +207,8 @@ fn check_node(modules: &Modules, caller: &Caller, node: Option<NodeId>) -> Resul
     security.check(Traffic::Peers, caller, env.wall_ms())?;
     let node = node.filter(|_| !env.is_planted(PlantedBug::AnyNodesCertificate));
     let members = modules.cluster.members();
-    node.and_then(|node| members.get(node)).map_or(Ok(()), |it| check_name(caller, &it.name))
+    node.and_then(|node| members.get(node))
+        .map_or(Ok(()), |contact| check_name(caller, &contact.name))
 }
 
 /// Answers the other shards of this node. Unlike a peer's calls, theirs are never passed on.
@@ -228,12 +228,12 @@ async fn answer_sibling(modules: &Modules, id: GroupId, body: &Bytes) -> CallRep
     let (Modules { admin, hosts, groups, .. }, call) = (modules, Asked::by(body)?);
     match call.tag {
         Tag::NodeReport if groups.is_known_pool() => {
-            call.answer(async |it: ReportAskV1| admin.report(it.cover())).await
+            call.answer(async |ask: ReportAskV1| admin.report(ask.cover())).await
         }
-        Tag::AttachmentAlive => call.answer(async |it| groups.attachment_alive_here(it)).await,
+        Tag::AttachmentAlive => call.answer(async |ask| groups.attachment_alive_here(ask)).await,
         Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
         Tag::Load => call.answer(async |LoadAskV1 {}| load::of_shard(admin)).await,
-        Tag::AcceptLoss => call.try_answer(|it| admin.answer_accept_loss(it)).await,
+        Tag::AcceptLoss => call.try_answer(|ask| admin.answer_accept_loss(ask)).await,
         _ => Err(refused("this shard takes no part")),
     }
 }
@@ -248,65 +248,65 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
     let (id, place, call) = (frame.group_id, peer.place(), Asked::by(&frame.body)?);
     let group = || groups.addressed_by(&frame);
     match call.tag {
-        Tag::NodeReport => call.try_answer(|it| admin.answer_report(it)).await,
+        Tag::NodeReport => call.try_answer(|ask| admin.answer_report(ask)).await,
         Tag::Load => call.answer(|LoadAskV1 {}| load::of_node(admin)).await,
-        Tag::Level => call.answer(|it| admin.answer_level(it)).await,
-        Tag::Operate => call.with_payload(|it| hosts.answer_operation(&frame, it)).await,
+        Tag::Level => call.answer(|ask| admin.answer_level(ask)).await,
+        Tag::Operate => call.with_payload(|ask| hosts.answer_operation(&frame, ask)).await,
         Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_on_node(id)).await,
         Tag::Portal => call.answer(async |PortalAskV1 {}| hosts.nvme_portal()).await,
         Tag::Offer => granted(repair.accept_offer(group()?, place, &frame, call.request()?).await?),
         Tag::ResyncPage => {
-            call.with_payload(|it| repair.answer_page(&frame, it).map_ok(encode_page)).await
+            call.with_payload(|ask| repair.answer_page(&frame, ask).map_ok(encode_page)).await
         }
-        Tag::StatePart => call.try_answer(async |it| repair.answer_part(it)).await,
+        Tag::StatePart => call.try_answer(async |ask| repair.answer_part(ask)).await,
         Tag::Pin => {
-            call.try_answer(async |it| repair.lend_pin(&group()?, frame.from, it).await).await
+            call.try_answer(async |ask| repair.lend_pin(&group()?, frame.from, ask).await).await
         }
         Tag::Stretch => {
-            call.try_answer(async |it| repair.answer_stretch(&group()?, it).await).await
+            call.try_answer(async |ask| repair.answer_stretch(&group()?, ask).await).await
         }
         Tag::Vote | Tag::PreVote | Tag::Transfer | Tag::Append => {
             groups.answer_raft(call.tag, &frame, &call.body).await
         }
         Tag::Block => {
-            call.with_payload(async |it| Ok(((), groups.answer_block(&frame, it).await?))).await
+            call.with_payload(async |ask| Ok(((), groups.answer_block(&frame, ask).await?))).await
         }
-        Tag::HasLost => call.try_answer(|it| groups.answer_has_lost(&frame, it)).await,
-        Tag::Entry => call.with_payload(|it| groups.answer_entry(&frame, it)).await,
-        Tag::LogReport => call.try_answer(|it| groups.answer_log_report(&frame, it)).await,
-        Tag::AcceptLoss => call.try_answer(|it| admin.answer_accept_loss(it)).await,
+        Tag::HasLost => call.try_answer(|ask| groups.answer_has_lost(&frame, ask)).await,
+        Tag::Entry => call.with_payload(|ask| groups.answer_entry(&frame, ask)).await,
+        Tag::LogReport => call.try_answer(|ask| groups.answer_log_report(&frame, ask)).await,
+        Tag::AcceptLoss => call.try_answer(|ask| admin.answer_accept_loss(ask)).await,
         Tag::Attach => {
-            call.answer(|it| groups.attach_here(id, it).map(AttachReplyV1::of_attach)).await
+            call.answer(|ask| groups.attach_here(id, ask).map(AttachReplyV1::of_attach)).await
         }
         Tag::Detach => {
-            call.answer(|it| groups.detach_here(id, it).map(AttachReplyV1::of_detach)).await
+            call.answer(|ask| groups.detach_here(id, ask).map(AttachReplyV1::of_detach)).await
         }
-        Tag::AttachmentAlive => call.answer(|it| groups.attachment_alive_on_node(it)).await,
+        Tag::AttachmentAlive => call.answer(|ask| groups.attachment_alive_on_node(ask)).await,
         Tag::CommitLeases => call.as_leader::<CommitLeasesV1>(groups, id).await,
         Tag::Content => call.as_leader::<ContentAskV1>(groups, id).await,
         Tag::MoveLeader => {
-            call.answer(|it| groups.answer_move_leader(id, it).map(MovedV1::of)).await
+            call.answer(|ask| groups.answer_move_leader(id, ask).map(MovedV1::of)).await
         }
         Tag::TakeLead => {
             call.answer(|TakeLeadV1 {}| groups.take_lead_here(id).map(MovedV1::of)).await
         }
-        Tag::Retire => call.answer(|it| groups.retire_here(id, it)).await,
+        Tag::Retire => call.answer(|ask| groups.retire_here(id, ask)).await,
         Tag::SnapshotBytes => {
             call.try_answer(async |SnapshotBytesAskV1 {}| groups.snapshot_bytes_here(id)).await
         }
-        Tag::ChangedBlocks => call.answer(|it| groups.answer_changed_blocks(id, it)).await,
+        Tag::ChangedBlocks => call.answer(|ask| groups.answer_changed_blocks(id, ask)).await,
         Tag::JobRate => call.answer(async |JobRateAskV1 {}| hosts.job_rate()).await,
         Tag::Restored => call.as_leader::<RestoredAskV1>(groups, id).await,
         Tag::PrepareHold => call.as_leader::<PrepareHoldV1>(groups, id).await,
         Tag::Hold => call.as_leader::<HoldV1>(groups, id).await,
         Tag::EndHold => call.as_leader::<EndHoldV1>(groups, id).await,
         Tag::RewriteCost => call.as_leader::<CostAskV1>(groups, id).await,
-        Tag::Forgotten => call.try_answer(async |it| answer_forgotten(&group()?, it).await).await,
-        Tag::LogEnd => call.try_answer(async |it| answer_log_end(&group()?, it).await).await,
-        Tag::Sleep => call.try_answer(async |it| Ok(answer_sleep(&group()?, it))).await,
-        Tag::Propose => call.try_answer(|it| cluster.answer_proposal(it)).await,
+        Tag::Forgotten => call.try_answer(async |ask| answer_forgotten(&group()?, ask).await).await,
+        Tag::LogEnd => call.try_answer(async |ask| answer_log_end(&group()?, ask).await).await,
+        Tag::Sleep => call.try_answer(async |ask| Ok(answer_sleep(&group()?, ask))).await,
+        Tag::Propose => call.try_answer(|ask| cluster.answer_proposal(ask)).await,
         Tag::SpaceReport => {
-            call.answer(async |it| space.table().note(place, it, context.env.now())).await
+            call.answer(async |ask| space.table().note(place, ask, context.env.now())).await
         }
     }
 }

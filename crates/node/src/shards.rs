@@ -32,41 +32,25 @@ const SHARD_HAND_OVERS_MAX: usize = 256;
 /// once.
 const SHARD_CALLS_MAX: usize = 64;
 
-/// A connection being handed over to its shard.
 pub(crate) enum HandOver {
     /// A peer's connection, after its hello.
-    Peer {
-        /// The connection.
-        stream: Secured<Detached>,
-        /// The body of the hello.
-        hello: Bytes,
-        /// The remote address, for log messages.
-        from: String,
-    },
+    Peer { stream: Secured<Detached>, hello: Bytes, from: String },
     /// An NBD client's connection, waiting for an export to be opened.
     Nbd {
-        /// The connection.
         stream: Secured<Detached>,
-        /// The handshake so far.
         handshake: Box<SuspendedHandshake>,
         open: OpenExport,
-        /// The remote address, for log messages.
         from: String,
     },
     /// An NVMe host's connection, waiting for the answer to its Connect.
     Nvme {
-        /// The connection.
         stream: Secured<Detached>,
-        /// The session so far.
         session: Box<SuspendedSession>,
-        /// What the host asks for.
         connect: Connect,
-        /// The remote address, for log messages.
         from: String,
     },
 }
 
-/// A call from another shard of the node.
 pub(crate) struct SiblingCall {
     pub(crate) group_id: GroupId,
     /// As on the wire.
@@ -81,7 +65,6 @@ pub(crate) struct Proposal {
     pub(crate) reply: oneshot::Sender<Option<Reply>>,
 }
 
-/// A shard's role towards the cluster group.
 pub(crate) enum ShardRole {
     /// Shard 0 runs the group's member, and serves the other shards.
     First { publish: watch::Sender<Arc<ClusterState>>, proposals: mpsc::Receiver<Proposal> },
@@ -89,7 +72,6 @@ pub(crate) enum ShardRole {
     Further { copy: watch::Receiver<Arc<ClusterState>>, proposals: mpsc::Sender<Proposal> },
 }
 
-/// The channels to a node's shards.
 #[derive(Clone)]
 pub(crate) struct ShardChannels {
     all: BTreeMap<ShardId, ShardChannel>,
@@ -107,13 +89,11 @@ struct ShardChannel {
     is_open: Arc<AtomicBool>,
 }
 
-/// A connection can't be handed to a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HandOverError {
     /// The node has no pool for it, or that pool has failed, or is not open yet.
     #[error("this node has no pool for {0} that serves")]
     ShardNotHere(ShardId),
-    /// The shard's hand-over channel is full.
     #[error("{0} of this node is overloaded with new connections")]
     ShardBusy(ShardId),
 }
@@ -138,14 +118,15 @@ impl ShardChannels {
 
     /// Whether the shard is still opening its pool.
     pub(crate) fn is_starting(&self, shard: ShardId) -> bool {
-        self.all.get(&shard).is_some_and(|it| !it.is_open.load(Acquire) && !it.sender.is_closed())
+        self.all
+            .get(&shard)
+            .is_some_and(|channel| !channel.is_open.load(Acquire) && !channel.sender.is_closed())
     }
 
     fn if_open(&self, shard: ShardId) -> Option<&ShardChannel> {
         self.all.get(&shard).filter(|channel| channel.is_open.load(Acquire))
     }
 
-    /// The shards that the node has started.
     pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> {
         self.all.keys().copied()
     }
@@ -182,7 +163,6 @@ pub struct ShardWiring {
 }
 
 impl ShardWiring {
-    /// Which shard it is for.
     pub fn shard(&self) -> ShardId {
         self.shard
     }

@@ -25,7 +25,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) async fn answer(cluster: &ClusterGroup, links: &Links, inquiry: InquiryV1) -> AnswerV1 {
     let members = cluster.members();
-    let recorded = members.all().map(|it| (it.node, it.peer_address.clone()));
+    let recorded = members.all().map(|contact| (contact.node, contact.peer_address.clone()));
     let addresses = recorded.chain(links.addresses.announced());
     let (applied_term, applied_index) =
         cluster.group().and_then(|group| group.applied_id()).unwrap_or_default();
@@ -34,7 +34,7 @@ pub(crate) async fn answer(cluster: &ClusterGroup, links: &Links, inquiry: Inqui
         addresses: addresses.map(|(node, address)| (node.0, address.to_string())).collect(),
         applied_term,
         applied_index,
-        is_outdated: asker.is_some_and(|(it, _)| is_outdated(&cluster.state(), &it)),
+        is_outdated: asker.is_some_and(|(identity, _)| is_outdated(&cluster.state(), &identity)),
         ..AnswerV1::default()
     };
     let granted = match (inquiry.join, inquiry.stand_in) {
@@ -61,7 +61,7 @@ async fn stand_in(
 }
 
 async fn grant(cluster: &ClusterGroup, command: RosterCommand) -> Result<(u32, u64), String> {
-    match cluster.propose(&Command::Roster(command)).await.map_err(|it| it.to_string())? {
+    match cluster.propose(&Command::Roster(command)).await.map_err(|error| error.to_string())? {
         Reply::Joined { node, member } => Ok((node.0, member.0)),
         Reply::Refused(refusal) => Err(refusal.to_string()),
         reply => unreachable!("a request for a member id was answered {reply:?}"),
@@ -81,7 +81,7 @@ async fn join(cluster: &ClusterGroup, asked: JoinV1) -> Result<(u32, u64), Strin
 }
 
 fn is_outdated(state: &ClusterState, asker: &Identity) -> bool {
-    let is_replaced = state.node(asker.node).is_some_and(|it| it.member > asker.member);
+    let is_replaced = state.node(asker.node).is_some_and(|node| node.member > asker.member);
     let is_older = state.pool(asker.pool).is_some_and(|known| {
         let past = known.past_of(asker.boot, asker.incarnation, asker.marks);
         known.state == PoolState::Lost || past == Past::RolledBack
@@ -107,8 +107,9 @@ pub(crate) async fn check_sole_voter(
     }
     let saved = ClusterState::decode(&member.applied_state()).ok();
     let known = Members::of(config, &saved.unwrap_or_else(|| ClusterState::new(config.cluster)));
-    let others = known.all().chain(&config.listed).filter(|it| it.node != own.node);
-    let places = BTreeSet::from_iter(others.map(|it| &it.peer_address).chain(&config.join));
+    let others = known.all().chain(&config.listed).filter(|contact| contact.node != own.node);
+    let places =
+        BTreeSet::from_iter(others.map(|contact| &contact.peer_address).chain(&config.join));
     let places: Vec<Address> = places.into_iter().cloned().collect();
     let inquiry = InquiryV1 { hello: own.encode(None), ..InquiryV1::about(config.cluster) };
     // Nothing is committed without the only voter, so nobody can have applied more than it has.
@@ -120,9 +121,11 @@ pub(crate) async fn check_sole_voter(
             (false, members.non_write_voter_ids().count() > 0);
         for (address, answered) in inquiry.ask_all(env, &config.security, &places).await {
             match answered {
-                Ok((peer, Some(it))) if peer.creation == own.creation => {
+                Ok((peer, Some(answer))) if peer.creation == own.creation => {
                     awaits_learner = false;
-                    if it.is_outdated || log_id(it.applied_term, it.applied_index) > last {
+                    if answer.is_outdated
+                        || log_id(answer.applied_term, answer.applied_index) > last
+                    {
                         return Err(StartNodeError::Outdated(address));
                     }
                 }

@@ -7,14 +7,12 @@ use ballast_raft_store::types::ApplyReply;
 use ballast_volume::machine::{Decision, DecodeStateError, Machine};
 use bytes::Bytes;
 
-/// The machine of the cluster group.
 pub struct ClusterMachine {
     founding: ClusterId,
     state: ClusterState,
 }
 
 impl ClusterMachine {
-    /// The state before the first command.
     pub fn new(cluster: ClusterId) -> Self {
         Self { founding: cluster, state: ClusterState::new(cluster) }
     }

@@ -84,14 +84,12 @@ pub fn cluster_replica(node: NodeId) -> ReplicaId {
 /// A cluster command was not confirmed. It may still have been applied.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ProposeClusterError {
-    /// No leader answered in time.
     #[error(
         "the cluster group has no quorum at the moment; check that most nodes run and see each other"
     )]
     NoQuorum,
 }
 
-/// The cluster group's member on this node.
 pub struct ClusterMember {
     env: Env,
     links: Rc<Links>,
@@ -101,7 +99,6 @@ pub struct ClusterMember {
 }
 
 impl ClusterMember {
-    /// Starts the member stored in `replica`.
     pub(crate) async fn start(
         context: &ShardContext,
         links: &Rc<Links>,
@@ -118,7 +115,6 @@ impl ClusterMember {
         Ok(Self { env: env.clone(), links: links.clone(), group, machine, config: config.clone() })
     }
 
-    /// The Raft group.
     pub fn group(&self) -> &Group {
         &self.group
     }
@@ -191,7 +187,7 @@ impl ClusterMember {
     fn possible_leaders(&self) -> Vec<NodeShard> {
         let members = Members::of(&self.config, &self.state());
         let mut others = self.links.dialled();
-        others.retain(|it| it.shard == ShardId(0) && members.get(it.node).is_none());
+        others.retain(|place| place.shard == ShardId(0) && members.get(place.node).is_none());
         members.ids().map(NodeId::first_shard).chain(others).collect()
     }
 

@@ -18,7 +18,6 @@ pub struct Members {
 }
 
 impl Members {
-    /// These nodes, as seen by `own`.
     pub fn new(own: NodeId, all: &[Contact]) -> Self {
         Self { own, all: all.into() }
     }
@@ -33,10 +32,10 @@ impl Members {
             false => founders.contains(&node) || state.node(node).is_some(),
         };
         let mut all = config.listed.clone();
-        all.retain(|it| it.node == own || counts(it.node));
+        all.retain(|contact| contact.node == own || counts(contact.node));
         let listed = all.len();
         for Node { id, name, peer_address, .. } in state.nodes().filter(|_| has_roster) {
-            match all[..listed].iter_mut().find(|it| it.node == *id) {
+            match all[..listed].iter_mut().find(|contact| contact.node == *id) {
                 Some(_) if config.lists_nodes() => {}
                 // A node keeps the name that it joined with, whatever its machine is called now.
                 Some(own) => own.name.clone_from(name),
@@ -55,28 +54,25 @@ impl Members {
         self.all.iter()
     }
 
-    /// The ids of all nodes.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
-        Vec::from_iter(self.all().map(|it| it.node)).into_iter()
+        Vec::from_iter(self.all().map(|contact| contact.node)).into_iter()
     }
 
-    /// How many nodes there are.
     pub fn count(&self) -> usize {
         self.all.len()
     }
 
     /// All nodes but this one.
     pub fn peers(&self) -> impl Iterator<Item = &Contact> {
-        self.all().filter(|it| it.node != self.own)
+        self.all().filter(|contact| contact.node != self.own)
     }
 
-    /// The node with that id.
     pub fn get(&self, node: NodeId) -> Option<&Contact> {
-        self.all().find(|it| it.node == node)
+        self.all().find(|contact| contact.node == node)
     }
 
     /// The node that forms a new cluster: the one with the lowest id.
     pub fn first(&self) -> Option<&Contact> {
-        self.all().min_by_key(|it| it.node)
+        self.all().min_by_key(|contact| contact.node)
     }
 }

@@ -80,7 +80,6 @@ impl ClusterGroup {
         }
     }
 
-    /// The cluster's nodes.
     pub(crate) fn members(&self) -> Members {
         Members::of(self.config(), &self.state())
     }
@@ -98,7 +97,6 @@ impl ClusterGroup {
         }
     }
 
-    /// Subscribes to changes of the state.
     pub(crate) fn changes(&self) -> Changes {
         match self {
             Self::Member(member) => Changes::Applied(member.group().applied()),

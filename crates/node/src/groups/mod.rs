@@ -55,6 +55,7 @@ pub use self::leadership::calls::LeaseError;
 pub(crate) use self::leadership::quiesce::answer_sleep;
 pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
 use self::lifecycle::registration::Registration;
+pub(crate) use self::raft_server::DIVERGED;
 pub use self::report::Cover;
 pub(crate) use self::report::ReportAskV1;
 pub(crate) use self::round_robin::RoundRobin;
@@ -76,9 +77,7 @@ use crate::space::Space;
 pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
-pub(crate) use raft_server::DIVERGED;
 
-/// The groups of one shard.
 pub(crate) struct Groups {
     env: Env,
     config: Rc<NodeConfig>,
@@ -175,7 +174,6 @@ impl Groups {
         self.volume_groups.borrow().get(&group_id).cloned()
     }
 
-    /// All volume groups that run on this shard.
     pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup> {
         self.volume_groups.borrow().values().cloned().collect()
     }
@@ -254,20 +252,21 @@ impl Groups {
     /// Where a volume's members are, by the cluster's state.
     pub(crate) fn recorded_places(&self, group_id: GroupId) -> Vec<NodeShard> {
         let state = self.cluster.state();
-        state.members_of(group_id).map(|it| state.place_of(it)).collect()
+        state.members_of(group_id).map(|replica| state.place_of(replica)).collect()
     }
 
     /// A volume's home. A replica runs only once the cluster's state has its volume.
     fn home_of(&self, group_id: GroupId) -> ShardId {
-        self.cluster.state().volume_of_group(group_id).map_or(self.shard, |it| it.shard)
+        self.cluster.state().volume_of_group(group_id).map_or(self.shard, |volume| volume.shard)
     }
 
     /// The shard to ask about hosts of a volume on `node`, which passes the question on to its
     /// others. `None` if the node is out of reach.
     pub(crate) fn way_to(&self, node: NodeId, group_id: GroupId) -> Option<NodeShard> {
         let state = self.cluster.state();
-        let likely = state.volume_of_group(group_id).map(|it| node.at(state.shard_for(node, it)));
-        let linked = likely.filter(|&it| self.links.peer(it).is_some());
+        let likely =
+            state.volume_of_group(group_id).map(|volume| node.at(state.shard_for(node, volume)));
+        let linked = likely.filter(|&place| self.links.peer(place).is_some());
         let first = || self.links.reaches(node).then_some(node.first_shard());
         linked.or_else(|| self.links.linked_shard_of(node)).or_else(first)
     }

@@ -57,7 +57,7 @@ impl Groups {
             let state = self.cluster.state();
             let volume = state.volume_of_group(frame.group_id);
             self.volume_group(frame.group_id).is_none()
-                && volume.is_some_and(|it| it.phase == VolumePhase::Creating)
+                && volume.is_some_and(|volume| volume.phase == VolumePhase::Creating)
                 && self.pool.replica(frame.to).is_some()
         };
         if is_starting() {
@@ -146,7 +146,8 @@ impl Groups {
         });
         let mut answers = std::pin::pin!(group.raft().stream_append(requests));
         while let Some(answer) = answers.next().await {
-            let was_queued = turns.borrow_mut().pop_front().is_some_and(|it: Turn| it.was_queued());
+            let was_queued =
+                turns.borrow_mut().pop_front().is_some_and(|turn: Turn| turn.was_queued());
             let is_crowded = was_queued && group.replica().is_voter() && !has_bad_disk(self);
             reply(codec::encode_append_reply(
                 &answer.map_err(refused)?,
@@ -162,7 +163,7 @@ impl Groups {
 
 /// A leader does not wait for a pool that the cluster has marked.
 fn has_bad_disk(groups: &Groups) -> bool {
-    let condition = groups.cluster.state().pool(groups.pool.id()).map(|it| it.disk.condition);
+    let condition = groups.cluster.state().pool(groups.pool.id()).map(|pool| pool.disk.condition);
     matches!(condition, Some(Condition::Slow | Condition::Failing))
 }
 
@@ -228,8 +229,7 @@ fn accept_from(
     }
     // Leaders reserve no space for a learner, and it must not take what the voters here need.
     let replica = group.replica();
-    let is_write =
-        |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(it) if it.changes_map());
+    let is_write = |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(command) if command.changes_map());
     if request.entries.iter().any(is_write)
         && replica.space_to_catch_up() == 0
         && !replica.is_voter()

@@ -47,7 +47,8 @@ impl Groups {
         let space = self.pool.space();
         let replicas = self.replica_reports(cover);
         let links = self.cluster.members().ids();
-        let links = links.filter(|&it| self.links.linked_shard_of(it).is_some()).map(|it| it.0);
+        let links =
+            links.filter(|&node| self.links.linked_shard_of(node).is_some()).map(|node| node.0);
         let failure = self.pool.failure().borrow().as_ref().map(ToString::to_string);
         let has_holds = self.cluster.state().level().has(Feature::BaseHolds);
         let stored =
@@ -69,11 +70,11 @@ impl Groups {
                 .not_created
                 .borrow()
                 .iter()
-                .map(|(id, it)| (id.0, it.1.clone()))
+                .map(|(id, failure)| (id.0, failure.1.clone()))
                 .collect(),
-            erasure: self.pool.erasure().map(|it| ErasureV1 {
-                left_bytes: it.left_bytes,
-                obstacle: it.obstacle.map_or_default(|it| it.to_string()),
+            erasure: self.pool.erasure().map(|erasure| ErasureV1 {
+                left_bytes: erasure.left_bytes,
+                obstacle: erasure.obstacle.map_or_default(|obstacle| obstacle.to_string()),
             }),
             is_stand_in: self.links.identity().is_stand_in,
             meets_other_cluster: self.links.meets_other_creation(),
@@ -97,11 +98,11 @@ impl Groups {
             Cover::All => self.pool.replicas(),
             Cover::Group(id) => {
                 let state = self.cluster.state();
-                state.replicas_of(id).filter_map(|it| self.pool.replica(it.id)).collect()
+                state.replicas_of(id).filter_map(|replica| self.pool.replica(replica.id)).collect()
             }
         };
         let waits = |replica: &&Replica| UnloadedMap::of(replica).is_some();
-        listed.iter().filter(waits).map(|it| it.group_id().0).collect()
+        listed.iter().filter(waits).map(|replica| replica.group_id().0).collect()
     }
 
     fn replica_reports(&self, cover: Cover) -> Vec<ReplicaReportV1> {
@@ -125,7 +126,10 @@ impl Groups {
             let waits =
                 self.space.table().waits(member.group().replica().group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
-            let writer = |it: Writer| WriterV1 { node: it.node.0, epoch: Epoch::encode(it.epoch) };
+            let writer = |writer: Writer| WriterV1 {
+                node: writer.node.0,
+                epoch: Epoch::encode(writer.epoch),
+            };
             report.writers = state.writers().map(writer).collect();
             replicas.push(report);
         }
@@ -137,7 +141,7 @@ impl Groups {
     fn led_volumes(&self) -> u64 {
         let (now, groups) = (self.env.now(), self.volume_groups.borrow().len());
         let age_max = COUNT_AGE_PER_GROUP * groups.max(1000) as u32;
-        let known = self.led.get().filter(|it| groups > MANY_GROUPS && now.since(it.0) < age_max);
+        let known = self.led.get().filter(|led| groups > MANY_GROUPS && now.since(led.0) < age_max);
         let (at, count) = known.unwrap_or_else(|| (now, self.count_led_volumes()));
         self.led.set(Some((at, count)));
         count
@@ -145,7 +149,7 @@ impl Groups {
 
     /// Sleeping groups are not asked one by one, unless a link is down.
     fn count_led_volumes(&self) -> u64 {
-        let are_linked = self.partners().into_iter().all(|it| self.links.is_up(it));
+        let are_linked = self.partners().into_iter().all(|place| self.links.is_up(place));
         let is_led = |group: &Group| match group.is_asleep() {
             true if are_linked => group.sleeps_as_leader(),
             _ => self.is_followed(group),
@@ -164,7 +168,7 @@ impl Groups {
         cover: Cover,
         own: NodeReportV1,
     ) -> BTreeMap<NodeShard, NodeReportV1> {
-        let others = surveyed(self, cover).into_iter().filter(|&it| it != self.place());
+        let others = surveyed(self, cover).into_iter().filter(|&place| place != self.place());
         let asks = others.map(async |place| Some((place, self.report_of(place, cover).await?)));
         join_all(asks).await.into_iter().flatten().chain([(self.place(), own)]).collect()
     }
@@ -252,7 +256,7 @@ fn voters_in_force(members: &StoredMembership, applied_index: u64) -> Vec<u64> {
 /// Which replicas a report is to cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cover {
-    /// All of them. The time grows with their number.
+    /// The time of such a report grows with the number of replicas.
     All,
     Group(GroupId),
 }
@@ -266,7 +270,6 @@ impl Cover {
     }
 }
 
-/// Asks for a node's report.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ReportAskV1 {
     /// The one group whose replica is wanted; none = all.
@@ -328,8 +331,8 @@ fn surveyed(groups: &Groups, cover: Cover) -> BTreeSet<NodeShard> {
     let (state, mut places) = (groups.cluster.state(), groups.partners());
     if groups.shard == ShardId(0) {
         places.extend(groups.cluster.members().ids().map(NodeId::first_shard));
-        let pools = state.pools().filter(|it| it.state != PoolState::Lost);
-        places.extend(pools.map(|it| it.place()));
+        let pools = state.pools().filter(|pool| pool.state != PoolState::Lost);
+        places.extend(pools.map(|pool| pool.place()));
     } else if let Cover::Group(group_id) = cover {
         places.extend(groups.recorded_places(group_id));
     }

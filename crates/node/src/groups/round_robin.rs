@@ -46,12 +46,11 @@ impl RoundRobin {
         let in_turn = groups.pool.replicas_after(self.last, count);
         self.last = in_turn.last().map_or(self.last, Replica::id);
         let awake = groups.awake();
-        let awake = awake.iter().map(|it| it.group()).chain(groups.cluster.group());
-        let all = awake.map(|it| it.replica().clone()).chain(in_turn);
-        BTreeMap::from_iter(all.map(|it| (it.id(), it))).into_values().collect()
+        let awake = awake.iter().map(|member| member.group()).chain(groups.cluster.group());
+        let all = awake.map(|group| group.replica().clone()).chain(in_turn);
+        BTreeMap::from_iter(all.map(|replica| (replica.id(), replica))).into_values().collect()
     }
 
-    /// The members of the next round.
     pub(crate) fn groups(&mut self, groups: &Groups) -> Vec<Group> {
         self.replicas(groups).iter().filter_map(|replica| groups.member_on(replica)).collect()
     }

@@ -20,7 +20,6 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct JobRateAskV1 {}
 
-/// The answer to a [`JobRateAskV1`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct JobRateV1 {
     /// Bytes a second; none for any rate.
@@ -38,12 +37,17 @@ impl Hosts {
     /// In bytes a second; `None` for any rate. A shard that does not answer has no say.
     pub(crate) async fn lowest_job_rate(&self, group_id: GroupId) -> Option<u64> {
         let mut others = self.groups.recorded_places(group_id);
-        others.retain(|&it| it != self.groups.place() && self.links.is_up(it));
+        others.retain(|&place| place != self.groups.place() && self.links.is_up(place));
         let ask = async |place| {
             self.links.ask(Callee::group(place, group_id), &JobRateAskV1 {}, ANSWER_MAX).await.ok()
         };
         let answers = join_all(others.into_iter().map(ask)).await;
-        answers.into_iter().flatten().chain([self.job_rate()]).filter_map(|it| it.rate).min()
+        answers
+            .into_iter()
+            .flatten()
+            .chain([self.job_rate()])
+            .filter_map(|answer| answer.rate)
+            .min()
     }
 
     /// This shard's part in [`Self::lowest_job_rate`].

@@ -86,7 +86,6 @@ impl VolumeMeter {
     }
 }
 
-/// All counters of a node.
 pub(crate) struct Meters {
     latency: [Histogram; KINDS.len()],
     volumes: RefCell<BTreeMap<GroupId, Rc<VolumeMeter>>>,
@@ -108,12 +107,11 @@ impl Meters {
         let meter = volumes.entry(group_id).or_default();
         if Rc::strong_count(meter) == 1 {
             meter.times.iter().for_each(Times::clear);
-            meter.throttled.iter().for_each(|it| it.set(Duration::ZERO));
+            meter.throttled.iter().for_each(|time| time.set(Duration::ZERO));
         }
         meter.clone()
     }
 
-    /// Notes that a command was answered.
     pub(crate) fn note(
         &self,
         volume: &VolumeMeter,

@@ -53,7 +53,6 @@ use crate::peers::links::Links;
 use crate::peers::wire::Frame;
 use crate::shards::ShardChannels;
 
-/// The hosts that one shard serves.
 pub(crate) struct Hosts {
     env: Env,
     config: Rc<NodeConfig>,
@@ -140,7 +139,6 @@ impl Hosts {
         until_stopped(&self.stopping, async { while running.next().await.is_some() {} }).await;
     }
 
-    /// Where NBD clients connect.
     pub(crate) fn nbd_addresses(&self) -> Vec<Address> {
         self.nbd_addresses.borrow().clone()
     }

@@ -66,7 +66,6 @@ pub struct OperateV1 {
     pub attachment: u64,
     #[prost(uint64, tag = "5")]
     pub generation: u64,
-    /// The request's number.
     #[prost(uint64, tag = "6")]
     pub request: u64,
     /// All requests with a lower number have been answered.
@@ -135,12 +134,10 @@ pub struct OperateReplyV1 {
 pub struct RunV1 {
     #[prost(uint64, tag = "1")]
     pub length: u64,
-    /// Whether it holds data.
     #[prost(bool, tag = "2")]
     pub data: bool,
 }
 
-/// An operation as message and payload.
 pub fn encode(origin: &Origin, operation: &Operation) -> (OperateV1, Vec<Bytes>) {
     let (mut payload, mut checksums) = (Vec::new(), Vec::new());
     let (code, start, length) = match operation {
@@ -182,9 +179,6 @@ pub fn encode_query(snapshot: SnapshotId, query: SnapshotQuery) -> OperateV1 {
 }
 
 /// The reverse of [`encode_query`]; `None` for any other operation.
-///
-/// # Errors
-/// [`PeerError::Refused`] for a malformed query.
 pub fn decode_query(message: &OperateV1) -> Result<Option<(SnapshotId, SnapshotQuery)>, PeerError> {
     let query = match message.operation {
         SNAPSHOT_READ => SnapshotQuery::Read(ByteRange::new(message.start, message.length)),
@@ -294,9 +288,6 @@ pub fn encode_reply(
 }
 
 /// The reverse of [`encode_reply`], for the answer to `operation`.
-///
-/// # Errors
-/// The error that the leader gave.
 pub fn decode_reply(
     operation: &Operation,
     reply: OperateReplyV1,

@@ -44,7 +44,6 @@ impl Quantum {
         self.used >= CONNECTION_QUANTUM_BYTES
     }
 
-    /// Counts the start of a command.
     pub fn note_command(&mut self) {
         self.used += COMMAND_STEP_BYTES;
     }

@@ -38,7 +38,6 @@ const SLACK: Duration = Duration::from_millis(100);
 /// A volume, and one of its leases. Hosts without a lease count as one.
 type Holder = (GroupId, Option<Epoch>);
 
-/// The throttles of the clients of one shard.
 #[derive(Default)]
 pub(super) struct Throttles(RefCell<BTreeMap<Holder, Weak<Throttle>>>);
 
@@ -63,8 +62,9 @@ impl Throttle {
     /// The lease's throttle, which lasts for as long as one of its clients.
     pub(super) fn of(hosts: &Hosts, holder: Holder) -> Rc<Self> {
         let known = hosts.throttles.0.borrow().get(&holder).and_then(Weak::upgrade);
-        if let Some(it) = known.filter(|_| !hosts.env.is_planted(PlantedBug::LimitPerConnection)) {
-            return it;
+        if let Some(known) = known.filter(|_| !hosts.env.is_planted(PlantedBug::LimitPerConnection))
+        {
+            return known;
         }
         let new = Rc::new(Self {
             env: hosts.env.clone(),
@@ -132,7 +132,6 @@ impl Drop for Throttle {
     }
 }
 
-/// A connection's wait for its lease's limits.
 #[derive(Default)]
 pub(super) struct Pause(Option<LocalBoxFuture<'static, ()>>);
 
@@ -150,7 +149,7 @@ impl Pause {
 
     /// Charges one command that moves `bytes`.
     pub(super) fn charge_bytes(&mut self, throttle: Option<&Rc<Throttle>>, bytes: u64) {
-        self.0 = throttle.and_then(|it| it.charge(bytes));
+        self.0 = throttle.and_then(|throttle| throttle.charge(bytes));
     }
 
     /// Whether the connection must neither receive nor parse.
@@ -186,7 +185,6 @@ impl Bucket {
 struct Budget([Option<[Bucket; 2]>; 2]);
 
 impl Budget {
-    /// A full one.
     fn new(limits: Limits) -> Self {
         let saved = Duration::from_secs((limits.burst - 1) * limits.burst_seconds);
         let buckets = |Rate { per_second, .. }| {
@@ -200,9 +198,12 @@ impl Budget {
     /// has the longer one: 0 for commands, 1 for bytes.
     fn charge(&mut self, bytes: u64, now: Instant) -> Option<(Duration, usize)> {
         let debt = |(limit, amount): (usize, u64)| {
-            Some((self.0[limit].as_mut()?.iter_mut().map(|it| it.take(amount, now)).max()?, limit))
+            Some((
+                self.0[limit].as_mut()?.iter_mut().map(|bucket| bucket.take(amount, now)).max()?,
+                limit,
+            ))
         };
-        [1, bytes].into_iter().enumerate().filter_map(debt).max().filter(|it| !it.0.is_zero())
+        [1, bytes].into_iter().enumerate().filter_map(debt).max().filter(|debt| !debt.0.is_zero())
     }
 }
 

@@ -1,5 +1,5 @@
 //! What a pool that is not in use holds, for commands that must know before they act. Writes
-//! nothing.
+//! nothing, and fails while the pool is in use.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,31 +18,27 @@ use crate::config::NodeConfig;
 /// The shard of each pool that is not abandoned, as the cluster's state on this pool has it. `None`
 /// if the pool has no replica of the cluster group, and so is not a node's first. Empty if that
 /// replica is damaged.
-///
-/// # Errors
-/// [`OpenPoolError`], also while the pool is in use.
 pub async fn known_shards(
     env: &Env,
     config: &NodeConfig,
 ) -> Result<Option<BTreeMap<PoolId, ShardId>>, OpenPoolError> {
     let pool = SalvagedPool::open(env, &config.pool).await?;
-    let Some(member) = pool.replicas().into_iter().find(|it| it.group_id() == GroupId::CLUSTER)
+    let Some(member) =
+        pool.replicas().into_iter().find(|replica| replica.group_id() == GroupId::CLUSTER)
     else {
         return Ok(None);
     };
     let state = cluster_state(config, &member).await;
-    let pools = state.iter().flat_map(|it| it.pools()).filter(|it| it.state != PoolState::Lost);
-    Ok(Some(pools.map(|it| (it.id, it.shard)).collect()))
+    let pools =
+        state.iter().flat_map(|state| state.pools()).filter(|pool| pool.state != PoolState::Lost);
+    Ok(Some(pools.map(|pool| (pool.id, pool.shard)).collect()))
 }
 
 /// The volumes that have a replica on the pool, sorted: by name, or by id where that is damaged.
-///
-/// # Errors
-/// [`OpenPoolError`], also while the pool is in use.
 pub async fn volumes(env: &Env, path: &Path) -> Result<Vec<String>, OpenPoolError> {
     let pool = SalvagedPool::open(env, path).await?;
     let mut names = Vec::new();
-    for replica in pool.replicas().iter().filter(|it| it.group_id() != GroupId::CLUSTER) {
+    for replica in pool.replicas().iter().filter(|replica| replica.group_id() != GroupId::CLUSTER) {
         let name = replay_log(replica).await.map(|volume| volume.name);
         names.push(name.unwrap_or_else(|_| replica.descriptor().volume.to_string()));
     }

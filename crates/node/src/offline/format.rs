@@ -1,4 +1,5 @@
-//! Formats pools. A running node never does.
+//! Formats pools. A running node never does. Nothing is written unless the whole configuration is
+//! valid.
 
 use std::io;
 use std::path::Path;
@@ -24,9 +25,6 @@ use crate::error::StartNodeError;
 /// does. `replacement` is the cluster group member that the cluster assigned when the node's
 /// previous pool was abandoned. The old member's promises are lost, so its id must not be reused
 /// (hazard **amnesia**).
-///
-/// # Errors
-/// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
 pub async fn format(
     env: &Env,
     config: &NodeConfig,
@@ -40,9 +38,6 @@ pub async fn format(
 }
 
 /// Formats a node's first pool with the ids of `grant`.
-///
-/// # Errors
-/// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
 pub async fn format_granted(
     env: &Env,
     config: &NodeConfig,
@@ -63,17 +58,12 @@ pub async fn format_granted(
         base: None,
     };
     pool.create_replica(descriptor).await?;
-    if let Err(error) = pool.close().await {
-        tracing::warn!(%error, "checkpoint of the fresh pool failed; its log has everything");
-    }
+    close(pool).await;
     Ok(id)
 }
 
 /// Formats an empty pool for a shard other than 0. As with [`format()`], only an administrator does
 /// this.
-///
-/// # Errors
-/// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
 pub async fn format_further(
     env: &Env,
     config: &NodeConfig,
@@ -95,10 +85,14 @@ pub async fn record_shard(
     let (pool, _) = open(env, config, None).await?;
     let failed = |error| FormatPoolError::Io(io::Error::other(error));
     pool.record_shard(shard).await.map_err(failed)?;
+    close(pool).await;
+    Ok(())
+}
+
+async fn close(pool: Pool) {
     if let Err(error) = pool.close().await {
         tracing::warn!(%error, "checkpoint of the fresh pool failed; its log has everything");
     }
-    Ok(())
 }
 
 /// Runs the checks of [`format()`] and [`format_further`] without writing, so that a caller can
@@ -125,8 +119,9 @@ pub async fn is_empty(env: &Env, path: &Path) -> io::Result<bool> {
     let end = size.min(1 << 20);
     let geometry = PoolGeometry::for_size(size);
     let geometry = geometry.filter(|_| !env.is_planted(PlantedBug::SegmentsUnchecked));
-    let segments = geometry.into_iter().flat_map(|it| {
-        (0..it.segments).map(move |nth| it.place(SegmentNumber(nth), 0).0 * BLOCK_SIZE_U64)
+    let segments = geometry.into_iter().flat_map(|geometry| {
+        (0..geometry.segments)
+            .map(move |nth| geometry.place(SegmentNumber(nth), 0).0 * BLOCK_SIZE_U64)
     });
     let ends = [(0, end), (size - end, end)].into_iter();
     for (offset, bytes) in ends.chain(segments.map(|offset| (offset, BLOCK_SIZE_U64))) {

@@ -23,7 +23,6 @@ pub struct Grant {
     pub(super) founders: Vec<NodeId>,
 }
 
-/// Why a machine got no ids.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum JoinError {
     /// With what happened at each address.
@@ -82,8 +81,8 @@ pub(super) async fn ask(
     let (plainest, security) = (InquiryV1::about(config.cluster), &config.security);
     for (address, answered) in plainest.ask_all(env, security, places).await {
         match answered {
-            Ok((peer, Some(it))) => {
-                nodes.push(((it.applied_term, it.applied_index), peer, address))
+            Ok((peer, Some(answer))) => {
+                nodes.push(((answer.applied_term, answer.applied_index), peer, address))
             }
             Ok((peer, None)) if peer.cluster != config.cluster => {
                 stranger = Some(JoinError::OtherCluster(address, peer.cluster, config.cluster));
@@ -103,9 +102,9 @@ pub(super) async fn ask(
         return Err(JoinError::Refused(format!("{address} and {other}: {OTHER_CREATION}")));
     }
     match request.ask(env, security, address).await {
-        Ok((_, Some(it))) if it.node == 0 => Err(JoinError::Refused(it.refusal)),
-        Ok((peer, Some(it))) => {
-            let (node, member) = (NodeId(it.node), ReplicaId(it.member));
+        Ok((_, Some(answer))) if answer.node == 0 => Err(JoinError::Refused(answer.refusal)),
+        Ok((peer, Some(answer))) => {
+            let (node, member) = (NodeId(answer.node), ReplicaId(answer.member));
             Ok(Grant { node, member, creation: peer.creation, founders: Vec::new() })
         }
         Err(why) if why.kind() == PermissionDenied => Err(JoinError::Refused(why.to_string())),
@@ -126,7 +125,7 @@ pub async fn create(env: &Env, config: &NodeConfig) -> Result<Grant, JoinError> 
             Err(error) if error.kind() == PermissionDenied => {
                 return Err(JoinError::Exists(address));
             }
-            Err(error) if error.get_ref().is_some_and(|it| it.is::<Silent>()) => {
+            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<Silent>()) => {
                 return Err(JoinError::MayExist(address));
             }
             Err(_) => is_in_join |= addresses.contains(&address) || is_own_name(&address, own),

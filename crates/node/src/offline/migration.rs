@@ -29,11 +29,12 @@ pub(super) async fn check_no_old_peer(
     let answers = inquiry.ask_all(env, &config.security, &config.others()).await.into_iter();
     let peers = answers.filter_map(|(address, answer)| Some((address, answer.ok()?.0)));
     let peers = peers.filter(|(_, peer)| peer.cluster == config.cluster);
-    let (migrated, others): (Vec<_>, Vec<_>) = peers.partition(|(_, it)| it.level >= Level::OLDEST);
+    let (migrated, others): (Vec<_>, Vec<_>) =
+        peers.partition(|(_, peer)| peer.level >= Level::OLDEST);
     match others.into_iter().find(|(_, peer)| peer.level >= peer.oldest) {
         Some((address, peer)) if migrated.is_empty() => {
-            let listed = config.listed.iter().find(|it| it.node == peer.node);
-            let name = listed.map_or_else(|| peer.node.to_string(), |it| it.name.clone());
+            let listed = config.listed.iter().find(|contact| contact.node == peer.node);
+            let name = listed.map_or_else(|| peer.node.to_string(), |contact| contact.name.clone());
             Err(StartNodeError::ReleaseSkipped { name, address, level: peer.level })
         }
         _ => Ok(level),

@@ -35,7 +35,6 @@ use crate::error::StartNodeError;
 /// Connect time-out for checking that another node is stopped.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// What becomes of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// A majority survives, so the group resumes by itself when the nodes start.
@@ -52,13 +51,11 @@ pub struct Group {
     pub group_id: GroupId,
     /// The volume's name, or `cluster` for the cluster group.
     pub name: String,
-    /// The replica here.
     pub replica: ReplicaId,
     /// The last entry here, as term and index.
     pub last: (u64, u64),
     /// The number of voters; of the cluster group, with its learners.
     pub voters: usize,
-    /// What becomes of it.
     pub fate: Fate,
     /// It is a clone that is recovered, and this pool has its base only in part, or not at all.
     pub lacks_base: bool,
@@ -76,13 +73,10 @@ pub struct Plan {
     pub elsewhere: Vec<(String, Vec<String>)>,
     /// The volumes that are recovered here and have leases, each with the hosts that lose them.
     pub leased: Vec<(String, Vec<String>)>,
-    /// The names of all nodes.
     pub nodes: BTreeMap<NodeId, String>,
     /// For each node whose first pool is lost: the member id to format its replacement with.
     pub replacements: Vec<(String, ReplicaId)>,
-    /// The nodes whose certificates are revoked.
     pub revoked: BTreeSet<NodeId>,
-    /// The cluster's feature level.
     pub level: Level,
     /// The pools that the recovery declares lost.
     lost: BTreeSet<PoolId>,
@@ -119,13 +113,13 @@ impl Facts {
         if let Fate::Recovered(left) = &mut fate
             && self.has_roster()
         {
-            let all = members.nodes().map(|(&id, &it)| (ReplicaId(id), it));
-            left.extend(all.filter(|(id, it)| self.is_left(ShardId(0), *id, it)));
+            let all = members.nodes().map(|(&id, &member)| (ReplicaId(id), member));
+            left.extend(all.filter(|(id, member)| self.is_left(ShardId(0), *id, member)));
             // The learner's own plan can't know that the voter is stuck, and would leave it out.
             if members.voter_ids().eq([member.id().0])
                 && let Some((_, other)) = left.iter().find(|(id, _)| **id != member.id())
             {
-                let name = self.state.node(other.node).map(|it| it.name.clone());
+                let name = self.state.node(other.node).map(|node| node.name.clone());
                 return Err(RecoverError::LearnerMayBeAhead(name.unwrap_or_default()));
             }
         }
@@ -161,7 +155,7 @@ impl Facts {
     /// What becomes of a group with these members.
     fn fate(&self, home: ShardId, members: &Membership) -> Fate {
         let left = |id: &u64| {
-            members.get_node(id).is_some_and(|it| self.is_left(home, ReplicaId(*id), it))
+            members.get_node(id).is_some_and(|member| self.is_left(home, ReplicaId(*id), member))
         };
         let has_majority =
             |config: &BTreeSet<u64>| config.iter().filter(|id| left(id)).count() * 2 > config.len();
@@ -202,10 +196,10 @@ impl Facts {
             return by_log;
         }
         let all = self.state.members_of(volume.group_id);
-        let member = |it| Member::new(self.state.place_of(it), volume.shard);
-        let mut left: BTreeMap<_, _> = all.map(|it| (it.id, member(it))).collect();
-        left.retain(|id, it| {
-            halves.iter().any(|half| half.contains(id)) && self.is_left(volume.shard, *id, it)
+        let member = |replica| Member::new(self.state.place_of(replica), volume.shard);
+        let mut left: BTreeMap<_, _> = all.map(|replica| (replica.id, member(replica))).collect();
+        left.retain(|id, kept| {
+            halves.iter().any(|half| half.contains(id)) && self.is_left(volume.shard, *id, kept)
         });
         let has_majority = |half: &BTreeSet<ReplicaId>| {
             half.iter().filter(|id| left.contains_key(id)).count() * 2 > half.len()
@@ -229,7 +223,8 @@ pub async fn plan(
     let (_, first) = shards.first().expect("a node has a shard");
     let path = first.pool.display().to_string();
     let first_pool = salvage(env, first).await?;
-    let of_cluster = first_pool.replicas().into_iter().find(|it| it.group_id() == GroupId::CLUSTER);
+    let of_cluster =
+        first_pool.replicas().into_iter().find(|replica| replica.group_id() == GroupId::CLUSTER);
     let member = of_cluster.ok_or_else(|| RecoverError::NoClusterState(path.clone()))?;
     let state = cluster_state(first, &member)
         .await
@@ -285,7 +280,8 @@ pub async fn plan(
 
 /// The group's name and hosts, if it is a volume whose leases end with the recovery.
 fn hosts_of(state: &ClusterState, group: &Group) -> Option<(String, Vec<String>)> {
-    let volume = state.volume_of_group(group.group_id).filter(|it| !it.is_filled_by_job())?;
+    let volume =
+        state.volume_of_group(group.group_id).filter(|volume| !volume.is_filled_by_job())?;
     let hosts = Vec::from_iter(volume.leases.iter().map(|lease| lease.host.clone()));
     let loses_them = matches!(group.fate, Fate::Recovered(_)) && !hosts.is_empty();
     loses_them.then(|| (group.name.clone(), hosts))
@@ -369,7 +365,9 @@ async fn cluster_group(
         // Naming pools that are already recorded as lost is no error.
         Fate::HasMajority if !facts.named.iter().all(is_abandoned) => {
             let is_left = |id: &u64| {
-                members.get_node(id).is_some_and(|it| facts.is_left(ShardId(0), ReplicaId(*id), it))
+                members
+                    .get_node(id)
+                    .is_some_and(|member| facts.is_left(ShardId(0), ReplicaId(*id), member))
             };
             let left = members.voter_ids().filter(is_left).count();
             return Err(RecoverError::ClusterHasMajority { left, voters });
@@ -417,9 +415,11 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
 /// A recovery clears every suspicion, and would hide a fork between two survivors (hazard
 /// **forked-log**).
 fn check_none_diverged(pool: &SalvagedPool, groups: &[Group]) -> Result<(), RecoverError> {
-    let is_shared = |it: &&Group| matches!(&it.fate, Fate::Recovered(left) if left.len() > 1);
+    let is_shared = |group: &&Group| matches!(&group.fate, Fate::Recovered(left) if left.len() > 1);
     for replica in pool.replicas().into_iter().filter(Replica::has_diverged) {
-        if let Some(group) = groups.iter().filter(is_shared).find(|it| it.replica == replica.id()) {
+        if let Some(group) =
+            groups.iter().filter(is_shared).find(|group| group.replica == replica.id())
+        {
             return Err(RecoverError::Diverged(group.name.clone()));
         }
     }
@@ -429,9 +429,11 @@ fn check_none_diverged(pool: &SalvagedPool, groups: &[Group]) -> Result<(), Reco
 /// Marks the recovered clones of `pool` that lack their base. That changes no fate, because another
 /// survivor may have the base, and all plans must agree.
 async fn note_missing_bases(pool: &SalvagedPool, groups: &mut [Group]) {
-    let volumes = pool.replicas().into_iter().filter(|it| it.group_id() != GroupId::CLUSTER);
-    let volumes: BTreeMap<ReplicaId, Replica> = volumes.map(|it| (it.id(), it)).collect();
-    if volumes.values().all(|it| it.descriptor().base.is_none()) {
+    let volumes =
+        pool.replicas().into_iter().filter(|replica| replica.group_id() != GroupId::CLUSTER);
+    let volumes: BTreeMap<ReplicaId, Replica> =
+        volumes.map(|replica| (replica.id(), replica)).collect();
+    if volumes.values().all(|replica| replica.descriptor().base.is_none()) {
         return;
     }
     // The end of a flatten, or the deletion of a base, may be only in a log so far.
@@ -440,8 +442,8 @@ async fn note_missing_bases(pool: &SalvagedPool, groups: &mut [Group]) {
             tracing::warn!(replica = %replica.id(), %error, "can't read the replica's state");
         }
     }
-    for group in groups.iter_mut().filter(|it| matches!(it.fate, Fate::Recovered(_))) {
-        group.lacks_base |= volumes.get(&group.replica).is_some_and(|it| !it.has_base());
+    for group in groups.iter_mut().filter(|group| matches!(group.fate, Fate::Recovered(_))) {
+        group.lacks_base |= volumes.get(&group.replica).is_some_and(|clone| !clone.has_base());
     }
 }
 
@@ -485,21 +487,22 @@ fn others(
     own: NodeId,
 ) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
     let (mut gone, mut elsewhere) = (Vec::new(), Vec::new());
-    for volume in facts.state.volumes().filter(|it| it.phase != VolumePhase::Deleting) {
+    for volume in facts.state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting) {
         if groups.iter().any(|group| group.group_id == volume.group_id) {
             continue;
         }
-        let is_left = |it: &&ballast_cluster::Replica| {
-            let pool = facts.state.pool(it.pool);
-            it.state != ReplicaState::Lost && pool.is_some_and(|pool| !facts.is_lost(pool))
+        let is_left = |replica: &&ballast_cluster::Replica| {
+            let pool = facts.state.pool(replica.pool);
+            replica.state != ReplicaState::Lost && pool.is_some_and(|pool| !facts.is_lost(pool))
         };
-        let may_vote = |it: &&ballast_cluster::Replica| {
-            volume.is_switching() || volume.replicas.contains(&it.id)
+        let may_vote = |replica: &&ballast_cluster::Replica| {
+            volume.is_switching() || volume.replicas.contains(&replica.id)
         };
         let voters = facts.state.members_of(volume.group_id).filter(may_vote);
-        let left: Vec<NodeId> = voters.filter(is_left).map(|it| it.node).collect();
+        let left: Vec<NodeId> = voters.filter(is_left).map(|node| node.node).collect();
         // This node may be on record for a replica that it never got.
-        let names = left.iter().filter(|&&it| it != own).filter_map(|&it| facts.state.node(it));
+        let names =
+            left.iter().filter(|&&node| node != own).filter_map(|&node| facts.state.node(node));
         let names: Vec<String> = names.map(|node| node.name.clone()).collect();
         match left.len() {
             _ if names.is_empty() => gone.push((label(volume), volume.id.to_string())),
@@ -576,46 +579,26 @@ async fn check_silent(env: &Env, members: &Members) -> Result<(), RecoverError> 
     Ok(())
 }
 
-/// Why a recovery was refused or failed.
 #[derive(Debug, Error)]
 pub enum RecoverError {
-    /// A pool can't be opened for reading.
     #[error("{path}: {problem}")]
-    OpenPool {
-        path: String,
-        /// Why.
-        problem: OpenPoolError,
-    },
+    OpenPool { path: String, problem: OpenPoolError },
     /// A pool can't be opened for writing.
     #[error(transparent)]
     Start(#[from] StartNodeError),
-    /// The node's first pool has no copy of the cluster's state.
     #[error(
         "{0} has no copy of the cluster's state: name the node's pools in their order. If its first pool is \
          lost, only another node can recover the cluster; read volumes out of this pool with \
          `ballast-inspect export`"
     )]
     NoClusterState(String),
-    /// The copy of the cluster's state is damaged.
     #[error(
         "the copy of the cluster's state in {path} is damaged ({problem}): recover the cluster on another \
          node that is left, or read volumes out with `ballast-inspect export`"
     )]
-    ClusterStateDamaged {
-        /// The pool.
-        path: String,
-        /// What is wrong.
-        problem: String,
-    },
-    /// Not a node or pool of this cluster.
+    ClusterStateDamaged { path: String, problem: String },
     #[error("{name:?} is no node and no pool of this cluster; its nodes are {nodes}")]
-    Unknown {
-        /// The name given.
-        name: String,
-        /// The names of the cluster's nodes.
-        nodes: String,
-    },
-    /// The administrator named this node, or one of its pools, as lost.
+    Unknown { name: String, nodes: String },
     #[error("{0:?} is this node, or a pool of it: name those that are lost for good")]
     Own(String),
     /// The cluster group still has a majority, so replacing the pools online is the safe way.
@@ -624,12 +607,7 @@ pub enum RecoverError {
          are recovered by this command without --lost. If they run and the cluster has no leader, one of them has lost a part \
          of its log: name it with --lost, too (docs/guide/recover.md)"
     )]
-    ClusterHasMajority {
-        /// Members that are left.
-        left: usize,
-        /// All voters.
-        voters: usize,
-    },
+    ClusterHasMajority { left: usize, voters: usize },
     /// The cluster group has lost its majority, but the administrator named nothing as lost.
     #[error(
         "{0} members of the cluster group are on pools that are lost: say with --lost which nodes or pools never come back"
@@ -654,16 +632,9 @@ pub enum RecoverError {
         "{name} answers at {address}: stop it first. A node that runs is not lost; one that has a new disk \
          is started after this"
     )]
-    Answers {
-        /// The node.
-        name: String,
-        /// Where.
-        address: String,
-    },
-    /// The pool failed while it was written.
+    Answers { name: String, address: String },
     #[error("{0}: the recovery is safe to repeat; run the same command again")]
     Write(#[from] PoolFailure),
-    /// The pool failed during the final checkpoint.
     #[error("{0}: the recovery is safe to repeat; run the same command again")]
     Checkpoint(#[from] CheckpointError),
 }

@@ -41,7 +41,7 @@ pub(crate) async fn open_or_stand_in(
     let grant = match join::ask(&env, &config, &config.others(), request).await {
         Ok(grant) if grant.node == config.node => grant,
         refusal => {
-            let why = refusal.err().map(|it| it.to_string());
+            let why = refusal.err().map(|error| error.to_string());
             tracing::warn!(why, "this node can't serve its other pools without the first");
             return Err(error);
         }
@@ -63,7 +63,7 @@ fn is_of_the_disk(error: &StartNodeError) -> bool {
     match problem {
         OpenStoreError::Io(error) => {
             error.kind() == ErrorKind::NotFound
-                || error.raw_os_error().is_some_and(|it| DISK_ERRORS.contains(&it))
+                || error.raw_os_error().is_some_and(|code| DISK_ERRORS.contains(&code))
         }
         OpenStoreError::NotAPool
         | OpenStoreError::SuperblocksDamaged { .. }

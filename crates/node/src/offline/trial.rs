@@ -12,10 +12,8 @@ use crate::config::NodeConfig;
 use crate::context::{check, member_on, open};
 use crate::error::StartNodeError;
 
-/// How a trial ended that found nothing wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trial {
-    /// The pool opens.
     Opens {
         /// Bytes that it gains, because its disk has grown.
         gains: u64,
@@ -27,9 +25,6 @@ pub enum Trial {
 }
 
 /// Tries the start of `shard` up to its open pool. The pool is locked meanwhile.
-///
-/// # Errors
-/// What that start would end with.
 pub async fn try_start(
     env: &Env,
     config: &NodeConfig,

@@ -54,7 +54,8 @@ impl Addresses {
     /// Where each node has said that it is.
     pub(crate) fn announced(&self) -> Vec<(NodeId, Address)> {
         let known = self.known.borrow();
-        let all = known.iter().map(|(&node, it)| Some((node, it.get(&Source::Hello)?.clone())));
+        let all =
+            known.iter().map(|(&node, sources)| Some((node, sources.get(&Source::Hello)?.clone())));
         all.flatten().collect()
     }
 

@@ -163,7 +163,7 @@ fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal>
 /// it would serve stale data of single-replica volumes.
 fn prove_copy(admission: &Rc<Admission>, later: Identity, earlier: u64) {
     let connection = admission.links.existing(later.place(), Lane::Control);
-    let Some(connection) = connection.filter(|it| it.peer() == Some((later.place(), earlier)))
+    let Some(connection) = connection.filter(|link| link.peer() == Some((later.place(), earlier)))
     else {
         return;
     };
@@ -184,7 +184,7 @@ pub(crate) const OUTLIVED: &str = "another process runs this node, with its firs
 
 /// Whether the cluster has gone on from this stand-in. A state that predates it can't tell.
 pub(crate) fn is_outlived(state: &ClusterState, stand_in: &Identity) -> bool {
-    let recorded = state.node(stand_in.node).and_then(|it| it.stand_in);
+    let recorded = state.node(stand_in.node).and_then(|node| node.stand_in);
     stand_in.member.is_none_or(|id| state.has_given_out(id) && recorded != Some(id))
 }
 

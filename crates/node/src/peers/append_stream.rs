@@ -207,7 +207,6 @@ impl Progress {
         }
     }
 
-    /// Whether the next frame may go.
     fn may_send(&self) -> bool {
         let unanswered = self.unanswered.borrow();
         !unanswered.iter().any(Sent::is_small)
@@ -257,7 +256,8 @@ impl Sender {
             while !progress.may_send() {
                 progress.received.notified().await;
             }
-            if let Some(rest) = progress.rests_until.take().map(|it| it.since(client.env.now()))
+            if let Some(rest) =
+                progress.rests_until.take().map(|until| until.since(client.env.now()))
                 && !rest.is_zero()
             {
                 client.env.sleep(rest).await;

@@ -13,11 +13,10 @@ use super::wire::{Frame, Kind};
 
 /// The request of a call. Raft's own calls are not protobuf, and stay in `super::raft_net`.
 pub(crate) trait Call: Message + Default {
-    /// Its first byte on the wire.
+    /// The call's first byte on the wire.
     const TAG: Tag;
-    /// The connection that it takes.
+    /// The connection that the call takes.
     const LANE: Lane;
-    /// What answers it.
     type Reply: Message + Default;
 
     /// Its frame, without a payload.
@@ -57,13 +56,10 @@ impl Callee {
     }
 }
 
-/// What a call asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
 pub enum Tag {
-    /// Raft: a vote.
     Vote = 1,
-    /// Raft: a pre-vote.
     PreVote = 2,
     /// Raft: take over leadership.
     Transfer = 3,
@@ -79,7 +75,6 @@ pub enum Tag {
     Operate = 8,
     /// Make an attachment the writer of a volume.
     Attach = 9,
-    /// End an attachment.
     Detach = 10,
     /// Whether an attachment is alive on this node.
     AttachmentAlive = 11,
@@ -135,7 +130,7 @@ pub enum Tag {
     Restored = 40,
     /// Get ready to hold a volume's writes: see `crates/node/src/groups/holds.rs`.
     PrepareHold = 41,
-    /// Hold them.
+    /// Hold a volume's writes.
     Hold = 42,
     /// End a hold, at once or at a cut.
     EndHold = 43,
@@ -152,7 +147,6 @@ impl Tag {
         Self::try_from(i32::from(byte)).ok()
     }
 
-    /// The body of a call.
     pub(super) fn body(self, message: &[u8]) -> Bytes {
         let mut body = Vec::with_capacity(1 + message.len());
         body.put_u8(self as u8);
@@ -160,7 +154,6 @@ impl Tag {
         body.into()
     }
 
-    /// The body of a call with a protobuf message.
     pub(super) fn message(self, message: &impl Message) -> Bytes {
         self.body(&message.encode_to_vec())
     }
@@ -170,10 +163,8 @@ pub fn decode<M: Message + Default>(body: Bytes) -> Result<M, PeerError> {
     M::decode(body).map_err(|error| refused(format!("message can't be decoded: {error}")))
 }
 
-/// Yes or no.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct FlagV1 {
-    /// The answer.
     #[prost(bool, tag = "1")]
     pub flag: bool,
 }

@@ -149,9 +149,6 @@ impl Connection {
     }
 
     /// Queues a frame, waiting while the queue is full.
-    ///
-    /// # Errors
-    /// [`PeerError::ConnectionEnded`].
     pub async fn send_in_turn(&self, frame: Frame) -> Result<(), PeerError> {
         loop {
             let drained = self.drained.notified();
@@ -207,7 +204,6 @@ impl Connection {
         id
     }
 
-    /// Records the admitted peer.
     pub fn belongs_to(&self, peer: &Identity) {
         self.state.borrow_mut().peer = Some((peer.place(), peer.incarnation));
     }
@@ -217,7 +213,6 @@ impl Connection {
         self.state.borrow().peer
     }
 
-    /// Notes a sign of life.
     pub fn heard(&self, now: Instant) {
         self.state.borrow_mut().last_heard = now;
     }
@@ -268,12 +263,10 @@ impl Connection {
         self.drained.notify_waiters();
     }
 
-    /// Whether it was closed.
     pub fn is_closed(&self) -> bool {
         self.state.borrow().closed
     }
 
-    /// Returns when it is closed.
     pub async fn closed(&self) {
         let closing = self.closing.notified();
         if !self.is_closed() {
@@ -408,7 +401,7 @@ mod tests {
         let frame =
             || Frame { payload: payload.clone(), ..Frame::plain(Kind::Call, 0, Bytes::new()) };
         let all = Vec::from_iter((0..30).map(|_| Connection::new(Instant(0), &queued)));
-        let taken = all.iter().map(|it| (0..).take_while(|_| it.send(frame()).is_ok()).count());
+        let taken = all.iter().map(|link| (0..).take_while(|_| link.send(frame()).is_ok()).count());
         let taken = Vec::from_iter(taken);
         assert!(taken[0] > 20 && taken[29] == 1, "{taken:?}");
         assert!(queued.get() <= PEER_QUEUES_BYTES_MAX + 30 * frame().held_bytes());

@@ -36,7 +36,6 @@ const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Look-ups of names that have no answer yet.
 type Lookups<'a> = BTreeMap<Address, LocalBoxFuture<'a, io::Result<Vec<Address>>>>;
 
-/// Why an attempt gave no link.
 #[derive(Debug, Error)]
 enum NoLink {
     /// Nothing answered at the address, or a different node did.

@@ -16,7 +16,6 @@ pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// A leader's message to a member that lacks an entry that it acknowledged.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ForgottenV1 {
-    /// The leader's term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
     /// The term of the last entry that the member acknowledged to this leader.

@@ -26,7 +26,6 @@ pub struct Identity {
     pub member: Option<ReplicaId>,
     /// The pool lies in memory, and only stands in for the node's first one.
     pub is_stand_in: bool,
-    /// It has a certificate.
     pub has_tls: bool,
     /// The lowest feature level at which its version serves volumes.
     pub oldest: Level,
@@ -100,7 +99,6 @@ struct HelloV1 {
 }
 
 impl Identity {
-    /// Its node and shard.
     pub fn place(&self) -> NodeShard {
         self.node.at(self.shard)
     }
@@ -163,9 +161,6 @@ impl Identity {
     }
 
     /// Decodes a hello or its reply into the sender's identity and any refusal.
-    ///
-    /// # Errors
-    /// [`PeerError::Refused`] if the body is neither.
     pub fn decode(body: Bytes) -> Result<(Self, Option<Refusal>), PeerError> {
         let damaged = || PeerError::Refused("handshake can't be decoded".into());
         let hello: HelloV1 = prost::Message::decode(body).map_err(|_| damaged())?;

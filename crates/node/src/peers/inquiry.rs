@@ -40,7 +40,6 @@ struct AddedV1 {
     denial: Option<String>,
 }
 
-/// The question.
 #[derive(Clone, PartialEq, Message)]
 pub struct InquiryV1 {
     /// The asker's cluster. A node of another one only says who it is.
@@ -60,7 +59,6 @@ pub struct InquiryV1 {
 /// See `ballast_cluster::roster::RosterCommand::Join`.
 #[derive(Clone, PartialEq, Message)]
 pub struct JoinV1 {
-    /// The machine's name.
     #[prost(string, tag = "1")]
     pub name: String,
     /// Where it will listen for peers.
@@ -91,7 +89,6 @@ pub struct AnswerV1 {
     /// The member id for a join.
     #[prost(uint64, tag = "6")]
     pub member: u64,
-    /// Why a join was refused.
     #[prost(string, tag = "7")]
     pub refusal: String,
 }
@@ -153,7 +150,9 @@ impl InquiryV1 {
     ) -> Vec<(Address, io::Result<Answered>)> {
         let at_place = async |place: &Address| match resolve(env, place).await {
             Ok(all) => {
-                let ask = async |it: &Address| (it.clone(), self.ask(env, security, it).await);
+                let ask = async |address: &Address| {
+                    (address.clone(), self.ask(env, security, address).await)
+                };
                 join_all(all.iter().map(ask)).await
             }
             Err(error) => vec![(place.clone(), Err(error))],

@@ -47,8 +47,9 @@ impl LeaderSearch {
             return Some(leader);
         }
         let Candidates { believed, members } = candidates();
-        let is_worth_asking = |it: &NodeShard| Some(*it) != self.unavailable.get();
-        let believed = believed.filter(|it| is_worth_asking(it) && !self.tried_believed.get());
+        let is_worth_asking = |place: &NodeShard| Some(*place) != self.unavailable.get();
+        let believed =
+            believed.filter(|place| is_worth_asking(place) && !self.tried_believed.get());
         self.tried_believed.set(believed.is_some());
         let in_turn = |_| members[self.turn.replace(self.turn.get() + 1) % members.len()];
         believed
@@ -74,7 +75,8 @@ impl LeaderSearch {
     pub(crate) fn failed(&self, asked: NodeShard, redirect: Redirect) -> Option<NodeShard> {
         self.unavailable.set((redirect == Redirect::Unavailable).then_some(asked));
         // A leader that is cut off names itself for ever.
-        let hint = redirect.hint().map(|it| it.place(self.home)).filter(|&hint| hint != asked);
+        let hint =
+            redirect.hint().map(|member| member.place(self.home)).filter(|&hint| hint != asked);
         // A late failure of an old attempt must not discard a leader found since.
         self.leader.set(hint.or(self.leader.get().filter(|&leader| leader != asked)));
         hint

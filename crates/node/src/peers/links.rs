@@ -113,7 +113,6 @@ pub trait Handler: 'static {
     /// A link to `peer` came up (again).
     fn link_up(&self, peer: &Identity);
 
-    /// The link to `peer` went down.
     fn link_down(&self, peer: NodeShard);
 }
 
@@ -153,7 +152,6 @@ pub struct Links {
 }
 
 impl Links {
-    /// No peer yet.
     pub(crate) fn new(
         env: Env,
         identity: Identity,
@@ -199,14 +197,15 @@ impl Links {
     /// The peer's identity from the last handshake, while its link is up.
     pub fn peer(&self, peer: NodeShard) -> Option<Identity> {
         let peers = self.peers.borrow();
-        peers.get(&peer).filter(|it| !it.connections.is_empty()).and_then(|it| it.identity)
+        peers.get(&peer).filter(|link| !link.connections.is_empty()).and_then(|link| link.identity)
     }
 
     /// A shard of the node that this one has a link to.
     pub(crate) fn linked_shard_of(&self, node: NodeId) -> Option<NodeShard> {
         let peers = self.peers.borrow();
-        let mut of_node = peers.range(node.first_shard()..).take_while(|(it, _)| it.node == node);
-        of_node.find(|(_, it)| !it.connections.is_empty()).map(|(&place, _)| place)
+        let mut of_node =
+            peers.range(node.first_shard()..).take_while(|(place, _)| place.node == node);
+        of_node.find(|(_, link)| !link.connections.is_empty()).map(|(&place, _)| place)
     }
 
     /// Whether that is this node, or one that it has a link to.
@@ -301,7 +300,7 @@ impl Links {
         limit: Duration,
     ) -> Vec<C::Reply> {
         let own = self.identity().shard;
-        let others = self.channels.shards().filter(|&it| it != own);
+        let others = self.channels.shards().filter(|&shard| shard != own);
         let asks = others.map(|shard| self.ask_sibling((shard, group_id), call, limit));
         join_all(asks).await.into_iter().flatten().collect()
     }
@@ -365,7 +364,7 @@ impl Links {
     /// Closes the connections that this shard has made to a peer, and dials it no more.
     fn end_link(&self, peer: NodeShard) {
         let dialled = self.peers.borrow_mut().remove(&peer);
-        dialled.iter().flat_map(|it| it.connections.values()).for_each(Connection::close);
+        dialled.iter().flat_map(|link| link.connections.values()).for_each(Connection::close);
         self.turned_away.borrow_mut().remove(&Some(peer));
         self.share_reach(peer);
         self.tried.notify_waiters();
@@ -375,7 +374,7 @@ impl Links {
     pub(crate) fn forget(&self, node: NodeId) -> Vec<NodeShard> {
         self.close_where(|place, _| place.node == node);
         self.addresses.forget(node);
-        let ended = Vec::from_iter(self.dialled().into_iter().filter(|it| it.node == node));
+        let ended = Vec::from_iter(self.dialled().into_iter().filter(|place| place.node == node));
         ended.iter().for_each(|&peer| self.end_link(peer));
         ended
     }
@@ -410,7 +409,8 @@ impl Links {
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
         let dialled = peers.values().flat_map(|peer| peer.connections.values());
         let all = dialled.chain(accepted.iter());
-        let meant = all.filter(|one| one.peer().is_some_and(|(place, it)| is_meant(place, it)));
+        let meant =
+            all.filter(|one| one.peer().is_some_and(|(place, process)| is_meant(place, process)));
         let meant: Vec<Connection> = meant.cloned().collect();
         drop((peers, accepted));
         meant.iter().for_each(Connection::close);
@@ -456,7 +456,7 @@ impl Links {
         if expected.is_some_and(|expected| expected.node != peer.node) {
             return Err(format!("{} answers at the address of another node", peer.node));
         }
-        if let Some(expected) = expected.filter(|it| it.shard != peer.shard) {
+        if let Some(expected) = expected.filter(|expected| expected.shard != peer.shard) {
             return Err(format!("{} answers for {}", peer.shard, expected.shard));
         }
         if peer.place() == own.place() {
@@ -508,9 +508,6 @@ impl Links {
     }
 
     /// The connection to a peer, if it is up. Counts as a need.
-    ///
-    /// # Errors
-    /// [`PeerError::NotConnected`].
     pub fn connection(&self, peer: NodeShard, lane: Lane) -> Result<Connection, PeerError> {
         self.need(peer);
         self.existing(peer, lane).ok_or(PeerError::NotConnected)
@@ -539,8 +536,8 @@ impl Links {
     /// Whether that is this shard or one that it has a link to, and has its pool. Counts as a need.
     pub(crate) fn is_up(&self, peer: NodeShard) -> bool {
         self.need(peer);
-        let own = Some(self.identity()).filter(|it| it.place() == peer);
-        own.or_else(|| self.peer(peer)).is_some_and(|it| !it.is_stand_in)
+        let own = Some(self.identity()).filter(|own| own.place() == peer);
+        own.or_else(|| self.peer(peer)).is_some_and(|identity| !identity.is_stand_in)
     }
 
     /// Like [`Self::is_up`], and also true while a new link makes its first attempt.
@@ -549,12 +546,12 @@ impl Links {
     }
 
     fn is_untried(&self, peer: NodeShard, lane: Lane) -> bool {
-        self.peers.borrow().get(&peer).is_some_and(|it| it.demand.untried.contains(&lane))
+        self.peers.borrow().get(&peer).is_some_and(|link| link.demand.untried.contains(&lane))
     }
 
     pub(super) fn note_tried(&self, peer: NodeShard, lane: Lane) {
         let mut peers = self.peers.borrow_mut();
-        if peers.get_mut(&peer).is_some_and(|it| it.demand.untried.remove(&lane)) {
+        if peers.get_mut(&peer).is_some_and(|link| link.demand.untried.remove(&lane)) {
             self.tried.notify_waiters();
         }
     }
@@ -573,7 +570,7 @@ struct Dialling {
 /// Why a peer is dialled, and the tasks that do it.
 #[derive(Default)]
 struct Demand {
-    /// It was needed since the last sweep.
+    /// The link was needed since the last sweep.
     was_needed: Cell<bool>,
     /// The lanes whose first attempt has not ended, if callers are to wait for that.
     untried: BTreeSet<Lane>,

@@ -36,7 +36,6 @@ pub struct OutQueue {
 }
 
 impl OutQueue {
-    /// Adds a frame.
     pub fn push(&mut self, frame: Frame) {
         self.bytes += frame.held_bytes();
         if self.waiting.is_empty() && self.ordered < PEER_ORDERED_BYTES {
@@ -62,7 +61,6 @@ impl OutQueue {
         self.bytes
     }
 
-    /// Whether it has no frames.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty() && self.waiting.is_empty()
     }
@@ -72,7 +70,6 @@ impl OutQueue {
         self.ends.contains_key(&group_id)
     }
 
-    /// Drops all frames.
     pub fn clear(&mut self) {
         *self = Self::default();
     }

@@ -24,13 +24,10 @@ use thiserror::Error;
 /// A body that is not the message it claims to be.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum DecodeMessageError {
-    /// Fewer bytes than the fields need.
     #[error("peer message is cut short")]
     Short,
-    /// A field has a value that it can't have.
     #[error("peer message field {0} is out of range")]
     FieldOutOfRange(&'static str),
-    /// An entry in it can't be decoded.
     #[error("peer message: {0}")]
     EntryInvalid(#[from] DecodeEntryError),
     /// A block does not match its checksum: damaged between the sender's memory and ours.
@@ -167,13 +164,12 @@ fn decode_entry(header: &[u8], blocks: &mut Bytes) -> Decoded<Entry> {
 pub enum Remark {
     /// It holds, and can read, everything that it ever acknowledged.
     Whole,
-    /// It does not.
+    /// The replica has lost something, or cannot read it.
     NotWhole,
     /// It does, and these entries have waited for their turn on its pool.
     Crowded,
 }
 
-/// Encodes the reply to one AppendEntries.
 pub fn encode_append_reply(reply: &AppendResult<TypeConfig>, remark: Remark) -> Bytes {
     let mut out = Vec::with_capacity(32);
     match reply {
@@ -198,7 +194,6 @@ pub fn encode_append_reply(reply: &AppendResult<TypeConfig>, remark: Remark) -> 
     out.into()
 }
 
-/// The reverse of [`encode_append_reply`].
 pub fn decode_append_reply(mut body: &[u8]) -> Decoded<(AppendResult<TypeConfig>, Remark)> {
     let input = &mut body;
     need(input, 1)?;
@@ -237,7 +232,6 @@ pub fn decode_vote(mut body: &[u8]) -> Decoded<(VoteRequest<TypeConfig>, bool, T
     Ok((VoteRequest::new(vote, last_log_id), get_flag(input)?, get_history(input)?))
 }
 
-/// The answer to a vote request.
 pub fn encode_vote_reply(reply: &VoteResponse<TypeConfig>) -> Vec<u8> {
     let mut out = Vec::with_capacity(40);
     put_vote(&reply.vote, &mut out);
@@ -246,14 +240,12 @@ pub fn encode_vote_reply(reply: &VoteResponse<TypeConfig>) -> Vec<u8> {
     out
 }
 
-/// The reverse of [`encode_vote_reply`].
 pub fn decode_vote_reply(mut body: &[u8]) -> Decoded<VoteResponse<TypeConfig>> {
     let input = &mut body;
     let (vote, last_log_id) = (get_vote(input)?, get_log_id(input)?);
     Ok(VoteResponse::new(vote, last_log_id, get_flag(input)?))
 }
 
-/// A request to take over leadership.
 pub fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
     let mut out = Vec::with_capacity(48);
     put_vote(request.from_leader(), &mut out);
@@ -262,7 +254,6 @@ pub fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
     out
 }
 
-/// The reverse of [`encode_transfer`].
 pub fn decode_transfer(mut body: &[u8]) -> Decoded<TransferLeaderRequest<TypeConfig>> {
     let input = &mut body;
     let vote = get_vote(input)?;
@@ -271,7 +262,6 @@ pub fn decode_transfer(mut body: &[u8]) -> Decoded<TransferLeaderRequest<TypeCon
     Ok(TransferLeaderRequest::new(vote, to, get_log_id(input)?))
 }
 
-/// Raft's snapshot metadata.
 pub type Meta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
 /// The leader's vote and the description of the state that it offers.
@@ -284,7 +274,6 @@ pub fn encode_offer(vote: &Vote, meta: &Meta) -> Vec<u8> {
     out
 }
 
-/// The reverse of [`encode_offer`].
 pub fn decode_offer(mut body: &[u8]) -> Decoded<(Vote, Meta)> {
     let input = &mut body;
     let vote = get_vote(input)?;

@@ -50,17 +50,13 @@ pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes the clients of one group.
 pub struct RaftNet {
-    /// The environment.
     env: Env,
-    /// Links to all peers.
     links: Rc<Links>,
     /// This node's replica of the group.
     replica: Replica,
-    /// Where pins are kept while a peer pulls them.
     transfers: Rc<Transfers>,
     /// The members' acknowledgements, while this replica leads.
     acks: Acks,
-    /// The group's home.
     home: ShardId,
 }
 
@@ -218,13 +214,13 @@ impl RaftClient {
 
     /// Whether `member` has acknowledged an entry of this leader's `term`.
     fn has_reached(&self, member: ReplicaId, term: u64) -> bool {
-        self.acks.acknowledged(member, term).is_some_and(|it| term_of(&it) == term)
+        self.acks.acknowledged(member, term).is_some_and(|id| term_of(&id) == term)
     }
 
     /// Shortens the history of terms, unless a member that is away may need its oldest ones.
     fn forget_old_terms(&self, term: u64) {
         let mut members = self.replica.members().into_keys();
-        if members.all(|it| it == self.replica.id() || self.has_reached(it, term)) {
+        if members.all(|member| member == self.replica.id() || self.has_reached(member, term)) {
             self.replica.forget_terms_before(term);
         }
     }
@@ -252,7 +248,6 @@ impl RaftClient {
 /// The facts about a request that are needed to judge its reply.
 #[derive(Clone, Copy)]
 pub(super) struct Asked {
-    /// The leader's term.
     pub(super) term: u64,
     pub(super) sent: Instant,
     /// The last entry that the member had acknowledged in that term when the request was sent.

@@ -83,8 +83,8 @@ impl Redirect {
 
 /// The node in the lower half, and above it 1 more than the shard if the member names one.
 pub(crate) fn encode_hint(hint: Option<Member>) -> u64 {
-    let shard = |it: Member| it.shard.map_or(0, |shard| u64::from(shard.0) + 1);
-    hint.map_or(0, |it| shard(it) << 32 | u64::from(it.node.0))
+    let shard = |member: Member| member.shard.map_or(0, |shard| u64::from(shard.0) + 1);
+    hint.map_or(0, |member| shard(member) << 32 | u64::from(member.node.0))
 }
 
 pub(crate) fn decode_hint(hint: u64) -> Option<Member> {

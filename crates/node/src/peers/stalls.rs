@@ -22,7 +22,6 @@ const FAILURES_MIN: u32 = 2;
 /// How long after its last attempt a resync is forgotten: its replica is away, or needs none.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
 
-/// A resync that gets nowhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stall {
     pub(crate) replica: ReplicaId,
@@ -112,10 +111,11 @@ impl Stalls {
 
     /// Forgets the resyncs that nobody attempts any more.
     pub(super) fn forget(&mut self, runs: impl Fn(u64) -> bool, now: Instant) {
-        self.0.retain(|_, it| runs(it.transfer) || now.since(it.active_at) < FORGOTTEN_AFTER);
+        self.0.retain(|_, attempts| {
+            runs(attempts.transfer) || now.since(attempts.active_at) < FORGOTTEN_AFTER
+        });
     }
 
-    /// The stalled resyncs of a group.
     pub(super) fn of(
         &self,
         group: GroupId,
@@ -123,12 +123,12 @@ impl Stalls {
         now: Instant,
     ) -> Vec<Stall> {
         let of_group = self.0.range((group, ReplicaId(0))..=(group, ReplicaId(u64::MAX)));
-        let stalls = of_group.filter_map(|(&(_, replica), it)| {
-            let (lasts, idle) = (now.since(it.furthest_at), now.since(it.active_at));
-            let repeats = it.failures >= FAILURES_MIN && lasts >= STALLED_AFTER;
-            let hangs = runs(it.transfer) && idle >= STALLED_AFTER && !it.is_sent;
-            let is_current = runs(it.transfer) || idle < FORGOTTEN_AFTER;
-            let (failures, last_error) = (it.failures, it.last_error.clone());
+        let stalls = of_group.filter_map(|(&(_, replica), attempts)| {
+            let (lasts, idle) = (now.since(attempts.furthest_at), now.since(attempts.active_at));
+            let repeats = attempts.failures >= FAILURES_MIN && lasts >= STALLED_AFTER;
+            let hangs = runs(attempts.transfer) && idle >= STALLED_AFTER && !attempts.is_sent;
+            let is_current = runs(attempts.transfer) || idle < FORGOTTEN_AFTER;
+            let (failures, last_error) = (attempts.failures, attempts.last_error.clone());
             (repeats && is_current || hangs).then_some(Stall {
                 replica,
                 lasts,
@@ -158,7 +158,10 @@ mod tests {
     }
 
     fn stall(stalls: &Stalls, seconds: u64) -> Option<(u64, u32)> {
-        stalls.of(TO.0, |_| true, at(seconds)).pop().map(|it| (it.lasts.as_secs(), it.failures))
+        stalls
+            .of(TO.0, |_| true, at(seconds))
+            .pop()
+            .map(|stall| (stall.lasts.as_secs(), stall.failures))
     }
 
     #[test]

@@ -36,7 +36,6 @@ pub struct OfferV1 {
     /// The machine's state, unless it comes in `parts`.
     #[prost(bytes = "bytes", tag = "3")]
     pub state: Bytes,
-    /// The volume's write sequence.
     #[prost(uint64, tag = "4")]
     pub sequence: u64,
     /// The snapshots whose versions the pages have.
@@ -76,12 +75,10 @@ impl Default for Transfers {
 }
 
 impl Transfers {
-    /// The pin of a transfer that still runs.
     pub fn get(&self, transfer: u64) -> Option<Rc<Pin>> {
         self.pins.borrow().get(&transfer).cloned()
     }
 
-    /// Returns one part of an offered state.
     pub(crate) fn answer_part(&self, env: &Env, ask: PartAskV1) -> Result<PartV1, PeerError> {
         let states = self.states.borrow();
         let state = states.get(&ask.transfer).ok_or_else(|| refused("the offer is over"))?;
@@ -100,7 +97,6 @@ impl Transfers {
         self.stalls.borrow_mut()
     }
 
-    /// The resyncs of a group that get nowhere.
     pub(crate) fn stalled(&self, group_id: GroupId, now: Instant) -> Vec<Stall> {
         self.stalls.borrow().of(group_id, |id| self.get(id).is_some(), now)
     }

@@ -14,10 +14,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::limits::PEER_FRAME_BYTES_MAX;
 
-/// The version of the frame format.
 pub const WIRE_VERSION: u8 = 1;
 
-/// Bytes of the fixed header.
 pub const HEADER_BYTES: usize = 56;
 
 const MAGIC: u16 = 0x4c42;
@@ -26,7 +24,6 @@ const MAGIC: u16 = 0x4c42;
 /// because payload that lands in it must be copied.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
-/// What a frame is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(u8)]
 pub enum Kind {
@@ -42,7 +39,6 @@ pub enum Kind {
     AppendEnd = 5,
     /// A request (`id` = call); the body names it.
     Call = 6,
-    /// The answer of a call.
     CallReply = 7,
     /// A call or stream that failed at the receiver: the body is an error code.
     Failed = 8,
@@ -54,7 +50,6 @@ pub enum Kind {
 
 #[derive(Clone, Debug)]
 pub struct Frame {
-    /// What it is.
     pub kind: Kind,
     /// The call or stream it belongs to.
     pub id: u64,
@@ -65,7 +60,6 @@ pub struct Frame {
     /// The receiver's replica. The receiver answers "not here" for an unknown one, and never
     /// creates it (hazard **amnesia**).
     pub to: ReplicaId,
-    /// The message.
     pub body: Bytes,
     /// Blocks, in parts when sent, one part when received.
     pub payload: Vec<Bytes>,
@@ -115,24 +109,19 @@ impl Frame {
 /// Why no more frames can be read from a connection.
 #[derive(Debug, Error)]
 pub enum ReadFrameError {
-    /// The other side closed it, or it broke.
     #[error("peer connection ended: {0}")]
     ConnectionEnded(#[from] std::io::Error),
     /// Not our protocol, or bytes damaged on the way.
     #[error("peer frame is damaged: {0}")]
     FrameDamaged(&'static str),
-    /// The other side speaks another version.
     #[error("peer speaks wire version {0}, this node {WIRE_VERSION}: upgrade the older one")]
     VersionUnknown(u8),
-    /// More than a frame may hold.
     #[error("peer frame of {0} bytes is over the limit")]
     FrameTooLarge(usize),
-    /// The peer sent more bytes after a frame whose reply it had to wait for.
     #[error("peer sent {0} bytes more before the answer to its last frame: it must await that")]
     BytesReadAhead(usize),
 }
 
-/// Reads frames.
 pub struct FrameReader<R> {
     inner: R,
     pool: BufferPool,

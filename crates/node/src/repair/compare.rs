@@ -36,7 +36,6 @@ const PATIENCE: Duration = Duration::from_millis(5);
 /// Asks for a replica's block versions in a range.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct StretchAskV1 {
-    /// The first block.
     #[prost(uint64, tag = "1")]
     pub(crate) from: u64,
     /// The end of the range, exclusive. The reply may stop earlier.
@@ -81,7 +80,6 @@ pub(crate) struct StretchV1 {
     /// The blocks that hold something.
     #[prost(message, repeated, tag = "3")]
     written: Vec<ChangeV1>,
-    /// Bytes read.
     #[prost(uint64, tag = "4")]
     pub(crate) bytes: u64,
     /// Blocks and map pages that were damaged.
@@ -108,7 +106,6 @@ pub(crate) enum CompareError {
 }
 
 impl CompareError {
-    /// Whether the failure may be transient.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, CompareError::Peer(PeerError::Refused(_)))
     }
@@ -146,12 +143,12 @@ impl Repair {
             checked.await.map_err(refused)?;
         }
         let applied = stretch.applied.ok_or_else(|| refused(CompareError::Resyncing))?;
-        let written = stretch.written.into_iter().map(|it| ChangeV1 {
+        let written = stretch.written.into_iter().map(|run| ChangeV1 {
             branch: ONLY_BRANCH,
-            start: it.start,
-            count: it.crcs.len() as u64,
-            sequence: it.sequence.0,
-            crcs: it.crcs,
+            start: run.start,
+            count: run.crcs.len() as u64,
+            sequence: run.sequence.0,
+            crcs: run.crcs,
             damaged: false,
         });
         let (next, applied, written) = (stretch.next, applied.0, written.collect());
@@ -169,10 +166,10 @@ impl StretchV1 {
     }
 
     pub(crate) fn stretch(&self) -> Stretch {
-        let written = self.written.iter().map(|it| Written {
-            start: it.start,
-            sequence: Sequence(it.sequence),
-            crcs: it.crcs.clone(),
+        let written = self.written.iter().map(|run| Written {
+            start: run.start,
+            sequence: Sequence(run.sequence),
+            crcs: run.crcs.clone(),
         });
         let (next, applied) = (self.next, Some(Sequence(self.applied)));
         Stretch { next, applied, written: written.collect() }
@@ -192,7 +189,8 @@ pub(crate) async fn ask(
     } else {
         repair.links.ask(Callee::replica(node, group_id, to), &ask, ANSWER_MAX).await?
     };
-    let is_block = |it: &ChangeV1| it.branch == ONLY_BRANCH && it.start < VOLUME_BLOCKS_MAX;
+    let is_block =
+        |change: &ChangeV1| change.branch == ONLY_BRANCH && change.start < VOLUME_BLOCKS_MAX;
     if said.next <= ask.from || !said.written.iter().all(is_block) {
         return Err(refused("its answer is about no blocks").into());
     }
@@ -212,9 +210,9 @@ pub(crate) fn members(repair: &Repair, group_id: GroupId) -> Vec<Member> {
 type Version = (Sequence, u32);
 
 fn versions(stretch: &Stretch, range: &Range<u64>) -> BTreeMap<u64, Version> {
-    let blocks = stretch.written.iter().flat_map(|it| {
-        let versions = it.crcs.iter().map(|&crc| (it.sequence, crc));
-        (it.start..).zip(versions)
+    let blocks = stretch.written.iter().flat_map(|run| {
+        let versions = run.crcs.iter().map(|&crc| (run.sequence, crc));
+        (run.start..).zip(versions)
     });
     blocks.filter(|(block, _)| range.contains(block)).collect()
 }
@@ -227,7 +225,7 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
         return Vec::new();
     }
     let known = before.applied;
-    let [before, theirs, after] = [before, theirs, after].map(|it| versions(it, range));
+    let [before, theirs, after] = [before, theirs, after].map(|stretch| versions(stretch, range));
     let differs = |block: &&u64| {
         let (mine, other) = (before.get(block), theirs.get(block));
         let is_late = |(sequence, _): &Version| Some(*sequence) > known;
@@ -245,11 +243,10 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
 /// The result of comparing a stretch with another replica.
 #[derive(Debug, Default)]
 pub(crate) struct Compared {
-    /// Blocks that differ.
     pub(crate) blocks: Vec<u64>,
     /// Bytes that the other replica read.
     pub(crate) bytes: u64,
-    /// Damage that it found.
+    /// Damage that the other replica found.
     pub(crate) damaged: u64,
     /// Blocks that it could not repair, and the writes that made them.
     pub(crate) unrepaired: Vec<(u64, Sequence)>,
@@ -286,7 +283,6 @@ pub(crate) async fn with(
 /// One replica's version of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Side {
-    /// Where it is.
     pub node: NodeId,
     pub replica: ReplicaId,
     /// The sequence of the write that made the block, and its checksum. `None` for a hole; `Err`
@@ -310,19 +306,18 @@ impl fmt::Display for Side {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     pub block: u64,
-    /// Each replica's version of the block.
     pub sides: Vec<Side>,
 }
 
 impl Difference {
     /// The replicas whose version is not the one that a majority of all replicas hold.
     pub(super) fn outvoted(&self) -> impl Iterator<Item = ReplicaId> {
-        let known = || self.sides.iter().filter(|it| it.holds.is_ok());
-        let votes = |side: &Side| known().filter(|it| it.holds == side.holds).count();
-        let majority = known().find(|it| votes(it) * 2 > self.sides.len());
+        let known = || self.sides.iter().filter(|side| side.holds.is_ok());
+        let votes = |side: &Side| known().filter(|other| other.holds == side.holds).count();
+        let majority = known().find(|side| votes(side) * 2 > self.sides.len());
         known()
-            .filter(move |it| majority.is_some_and(|most| most.holds != it.holds))
-            .map(|it| it.replica)
+            .filter(move |side| majority.is_some_and(|most| most.holds != side.holds))
+            .map(|side| side.replica)
     }
 }
 

@@ -12,7 +12,6 @@ use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 
-/// Asks for one page of a resync.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ResyncPageAskV1 {
     /// The pin's transfer id, from the offer.
@@ -51,7 +50,6 @@ impl ResyncPageAskV1 {
         Self { transfer, since: since.0, from_block, holes: false, history: true, partly, room: 0 }
     }
 
-    /// Where the page begins.
     pub fn from(&self) -> DiffCursor {
         DiffCursor { block: self.from_block, partly: self.partly.map(Sequence) }
     }
@@ -75,13 +73,11 @@ pub struct ChangeV1 {
     /// Always [`ONLY_BRANCH`].
     #[prost(uint32, tag = "1")]
     pub branch: u32,
-    /// First block.
     #[prost(uint64, tag = "2")]
     pub start: u64,
-    /// Number of blocks.
     #[prost(uint64, tag = "3")]
     pub count: u64,
-    /// The write that made it.
+    /// The write that made the blocks.
     #[prost(uint64, tag = "4")]
     pub sequence: u64,
     /// One checksum per block; none = a hole.
@@ -93,15 +89,11 @@ pub struct ChangeV1 {
 }
 
 /// The snapshots that come with a pin.
-///
-/// # Errors
-/// [`PeerError::Refused`] when an id is malformed.
 pub fn decode_snapshots(list: &[SnapshotV1]) -> Result<Snapshots, PeerError> {
     SnapshotV1::snapshots(list)
         .ok_or_else(|| PeerError::Refused("a snapshot's id is damaged".into()))
 }
 
-/// A page as message and payload.
 pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
     let mut payload = Vec::new();
     let records = page.records.into_iter().map(|record| {
@@ -122,9 +114,6 @@ pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
 }
 
 /// The reverse of [`encode_page`].
-///
-/// # Errors
-/// [`PeerError::Refused`] when records and payload don't fit.
 pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, PeerError> {
     let mut blocks = payload.first().cloned().unwrap_or_default();
     let mut records = Vec::with_capacity(page.records.len());

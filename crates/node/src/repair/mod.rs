@@ -60,7 +60,6 @@ pub struct Resyncs {
     pub installed: u64,
 }
 
-/// The repairs of one shard.
 pub(crate) struct Repair {
     env: Env,
     config: Rc<NodeConfig>,
@@ -75,16 +74,12 @@ pub(crate) struct Repair {
     /// Interrupted resyncs, kept so that they can resume.
     broken: RefCell<BTreeMap<ReplicaId, Incoming>>,
     awaited: Awaited,
-    /// The scrub findings.
     scrubs: Scrubs,
     /// The resyncs that peers are pulling from here.
     rebuilds: Rebuilds,
     rounds: RefCell<Rounds>,
-    /// Resync bytes that local replicas received.
     resync_received: Cell<u64>,
-    /// Resync bytes that peers pulled from here.
     resync_sent: Cell<u64>,
-    /// Resyncs installed here.
     resyncs: Cell<u64>,
 }
 
@@ -117,12 +112,10 @@ impl Repair {
         })
     }
 
-    /// What scrubbing has found.
     pub(crate) fn scrubs(&self) -> &Scrubs {
         &self.scrubs
     }
 
-    /// Resyncs since the start.
     pub(crate) fn resyncs(&self) -> Resyncs {
         Resyncs {
             received: self.resync_received.get(),
@@ -154,8 +147,9 @@ impl Repair {
             let all = self.pool.retained_bytes();
             let wanted = self.pool.purge_wanted();
             // Concurrently, so that a hung group does not keep the others from trimming their logs.
-            let due =
-                groups.iter().filter(|it| it.replica().purge_target_among(keep, all).is_some());
+            let due = groups
+                .iter()
+                .filter(|group| group.replica().purge_target_among(keep, all).is_some());
             futures_util::future::join_all(due.map(|one| one.trim_log(keep, all))).await;
             is_wanted = timeout(env, RETENTION_INTERVAL, wanted).await.is_some();
         }

@@ -57,7 +57,6 @@ impl Repair {
         Ok(page)
     }
 
-    /// Returns one part of an offered state to a peer.
     pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<PartV1, PeerError> {
         self.transfers.answer_part(&self.env, ask)
     }
@@ -105,8 +104,8 @@ impl Repair {
 
     /// On either side: waits if the page is paced.
     pub(super) async fn pace_page(&self, copying: Option<Copying>, bytes: u64) {
-        let wait = copying.map(|it| self.pace.charge(self.env.now(), bytes, it));
-        if let Some(wait) = wait.filter(|it| !it.is_zero()) {
+        let wait = copying.map(|copying| self.pace.charge(self.env.now(), bytes, copying));
+        if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
             self.env.sleep(wait).await;
         }
     }
@@ -128,8 +127,9 @@ impl Repair {
         if ask.holes {
             return replica.diff_holes(pin, since, from, page_max).await.map_err(unreadable);
         }
-        let page_max =
-            copying.map_or(page_max, |it| self.pace.page_bytes(self.env.now(), it).min(page_max));
+        let page_max = copying.map_or(page_max, |copying| {
+            self.pace.page_bytes(self.env.now(), copying).min(page_max)
+        });
         let mut hopeless = Vec::new();
         for _ in 0..REPAIR_ROUNDS_MAX {
             let blocks = match replica.diff_despite(pin, since, from, page_max, &hopeless).await {

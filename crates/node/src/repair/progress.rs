@@ -16,7 +16,6 @@ use super::messages::ResyncPageAskV1;
 use super::pages::changed;
 use crate::groups::{RebuildV1, StallV1};
 
-/// One running resync. Sizes are in bytes.
 struct Progress {
     group_id: GroupId,
     to: ReplicaId,
@@ -76,7 +75,7 @@ pub(crate) fn note(repair: &Repair, pin: &Pin, page: &Given) {
     let (group_id, begun) = (pin.replica().group_id(), repair.env.now());
     repair.transfers.stalls().gave((group_id, to), ask.from_block, next.is_none(), begun);
     let round = repair.rounds.borrow().get(to);
-    let (begun, sent) = round.map_or((begun, 0), |it| (it.start, it.sent));
+    let (begun, sent) = round.map_or((begun, 0), |round| (round.start, round.sent));
     let new = Progress { group_id, to, begun, sent, later: 0, pass: Pass::default() };
     let Progress { sent, later, pass, .. } = all.entry(ask.transfer).or_insert(new);
     *later = round.map_or(0, |_| changed(pin));
@@ -104,11 +103,11 @@ impl Repair {
     /// The replicas of a volume whose resync from here gets nowhere.
     pub(crate) fn stalls_of(&self, group_id: GroupId) -> Vec<StallV1> {
         let stalled = self.transfers.stalled(group_id, self.env.now()).into_iter();
-        let told = stalled.map(|it| StallV1 {
-            replica: it.replica.0,
-            seconds: it.lasts.as_secs(),
-            failures: it.failures,
-            last_error: it.last_error.map_or_default(|error| error.to_string()),
+        let told = stalled.map(|stall| StallV1 {
+            replica: stall.replica.0,
+            seconds: stall.lasts.as_secs(),
+            failures: stall.failures,
+            last_error: stall.last_error.map_or_default(|error| error.to_string()),
         });
         told.collect()
     }

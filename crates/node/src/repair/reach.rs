@@ -14,7 +14,6 @@ pub(crate) struct Reach(BTreeMap<u64, Sequence>);
 /// The range to request next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
-    /// The first block.
     pub(crate) from: u64,
     /// The end of the range, exclusive; `None`: the end of the volume.
     pub(crate) end: Option<u64>,

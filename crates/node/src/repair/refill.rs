@@ -64,7 +64,6 @@ impl Call for PinAskV1 {
     type Reply = PinV1;
 }
 
-/// A pin that is lent.
 #[derive(Clone, PartialEq, Message)]
 pub struct PinV1 {
     /// The pin's id, for use as [`ResyncPageAskV1::transfer`].
@@ -251,7 +250,7 @@ async fn fill(
     }
     let hidden = Hidden::decode(&hidden);
     resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, &hidden, sequence);
-    excerpt.iter().for_each(|it| resync.expect_excerpt(it));
+    excerpt.iter().for_each(|excerpt| resync.expect_excerpt(excerpt));
     // Until it has applied as much, the replica mixes different points in time and can't be read.
     catch_up(group, sequence).await;
     pull_lost(group.replica(), resync, &source, transfer).await
@@ -268,7 +267,7 @@ async fn pull_lost(
     let (mut at, mut step, mut refusals) = (DiffCursor::from(0), PAGE_BLOCKS, Vec::new());
     let first_from = |block| Some(replica.lost()?.within(block..u64::MAX).next()?.0);
     while let Some(lost) = first_from(at.block)
-        .filter(|it| it.start < VOLUME_BLOCKS_MAX && refusals.len() < REFILL_REFUSALS_MAX)
+        .filter(|lost| lost.start < VOLUME_BLOCKS_MAX && refusals.len() < REFILL_REFUSALS_MAX)
     {
         let from = if lost.start == at.block { at } else { lost.start.into() };
         let mut page = match source.pull(ResyncPageAskV1::new(transfer, Sequence(0), from)).await {

@@ -258,7 +258,8 @@ async fn leave_lead_if_outvoted(repair: &Repair, group: &Group) {
 /// everywhere would keep the leads of idle volumes going round.
 async fn leave_lead_without_key(repair: &Repair, group: &Group) {
     let Some(member) = repair.groups.volume_group(group.replica().group_id()) else { return };
-    if let Some(key) = member.take_missed_key().filter(|it| repair.config.keys.find(it).is_none()) {
+    if let Some(key) = member.take_missed_key().filter(|key| repair.config.keys.find(key).is_none())
+    {
         let (volume, heir) = (&member.founding().name, repair.groups.pass_lead_on(group).await);
         tracing::warn!(volume, %key, ?heir, "the leader lacks the volume's key: transferring the leadership");
     }
@@ -291,7 +292,7 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
     }
     for &leader in &others {
         // A leader that is left with this replica alone refuses it as its heir, and steps down.
-        let heir = others.iter().map(|it| it.node).find(|&node| node != leader.node);
+        let heir = others.iter().map(|place| place.node).find(|&node| node != leader.node);
         let heir = heir.unwrap_or(repair.config.node);
         tracing::warn!(replica = %replica.id(), term, ?end, %heir, "a suspect replica asks for a new election, because it may catch up only in a newer term");
         if ask_to_hand_over(repair, group, leader, heir).await || is_brought_up() {

@@ -68,7 +68,8 @@ impl Repair {
         if replica.lost().is_some() && sequence < replica.applied_sequence() {
             return Err(refused("the offer is older than the blocks that are lost here"));
         }
-        let is_continued = meta.last_log_id.is_none_or(|it| replica.is_continued_by(&history, it));
+        let is_continued =
+            meta.last_log_id.is_none_or(|last| replica.is_continued_by(&history, last));
         let hidden = Hidden::decode(&offer.hidden);
         let Some(share) = self.share_for(&replica, offer.held_bytes) else {
             replica.note_no_space_for_resync();
@@ -243,7 +244,6 @@ async fn not_taken(repair: &Repair, replica: &Replica, error: ResyncError) -> Pe
     refused(error)
 }
 
-/// Why a resync stopped early.
 enum Stopped {
     /// The peer can't supply the changes since the requested sequence.
     NoDelta(String),
@@ -258,9 +258,7 @@ struct Pulling<'a> {
     repair: &'a Repair,
     source: Source<'a>,
     transfer: u64,
-    /// The pin's sequence.
     sequence: Sequence,
-    /// The pin's snapshots.
     snapshots: Snapshots,
     hidden: Hidden,
     /// The data keys of the pin's blocks.
@@ -278,7 +276,7 @@ impl Pulling<'_> {
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
         let (repair, from, sequence) = (self.repair, self.source.callee.place, self.sequence);
         let anew = || first_base(replica, sequence, self.is_continued);
-        let may_go_on = |it: &Incoming| self.is_continued || it.base == ResyncBase::Empty;
+        let may_go_on = |kept: &Incoming| self.is_continued || kept.base == ResyncBase::Empty;
         let kept = go_on(repair, replica, sequence).filter(may_go_on);
         let mut goes_on = kept.is_some();
         let mut incoming = match kept {
@@ -326,7 +324,7 @@ impl Pulling<'_> {
 
     async fn all(&self, replica: &Replica, incoming: &mut Incoming) -> Result<(), Stopped> {
         incoming.resync.expect(&self.snapshots, &self.hidden, self.sequence);
-        self.excerpt.iter().for_each(|it| incoming.resync.expect_excerpt(it));
+        self.excerpt.iter().for_each(|excerpt| incoming.resync.expect_excerpt(excerpt));
         incoming.resync.check_bases().map_err(Stopped::NotTaken)?;
         self.holes(incoming).await?;
         let Some(mut gap) = incoming.reach.gap(self.sequence) else { return Ok(()) };
@@ -339,7 +337,7 @@ impl Pulling<'_> {
             // The sender reads the next page while this one is written. A move is in no hurry, and
             // spares the hosts.
             let is_move =
-                self.repair.motive_of(replica.id()).is_some_and(|it| it != Motive::Repair);
+                self.repair.motive_of(replica.id()).is_some_and(|motive| motive != Motive::Repair);
             let ahead = OptionFuture::from(next.filter(|_| !is_move).map(pull));
             let more = self.note_received(&page);
             let (ahead, stored) = join(ahead, incoming.resync.put(page.records)).await;
@@ -405,7 +403,6 @@ fn start_of(gap: Gap, last: Gap, page: &DiffPage) -> DiffCursor {
     page.cursor().filter(goes_on).unwrap_or(gap.from.into())
 }
 
-/// Where the pages of a pin come from.
 pub(crate) struct Source<'a> {
     pub(super) repair: &'a Repair,
     pub(super) callee: Callee,

@@ -131,12 +131,16 @@ mod tests {
 
     #[test]
     fn a_round_helps_with_a_page_or_more_for_which_the_receiver_has_room() {
-        assert_eq!([9, 10, 49, 50].map(|it| would_help(it, 10, 100)), [false, true, true, false]);
+        assert_eq!(
+            [9, 10, 49, 50].map(|changed| would_help(changed, 10, 100)),
+            [false, true, true, false]
+        );
     }
 
     #[test]
     fn later_rounds_outrun_hosts_that_append_and_are_not_paced_once_one_has_failed_to() {
-        let (mut rounds, at) = (Rounds::default(), |it| Instant(0).after(Duration::from_secs(it)));
+        let (mut rounds, at) =
+            (Rounds::default(), |seconds| Instant(0).after(Duration::from_secs(seconds)));
         assert_eq!(rounds.enter(TO, 1, at(0)).copying(true, 50, at(5)), Some(Copying::Move));
         assert!(rounds.ends_early(TO, true, at(10)));
         let second = rounds.enter(TO, 2, at(10));

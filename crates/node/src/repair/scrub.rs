@@ -34,7 +34,6 @@ const SAVE_INTERVAL: Duration = Duration::from_mins(30);
 const TRY_AGAIN: Duration = Duration::from_secs(30);
 const TRIES_MAX: u32 = 20;
 
-/// A pool's scrub status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubNow {
     /// Complete passes that ended since the start.
@@ -51,7 +50,6 @@ pub struct ScrubNow {
     pub differing: usize,
 }
 
-/// The result of reading a stretch.
 #[derive(Default)]
 pub(crate) struct Read {
     pub(crate) bytes: u64,
@@ -106,7 +104,7 @@ async fn examine(
     match compare_with_next(repair, replica, range.0, &stretch).await {
         Ok(None) => {}
         Ok(Some(blocks)) => {
-            let written = stretch.written.iter().map(|it| it.crcs.len() as u64);
+            let written = stretch.written.iter().map(|run| run.crcs.len() as u64);
             add(&repair.scrubs.compared, written.sum());
             note_differing(repair, replica, (range.0, stretch.next), &blocks).await;
         }
@@ -123,9 +121,11 @@ async fn note_differing(repair: &Repair, replica: &Replica, stretch: (u64, u64),
     let (scrubs, id) = (&repair.scrubs, replica.id());
     let new = scrubs.renew(Finding::Differing, id, stretch, blocks);
     let (known, mut outvoted) = (scrubs.of(Finding::Outvoted, id), Vec::new());
-    for block in scrubs.of(Finding::Differing, id).into_iter().filter(|it| blocks.contains(it)) {
+    for block in
+        scrubs.of(Finding::Differing, id).into_iter().filter(|block| blocks.contains(block))
+    {
         let difference = compare::sides(repair, replica.group_id(), block).await;
-        if known.contains(&block) || difference.outvoted().any(|it| it == id) {
+        if known.contains(&block) || difference.outvoted().any(|replica| replica == id) {
             outvoted.push(block);
         }
         if new.contains(&block) {
@@ -242,10 +242,11 @@ impl Repair {
 /// Reads everything that is on the pool now, from where the pass under way has stopped.
 async fn pass(repair: &Repair, period: Duration) {
     let (env, scrubs) = (&repair.env, &repair.scrubs);
-    scrubs.advance(|it| {
-        it.first_ms.get_or_insert(env.wall_ms());
-        if it.next.is_none() {
-            (it.next, it.has_gaps, it.damaged) = (Some(BlockV1::default()), false, 0);
+    scrubs.advance(|progress| {
+        progress.first_ms.get_or_insert(env.wall_ms());
+        if progress.next.is_none() {
+            (progress.next, progress.has_gaps, progress.damaged) =
+                (Some(BlockV1::default()), false, 0);
         }
     });
     // Data that only start-up reads is rewritten instead of scrubbed.
@@ -257,14 +258,14 @@ async fn pass(repair: &Repair, period: Duration) {
     for id in replicas.into_iter().filter(|id| id.0 >= start.replica) {
         let from = if id.0 == start.replica { start.block } else { 0 };
         let has_log = from > 0 || read_log(repair, id, &pace).await;
-        scrubs.advance(|it| it.has_gaps |= !has_log);
+        scrubs.advance(|progress| progress.has_gaps |= !has_log);
         let has_blocks = read_blocks(repair, id, from, &mut pace).await;
-        scrubs.advance(|it| it.has_gaps |= !has_blocks);
+        scrubs.advance(|progress| progress.has_gaps |= !has_blocks);
     }
-    scrubs.advance(|it| {
-        it.next = None;
-        if !it.has_gaps {
-            (it.whole_ms, it.whole_damaged) = (Some(env.wall_ms()), it.damaged);
+    scrubs.advance(|progress| {
+        progress.next = None;
+        if !progress.has_gaps {
+            (progress.whole_ms, progress.whole_damaged) = (Some(env.wall_ms()), progress.damaged);
         }
     });
     save(repair).await;
@@ -306,7 +307,7 @@ async fn read_blocks(repair: &Repair, id: ReplicaId, mut at: u64, pace: &mut Pac
         match seen {
             Ok((next, bytes)) => {
                 (at, tries) = (next, 0);
-                repair.scrubs.advance(|it| it.next = Some(BlockV1::new(id, at)));
+                repair.scrubs.advance(|progress| progress.next = Some(BlockV1::new(id, at)));
                 if env.now().since(pace.saved) >= SAVE_INTERVAL {
                     pace.saved = env.now();
                     save(repair).await;

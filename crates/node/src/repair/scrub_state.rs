@@ -44,7 +44,6 @@ impl ProgressV1 {
     }
 }
 
-/// A block of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(super) struct BlockV1 {
     #[prost(uint64, tag = "1")]
@@ -72,10 +71,9 @@ struct ScrubsV1 {
     outvoted: Vec<BlockV1>,
 }
 
-/// What can be wrong with a block.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Finding {
-    /// It is damaged, and no peer could supply it.
+    /// The block is damaged, and no peer could supply it.
     Unrepaired,
     /// Another replica holds something else.
     Differing,
@@ -83,7 +81,6 @@ pub(crate) enum Finding {
     Outvoted,
 }
 
-/// The scrub state of one pool.
 pub(crate) struct Scrubs {
     pool: Pool,
     pub(crate) bytes: Cell<u64>,
@@ -137,24 +134,21 @@ impl Scrubs {
     pub(super) fn note_read(&self, bytes: u64, damaged: u64) {
         add(&self.bytes, bytes);
         add(&self.damaged, damaged);
-        self.progress.update(|it| ProgressV1 { damaged: it.damaged + damaged, ..it });
+        self.progress.update(|old| ProgressV1 { damaged: old.damaged + damaged, ..old });
     }
 
-    /// How many blocks of the pool have a finding.
     pub(crate) fn count(&self, finding: Finding) -> usize {
         self.findings.borrow()[finding as usize].len()
     }
 
-    /// The blocks of a replica that have a finding.
     pub(crate) fn of(&self, finding: Finding, id: ReplicaId) -> Vec<u64> {
         let all = BlockV1::new(id, 0)..=BlockV1::new(id, u64::MAX);
-        self.findings.borrow()[finding as usize].range(all).map(|it| it.block).collect()
+        self.findings.borrow()[finding as usize].range(all).map(|found| found.block).collect()
     }
 
-    /// The blocks with any finding.
     pub(super) fn places(&self) -> BTreeSet<(ReplicaId, u64)> {
         let findings = self.findings.borrow();
-        findings.iter().flatten().map(|it| (ReplicaId(it.replica), it.block)).collect()
+        findings.iter().flatten().map(|found| (ReplicaId(found.replica), found.block)).collect()
     }
 
     /// Replaces a replica's findings in `from..end` with `blocks`, and returns the new ones.

@@ -53,7 +53,6 @@ impl Layer {
     }
 }
 
-/// The result of verifying one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
     /// The position at which the next piece starts; `None` at the end of the last layer.
@@ -66,7 +65,6 @@ pub struct Verified {
     pub damaged: BTreeMap<NodeId, u64>,
     /// The damaged blocks that no other replica could supply.
     pub unrepaired: BTreeSet<(NodeId, u64)>,
-    /// Blocks that differ between replicas.
     pub differing: Vec<Difference>,
     /// The replicas that were not fully read and compared, and why.
     pub left_out: BTreeMap<NodeId, String>,
@@ -166,7 +164,8 @@ async fn members_for(
     layer: &Layer,
     verified: &mut Verified,
 ) -> Vec<Member> {
-    let nodes: Vec<_> = compare::members(repair, top.group_id).iter().map(|it| it.0.node).collect();
+    let nodes: Vec<_> =
+        compare::members(repair, top.group_id).iter().map(|member| member.0.node).collect();
     let mut asks = 1;
     loop {
         let (mut members, mut left_out) = caught_up(repair, layer.group_id).await;
@@ -191,10 +190,10 @@ async fn forget_replaced(
 ) {
     for (node, block) in found {
         let members = compare::members(repair, top.group_id);
-        let Some(&member) = members.iter().find(|it| it.0.node == node) else { continue };
+        let Some(&member) = members.iter().find(|member| member.0.node == node) else { continue };
         let wanted = StretchAskV1::of(block..block + 1);
         let said = compare::ask(repair, top.group_id, member, wanted).await;
-        let has = |it: &Written| (it.start..it.start + it.crcs.len() as u64).contains(&block);
+        let has = |run: &Written| (run.start..run.start + run.crcs.len() as u64).contains(&block);
         if said.is_ok_and(|said| said.stretch().written.iter().any(has)) {
             verified.unrepaired.remove(&(node, block));
             verified.damaged.entry(node).and_modify(|count| *count = count.saturating_sub(1));
@@ -277,7 +276,7 @@ async fn stretch(
         let difference = compare::sides(repair, group_id, block).await;
         compare::report(repair, group_id, &difference).await;
         let is_later =
-            |it: &Side| matches!(it.holds, Ok(Some((write, _))) if !layer.may_show(write));
+            |side: &Side| matches!(side.holds, Ok(Some((write, _))) if !layer.may_show(write));
         if !difference.sides.iter().all(is_later) {
             verified.differing.push(difference);
         }

@@ -45,7 +45,6 @@ const ASK_AGAIN: Duration = Duration::from_millis(10);
 /// proposed, so the write could no longer be refused for lack of space.
 const SPACE_ATTEMPT_MS_MAX: u64 = 3_500;
 
-/// The space reservations of one shard.
 pub(crate) struct Space {
     env: Env,
     pool: Pool,

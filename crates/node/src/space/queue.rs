@@ -18,12 +18,9 @@ use tokio::sync::Notify;
 /// to its client.
 const SPACE_PLACE_MS: u64 = 1_000;
 
-/// A write that waits.
 #[derive(Clone, Copy, Debug)]
 pub struct SpaceClaim {
-    /// The volume's group.
     pub group_id: GroupId,
-    /// What it asks for.
     pub ask: SpaceRequest,
 }
 
@@ -35,7 +32,6 @@ impl SpaceClaim {
     }
 }
 
-/// A write's entry in the queue.
 pub(crate) struct Waiter {
     pub(crate) claim: SpaceClaim,
     /// The nodes on which it needs space.
@@ -44,9 +40,7 @@ pub(crate) struct Waiter {
     pub(crate) since: Instant,
     /// The write waits for a full pool and not for credit, so it blocks no other write.
     pub(crate) held: Cell<bool>,
-    /// The answer, once there is one.
     pub(crate) answer: Cell<Option<Reservation>>,
-    /// Notified when `answer` is set.
     pub(crate) answered: Notify,
     /// When its attempt ended. A retry may follow.
     left: Cell<Option<Instant>>,
@@ -62,7 +56,6 @@ impl Waiter {
     }
 }
 
-/// All waiting writes.
 #[derive(Default)]
 pub(crate) struct SpaceQueue {
     places: BTreeMap<u64, Rc<Waiter>>,

@@ -18,7 +18,6 @@ const TELL_INTERVAL_SHORT: Duration = Duration::from_millis(50);
 /// Credit below which a node reports more often, in bytes: half a second of writes to a fast disk.
 const CREDIT_SHORT: u64 = 256 << 20;
 
-/// A pool's space report.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct SpaceReportV1 {
     /// The pool is writable: it is not full and has credit.

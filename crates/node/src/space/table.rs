@@ -111,7 +111,6 @@ impl NodeSpace {
         now.since(self.at) <= FRESH_MAX
     }
 
-    /// What is left of the credit.
     fn left(&self) -> u64 {
         self.report.credit.saturating_sub(self.taken)
     }
@@ -146,7 +145,6 @@ impl SpaceTable {
         Self { heard, shares, paces, kept, queue, served, patience }
     }
 
-    /// Records a node's space report.
     pub fn note(&self, node: NodeShard, report: SpaceReportV1, now: Instant) {
         let mut heard = self.heard.borrow_mut();
         let old = heard.get(&node);
@@ -526,8 +524,8 @@ mod tests {
             table.note(node, report(32 * MIB, false), now);
             greedy.resize_with(32, || enter(&table, requests.next().unwrap(), MIB, &[1]));
             table.serve(now);
-            let served = greedy.extract_if(.., |it| it.answer.get().is_some());
-            served.for_each(|it| table.queue.borrow_mut().remove(&it));
+            let served = greedy.extract_if(.., |waiter| waiter.answer.get().is_some());
+            served.for_each(|waiter| table.queue.borrow_mut().remove(&waiter));
             assert_eq!(table.reserve(&[node], small, now), Reservation::Taken);
         }
         let written = requests.start - 32;

@@ -28,7 +28,7 @@ impl Space {
         loop {
             let env = &self.env;
             let begun = env.now();
-            unfinished.extend(due().into_iter().map(|it| (it.id(), it)));
+            unfinished.extend(due().into_iter().map(|replica| (replica.id(), replica)));
             let mut waiting = VecDeque::from_iter(unfinished.values().cloned());
             while let Some(replica) = waiting.pop_front() {
                 if !replica.needs_recount() {
@@ -42,7 +42,7 @@ impl Space {
                 let pause = env.now().since(step) * RECOUNT_TIME_ONE_IN;
                 env.sleep(pause.clamp(PAUSE_MIN, ROUND)).await;
             }
-            unfinished.retain(|_, it| it.needs_recount());
+            unfinished.retain(|_, replica| replica.needs_recount());
             env.sleep(ROUND.saturating_sub(env.now().since(begun))).await;
         }
     }

@@ -28,9 +28,8 @@ use crate::peers::redirect::Redirect;
 pub struct ContentReply {
     /// The volume holds something else, so the record was not changed.
     pub refused: bool,
-    /// What it holds.
     pub content: Content,
-    /// Whether anything was ever written to it.
+    /// Whether anything was ever written to the volume.
     pub ever_written: bool,
 }
 
@@ -54,7 +53,6 @@ impl Call for ContentAskV1 {
     type Reply = ContentReplyV1;
 }
 
-/// The answer to a [`ContentAskV1`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ContentReplyV1 {
     /// The request would destroy data, so nothing was changed.
@@ -66,7 +64,7 @@ pub(crate) struct ContentReplyV1 {
     /// The file system type, if the content is a file system.
     #[prost(string, tag = "5")]
     fs_type: String,
-    /// Whether anything was ever written to it.
+    /// Whether anything was ever written to the volume.
     #[prost(bool, tag = "6")]
     ever_written: bool,
     /// The request was refused because its lease is not in force or is read-only.
@@ -157,10 +155,10 @@ impl LeaderCall for ContentAskV1 {
     }
 }
 
-/// Asks a volume's leader whether it is restored.
+/// Asks a leader whether its volume is restored.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RestoredAskV1 {
-    /// Declares that it is, with this content.
+    /// Declares that the volume is restored, with this content.
     #[prost(message, optional, tag = "1")]
     content: Option<SetContentV1>,
     /// The job's lease.

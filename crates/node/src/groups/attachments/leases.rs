@@ -181,7 +181,8 @@ impl Groups {
             volume = volume.name,
             "ended the leases of a volume that may have lost writes"
         );
-        let unleased = Vec::from_iter(member.state().writers().filter(|it| it.epoch.is_none()));
+        let unleased =
+            Vec::from_iter(member.state().writers().filter(|writer| writer.epoch.is_none()));
         for writer in unleased {
             let (attachment, generation) = (writer.attachment.0, writer.generation.0);
             member.control(VolumeCommand::Detach(DetachV1 { attachment, generation })).await?;
@@ -230,7 +231,7 @@ async fn catch_up_or_hand_over(
     // This node is cut off from the cluster group, not just behind. Another member may reach it.
     let heir = groups.pass_lead_on(member.group()).await;
     tracing::warn!(family = %group_id, ?heir, "leader is cut off from the cluster group: handing over");
-    Err(Redirect::NotLeader(heir.map(|it| Member::new(it, member.group().settings().home))))
+    Err(Redirect::NotLeader(heir.map(|heir| Member::new(heir, member.group().settings().home))))
 }
 
 fn leases_of(volume: &Volume) -> SetLeasesV1 {

@@ -69,9 +69,9 @@ impl Groups {
     pub(crate) async fn attachment_alive_on_node(&self, ask: AliveAskV1) -> AliveV1 {
         let elsewhere = self.links.ask_siblings(GroupId(0), &ask, ALIVE_MAX / 2);
         let is_alive = self.attachments.holds(AttachmentId(ask.attachment))
-            || elsewhere.await.iter().any(|it| it.is_alive);
+            || elsewhere.await.iter().any(|reply| reply.is_alive);
         let client =
-            ask.unleased_of.and_then(|it| self.config.security.unleased_writer(GroupId(it)));
+            ask.unleased_of.and_then(|id| self.config.security.unleased_writer(GroupId(id)));
         AliveV1 { is_alive, client }
     }
 
@@ -181,10 +181,13 @@ async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: Node
     let is_wanted = {
         let state = groups.cluster.state();
         let volume = state.volume_of_group(member.group().replica().group_id());
-        let chosen = volume.and_then(|it| stops::chosen_leader(&state, it));
-        let is_troubled =
-            volume.is_some_and(|it| disks::is_troubled(&state, node.at(state.shard_for(node, it))));
-        chosen.is_none_or(|it| it == node) && !stops::in_maintenance(&state, node) && !is_troubled
+        let chosen = volume.and_then(|volume| stops::chosen_leader(&state, volume));
+        let is_troubled = volume.is_some_and(|volume| {
+            disks::is_troubled(&state, node.at(state.shard_for(node, volume)))
+        });
+        chosen.is_none_or(|chosen| chosen == node)
+            && !stops::in_maintenance(&state, node)
+            && !is_troubled
     };
     if is_wanted && groups.config.leader_follows_writer && node != groups.config.node {
         let _ = hand_over(member.group(), node).await;
@@ -204,19 +207,18 @@ pub(crate) enum AttachOutcome {
     Leased,
 }
 
-/// Asks the leader to attach a client.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachV1 {
     /// The attachment's id: random, and the same in every retry.
     #[prost(uint64, tag = "1")]
     pub attachment: u64,
-    /// The node that serves it.
+    /// The node that serves the attachment.
     #[prost(uint32, tag = "2")]
     pub node: u32,
     /// Whether the leader should move to that node if it has a replica in sync.
     #[prost(bool, tag = "3")]
     pub follow: bool,
-    /// The lease under which it asks; 0 = none.
+    /// The client's lease; 0 = none.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
     /// The client only reads, so it displaces no writer and needs no log entry.
@@ -234,12 +236,11 @@ impl Call for AttachV1 {
     type Reply = AttachReplyV1;
 }
 
-/// Names an attachment.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachmentV1 {
     #[prost(uint64, tag = "1")]
     pub attachment: u64,
-    /// Its generation (0 where it does not matter).
+    /// 0 where the generation does not matter.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
 }
@@ -255,15 +256,14 @@ impl Call for AttachmentV1 {
 pub(crate) struct AliveAskV1 {
     #[prost(uint64, tag = "1")]
     pub attachment: u64,
-    /// Its generation (0 where it does not matter).
+    /// 0 where the generation does not matter.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
-    /// Its volume's group, if it has no lease.
+    /// The volume's group, if the attachment has no lease.
     #[prost(uint64, optional, tag = "3")]
     pub unleased_of: Option<u64>,
 }
 
-/// The answer to an [`AliveAskV1`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct AliveV1 {
     #[prost(bool, tag = "1")]
@@ -289,7 +289,6 @@ pub struct AttachReplyV1 {
     /// The node to ask next, or the node whose attachment holds the volume.
     #[prost(uint64, tag = "2")]
     node: u64,
-    /// The attachment's generation.
     #[prost(uint64, tag = "3")]
     generation: u64,
     /// The volume's size in bytes.

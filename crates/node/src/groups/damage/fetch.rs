@@ -31,7 +31,6 @@ pub(super) const FETCH_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for a damaged copy of an entry. A disk may try a bad sector for seconds, twice.
 const DAMAGED_COPY_MAX: Duration = Duration::from_secs(20);
 
-/// Asks for the bytes of one block.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct BlockV1 {
     /// Always [`ONLY_BRANCH`].
@@ -39,10 +38,9 @@ pub struct BlockV1 {
     pub branch: u32,
     #[prost(uint64, tag = "2")]
     pub block: u64,
-    /// The write that made it.
+    /// The write that made the block.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// Its checksum.
     #[prost(fixed32, tag = "4")]
     pub crc: u32,
 }
@@ -53,7 +51,6 @@ impl Call for BlockV1 {
     type Reply = ();
 }
 
-/// Names a log entry.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct EntryV1 {
     #[prost(uint64, tag = "1")]
@@ -77,7 +74,7 @@ pub(crate) struct EntryReplyV1 {
     /// The entry at that index is committed, and is not known to differ from the requested one.
     #[prost(bool, tag = "1")]
     committed: bool,
-    /// It has a damaged copy.
+    /// The member has a damaged copy.
     #[prost(bool, tag = "2")]
     has_damaged: bool,
 }
@@ -95,7 +92,7 @@ pub(crate) enum NoCopy {
 pub(crate) enum Told {
     Payload(Bytes),
     Committed,
-    /// It has the entry, with a damaged payload.
+    /// The member has the entry, with a damaged payload.
     Damaged,
     Nothing,
 }
@@ -126,7 +123,8 @@ impl Groups {
     ) -> Result<Payload, NoCopy> {
         let peers: Vec<(NodeShard, Peer)> = {
             let state = self.cluster.state();
-            let all = state.replicas_of(group_id).map(|it| (state.place_of(it), *it));
+            let all =
+                state.replicas_of(group_id).map(|replica| (state.place_of(replica), *replica));
             all.filter(|&(place, _)| place != self.place()).collect()
         };
         let ask = BlockV1 {
@@ -156,7 +154,6 @@ impl Groups {
         Err(why)
     }
 
-    /// Answers a peer that asks for a block.
     pub(crate) async fn answer_block(
         &self,
         frame: &Frame,
@@ -173,7 +170,9 @@ impl Groups {
         };
         // A predecessor that is still on this pool may have the last good copy.
         let mut copies = self.pool.replicas();
-        copies.retain(|it| it.group_id() == frame.group_id && it.id() <= group.replica().id());
+        copies.retain(|replica| {
+            replica.group_id() == frame.group_id && replica.id() <= group.replica().id()
+        });
         for replica in copies.iter().rev() {
             match replica.read_record(wanted).await {
                 Ok(Some(payload)) => return Ok(vec![payload]),
@@ -250,9 +249,9 @@ impl Groups {
         let held = replica.log().try_get_log_entries(ask.index..=ask.index).await;
         let held = held.map_err(refused)?.first().map(|entry| entry.log_id);
         let passed = replica.applied().is_some_and(|applied| applied.index >= ask.index);
-        let is_it = held.map_or(!replica.has_diverged(), |it| it == id);
+        let is_same = held.map_or(!replica.has_diverged(), |held| held == id);
         let has_damaged = replica.damaged_entries().contains(&id);
-        Ok((EntryReplyV1 { committed: passed && is_it, has_damaged }, Vec::new()))
+        Ok((EntryReplyV1 { committed: passed && is_same, has_damaged }, Vec::new()))
     }
 
     /// Whether the peer at `place` runs on the pool that holds `replica`, or on its replacement. Only
@@ -261,7 +260,7 @@ impl Groups {
         let known = self.cluster.state().replica(replica).copied();
         self.links.peer(place).is_some_and(|peer| {
             !peer.is_stand_in
-                && known.is_none_or(|it| it.pool == peer.pool || !it.state.may_serve())
+                && known.is_none_or(|known| known.pool == peer.pool || !known.state.may_serve())
         })
     }
 
@@ -269,7 +268,7 @@ impl Groups {
     /// have it.
     pub(in crate::groups) async fn is_lost_everywhere(&self, lost: &LostBlock) -> bool {
         let group_id = lost.replica.group_id();
-        let Some(others) = who_may_have_it(self, group_id) else { return false };
+        let Some(others) = possible_holders(self, group_id) else { return false };
         let ask = HasLostV1 {
             snapshot: lost.snapshot.map(|id| id.as_bytes().into()),
             block: lost.block,
@@ -277,7 +276,7 @@ impl Groups {
         };
         for (node, to) in others {
             let reply = self.links.ask(Callee::replica(node, group_id, to), &ask, FETCH_MAX).await;
-            if !reply.is_ok_and(|it| it.flag) {
+            if !reply.is_ok_and(|lost| lost.flag) {
                 return false;
             }
         }
@@ -285,7 +284,6 @@ impl Groups {
         lost.is_lost().await
     }
 
-    /// Answers a [`HasLostV1`].
     pub(crate) async fn answer_has_lost(
         &self,
         frame: &Frame,
@@ -346,11 +344,14 @@ impl Call for HasLostV1 {
 
 /// The other replicas that are not abandoned; `None` if they can't be asked. This node's log and
 /// its copy of the cluster's state may each be old, so both count.
-fn who_may_have_it(groups: &Groups, group_id: GroupId) -> Option<BTreeSet<(NodeShard, ReplicaId)>> {
+fn possible_holders(
+    groups: &Groups,
+    group_id: GroupId,
+) -> Option<BTreeSet<(NodeShard, ReplicaId)>> {
     let mut all = BTreeSet::from_iter(groups.other_members(&groups.group(group_id)?));
     let state = groups.cluster.state();
     state.volume_of_group(group_id)?;
-    all.extend(state.members_of(group_id).map(|it| (state.place_of(it), it.id)));
+    all.extend(state.members_of(group_id).map(|replica| (state.place_of(replica), replica.id)));
     all.retain(|&(place, id)| {
         place != groups.place() && !groups.is_abandoned(group_id, place.node, id)
     });
@@ -387,7 +388,7 @@ impl Unserved {
         self.added.notified().await;
     }
 
-    /// All of them, once there is one.
+    /// All blocks, once there is one.
     pub(crate) async fn some(&self) -> Vec<(GroupId, u64)> {
         while self.blocks.borrow().is_empty() {
             self.added.notified().await;

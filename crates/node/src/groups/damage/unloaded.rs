@@ -32,11 +32,13 @@ async fn has_whole_peer(groups: &Groups, replica: &Replica) -> bool {
     let purged = log.last_purged_log_id.map_or(0, |id| id.index);
     let is_peer = |id: u64| {
         let state = groups.cluster.state();
-        let mut ready = state.replicas_of(group_id).filter(|it| it.state == ReplicaState::Ready);
-        id != replica.id().0 && ready.any(|it| it.id.0 == id)
+        let mut ready =
+            state.replicas_of(group_id).filter(|peer| peer.state == ReplicaState::Ready);
+        id != replica.id().0 && ready.any(|peer| peer.id.0 == id)
     };
-    let is_whole =
-        |it: &ReplicaReportV1| is_peer(it.replica) && !it.suspect && it.last_index >= purged.max(1);
+    let is_whole = |report: &ReplicaReportV1| {
+        is_peer(report.replica) && !report.suspect && report.last_index >= purged.max(1)
+    };
     groups.member_reports(group_id).await.all().any(is_whole)
 }
 

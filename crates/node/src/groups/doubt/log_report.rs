@@ -18,7 +18,6 @@ use crate::peers::wire::Frame;
 /// Longest wait for a member's reply; the next round asks again.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Asks for a [`LogAnswerV1`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LogReportAskV1 {}
 
@@ -110,7 +109,7 @@ pub(crate) struct LogReportV1 {
     /// Later entries are in doubt, and may stay or go.
     #[prost(bool, tag = "4")]
     pub(super) has_doubtful_entries: bool,
-    /// It has lost records that were durable.
+    /// The member has lost records that were durable.
     #[prost(bool, tag = "5")]
     pub(super) has_lost_records: bool,
     /// Its last header is damaged, and it knows that another member's log is longer.
@@ -181,7 +180,7 @@ async fn report_on(
         unforced_index: unforced.map_or(0, |id| id.index),
         last_term,
         last_index: last.map(|id| id.index),
-        leads_in: member.and_then(|it| it.leading_term()).filter(|&term| term == last_term),
+        leads_in: member.and_then(|member| member.leading_term()).filter(|&term| term == last_term),
         has_doubtful_entries: replica.doubtful_entry().is_some(),
         has_lost_records: replica.has_lost_records(),
         awaits_longer_log: matches!(replica.tail_doubt(), Health::Suspect { end: Some(_), .. }),

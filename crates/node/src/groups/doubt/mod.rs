@@ -89,8 +89,9 @@ impl Groups {
         let mut pause = PAUSES.0;
         loop {
             let outcomes = round(&self, false).await;
-            let dropped =
-                outcomes.iter().filter(|(_, it)| it.as_ref().is_ok_and(|it| it.has_dropped));
+            let dropped = outcomes
+                .iter()
+                .filter(|(_, result)| result.as_ref().is_ok_and(|outcome| outcome.has_dropped));
             if let Some(names) = names_of(&self, dropped.map(|(group_id, _)| *group_id)) {
                 let why = "no replica has it intact, so it was unfinished or is damaged everywhere";
                 self.record_event(format!("dropped a damaged last write ({why}) of {names}"));
@@ -107,7 +108,9 @@ impl Groups {
     /// Asks the peers once more, and drops the last writes that still wait for an absent one.
     pub(crate) async fn accept_loss(&self, reason: &str) -> Result<AcceptedLossV1, PeerError> {
         let outcomes = round(self, true).await;
-        let accepted = outcomes.iter().filter(|(_, it)| it.as_ref().is_ok_and(|it| it.is_rewound));
+        let accepted = outcomes
+            .iter()
+            .filter(|(_, result)| result.as_ref().is_ok_and(|outcome| outcome.is_rewound));
         let accepted = Vec::from_iter(accepted.map(|(group_id, _)| *group_id));
         if let Some(names) = names_of(self, accepted.iter().copied()) {
             self.record_event(format!("accepted the loss of a last write ({reason}) of {names}"));
@@ -162,10 +165,10 @@ struct Outcome {
 async fn round(groups: &Groups, accepts_loss: bool) -> Vec<(GroupId, Result<Outcome, String>)> {
     let (_round, open) = (groups.doubts.round.lock().await, &groups.doubts.open);
     let is_due = |id: ReplicaId| {
-        let is_ready = |it: &ballast_cluster::Replica| it.state.may_serve();
-        groups.pool.replica(id).filter(|it| {
+        let is_ready = |record: &ballast_cluster::Replica| record.state.may_serve();
+        groups.pool.replica(id).filter(|replica| {
             let is_kept = groups.cluster.state().replica(id).is_some_and(is_ready);
-            has_questions(it) && (is_kept || it.group_id() == GroupId::CLUSTER)
+            has_questions(replica) && (is_kept || replica.group_id() == GroupId::CLUSTER)
         })
     };
     open.borrow_mut().retain(|&id, _| is_due(id).is_some());

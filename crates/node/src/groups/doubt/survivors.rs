@@ -104,7 +104,8 @@ async fn give_way(groups: &Groups, replica: &Replica) {
 
 async fn reason_to_wait(groups: &Groups, replica: &Replica) -> Option<Wait> {
     // An accepted pool has the state that the recovered cluster group has chosen.
-    let may_serve = groups.cluster.state().replica(replica.id()).map(|it| it.state.may_serve());
+    let may_serve =
+        groups.cluster.state().replica(replica.id()).map(|record| record.state.may_serve());
     if !groups.is_accepted() || may_serve != Some(true) {
         return Some(Wait::OldState);
     }
@@ -129,13 +130,16 @@ fn passed_over(groups: &Groups, replica: &Replica) -> Vec<(ReplicaId, NodeShard)
     let is_needed =
         |id: ReplicaId| id == replica.id() || voters.len() < 3 && voters.contains(&id.0);
     let state = groups.cluster.state();
-    let left = state.members_of(replica.group_id()).filter(|it| it.state == ReplicaState::Ready);
-    left.filter(|it| !is_needed(it.id)).map(|it| (it.id, state.place_of(it))).collect()
+    let left =
+        state.members_of(replica.group_id()).filter(|other| other.state == ReplicaState::Ready);
+    left.filter(|other| !is_needed(other.id))
+        .map(|other| (other.id, state.place_of(other)))
+        .collect()
 }
 
 fn log(groups: &Groups, replica: &Replica, reason: Wait) {
     let state = groups.cluster.state();
-    let name = |place: NodeShard| state.node(place.node).map_or_default(|it| it.name.as_str());
+    let name = |place: NodeShard| state.node(place.node).map_or_default(|node| node.name.as_str());
     let why = match reason {
         Wait::OldState => return,
         Wait::NoAnswer(place) => format!(

@@ -27,7 +27,7 @@ use crate::peers::calls::Call;
 /// What becomes of an entry in doubt.
 pub(super) enum OnEntry {
     Repair(Bytes),
-    /// It is committed.
+    /// The entry is committed.
     Keep,
     /// It was never committed, or no disk has it any more.
     Drop,
@@ -107,10 +107,10 @@ impl<'a> Others<'a> {
 /// about that.
 fn is_abandoned(state: &ClusterState, group_id: GroupId, id: ReplicaId, node: NodeId) -> bool {
     if group_id == GroupId::CLUSTER {
-        let is_replaced = state.node(node).is_some_and(|it| it.cluster_member() > id);
+        let is_replaced = state.node(node).is_some_and(|record| record.cluster_member() > id);
         return is_replaced || roster::is_removed(state, node);
     }
-    state.replica(id).map_or(state.has_given_out(id), |it| !it.state.may_serve())
+    state.replica(id).map_or(state.has_given_out(id), |replica| !replica.state.may_serve())
 }
 
 /// Unlike a call, this does not wait for a link to come up.
@@ -124,7 +124,7 @@ pub(super) async fn on_entry(groups: &Groups, replica: &Replica, id: LogId) -> O
     let mut others = Others::of(groups, replica);
     // The report comes first: an entry that a complete log lacks later, it lacks for good.
     while let Some((other, report)) = others.ask_next().await {
-        let is_complete = report.is_some_and(|it| it.is_complete_for(replica.voted_term()));
+        let is_complete = report.is_some_and(|report| report.is_complete_for(replica.voted_term()));
         let member = (other.place(), other.id());
         let told = match is_linked(groups, &other) {
             true => groups.fetch_entry(replica, member, id, &mut remains, ANSWER_MAX).await.ok(),
@@ -187,17 +187,18 @@ fn judge_tail(
     absent: Vec<(ReplicaId, NodeId)>,
 ) -> OnTail {
     let longest = reports.iter().map(LogReportV1::last).max().flatten();
-    let are_all = absent.is_empty() && !reports.iter().any(|it| it.has_doubtful_entries);
+    let are_all = absent.is_empty() && !reports.iter().any(|report| report.has_doubtful_entries);
     // A minority has lost records, and whatever else may have had them is a damaged header.
     if are_all
         && with_loss.is_some_and(|own| own >= longest)
-        && reports.iter().any(|it| it.awaits_longer_log)
-        && !reports.iter().any(|it| it.has_lost_records)
+        && reports.iter().any(|report| report.awaits_longer_log)
+        && !reports.iter().any(|report| report.has_lost_records)
     {
         return OnTail::Longest;
     }
     let &Health::Suspect { term, end, .. } = doubt else { return OnTail::Unchanged };
-    let is_complete = |it: &&LogReportV1| it.is_complete_for(term) && !it.has_doubtful_entries;
+    let is_complete =
+        |report: &&LogReportV1| report.is_complete_for(term) && !report.has_doubtful_entries;
     match reports.iter().filter(is_complete).map(LogReportV1::last).min() {
         Some(last) => OnTail::Bound(last),
         None if are_all => OnTail::Bound(longest),

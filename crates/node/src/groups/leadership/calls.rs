@@ -37,7 +37,6 @@ pub enum LeaseError {
 /// A call that only a volume's leader answers. Its reply's fields begin at 3
 /// ([`encode_reply`](crate::peers::redirect::encode_reply)).
 pub(crate) trait LeaderCall: Call + Clone {
-    /// The leader's side.
     async fn answer(self, groups: &Groups, member: &VolumeGroup) -> Result<Self::Reply, Redirect>;
 }
 
@@ -100,7 +99,6 @@ impl Groups {
         self.cluster.state().volume(volume).cloned().ok_or(LeaseError::VolumeUnknown(volume))
     }
 
-    /// Where a volume's leader may be.
     pub(crate) fn leader_candidates(&self, group_id: GroupId) -> Candidates {
         let believed = self.group(group_id).and_then(|group| group.leader_place());
         Candidates { believed, members: self.recorded_places(group_id) }

@@ -23,7 +23,6 @@ use crate::peers::redirect::{DONE, Redirect};
 /// Longest wait for a leader that is asked to hand over.
 const MOVE_MAX: Duration = Duration::from_millis(1500);
 
-/// Asks for a change of leader.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct MoveLeaderV1 {
     /// The node to lead.
@@ -82,7 +81,6 @@ impl HeldLeads {
     }
 }
 
-/// The answer to a change of leader.
 #[derive(Clone, PartialEq, Message)]
 pub struct MovedV1 {
     /// 0 transfer started, 1 not the leader, 2 stopped here, 3 refused.
@@ -91,7 +89,6 @@ pub struct MovedV1 {
     /// The node that takes over, or the member to ask next.
     #[prost(uint64, tag = "2")]
     node: u64,
-    /// Why it was refused.
     #[prost(string, tag = "3")]
     reason: String,
 }
@@ -103,7 +100,7 @@ const REFUSED: u32 = 3;
 pub(crate) enum Moved {
     /// It has begun the transfer to that node, or is that node.
     To(NodeId),
-    /// It keeps the lead, for this reason.
+    /// The leader stays, for this reason.
     Refused(String),
 }
 
@@ -138,7 +135,7 @@ impl Groups {
         let behind = heirs.partition_point(|(_, id)| *id < own);
         heirs.rotate_left(behind);
         // One in maintenance would hand it straight back.
-        heirs.sort_by_key(|(it, _)| in_maintenance(&self.cluster.state(), it.node));
+        heirs.sort_by_key(|(heir, _)| in_maintenance(&self.cluster.state(), heir.node));
         for (place @ NodeShard { node, .. }, _) in heirs {
             let is_there = self.links.connection(place, Lane::Control).is_ok();
             if is_there && hand_over(group, node).await.is_ok() {

@@ -48,10 +48,8 @@ const WOKEN_PER_POLL: usize = 4;
 /// tasks about ten times, and must be answered well within an election timeout.
 const LATE_MAX: Duration = Duration::from_millis(10);
 
-/// Asks a member to sleep.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct SleepV1 {
-    /// The leader's term.
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
     /// The last index that every member has.
@@ -75,8 +73,10 @@ impl Groups {
             };
             let since = Instant(self.env.now().0.saturating_sub(nanos(idle)));
             let asks = futures_util::stream::iter(&awake);
-            asks.for_each_concurrent(GROUPS_AWAKE_MAX, |it| put_to_sleep(&self, it.group(), since))
-                .await;
+            asks.for_each_concurrent(GROUPS_AWAKE_MAX, |member| {
+                put_to_sleep(&self, member.group(), since)
+            })
+            .await;
             drop(awake);
             let is_many = self.volume_groups.borrow().len() > self.awake_max();
             self.env
@@ -193,7 +193,7 @@ pub(super) async fn put_to_sleep(groups: &Groups, group: &Group, since: Instant)
     let RaftSettings { heartbeat, election_min, .. } = *group.settings();
     let is_heard = |node| {
         let link = groups.links.connection(node, Lane::Control);
-        link.is_ok_and(|it| groups.env.now().since(it.last_heard()) < election_min)
+        link.is_ok_and(|link| groups.env.now().since(link.last_heard()) < election_min)
     };
     // Asleep, a leader counts every member as in sync that it has a link to.
     if !others.iter().all(|&(node, _)| is_heard(node)) {

@@ -56,7 +56,7 @@ fn founders(groups: &Groups, group_id: GroupId) -> Option<Vec<Replica>> {
 /// The first membership of a volume that is being created.
 fn members(groups: &Groups, group_id: GroupId) -> BTreeMap<u64, Member> {
     let state = groups.cluster.state();
-    state.replicas_of(group_id).map(|it| (it.id.0, member_of(&state, it))).collect()
+    state.replicas_of(group_id).map(|replica| (replica.id.0, member_of(&state, replica))).collect()
 }
 
 /// Gives a replica that was just made its group's first entry, if the volume is new.
@@ -76,7 +76,8 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
     let (Some(all), Some(group)) = (founders(groups, group_id), groups.group(group_id)) else {
         return;
     };
-    let answers = |it: &Replica| groups.links.may_be_up(groups.cluster.state().place_of(it));
+    let answers =
+        |replica: &Replica| groups.links.may_be_up(groups.cluster.state().place_of(replica));
     let first = first_former(&all, answers);
     if first == Some(own.id) && group.replica().has_base() {
         if group.replica().last().is_some() {
@@ -104,11 +105,11 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
 /// The replica that should form the group of these replicas, if it is time for that. `answers`
 /// returns whether a replica's shard is reachable.
 fn first_former(all: &[Replica], answers: impl Fn(&Replica) -> bool) -> Option<ReplicaId> {
-    let all_but_away = all.iter().filter(|it| answers(it));
+    let all_but_away = all.iter().filter(|replica| answers(replica));
     let (there, others): (Vec<&Replica>, Vec<&Replica>) =
-        all_but_away.partition(|it| it.state == ReplicaState::Ready);
-    let is_awaited = others.iter().any(|it| it.state == ReplicaState::Creating);
-    let first = there.iter().map(|it| it.id).min();
+        all_but_away.partition(|replica| replica.state == ReplicaState::Ready);
+    let is_awaited = others.iter().any(|replica| replica.state == ReplicaState::Creating);
+    let first = there.iter().map(|replica| replica.id).min();
     first.filter(|_| there.len() * 2 > all.len() && !is_awaited)
 }
 
@@ -147,7 +148,7 @@ fn descriptor(replica: &Replica, volume: &Volume) -> ReplicaDescriptor {
             SnapshotContent::Raw => Content::Raw,
         })
     });
-    let is_encrypted = volume.encryption.as_ref().is_some_and(|it| it.from_birth);
+    let is_encrypted = volume.encryption.as_ref().is_some_and(|encryption| encryption.from_birth);
     let (name, size) = (volume.name.clone(), volume.founded_bytes);
     let founding = FoundingV1 { name, size, content, is_encrypted };
     let base = volume.founding_base().map(|base| Base {
@@ -182,13 +183,14 @@ impl Groups {
     /// Has the cluster place a new volume's replica elsewhere when this pool can't create it. The
     /// planner moves such a replica of a volume that is ready.
     pub(crate) async fn place_elsewhere(&self) {
-        let failed = Vec::from_iter(self.not_created.borrow().iter().map(|(&id, it)| (id, it.0)));
+        let failed =
+            Vec::from_iter(self.not_created.borrow().iter().map(|(&id, failure)| (id, failure.0)));
         for (replica, since) in failed {
             let Some(volume) = new_volume_of(self, replica) else { continue };
             // An earlier placement of a new volume never formed a group, and may hold the last slot.
             let mut earlier = self.pool.replicas().into_iter();
             if let Some(old) =
-                earlier.find(|it| it.group_id() == volume.group_id && it.id() < replica)
+                earlier.find(|old| old.group_id() == volume.group_id && old.id() < replica)
                 && self.pool.drop_replica(old.id()).await.is_ok()
             {
                 continue;
@@ -196,7 +198,7 @@ impl Groups {
             if self.env.now().since(since) < PATIENCE {
                 continue;
             }
-            let nodes = Vec::from_iter(self.cluster.state().nodes().map(|it| it.id));
+            let nodes = Vec::from_iter(self.cluster.state().nodes().map(|node| node.id));
             let absent = nodes.into_iter().filter(|&node| !self.links.reaches(node)).collect();
             // A later round tries again.
             let command = volume.change_command(Step::NotCreated { replica, absent });
@@ -208,10 +210,14 @@ impl Groups {
 /// The replica's volume, if that is being created and waits for a replica which has never run.
 fn new_volume_of(groups: &Groups, id: ReplicaId) -> Option<Volume> {
     let state = groups.cluster.state();
-    let replica = state.replica(id).filter(|it| it.state == ReplicaState::Creating)?;
+    let replica = state.replica(id).filter(|replica| replica.state == ReplicaState::Creating)?;
     let volume = state.volume_of_group(replica.group_id)?;
     // After a recovery, the cluster may have forgotten that the replica serves.
-    let has_run = groups.pool.replica(id).and_then(|it| it.last()).is_some_and(|it| it.index > 0);
+    let has_run = groups
+        .pool
+        .replica(id)
+        .and_then(|replica| replica.last())
+        .is_some_and(|last| last.index > 0);
     let is_new = volume.phase == VolumePhase::Creating && !has_run;
     (is_new && state.level().has(Feature::ReplicaLimits)).then(|| volume.clone())
 }
@@ -232,7 +238,7 @@ mod tests {
             state: ReplicaState::Creating,
         });
         let formers = |all: &[Replica], away: &[u32]| -> Vec<u32> {
-            let answers = |it: &Replica| !away.contains(&it.node.0);
+            let answers = |replica: &Replica| !away.contains(&replica.node.0);
             let formers = all.iter().filter(|own| first_former(all, answers) == Some(own.id));
             formers.map(|replica| replica.node.0).collect()
         };

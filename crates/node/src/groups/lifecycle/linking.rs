@@ -64,7 +64,7 @@ impl Groups {
                 return self.refuse(&RosterRefusal::Removed { node }.to_string());
             }
             let (now, is_sweep_due) = (Basis::of(&self), self.env.now() >= sweep_at);
-            match last.as_ref().is_some_and(|it| now.is_like(it)) && !is_sweep_due {
+            match last.as_ref().is_some_and(|last| now.is_like(last)) && !is_sweep_due {
                 true => self.partners().into_iter().for_each(|peer| self.links.need(peer)),
                 false => round(&self, &own, &handler),
             }
@@ -89,7 +89,7 @@ impl Groups {
         let Groups { env, links, config, .. } = &*self;
         let is_complete = || {
             let members = self.cluster.members();
-            self.is_accepted() && members.peers().all(|it| links.reaches(it.node))
+            self.is_accepted() && members.peers().all(|peer| links.reaches(peer.node))
         };
         for place in config.join.iter().cycle() {
             let addresses = inquiry::resolve(env, place).await.unwrap_or_default();
@@ -113,7 +113,7 @@ impl Groups {
 fn round(groups: &Groups, own: &Address, handler: &Rc<dyn Handler>) {
     let Groups { links, config, .. } = groups;
     let (members, state) = (groups.cluster.members(), groups.cluster.state().clone());
-    NodeId::learn_names(members.all().map(|it| (it.node, it.name.clone())));
+    NodeId::learn_names(members.all().map(|contact| (contact.node, contact.name.clone())));
     let mut is_news = false;
     for peer in members.peers() {
         let is_new = links.addresses.note(peer.node, Source::Record, &peer.peer_address);
@@ -133,7 +133,7 @@ fn round(groups: &Groups, own: &Address, handler: &Rc<dyn Handler>) {
             nodes.insert(node);
         }
     }
-    for peer in links.dialled().into_iter().filter_map(|it| links.peer(it)) {
+    for peer in links.dialled().into_iter().filter_map(|place| links.peer(place)) {
         if groups.is_accepted() && known_pool(&state, &peer).is_err() {
             // Two machines joined under one name, and the cluster has accepted the other.
             links.disconnect(peer.place());
@@ -155,7 +155,7 @@ async fn ask(Groups { env, links, config, .. }: &Groups, at: &Address) {
     if links.note_creation(&peer) {
         return tracing::error!(address = %at, "{OTHER_CREATION}");
     }
-    for (node, address) in answer.addresses.iter().map(|(&id, it)| (NodeId(id), it)) {
+    for (node, address) in answer.addresses.iter().map(|(&id, address)| (NodeId(id), address)) {
         // This node's own answer would only put old addresses back.
         if ![node, peer.node].contains(&config.node)
             && let Some(address) = Address::parse_tcp(address)

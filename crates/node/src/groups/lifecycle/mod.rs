@@ -106,7 +106,9 @@ impl Groups {
         let state = self.cluster.state();
         match state.replica(id) {
             Some(known) => known.state == ReplicaState::Lost,
-            None => state.replicas_of(group_id).any(|it| it.node == node && it.id > id),
+            None => {
+                state.replicas_of(group_id).any(|replica| replica.node == node && replica.id > id)
+            }
         }
     }
 

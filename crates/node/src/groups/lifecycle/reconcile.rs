@@ -83,7 +83,9 @@ impl Groups {
     pub(in crate::groups) fn is_stray(&self, state: &ClusterState, replica: &Stored) -> bool {
         // A successor frees the replica that it replaces.
         let is_known = replica.group_id() == GroupId::CLUSTER
-            || state.all_replicas_of(replica.group_id()).any(|it| it.pool == self.pool.id());
+            || state
+                .all_replicas_of(replica.group_id())
+                .any(|record| record.pool == self.pool.id());
         !is_known && state.has_given_out(replica.id())
     }
 }
@@ -138,7 +140,9 @@ async fn start_existing(groups: &Rc<Groups>) {
     let end = groups.env.now().after(PEERS_THERE_MAX);
     while !in_doubt.is_empty() && groups.env.now() < end {
         groups.env.sleep(RETRY_PAUSE).await;
-        for replica in Vec::from_iter(in_doubt.extract_if(.., |it| it.doubtful_entry().is_none())) {
+        for replica in
+            Vec::from_iter(in_doubt.extract_if(.., |replica| replica.doubtful_entry().is_none()))
+        {
             groups.start_group(replica).await;
         }
     }
@@ -167,7 +171,7 @@ fn pause(queue: &WorkQueue<GroupId>, now: Instant) -> Duration {
 /// The replicas on this pool that need work, by id. They stay in the queue.
 fn due_replicas(groups: &Groups, queue: &mut WorkQueue<GroupId>) -> Vec<(Replica, Option<Volume>)> {
     let (state, pool) = (groups.cluster.state(), groups.pool.id());
-    if state.pool(pool).is_none_or(|it| it.shard != groups.shard) {
+    if state.pool(pool).is_none_or(|pool| pool.shard != groups.shard) {
         queue.set_full_pass_at(groups.env.now());
     }
     let rounds = groups.volume_groups.borrow().len().div_ceil(FULL_PASS_GROUPS_PER_ROUND).max(1);
@@ -177,7 +181,9 @@ fn due_replicas(groups: &Groups, queue: &mut WorkQueue<GroupId>) -> Vec<(Replica
         Due { keys: ids, is_full_pass: false } => {
             let mut some: Vec<_> = ids.iter().flat_map(|&id| state.all_replicas_of(id)).collect();
             some.sort_by_key(|replica| replica.id);
-            own_replicas(&state, some.into_iter(), pool, |it, of| is_in_line(groups, it, of))
+            own_replicas(&state, some.into_iter(), pool, |replica, of| {
+                is_in_line(groups, replica, of)
+            })
         }
         Due { is_full_pass: true, .. } => {
             set_strays_aside(groups, &state);
@@ -196,7 +202,9 @@ fn due_replicas(groups: &Groups, queue: &mut WorkQueue<GroupId>) -> Vec<(Replica
 async fn round(groups: &Rc<Groups>, queue: &mut WorkQueue<GroupId>) {
     let mut own = due_replicas(groups, queue);
     // Removals first, newest group first: a pool drops a clone before the volume of its base.
-    own.sort_by_key(|(it, _)| Reverse((it.state == ReplicaState::Removing).then_some(it.group_id)));
+    own.sort_by_key(|(replica, _)| {
+        Reverse((replica.state == ReplicaState::Removing).then_some(replica.group_id))
+    });
     let mut awaited = BTreeSet::new();
     for (replica, volume) in own {
         match (replica.state, volume) {
@@ -218,7 +226,11 @@ async fn round(groups: &Rc<Groups>, queue: &mut WorkQueue<GroupId>) {
         }
     }
     groups.not_created.borrow_mut().retain(|&id, _| {
-        groups.cluster.state().replica(id).is_some_and(|it| it.state == ReplicaState::Creating)
+        groups
+            .cluster
+            .state()
+            .replica(id)
+            .is_some_and(|replica| replica.state == ReplicaState::Creating)
     });
     report_pool(groups).await;
     registration::keep_registered(groups).await;
@@ -239,7 +251,7 @@ fn is_planted_drop(groups: &Groups, replica: &Replica, volume: &Volume) -> bool 
 /// Stops and names the replicas that the cluster no longer has: the disk has lost their removal, or
 /// a recovery their record. They stay, because no data is freed for the mere lack of a record.
 fn set_strays_aside(groups: &Groups, state: &ClusterState) {
-    for replica in groups.pool.replicas().iter().filter(|it| groups.is_stray(state, it)) {
+    for replica in groups.pool.replicas().iter().filter(|replica| groups.is_stray(state, replica)) {
         let (id, group_id) = (replica.id(), replica.group_id());
         if let Some(member) = groups.volume_groups.borrow_mut().remove(&group_id) {
             groups.env.spawn(async move { member.stop().await });
@@ -254,7 +266,8 @@ fn set_strays_aside(groups: &Groups, state: &ClusterState) {
 
 /// The groups that have several replicas on this pool.
 fn groups_with_predecessors(groups: &Groups) -> BTreeSet<GroupId> {
-    let mut ids: Vec<GroupId> = groups.pool.replicas().iter().map(|it| it.group_id()).collect();
+    let mut ids: Vec<GroupId> =
+        groups.pool.replicas().iter().map(|replica| replica.group_id()).collect();
     ids.sort_unstable();
     ids.array_windows().filter(|[a, b]| a == b).map(|[a, _]| *a).collect()
 }
@@ -266,7 +279,7 @@ fn is_in_line(groups: &Groups, replica: &Replica, volume: &Volume) -> bool {
         member.group().replica().id() == replica.id
             && state.size() >= volume.size_bytes
             && state.leases().revision() >= volume.lease_revision
-            && !member.group().leading_term().is_some_and(|it| member.awaits_end_of_leases(it))
+            && !member.group().leading_term().is_some_and(|term| member.awaits_end_of_leases(term))
     };
     (replica.state, volume.phase) == (ReplicaState::Ready, VolumePhase::Ready)
         && groups.volume_groups.borrow().get(&replica.group_id).is_some_and(has_all)
@@ -315,7 +328,7 @@ async fn create(
         Ok(()) => {
             let _ = groups.cluster.propose(&Command::ReplicaReady { replica: replica.id }).await;
             // The first election may come before this round has ended, and needs the vote.
-            let known = groups.cluster.state().replica(replica.id).map(|it| it.state);
+            let known = groups.cluster.state().replica(replica.id).map(|record| record.state);
             if known == Some(ReplicaState::Ready)
                 && groups.volume_group(replica.group_id).is_none()
                 && let Some(stored) = groups.pool.replica(replica.id)
@@ -332,7 +345,7 @@ async fn create(
 async fn note_not_created(groups: &Groups, replica: &Replica, volume: &Volume, reason: String) {
     tracing::error!(replica = %replica.id, reason, "can't create the replica");
     let now = groups.env.now();
-    let since = groups.not_created.borrow().get(&replica.id).map_or(now, |it| it.0);
+    let since = groups.not_created.borrow().get(&replica.id).map_or(now, |failure| failure.0);
     groups.not_created.borrow_mut().insert(replica.id, (since, reason));
     let cancel = Step::Cancel(Cause::NotCreated);
     if now.since(since) >= CREATION_PATIENCE
@@ -487,8 +500,8 @@ mod tests {
         };
         state.apply(Command::CreateVolume(create));
         let wanted = on_pool(&state, 1);
-        let creating = |(it, volume): &(Replica, Option<Volume>)| {
-            it.state == ReplicaState::Creating && volume.is_some()
+        let creating = |(replica, volume): &(Replica, Option<Volume>)| {
+            replica.state == ReplicaState::Creating && volume.is_some()
         };
         assert!(wanted.len() == 1 && wanted.iter().all(creating), "{wanted:?}");
         state
@@ -512,7 +525,8 @@ mod tests {
         let before = on_pool(&state, 1)[0].0;
         assert!(!knows(&state, pool(9), (1, 200)));
         assert!(on_pool(&state, 9).is_empty());
-        let made: Vec<ReplicaId> = state.replicas_of(before.group_id).map(|it| it.id).collect();
+        let made: Vec<ReplicaId> =
+            state.replicas_of(before.group_id).map(|replica| replica.id).collect();
         for replica in made {
             state.apply(Command::ReplicaReady { replica });
         }

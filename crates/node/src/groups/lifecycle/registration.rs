@@ -60,7 +60,7 @@ impl Registration {
     }
 }
 
-/// It only ever advances to a later variant.
+/// The state only ever advances to a later variant.
 #[derive(Default, PartialEq, Eq)]
 enum RegistrationState {
     /// Volumes with several replicas serve already, but no replica is created or removed.
@@ -76,7 +76,7 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
     let own = groups.links.identity();
     if own.is_stand_in {
         // Its grant was its announcement.
-        if groups.cluster.state().node(own.node).is_some_and(|it| it.stand_in == own.member) {
+        if groups.cluster.state().node(own.node).is_some_and(|node| node.stand_in == own.member) {
             groups.registration.state.replace(RegistrationState::Accepted);
         }
         return;
@@ -120,7 +120,10 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         groups.registration.not_accepted.take();
         return;
     }
-    groups.cluster.until(&groups.env, VOTE_RECORD_MAX, |it| is_vote_recorded(groups, it)).await;
+    groups
+        .cluster
+        .until(&groups.env, VOTE_RECORD_MAX, |state| is_vote_recorded(groups, state))
+        .await;
     if let Err(error) = groups.pool.settle_lineage().await {
         tracing::error!(%error, "can't record that the cluster accepted this start");
         return;
@@ -175,7 +178,7 @@ async fn keep_out(groups: &Groups) {
 /// Whether `cluster create` has made this pool, and the new cluster has yet to accept it.
 pub(super) fn is_creating(groups: &Groups) -> bool {
     let founding = groups.cluster.group().map(|group| ClusterFoundingV1::of(group.replica()));
-    founding.is_some_and(|it| it.creation != 0 && !it.nodes.is_empty())
+    founding.is_some_and(|founding| founding.creation != 0 && !founding.nodes.is_empty())
         && groups.pool.lineage().settled_boot == 0
 }
 
@@ -203,8 +206,8 @@ pub(super) async fn keep_registered(groups: &Groups) {
     let Some(own) = groups.config.own().filter(|_| groups.cluster.member().is_some()) else {
         return;
     };
-    let differs = groups.cluster.state().node(own.node).is_some_and(|it| {
-        it.peer_address != own.peer_address.to_string() || it.labels != groups.config.labels
+    let differs = groups.cluster.state().node(own.node).is_some_and(|node| {
+        node.peer_address != own.peer_address.to_string() || node.labels != groups.config.labels
     });
     if differs && groups.cluster.propose(&registration(groups)).await != Ok(Reply::Done) {
         groups.env.sleep(REFUSED_PAUSE).await;
@@ -328,12 +331,12 @@ impl Groups {
     /// another shard passes on has seen no handshake.
     pub(crate) fn is_known_pool(&self) -> bool {
         let own = self.links.identity();
-        let is_it = |known: &Pool| {
+        let is_own = |known: &Pool| {
             (known.place(), self.refusal()) == (own.place(), None)
                 && known.state != PoolState::Lost
                 && known.past_of(own.boot, own.incarnation, own.marks) != Past::RolledBack
         };
-        self.cluster.state().pool(own.pool).is_some_and(is_it)
+        self.cluster.state().pool(own.pool).is_some_and(is_own)
     }
 
     /// Records in the cluster state that a peer's pool is lost, so that every node shows it. The

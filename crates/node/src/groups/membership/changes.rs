@@ -63,7 +63,7 @@ impl Changer<'_> {
         let (term, index) = (self.leading.term, self.leading.index());
         let report = Step::Report { term, index, voters, learners };
         let after = propose(self.groups, self.volume.change_command(report)).await;
-        if let Some(after) = after.filter(|it| it.change().is_none()) {
+        if let Some(after) = after.filter(|volume| volume.change().is_none()) {
             tracing::info!(volume = after.name, replicas = ?after.replicas,
                 cancelled = ?after.changes.cancelled, "the change of replicas has ended");
         }
@@ -84,7 +84,7 @@ impl Changer<'_> {
         let new = change.add.iter().filter(|id| !learners.contains(id));
         let made = new.filter_map(|&id| self.state.replica(id));
         let made = made.filter(|replica| replica.state == ReplicaState::Ready);
-        made.map(|it| (it.id.0, member_of(self.state, it))).collect()
+        made.map(|replica| (replica.id.0, member_of(self.state, replica))).collect()
     }
 
     /// Judges by answers that arrive after this call, but waits for them only if there is hope.
@@ -127,7 +127,7 @@ impl Changer<'_> {
         if !self.volume.changes.widening || self.volume.held().is_some() {
             return false;
         }
-        let nodes = self.state.nodes().map(|it| it.id);
+        let nodes = self.state.nodes().map(|node| node.id);
         let absent = nodes.filter(|&node| !self.groups.links.reaches(node)).collect();
         let (own, wish) = (self.leading.group.replica(), Wish::Count(self.volume.replica_count));
         let bytes = [(own.group_id(), own.used_bytes() + own.history_bytes())].into();
@@ -143,7 +143,8 @@ impl Changer<'_> {
 /// Keeps a new replica within its pool's capacity, until it may have got a vote. The space beyond
 /// is for repairs.
 pub(in crate::groups) fn limit_space(state: &ClusterState, own: &Replica) {
-    let is_joining = |it: &Volume| it.joining().contains(&own.id()) && !it.is_switching();
+    let is_joining =
+        |volume: &Volume| volume.joining().contains(&own.id()) && !volume.is_switching();
     own.set_optional(state.volume_of_group(own.group_id()).is_some_and(is_joining));
 }
 
@@ -152,11 +153,11 @@ pub(super) async fn cancel_if_full(groups: &Groups, member: &VolumeGroup) {
     let own = member.group().replica();
     let cancel = {
         let state = groups.cluster.state();
-        let joined = state.volume_of_group(own.group_id()).filter(|it| {
-            it.joining().contains(&own.id())
-                && it.changes.cancelled.is_none()
+        let joined = state.volume_of_group(own.group_id()).filter(|volume| {
+            volume.joining().contains(&own.id())
+                && volume.changes.cancelled.is_none()
                 && own.lacks_space_for_resync()
-                && changes::check_cancel(&state, it).is_ok()
+                && changes::check_cancel(&state, volume).is_ok()
         });
         joined.map(|volume| volume.change_command(Step::Cancel(Cause::NoSpace)))
     };
@@ -200,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_switch_never_leaves_fewer_replicas_in_sync() {
-        let ids = |text: &str| text.bytes().map(|it| ReplicaId(it.into())).collect();
+        let ids = |text: &str| text.bytes().map(|byte| ReplicaId(byte.into())).collect();
         for (before, after, caught_up, expected) in [
             ("abc", "abd", "abcd", true),
             ("abc", "abd", "abc", false),

@@ -29,7 +29,8 @@ impl<'a> Leading<'a> {
         group.wake_and_pass_gate().await.ok()?;
         group.identify_term().await;
         // Unlike the metrics, this queues behind a change whose caller has stopped waiting.
-        let members = group.raft().with_raft_state(|it| it.membership_state.effective().clone());
+        let members =
+            group.raft().with_raft_state(|raft| raft.membership_state.effective().clone());
         let members = members.await.ok()?;
         let is_applied = group.replica().membership().log_id() == members.log_id();
         (is_applied && group.leading_term() == Some(term)).then_some(Self { group, term, members })
@@ -39,7 +40,6 @@ impl<'a> Leading<'a> {
         self.members.membership()
     }
 
-    /// The index of the membership in the log.
     pub(super) fn index(&self) -> u64 {
         self.members.log_id().map_or(0, |id| id.index)
     }
@@ -74,7 +74,7 @@ impl<'a> Leading<'a> {
     pub(super) async fn enter_joint(&self, next: &BTreeSet<ReplicaId>) {
         let halves = vec![self.members.voter_ids().collect(), next.iter().map(|id| id.0).collect()];
         let nodes: BTreeMap<u64, Member> =
-            self.members.nodes().map(|(&id, &it)| (id, it)).collect();
+            self.members.nodes().map(|(&id, &member)| (id, member)).collect();
         let joint = Membership::new(halves, nodes).expect("the caller has added the learners");
         let appended = self.group.raft().append_membership(joint, EntryPayload::Blank, self.seen());
         self.log("begin to change the voters", appended.await);

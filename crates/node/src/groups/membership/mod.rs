@@ -124,7 +124,7 @@ async fn round(
 /// a learner to catch up, for a probe, or for a pool to appear or gain space.
 struct Work {
     is_changing: bool,
-    /// Its leader has members to change.
+    /// The leader has members to change.
     is_unsettled: bool,
     lacks_replica: bool,
 }
@@ -133,12 +133,15 @@ impl Work {
     fn of(state: &ClusterState, group: &Group) -> Option<Self> {
         let (volume, members) =
             (state.volume_of_group(group.replica().group_id())?, members_of(group));
-        let left = state.replicas_of(volume.group_id).filter(|it| it.state != ReplicaState::Lost);
+        let left = state
+            .replicas_of(volume.group_id)
+            .filter(|replica| replica.state != ReplicaState::Lost);
         let lacks_replica = left.count() < volume.replicas.len().max(volume.replica_count as usize);
         let is_changing = volume.change().is_some();
         let is_unsettled = is_changing
             || volume.changes.widening
-            || wanted_of_volume(state, volume, &members).is_some_and(|it| !members.are(&it))
+            || wanted_of_volume(state, volume, &members)
+                .is_some_and(|wanted| !members.are(&wanted))
             || !dropped_learners(state, volume, &members).is_empty();
         Some(Self { is_changing, is_unsettled, lacks_replica })
     }
@@ -176,7 +179,7 @@ async fn lead_volume(groups: &Groups, member: &VolumeGroup) {
 /// of the state can't be wrong about it.
 fn dropped_learners(state: &ClusterState, volume: &Volume, members: &Members) -> BTreeSet<u64> {
     let is_dropped = |&id: &u64| {
-        let is_kept = state.members_of(volume.group_id).any(|it| it.id.0 == id);
+        let is_kept = state.members_of(volume.group_id).any(|replica| replica.id.0 == id);
         !members.voters.contains(&id) && state.has_given_out(ReplicaId(id)) && !is_kept
     };
     members.known.keys().copied().filter(is_dropped).collect()
@@ -235,7 +238,6 @@ fn wanted_of_volume(
     (only_grows || wanted.len() == volume.replicas.len()).then_some(wanted)
 }
 
-/// The members of a group.
 struct Members {
     voters: BTreeSet<u64>,
     known: BTreeMap<u64, Member>,

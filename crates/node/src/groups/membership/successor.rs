@@ -91,7 +91,7 @@ async fn remove_voter(group: &Group, replica: u64) {
 async fn retire(groups: &Groups, group_id: GroupId, others: &Others, ask: RetireV1) -> bool {
     let Some(leader) = others.leader else { return false };
     let reply = groups.links.ask(Callee::group(leader, group_id), &ask, 2 * RETIRE_MAX).await;
-    reply.is_ok_and(|it| it.flag)
+    reply.is_ok_and(|reply| reply.flag)
 }
 
 async fn confirm_majority(
@@ -197,8 +197,8 @@ impl Others {
     }
 
     fn told_by(leader: &ReplicaReportV1, members: &[&ReplicaReportV1], replica: ReplicaId) -> Self {
-        let others = members.iter().filter(|it| it.replica != replica.0);
-        let in_sync = others.filter(|it| leader.says_in_sync(it)).count();
+        let others = members.iter().filter(|report| report.replica != replica.0);
+        let in_sync = others.filter(|report| leader.says_in_sync(report)).count();
         Self { leader: None, in_sync, voters: leader.voters.len() }
     }
 

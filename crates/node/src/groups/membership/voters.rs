@@ -63,14 +63,14 @@ impl Voters {
         }
         let state = &*groups.cluster.state();
         let voting = members.voter_ids().filter_map(|id| members.get_node(&id));
-        let voting: BTreeSet<NodeId> = voting.map(|it| it.node).collect();
-        if state.nodes().any(|it| it.votes != voting.contains(&it.id)) {
+        let voting: BTreeSet<NodeId> = voting.map(|member| member.node).collect();
+        if state.nodes().any(|node| node.votes != voting.contains(&node.id)) {
             return Some(Step::Record(RosterCommand::Voters(voting)));
         }
-        let may_go = |it: &&Node| {
-            it.duty == Duty::Leaving
-                && (!it.votes || groups.env.is_planted(PlantedBug::VoterRemoved))
-                && roster::replicas_in_the_way(state, it.id).next().is_none()
+        let may_go = |node: &&Node| {
+            node.duty == Duty::Leaving
+                && (!node.votes || groups.env.is_planted(PlantedBug::VoterRemoved))
+                && roster::replicas_in_the_way(state, node.id).next().is_none()
         };
         if let Some(node) = state.nodes().find(may_go) {
             return Some(Step::Record(RosterCommand::Remove(node.id)));
@@ -96,15 +96,15 @@ impl Voters {
             let (member, record) = (ReplicaId(id), state.node(node));
             let behind_since = self.behind_since.get(&member);
             // Neither gains nor loses a vote, because it is about to stop and to return.
-            let rests = record.is_some_and(|it| it.maintenance.is_some());
+            let rests = record.is_some_and(|node| node.maintenance.is_some());
             // But a new first pool takes over its node's vote, which the maintenance waits for.
-            let may_gain = !rests || record.is_some_and(|it| it.votes);
+            let may_gain = !rests || record.is_some_and(|node| node.votes);
             let is_late_founder =
                 member == cluster_replica(node) && state.pools_on(node).next().is_none();
             Candidate {
                 member,
                 node,
-                zone: record.and_then(|it| it.labels.get(ZONE_LABEL)).map_or("", |zone| zone),
+                zone: record.and_then(|node| node.labels.get(ZONE_LABEL)).map_or("", |zone| zone),
                 votes: members.voter_ids().any(|voter| voter == id),
                 leads: member == group.replica().id(),
                 is_caught_up: behind_since.is_none() && may_gain || is_hasty(groups),
@@ -115,9 +115,11 @@ impl Voters {
         });
         let candidates: Vec<Candidate> = candidates.collect();
         // A founder votes before it has registered.
-        let active = state.nodes().filter(|it| it.state == NodeState::Active).map(|it| it.id);
-        let all = active.chain(candidates.iter().map(|it| it.node));
-        let staying: BTreeSet<NodeId> = all.filter(|&it| !roster::is_leaving(state, it)).collect();
+        let active =
+            state.nodes().filter(|node| node.state == NodeState::Active).map(|node| node.id);
+        let all = active.chain(candidates.iter().map(|candidate| candidate.node));
+        let staying: BTreeSet<NodeId> =
+            all.filter(|&node| !roster::is_leaving(state, node)).collect();
         roster::choose_voters(staying.len(), &candidates)
     }
 }
@@ -128,9 +130,9 @@ fn is_hasty(groups: &Groups) -> bool {
 
 /// A member is added only once the cluster has accepted its pool, so its id has a single owner.
 fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
-    let member = |it: &Node| Some((roster::member_of(state, it.id)?.0, Member::on(it.id)));
+    let member = |node: &Node| Some((roster::member_of(state, node.id)?.0, Member::on(node.id)));
     let mut wanted: BTreeMap<u64, Member> = state.nodes().filter_map(member).collect();
-    wanted.extend(state.nodes().filter_map(|it| Some((it.stand_in?.0, Member::on(it.id)))));
+    wanted.extend(state.nodes().filter_map(|node| Some((node.stand_in?.0, Member::on(node.id)))));
     let gone: BTreeSet<u64> =
         members.non_write_voter_ids().filter(|id| !wanted.contains_key(id)).collect();
     if !gone.is_empty() {
@@ -142,7 +144,7 @@ fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
 
 /// A removed machine's disk may be thrown away with its key. Its name may return with a new one.
 async fn void_certificates(groups: &Groups, leading: &Leading<'_>, node: NodeId) {
-    let identity = groups.cluster.state().node(node).map(|it| identity_of_node(&it.name));
+    let identity = groups.cluster.state().node(node).map(|record| identity_of_node(&record.name));
     let Some((identity, _)) = identity.zip(groups.config.security.certificates()) else { return };
     let now = Revocation { at_ms: groups.env.wall_ms(), readmitted_from: None };
     let revocation = Revocation { readmitted_from: Some(now.next_second()), ..now };

@@ -48,8 +48,9 @@ pub(in crate::groups) fn stray_clones(
             && clone.base_holder().is_some()
             && groups.is_stray(&state, clone)
     };
-    let name =
-        |clone: &Replica| VolumeState::of(&clone.descriptor()).map_or_default(|it| it.0.name);
+    let name = |clone: &Replica| {
+        VolumeState::of(&clone.descriptor()).map_or_default(|loaded| loaded.0.name)
+    };
     stored.iter().filter(keeps_base).map(|clone| (clone.id().0, name(clone))).collect()
 }
 
@@ -74,5 +75,5 @@ async fn are_safe_elsewhere(groups: &Groups, clones: &[Replica]) -> bool {
 
 fn name_of(groups: &Groups, clone: &Replica) -> String {
     let id = clone.descriptor().volume;
-    groups.cluster.state().volume(id).map_or_else(|| id.to_string(), |it| it.name.clone())
+    groups.cluster.state().volume(id).map_or_else(|| id.to_string(), |volume| volume.name.clone())
 }

@@ -37,7 +37,7 @@ const WITH_SNAPSHOTS_TIMES: u64 = 4;
 /// The last count of what a clone inherits.
 #[derive(Default)]
 pub(crate) struct Counted {
-    /// It is not counted again before this.
+    /// The clone is not counted again before this.
     again_at: Instant,
     /// The clone's sequence and the most that it could have copied, if the copy was too large.
     too_large_at: Option<(Sequence, u64)>,
@@ -99,7 +99,7 @@ fn is_on_pool(groups: &Groups, id: GroupId, such: fn(&Volume) -> bool) -> bool {
 /// Whether it may be the copy through which a host mounts a volume for reading. That lasts only as
 /// long as the mount, and gets no deeper.
 fn serves_a_reader(state: &ClusterState, clone: &Volume) -> bool {
-    let Some(Source::Volume(id)) = clone.ancestry.as_ref().map(|it| it.source) else {
+    let Some(Source::Volume(id)) = clone.ancestry.as_ref().map(|ancestry| ancestry.source) else {
         return false;
     };
     clone.depth() < BASES_MAX
@@ -159,13 +159,14 @@ async fn free_base(groups: &Groups, member: &VolumeGroup, clone: &Volume, counte
 
 /// A clone that is led here, and that a flatten could begin on now.
 fn candidate(groups: &Groups, id: GroupId) -> Option<(VolumeGroup, Volume)> {
-    let member = groups.volume_group(id).filter(|it| it.group().leading_term().is_some())?;
+    let member =
+        groups.volume_group(id).filter(|member| member.group().leading_term().is_some())?;
     let state = groups.cluster.state();
-    let clone = state.volume_of_group(id).filter(|it| {
-        it.is_live()
-            && it.phase == VolumePhase::Ready
-            && it.can_be_flattened()
-            && it.rewrites.open().is_none()
+    let clone = state.volume_of_group(id).filter(|clone| {
+        clone.is_live()
+            && clone.phase == VolumePhase::Ready
+            && clone.can_be_flattened()
+            && clone.rewrites.open().is_none()
     })?;
     Some((member, clone.clone()))
 }
@@ -181,9 +182,12 @@ fn kept_for(groups: &Groups, state: &ClusterState, clone: &Volume) -> u64 {
     let Some(member) = groups.volume_group(source.group_id) else { return 0 };
     let charged = member.group().replica().snapshot_bytes().get(&base.id).copied().unwrap_or(0);
     // What an older snapshot shows passes to that one.
-    let older =
-        source.snapshots.iter().filter(|it| it.id != base.id && it.sequence <= base.sequence);
-    let stays = older.max_by_key(|it| it.sequence).map_or(0, |it| it.data_bytes);
+    let older = source
+        .snapshots
+        .iter()
+        .filter(|other| other.id != base.id && other.sequence <= base.sequence);
+    let stays =
+        older.max_by_key(|snapshot| snapshot.sequence).map_or(0, |snapshot| snapshot.data_bytes);
     let goes_too = source.headless && source.snapshots.len() == 1;
     let below = if goes_too { kept_for(groups, state, source) } else { 0 };
     (charged.saturating_sub(stays) + below) / u64::from(base.clones.max(1))
@@ -232,9 +236,9 @@ async fn flatten_if_room(
     let has_room = {
         let state = groups.cluster.state();
         let beside = running_beside(&state, clone);
-        let places = state.replicas_of(clone.group_id).map(|it| state.place_of(it));
+        let places = state.replicas_of(clone.group_id).map(|replica| state.place_of(replica));
         let absent: Vec<NodeId> =
-            places.filter(|&it| !groups.links.is_up(it)).map(|it| it.node).collect();
+            places.filter(|&place| !groups.links.is_up(place)).map(|place| place.node).collect();
         let room = check_room_beside(&state, clone, (adds_bytes, percent), &beside, &absent, "");
         adds_bytes == 0 || room.is_ok()
     };

@@ -47,7 +47,6 @@ pub(crate) struct PrepareHoldV1 {
     reserve_for: Option<Id>,
 }
 
-/// Asks a leader to hold.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct HoldV1 {}
 
@@ -63,7 +62,7 @@ pub(crate) struct EndHoldV1 {
     reservation: Option<u64>,
 }
 
-/// The answer to each of the three.
+/// The answer to each of the three calls.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct HoldReplyV1 {
     /// Of the hold or the reservation that has begun.
@@ -72,7 +71,7 @@ pub(crate) struct HoldReplyV1 {
     /// Present if the hold has lasted until its own leader's cut.
     #[prost(message, optional, tag = "4")]
     cut: Option<ConfirmedCut>,
-    /// How long that was.
+    /// How long the hold lasted.
     #[prost(uint64, tag = "5")]
     held_micros: u64,
 }
@@ -241,7 +240,6 @@ struct Reservation {
     ticket: u64,
 }
 
-/// The reserved volumes of one shard.
 #[derive(Clone, Default)]
 pub(in crate::groups) struct Reservations {
     open: Rc<RefCell<BTreeMap<GroupId, Reservation>>>,
@@ -257,7 +255,7 @@ impl Reservations {
         attempt: Id,
         term: u64,
     ) -> Option<u64> {
-        if let Some(open) = self.open.borrow().get(&group_id).filter(|it| it.term == term) {
+        if let Some(open) = self.open.borrow().get(&group_id).filter(|open| open.term == term) {
             return (open.attempt == attempt).then_some(open.ticket);
         }
         let (ticket, all, clock) = (env.random_u64(), self.clone(), env.clone());
@@ -271,7 +269,7 @@ impl Reservations {
 
     /// The term of a reservation that has not ended.
     pub(super) fn term_of(&self, group_id: GroupId, ticket: u64) -> Option<u64> {
-        self.open.borrow().get(&group_id).filter(|it| it.ticket == ticket).map(|it| it.term)
+        self.open.borrow().get(&group_id).filter(|open| open.ticket == ticket).map(|open| open.term)
     }
 
     pub(super) fn end(&self, group_id: GroupId, ticket: u64) {

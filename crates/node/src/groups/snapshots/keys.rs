@@ -18,7 +18,7 @@ use crate::peers::redirect::Redirect;
 
 /// What the cluster asks for, if the volume's log lacks that data key.
 pub(super) fn awaited<'a>(volume: &'a Volume, applied: &VolumeState) -> Option<&'a Encryption> {
-    volume.encryption.as_deref().filter(|it| it.asked > applied.keys().asked())
+    volume.encryption.as_deref().filter(|encryption| encryption.asked > applied.keys().asked())
 }
 
 /// The command that tells the cluster of a data key which its record of the volume lacks.
@@ -28,7 +28,7 @@ pub(super) fn forgotten(
     applied: &VolumeState,
 ) -> Option<Command> {
     let (key, asked) = (applied.keys().wrapper()?, applied.keys().asked());
-    let is_unknown = volume.encryption.as_ref().is_none_or(|it| it.asked < asked);
+    let is_unknown = volume.encryption.as_ref().is_none_or(|encryption| encryption.asked < asked);
     (is_unknown && groups.cluster.state().level().has(Feature::RestoredKeys))
         .then_some(Command::Key(KeyCommand::Restore(Restore { volume: volume.id, key, asked })))
 }
@@ -41,7 +41,7 @@ pub(super) async fn commit(
 ) -> Result<(), Redirect> {
     let new = awaited(volume, &member.state());
     let used = member.state().keys().wrapper();
-    let name = new.map(|it| &it.key).or(used.as_ref().map(|it| &it.name));
+    let name = new.map(|new| &new.key).or(used.as_ref().map(|used| &used.name));
     let wanted = name.and_then(|name| Some(groups.cluster.state().keys().get(name)?.id.clone()));
     // This copy of the cluster's state may be older than what another leader has acted on, and the
     // version that it names may have been destroyed since.
@@ -54,7 +54,7 @@ pub(super) async fn commit(
         (wanted, _) => wanted,
     };
     match wrapper {
-        Some(wrapper) => Ok(member.set_keys(&wrapper, new.map(|it| it.asked)).await?),
+        Some(wrapper) => Ok(member.set_keys(&wrapper, new.map(|new| new.asked)).await?),
         None => Ok(()),
     }
 }
@@ -63,25 +63,27 @@ pub(super) async fn commit(
 pub(in crate::groups) async fn has_first(groups: &Groups, group_id: GroupId) -> bool {
     let known = groups.cluster.state().volume_of_group(group_id).cloned();
     let Some((member, volume)) = groups.volume_group(group_id).zip(known) else { return false };
-    let has_it = || awaited(&volume, &member.state()).is_none();
-    if !has_it()
+    let has_key = || awaited(&volume, &member.state()).is_none();
+    if !has_key()
         && member.group().leading_term().is_some()
         && member.group().wake_and_pass_gate().await.is_ok()
     {
         // The next round tries again.
         let _ = commit(groups, &member, &volume).await;
     }
-    has_it()
+    has_key()
 }
 
 /// The wrapping keys that a pool's replicas need apart from their own: a rewrap reaches neither a
 /// kept excerpt, nor a base in a replica that waits for its removal.
 pub(in crate::groups) fn kept(stored: &[Replica]) -> Vec<KeptKeyV1> {
-    let holders = stored.iter().filter_map(Replica::base_holder).map(|it| (it.id(), it));
-    let of_bases =
-        BTreeMap::from_iter(holders).into_values().map(|it| (it.group_id(), it.excerpt()));
+    let holders =
+        stored.iter().filter_map(Replica::base_holder).map(|holder| (holder.id(), holder));
+    let of_bases = BTreeMap::from_iter(holders)
+        .into_values()
+        .map(|holder| (holder.group_id(), holder.excerpt()));
     let of_excerpts = stored.iter().flat_map(|replica| {
-        replica.kept_excerpts().into_iter().map(|it| (replica.group_id(), it.bytes))
+        replica.kept_excerpts().into_iter().map(|excerpt| (replica.group_id(), excerpt.bytes))
     });
     let all = of_bases.chain(of_excerpts);
     let keys = all.filter_map(|(id, bytes)| Some((id.0, Keys::in_state(&bytes)?.wrapper()?)));
@@ -101,6 +103,6 @@ pub(in crate::groups) fn report(groups: &Groups, member: &VolumeGroup) -> Option
         asked: keys.asked(),
         has_old_blocks: keys.has_old_blocks() && !state.snapshots().has_ended(),
         is_full: keys.count() >= ballast_volume::limits::DATA_KEYS_MAX,
-        plain_until: state.plain_until().map(|it| it.0),
+        plain_until: state.plain_until().map(|sequence| sequence.0),
     })
 }

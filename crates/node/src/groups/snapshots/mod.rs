@@ -238,36 +238,44 @@ async fn tell(groups: &Groups, command: &Command) -> Result<(), Redirect> {
 
 fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {
     let ids = |phase| -> Vec<SnapshotId> {
-        volume.snapshots.open().filter(|it| it.phase == phase).map(|it| it.id).collect()
+        volume
+            .snapshots
+            .open()
+            .filter(|snapshot| snapshot.phase == phase)
+            .map(|snapshot| snapshot.id)
+            .collect()
     };
     let (cut, mut delete) = (ids(SnapshotPhase::Cutting), ids(SnapshotPhase::Deleting));
     if groups.env.is_planted(PlantedBug::BaseDeleted) {
-        let deleted = volume.snapshots.iter().filter(|it| it.listing == Listing::Deleted);
-        delete.extend(deleted.map(|it| it.id));
+        let deleted =
+            volume.snapshots.iter().filter(|snapshot| snapshot.listing == Listing::Deleted);
+        delete.extend(deleted.map(|snapshot| snapshot.id));
     }
     let mut command = SetSnapshotsV1::new(volume.snapshot_revision, &cut, &delete, volume.headless);
     command.at_ms = Some(groups.env.wall_ms());
     command.bookmarks = Some(bookmarks(groups, volume));
     command.rewrite = match (volume.rewrites.rolling_back(), volume.rewrites.flatten) {
-        (Some(it), _) => {
-            let back_to = Some(it.to.as_bytes().into());
-            Some(RewriteV1 { number: it.number, back_to, skip_damaged: it.skip_damaged })
+        (Some(rewrite), _) => {
+            let back_to = Some(rewrite.to.as_bytes().into());
+            Some(RewriteV1 { number: rewrite.number, back_to, skip_damaged: rewrite.skip_damaged })
         }
-        (None, Some(it)) => {
-            Some(RewriteV1 { number: it.number, back_to: None, skip_damaged: it.skip_damaged })
-        }
+        (None, Some(rewrite)) => Some(RewriteV1 {
+            number: rewrite.number,
+            back_to: None,
+            skip_damaged: rewrite.skip_damaged,
+        }),
         (None, None) => None,
     };
     command
 }
 
 fn bookmarks(groups: &Groups, volume: &Volume) -> SetBookmarksV1 {
-    let of_users = volume.snapshots.open().filter(|it| it.listing == Listing::Deleted);
-    let of_users = Vec::from_iter(of_users.map(|it| it.id));
+    let of_users = volume.snapshots.open().filter(|snapshot| snapshot.listing == Listing::Deleted);
+    let of_users = Vec::from_iter(of_users.map(|snapshot| snapshot.id));
     let may_cut_again =
         volume.has_snapshots_in_doubt() && !groups.env.is_planted(PlantedBug::SecondCutTrusted);
-    let lasts = volume.series().iter().filter_map(|it| it.last);
-    let of_backups = Vec::from_iter(lasts.map(|it| it.snapshot.snapshot()));
+    let lasts = volume.series().iter().filter_map(|series| series.last);
+    let of_backups = Vec::from_iter(lasts.map(|last| last.snapshot.snapshot()));
     SetBookmarksV1::new(&of_users, &of_backups, may_cut_again)
 }
 
@@ -291,10 +299,13 @@ fn report(
         data_bytes,
         at_ms: cut.at_ms,
     };
-    let cutting = volume.snapshots.open().filter(|it| it.phase == SnapshotPhase::Cutting);
-    let mut cuts: Vec<CutReport> =
-        cutting.filter_map(|it| Some((it.id, applied.get(it.id)?))).map(cut).collect();
-    let absent = |it: &Snapshot| applied.get(it.id).is_none().then_some(it.id);
+    let cutting =
+        volume.snapshots.open().filter(|snapshot| snapshot.phase == SnapshotPhase::Cutting);
+    let mut cuts: Vec<CutReport> = cutting
+        .filter_map(|snapshot| Some((snapshot.id, applied.get(snapshot.id)?)))
+        .map(cut)
+        .collect();
+    let absent = |snapshot: &Snapshot| applied.get(snapshot.id).is_none().then_some(snapshot.id);
     let absent = if volume.has_snapshots_in_doubt() {
         cuts.extend(applied.iter().filter(|(id, _)| volume.snapshots.get(*id).is_none()).map(cut));
         volume.snapshots.iter().filter_map(absent).collect()

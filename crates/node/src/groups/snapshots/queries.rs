@@ -30,12 +30,10 @@ pub(crate) struct ChangedAskV1 {
     /// The older snapshot; none asks for all data.
     #[prost(bytes = "vec", optional, tag = "2")]
     since: Option<Vec<u8>>,
-    /// The first block.
     #[prost(uint64, tag = "3")]
     from: u64,
 }
 
-/// The answer to a [`ChangedAskV1`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ChangedV1 {
     /// 0 listed, or else one of [`REFUSALS`].
@@ -50,7 +48,7 @@ pub(crate) struct ChangedV1 {
     is_rough: bool,
 }
 
-/// Frozen.
+/// The codes on the wire.
 const REFUSALS: [(u32, NotListed); 3] =
     [(1, NotListed::NotHere), (2, NotListed::SinceUnknown), (3, NotListed::SinceIsNewer)];
 
@@ -77,7 +75,7 @@ impl Groups {
         let (end, mut backoff) = (self.env.now().after(SEARCH_MAX), Backoff::new());
         loop {
             let (mut places, mut rough) = (self.recorded_places(group_id), None);
-            places.sort_by_key(|&it| (it != self.place(), !self.links.is_up(it)));
+            places.sort_by_key(|&place| (place != self.place(), !self.links.is_up(place)));
             for place in places {
                 match page_at(self, place, group_id, ask).await {
                     Ok(page) if page.is_rough => rough = Some(page),
@@ -92,19 +90,21 @@ impl Groups {
         }
     }
 
-    /// The answering side of [`Self::changed_blocks`].
     pub(crate) async fn answer_changed_blocks(
         &self,
         group_id: GroupId,
         ask: ChangedAskV1,
     ) -> ChangedV1 {
         match page_here(self, group_id, &ask).await {
-            Ok(it) => {
-                ChangedV1 { code: 0, runs: it.pack(ask.from), end: it.end, is_rough: it.is_rough }
-            }
+            Ok(page) => ChangedV1 {
+                code: 0,
+                runs: page.pack(ask.from),
+                end: page.end,
+                is_rough: page.is_rough,
+            },
             Err(refusal) => {
                 let (code, _) =
-                    REFUSALS.into_iter().find(|it| it.1 == refusal).expect("all have one");
+                    REFUSALS.into_iter().find(|entry| entry.1 == refusal).expect("all have one");
                 ChangedV1 { code, ..ChangedV1::default() }
             }
         }
@@ -149,14 +149,13 @@ impl Groups {
         charges.into_iter().map(entry).collect()
     }
 
-    /// The answering side of [`Self::snapshot_bytes`].
     pub(crate) fn snapshot_bytes_here(
         &self,
         group_id: GroupId,
     ) -> Result<SnapshotBytesV1, PeerError> {
         let member = self.volume_group(group_id).ok_or(PeerError::ReplicaNotHere)?;
         let reported =
-            self.cluster.state().volume_of_group(group_id).map(|it| it.snapshots_reported);
+            self.cluster.state().volume_of_group(group_id).map(|volume| volume.snapshots_reported);
         if !member.group().is_whole() || Some(member.state().snapshots().revision()) < reported {
             return Err(refused("its replica is catching up"));
         }
@@ -179,7 +178,10 @@ async fn page_at(
     let reply = groups.links.ask(Callee::group(place, group_id), ask, ATTEMPT_MAX).await;
     let ChangedV1 { code, runs, end, is_rough } = reply.map_err(|_| NotListed::NotHere)?;
     if code != 0 {
-        return Err(REFUSALS.iter().find(|it| it.0 == code).map_or(NotListed::NotHere, |it| it.1));
+        return Err(REFUSALS
+            .iter()
+            .find(|entry| entry.0 == code)
+            .map_or(NotListed::NotHere, |entry| entry.1));
     }
     let page = ChangedPage::unpack(ask.from..end, &runs).ok_or(NotListed::NotHere)?;
     Ok(ChangedPage { is_rough, ..page })

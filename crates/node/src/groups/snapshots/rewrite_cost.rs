@@ -37,7 +37,6 @@ impl Call for CostAskV1 {
     type Reply = CostV1;
 }
 
-/// The answer to a [`CostAskV1`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CostV1 {
     /// With the next two: see [`Cost`].
@@ -64,7 +63,8 @@ impl Groups {
     ) -> Result<Option<String>, LeaseError> {
         let CostV1 { writer_node, writer_address, .. } =
             self.ask_leader(volume, CostAskV1::default()).await?;
-        let client = writer_address.map_or_default(|it| format!("by the client at {it} "));
+        let client =
+            writer_address.map_or_default(|address| format!("by the client at {address} "));
         Ok(writer_node.map(|node| format!("{client}through {}", NodeId(node))))
     }
 
@@ -93,7 +93,7 @@ pub(crate) struct Running {
     /// The snapshot of a rollback.
     back_to: Option<SnapshotId>,
     pools: BTreeSet<PoolId>,
-    /// The most bytes that it adds to each.
+    /// The most bytes that the rewrite adds to each pool.
     adds_bytes: u64,
 }
 
@@ -108,10 +108,11 @@ impl Running {
 
 /// The rewrites of the other volumes that share a pool with `volume`.
 pub(crate) fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
-    let pools_of = |it: &Volume| state.replicas_of(it.group_id).map(|it| it.pool).collect();
+    let pools_of =
+        |volume: &Volume| state.replicas_of(volume.group_id).map(|replica| replica.pool).collect();
     let own: BTreeSet<PoolId> = pools_of(volume);
     let running = |other: &Volume| {
-        let back_to = other.rewrites.rolling_back().map(|it| it.to);
+        let back_to = other.rewrites.rolling_back().map(|rollback| rollback.to);
         let adds_bytes = match back_to {
             Some(id) => state.snapshot(id)?.1.data_bytes,
             None => other.rewrites.flatten?.adds_bytes,
@@ -133,11 +134,11 @@ pub(crate) fn check_room_beside(
     remedy: &'static str,
 ) -> Result<(), Refusal> {
     let replicas = || state.replicas_of(volume.group_id);
-    for replica in replicas().filter(|it| !absent.contains(&it.node)) {
-        let here = beside.iter().filter(|it| it.pools.contains(&replica.pool));
-        let bytes = adds_bytes + here.map(|it| it.adds_bytes).sum::<u64>();
+    for replica in replicas().filter(|replica| !absent.contains(&replica.node)) {
+        let here = beside.iter().filter(|other| other.pools.contains(&replica.pool));
+        let bytes = adds_bytes + here.map(|other| other.adds_bytes).sum::<u64>();
         let others: Vec<NodeId> =
-            replicas().map(|it| it.node).filter(|node| *node != replica.node).collect();
+            replicas().map(|replica| replica.node).filter(|node| *node != replica.node).collect();
         volume.check_room(state, (bytes, percent), &others, remedy)?;
     }
     Ok(())

@@ -25,7 +25,6 @@ use crate::limits::{CLONE_TRIM_BLOCKS_MAX, STATUS_BYTES_MAX};
 const HELD_MIN: Duration = Duration::from_secs(10);
 
 impl VolumeClient {
-    /// Runs a host's command to its end.
     pub async fn run(&self, command: IoCommand) -> Result<IoReply, IoError> {
         let kind = meters::kind_of(&command);
         let is_read = matches!(command, IoCommand::Read { .. } | IoCommand::BlockStatus { .. });

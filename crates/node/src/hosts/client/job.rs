@@ -28,7 +28,7 @@ pub(crate) struct JobClient(VolumeClient);
 #[derive(Default)]
 pub(crate) struct BlocksRead {
     pub(crate) runs: ChangedPage,
-    /// Of the runs of data.
+    /// The bytes of the runs of data.
     pub(crate) data: Vec<u8>,
 }
 
@@ -121,8 +121,11 @@ impl BlocksRead {
     /// Each block's number and bytes.
     pub(crate) fn blocks(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut data = self.data.chunks(BLOCK_SIZE);
-        let all =
-            self.runs.runs.iter().flat_map(|run| run.blocks.clone().map(|it| (it, run.is_data)));
+        let all = self
+            .runs
+            .runs
+            .iter()
+            .flat_map(|run| run.blocks.clone().map(|block| (block, run.is_data)));
         all.map(move |(block, is_data)| match is_data {
             true => (block, data.next().expect("each run has its bytes")),
             false => (block, &[0; BLOCK_SIZE][..]),

@@ -26,7 +26,6 @@ use super::meters::VolumeMeter;
 use super::throttle::Throttle;
 use crate::peers::leader_search::Backoff;
 
-/// A volume could not be opened for a host.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum AttachError {
     #[error("there is no volume {0}")]
@@ -41,7 +40,6 @@ pub enum AttachError {
     Leased,
 }
 
-/// A host's attachment to a volume.
 pub struct VolumeClient {
     hosts: Rc<Hosts>,
     attachment: AttachmentId,
@@ -126,7 +124,8 @@ impl VolumeClient {
             return self.size;
         }
         let state = self.hosts.cluster.state();
-        let known = state.volume_of_group(self.part.group_id).map_or(self.size, |it| it.size_bytes);
+        let known =
+            state.volume_of_group(self.part.group_id).map_or(self.size, |volume| volume.size_bytes);
         known.max(self.size_told())
     }
 
@@ -139,7 +138,7 @@ impl VolumeClient {
     pub(super) fn is_taken_away(&self) -> bool {
         let state = self.hosts.cluster.state();
         let volume = state.volume_of_group(self.part.group_id).filter(|_| self.snapshot.is_none());
-        volume.is_some_and(|it| it.trashed.is_some() || it.following().is_some())
+        volume.is_some_and(|volume| volume.trashed.is_some() || volume.following().is_some())
     }
 
     /// The largest size reported to a client here ahead of this node's cluster state; 0 if none.

@@ -54,8 +54,9 @@ impl Requests {
     /// Whether a write with an open outcome may change what `read` returns.
     pub(super) fn may_change(&self, read: &Operation) -> bool {
         let blocks = blocks_of(read);
-        let overlaps = |it: &Range<u64>| it.start < blocks.end && blocks.start < it.end;
-        self.abandoned.borrow().as_ref().is_some_and(|it| overlaps(&it.blocks))
+        let overlaps =
+            |written: &Range<u64>| written.start < blocks.end && blocks.start < written.end;
+        self.abandoned.borrow().as_ref().is_some_and(|abandoned| overlaps(&abandoned.blocks))
             || self.unanswered.borrow().values().any(overlaps)
     }
 }
@@ -64,7 +65,10 @@ impl Request<'_> {
     pub(super) fn succeeded(self) {
         if self.end().is_some() {
             // From this write on, apply takes them for duplicates.
-            self.all.abandoned.borrow_mut().take_if(|it| it.last < self.answered_below);
+            self.all
+                .abandoned
+                .borrow_mut()
+                .take_if(|abandoned| abandoned.last < self.answered_below);
         }
     }
 

@@ -37,7 +37,7 @@ impl VolumeClient {
         epoch: Option<Epoch>,
     ) -> Self {
         let rank = match epoch {
-            Some(epoch) => readers::rank(snapshot.leases.iter().map(|it| it.epoch), epoch),
+            Some(epoch) => readers::rank(snapshot.leases.iter().map(|lease| lease.epoch), epoch),
             None => hosts.config.node.0 as usize,
         };
         let first =
@@ -97,8 +97,9 @@ impl VolumeClient {
     fn may_read(&self, open: &OpenSnapshot) -> Result<(), IoError> {
         let state = self.hosts.cluster.state();
         // A job also reads hidden snapshots.
-        let ready = state.snapshot(open.id).filter(|(_, it)| {
-            it.is_readable() || (self.part.is_for_job && it.phase == SnapshotPhase::Ready)
+        let ready = state.snapshot(open.id).filter(|(_, snapshot)| {
+            snapshot.is_readable()
+                || (self.part.is_for_job && snapshot.phase == SnapshotPhase::Ready)
         });
         let (_, snapshot) = ready.ok_or(IoError::ShuttingDown)?;
         match self.epoch {
@@ -111,12 +112,15 @@ impl VolumeClient {
     /// leader's disk to the hosts, if it can.
     fn replica_places(&self, snapshot: &OpenSnapshot) -> Vec<NodeShard> {
         let (own, state) = (self.hosts.groups.place(), self.hosts.cluster.state());
-        let mut all =
-            Vec::from_iter(state.replicas_of(self.part.group_id).map(|it| state.place_of(it)));
-        all.sort_by_key(|&it| (it != own, Some(it) != snapshot.answered.get(), it));
+        let mut all = Vec::from_iter(
+            state.replicas_of(self.part.group_id).map(|replica| state.place_of(replica)),
+        );
+        all.sort_by_key(|&place| (place != own, Some(place) != snapshot.answered.get(), place));
         if self.part.is_for_job {
             let leader = self.hosts.groups.leader_candidates(self.part.group_id).believed;
-            all.sort_by_key(|&it| (it != own && !self.hosts.links.is_up(it), Some(it) == leader));
+            all.sort_by_key(|&place| {
+                (place != own && !self.hosts.links.is_up(place), Some(place) == leader)
+            });
         }
         all
     }

@@ -33,7 +33,8 @@ pub(super) async fn check_export(
 ) -> Result<(), OpenExportError> {
     let check = |state: &ClusterState| {
         let volume = name.volume.as_ref().filter(|_| name.snapshot.is_none());
-        let lease = volume.and_then(|it| state.volume_by_name(it)?.lease_of_epoch(name.lease?));
+        let lease =
+            volume.and_then(|volume| state.volume_by_name(volume)?.lease_of_epoch(name.lease?));
         hosts.config.security.check_export(caller, lease, hosts.env.wall_ms())
     };
     let mut checked = check(&hosts.cluster.state());
@@ -41,7 +42,10 @@ pub(super) async fn check_export(
         && matches!(checked, Err(Denial::Expired(..) | Denial::Early(..)))
     {
         // A mapped device must try again while this node has not heard of its lease.
-        hosts.cluster.until(&hosts.env, COPY_LAG_MAX, |it| it.revision() >= epoch.get()).await;
+        hosts
+            .cluster
+            .until(&hosts.env, COPY_LAG_MAX, |state| state.revision() >= epoch.get())
+            .await;
         if hosts.cluster.state().revision() < epoch.get() {
             return Err(not_heard(epoch));
         }
@@ -70,7 +74,8 @@ fn holder<'a>(
     epoch: Epoch,
 ) -> Result<&'a str, OpenExportError> {
     if let Some(wanted) = &name.snapshot {
-        let lease = state.find_snapshot(wanted).and_then(|(_, it)| it.lease_of_epoch(epoch));
+        let lease =
+            state.find_snapshot(wanted).and_then(|(_, snapshot)| snapshot.lease_of_epoch(epoch));
         return Ok(&lease.ok_or_else(|| OpenExportError::SnapshotNotLeased(wanted.clone()))?.host);
     }
     let volume = name.volume.as_ref().and_then(|name| state.volume_by_name(name));

@@ -32,7 +32,6 @@ pub(crate) struct Exports<'a> {
     pub(crate) caller: &'a Caller,
 }
 
-/// An export that a client has opened.
 pub(crate) struct Opened {
     pub(crate) info: ExportInfo,
     pub(crate) attached: Attached,
@@ -69,12 +68,13 @@ impl Exports<'_> {
             return Err(ListExportsError::ShuttingDown);
         }
         let state = self.hosts.cluster.state();
-        let ready = state
-            .volumes()
-            .filter(|it| it.phase_for_users() == VolumePhase::Ready && !it.is_deleted());
+        let ready = state.volumes().filter(|volume| {
+            volume.phase_for_users() == VolumePhase::Ready && !volume.is_deleted()
+        });
         let host = self.caller.host();
-        let is_own =
-            |it: &&Volume| host.is_none_or(|host| it.leases.iter().any(|it| it.host == host));
+        let is_own = |volume: &&Volume| {
+            host.is_none_or(|host| volume.leases.iter().any(|lease| lease.host == host))
+        };
         Ok(ready.filter(is_own).map(|volume| volume.name.clone()).collect())
     }
 
@@ -181,10 +181,10 @@ impl Exports<'_> {
         let hosts = &self.hosts;
         let state = hosts.cluster.state();
         let replicas = state.replicas_of(volume.group_id);
-        let ready = replicas.filter(|it| it.state == ReplicaState::Ready);
-        let away = ready.filter(|it| !hosts.links.is_up(state.place_of(it)));
+        let ready = replicas.filter(|replica| replica.state == ReplicaState::Ready);
+        let away = ready.filter(|replica| !hosts.links.is_up(state.place_of(replica)));
         let name = |id| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
-        let unreachable = away.map(|it| name(it.node)).collect::<Vec<_>>().join(", ");
+        let unreachable = away.map(|replica| name(replica.node)).collect::<Vec<_>>().join(", ");
         let (from, volume) = (&self.from, volume.name);
         tracing::warn!(from, volume, unreachable, "NBD client refused: no leader");
         OpenExportError::NoQuorum { unreachable }
@@ -201,12 +201,12 @@ impl Exports<'_> {
         self.check_shard(&volume)?;
         // Another node may have called it ready, or promoted it, a moment ago.
         let is_promoted =
-            |it: &ClusterState| it.volume(volume.id).and_then(Volume::standby).is_none();
+            |state: &ClusterState| state.volume(volume.id).and_then(Volume::standby).is_none();
         if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_promoted).await {
             return Err(OpenExportError::Standby);
         }
-        let is_filled = |it: &Volume| !it.changes.widening && !it.is_restoring();
-        let is_copied = |it: &ClusterState| it.volume(volume.id).is_none_or(is_filled);
+        let is_filled = |volume: &Volume| !volume.changes.widening && !volume.is_restoring();
+        let is_copied = |state: &ClusterState| state.volume(volume.id).is_none_or(is_filled);
         if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_copied).await {
             return Err(OpenExportError::BeingCopied);
         }
@@ -231,7 +231,7 @@ impl Exports<'_> {
         let state = self.hosts.cluster.state();
         let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);
         self.hosts.nbd_sizes.tell(volume.group_id, info.size, known);
-        client.throttle().inspect(|it| it.note_size_told(info.size));
+        client.throttle().inspect(|throttle| throttle.note_size_told(info.size));
         let attached = match member {
             Some(member) => Attached::Shared(client, member),
             None => Attached::Alone(client),

@@ -127,7 +127,6 @@ impl Drop for Counted {
     }
 }
 
-/// How serving a connection ended.
 enum Served {
     /// The client has disconnected, or its session is over.
     Ended,
@@ -135,7 +134,6 @@ enum Served {
     Elsewhere(ShardId, OpenExport),
 }
 
-/// Why a connection is closed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
     /// The client disconnected in good order, with nothing in flight.
@@ -326,7 +324,8 @@ impl Connection {
 
     /// Does whatever can be done now: completions, sending, receiving.
     fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|it| it.poll_withdrawn(context)) {
+        if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|pass| pass.poll_withdrawn(context))
+        {
             return Poll::Ready(Err(why));
         }
         let mut progress = self.pause.poll_end(context);
@@ -418,7 +417,7 @@ impl Connection {
             let state = self.hosts.cluster.state();
             let volume = state.volume_by_name(&info.name).filter(|_| open.name.snapshot.is_none());
             let (security, lease) =
-                (&self.hosts.config.security, volume.map(|it| it.id).zip(open.name.lease));
+                (&self.hosts.config.security, volume.map(|volume| volume.id).zip(open.name.lease));
             self.pass = attached.client().map(|_| security.pass_for_export(caller, lease));
             if let Some(pass) = &self.pass
                 && open.name.lease.is_none()

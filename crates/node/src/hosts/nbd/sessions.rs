@@ -26,7 +26,6 @@ pub(crate) type SessionKey = (GroupId, Option<Epoch>, u64);
 /// The sessions that can be joined.
 pub(crate) type Sessions = RefCell<BTreeMap<SessionKey, Rc<SharedSession>>>;
 
-/// The state that a session's connections share.
 pub(crate) struct SharedSession {
     key: SessionKey,
     client: OnceCell<Rc<VolumeClient>>,

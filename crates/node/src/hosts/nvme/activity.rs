@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ballast_env::clock::Instant;
 
-/// The state of an association's I/O queue.
 #[derive(Clone, Copy)]
 enum IoQueue {
     /// The host has not connected it since the association began.

@@ -51,7 +51,7 @@ async fn answer_all(connection: &mut Connection, association: &Association) {
         }
         let event = tokio::select! {
             biased;
-            () = association.until(|it| it.controller.borrow().has_event()) => continue,
+            () = association.until(|association| association.controller.borrow().has_event()) => continue,
             event = connection.next_event() => event,
         };
         let Some(Event::Admin(command)) = event else { return };

@@ -48,7 +48,7 @@ pub(super) fn find(
 /// The nodes that a host should have paths to: those that have a replica of the volume, or get one.
 /// Any other node forwards, so that a move never takes a host's last path.
 pub(super) fn serving_nodes(state: &ClusterState, group_id: GroupId) -> Vec<NodeId> {
-    let ready = state.members_of(group_id).filter(|it| it.state == ReplicaState::Ready);
+    let ready = state.members_of(group_id).filter(|replica| replica.state == ReplicaState::Ready);
     let mut nodes: Vec<NodeId> = ready.map(|replica| replica.node).collect();
     nodes.sort_unstable();
     nodes.dedup();
@@ -112,8 +112,9 @@ pub(super) fn foresee(
 /// Linux connects again only when it has given up the association that it had.
 fn supersede(hosts: &Hosts, target: &Target, host: &str) {
     let siblings = hosts.nvme.of_volume(target.group_id);
-    for older in
-        siblings.iter().filter(|it| it.target.subsystem == target.subsystem && it.host == host)
+    for older in siblings
+        .iter()
+        .filter(|other| other.target.subsystem == target.subsystem && other.host == host)
     {
         older.end(hosts, Ending::Superseded);
     }
@@ -187,10 +188,10 @@ fn join(
     controller: u16,
 ) -> Result<Rc<Association>, ConnectError> {
     let group_id = target(hosts, subsystem, host)?.group_id;
-    let fits = |it: &Rc<Association>| {
-        (it.target.subsystem, it.host.as_str()) == (subsystem, host)
-            && it.controller.borrow().was_enabled()
-            && !it.activity.has_io_queue()
+    let fits = |association: &Rc<Association>| {
+        (association.target.subsystem, association.host.as_str()) == (subsystem, host)
+            && association.controller.borrow().was_enabled()
+            && !association.activity.has_io_queue()
     };
     let association = hosts.nvme.living.borrow().get(&(group_id, controller)).cloned();
     let association = association.filter(fits).ok_or(ConnectError::NoSuchController)?;

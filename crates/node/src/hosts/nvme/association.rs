@@ -31,7 +31,6 @@ pub(super) struct Target {
     pub(super) volume: String,
 }
 
-/// Why an association ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Ending {
     #[error("the host has closed a queue, or reset the controller")]
@@ -193,7 +192,7 @@ impl Association {
             *takes_over = true;
         }
         self.notify();
-        self.until(|it| !it.is_standby()).await;
+        self.until(|association| !association.is_standby()).await;
     }
 
     pub(super) fn takes_over(&self) -> bool {

@@ -80,7 +80,7 @@ async fn exchange(
 /// Any version of the key counts, so it can be replaced while hosts have the old secrets.
 fn judge(Claim { signed, response, to_sign }: &Claim, secrets: &[LeaseSecrets]) -> Verdict {
     match secrets.iter().find(|pair| pair.host.has_signed(signed, response)) {
-        Some(pair) => Verdict::Right(to_sign.as_ref().map(|it| pair.controller.sign(it))),
+        Some(pair) => Verdict::Right(to_sign.as_ref().map(|bytes| pair.controller.sign(bytes))),
         None => Verdict::Wrong,
     }
 }

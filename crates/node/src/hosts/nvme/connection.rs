@@ -137,8 +137,8 @@ impl Connection {
         if let Err(error) = self.check_caller(&caller, &connect) {
             return self.refuse(&connect, error).await;
         }
-        let lease =
-            Subsystem::parse(&connect.subsystem).and_then(|it| Some((it.volume, it.lease?)));
+        let lease = Subsystem::parse(&connect.subsystem)
+            .and_then(|named| Some((named.volume, named.lease?)));
         self.pass = Some(hosts.config.security.pass_for_export(caller.clone(), lease));
         if connect.subsystem == DISCOVERY && connect.controller.is_none() {
             hosts.env.spawn(discovery::serve(self, connect));
@@ -187,7 +187,8 @@ impl Connection {
         };
         admission::hear_of(&hosts, subsystem).await;
         // Two shards may differ in their copies of the state, so it is handed over only once.
-        let shard = hosts.cluster.state().volume(subsystem.volume).map(|it| hosts.better_shard(it));
+        let shard =
+            hosts.cluster.state().volume(subsystem.volume).map(|volume| hosts.better_shard(volume));
         if let Some(shard) = shard.flatten().filter(|_| !was_handed_over) {
             self.hand_over(shard, connect.clone());
             return None;
@@ -225,8 +226,9 @@ impl Connection {
     fn check_caller(&self, caller: &Caller, connect: &Connect) -> Result<(), ConnectError> {
         let Hosts { env, config, cluster, .. } = &*self.hosts;
         let (subsystem, state) = (Subsystem::parse(&connect.subsystem), cluster.state());
-        let has_lease = subsystem.is_none_or(|it| it.lease.is_some());
-        let lease = subsystem.and_then(|it| state.volume(it.volume)?.lease_of_epoch(it.lease?));
+        let has_lease = subsystem.is_none_or(|named| named.lease.is_some());
+        let lease =
+            subsystem.and_then(|named| state.volume(named.volume)?.lease_of_epoch(named.lease?));
         let is_own = |host| has_lease && host_nqn(host) == connect.host;
         let checked = config.security.check_export(caller, lease, env.wall_ms());
         let (denial, error) = match (checked, caller.host()) {
@@ -290,7 +292,8 @@ impl Connection {
 
     /// Sends what can be sent, or else receives. Ready if either has happened.
     pub(super) fn poll_socket(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|it| it.poll_withdrawn(context)) {
+        if let Some(Poll::Ready(why)) = self.pass.as_ref().map(|pass| pass.poll_withdrawn(context))
+        {
             return Poll::Ready(Err(why));
         }
         if self.quantum.send(&mut self.stream, self.session.replies(), context)? {

@@ -44,7 +44,6 @@ const NVME_PATHS_OPENING_MAX: usize = 32;
 /// An association's volume, and its controller's id.
 type Key = (GroupId, u16);
 
-/// The NVMe side of a shard.
 pub(super) struct Paths {
     /// Where this node listens. Only shard 0 knows.
     address: RefCell<Option<Address>>,
@@ -85,11 +84,10 @@ impl Paths {
 
     fn of_volume(&self, group_id: GroupId) -> Vec<Rc<Association>> {
         let keys: RangeInclusive<Key> = (group_id, 0)..=(group_id, u16::MAX);
-        self.living.borrow().range(keys).map(|(_, it)| it.clone()).collect()
+        self.living.borrow().range(keys).map(|(_, association)| association.clone()).collect()
     }
 }
 
-/// A shard's figures for the metrics.
 pub(crate) struct NvmeCounts {
     pub(crate) connections: usize,
     pub(crate) open: usize,
@@ -110,20 +108,20 @@ impl Call for OpenPathsV1 {
 impl Hosts {
     pub(crate) fn nvme_counts(&self) -> NvmeCounts {
         let living = self.nvme.living.borrow();
-        let open = living.values().filter(|it| it.client().is_some()).count();
+        let open = living.values().filter(|path| path.client().is_some()).count();
         let (connections, timed_out) = (self.nvme.connections(), self.nvme.timed_out.get());
         NvmeCounts { connections, open, standby: living.len() - open, timed_out }
     }
 
     /// Whether a host has a usable path to the volume through this node, open or not.
     pub(crate) fn has_path(&self, group_id: GroupId) -> bool {
-        self.nvme.of_volume(group_id).iter().any(|it| it.activity.has_io_queue())
+        self.nvme.of_volume(group_id).iter().any(|path| path.activity.has_io_queue())
     }
 
     /// The volumes that have an open path of a writer here.
     pub(crate) fn volumes_written_by_nvme(&self) -> BTreeSet<GroupId> {
-        let writers = self.nvme.all().into_iter().filter(|it| !it.target.read_only);
-        writers.filter(|it| it.client().is_some()).map(|it| it.target.group_id).collect()
+        let writers = self.nvme.all().into_iter().filter(|path| !path.target.read_only);
+        writers.filter(|path| path.client().is_some()).map(|path| path.target.group_id).collect()
     }
 
     /// Has every standby check whether the open path of its lease still lives.
@@ -148,10 +146,10 @@ impl Hosts {
     pub(crate) async fn open_paths_on_node(&self, group_id: GroupId) -> FlagV1 {
         let elsewhere = self.links.ask_siblings(group_id, &OpenPathsV1 {}, MOVE_MAX * 3 / 2);
         let (here, elsewhere) = join(self.open_paths_here(group_id), elsewhere).await;
-        FlagV1 { flag: here.flag && elsewhere.iter().all(|it| it.flag) }
+        FlagV1 { flag: here.flag && elsewhere.iter().all(|opened| opened.flag) }
     }
 
-    /// The same for this shard.
+    /// Opens this shard's standbys of a volume.
     pub(crate) async fn open_paths_here(&self, group_id: GroupId) -> FlagV1 {
         let all = self.nvme.of_volume(group_id);
         let opened = join_all(all.iter().map(|association| association.take_over()));

@@ -79,7 +79,7 @@ pub(super) fn unattached(
 
 /// Stands by until the path is open. `None` if it never can be.
 async fn open(hosts: &Rc<Hosts>, association: &Association) -> Option<Rc<VolumeClient>> {
-    association.until(|it| it.controller.borrow().was_enabled()).await;
+    association.until(|association| association.controller.borrow().was_enabled()).await;
     loop {
         let mut controlled = subscribe(hosts, association);
         association.begin_poll();
@@ -101,7 +101,7 @@ async fn open(hosts: &Rc<Hosts>, association: &Association) -> Option<Rc<VolumeC
         }
         tokio::select! {
             biased;
-            () = association.until(|it| it.should_poll() || it.takes_over()) => {}
+            () = association.until(|association| association.should_poll() || association.takes_over()) => {}
             () = next_control(&mut controlled) => {}
         }
     }
@@ -121,11 +121,11 @@ async fn is_wanted(hosts: &Hosts, association: &Association) -> bool {
         }
         if !leads(hosts, association) {
             let votes =
-                hosts.groups.group(target.group_id).is_some_and(|it| it.replica().is_voter());
+                hosts.groups.group(target.group_id).is_some_and(|group| group.replica().is_voter());
             hosts.env.sleep(if votes { HEAD_START } else { VOTERS_HEAD_START }).await;
         }
     }
-    association.until(|it| it.activity.has_io_queue()).await;
+    association.until(|association| association.activity.has_io_queue()).await;
     // Linux sends a keep-alive after half of the limit.
     let limit = association.controller.borrow().keep_alive() * 3 / 4;
     while !limit.is_zero() && association.activity.is_silent_for(limit, hosts.env.now()) {
@@ -196,12 +196,15 @@ fn node_for_reader(hosts: &Hosts, association: &Association) -> Option<NodeId> {
     let state = hosts.cluster.state();
     let volume = state.volume_of_group(association.target.group_id)?;
     let lease = readers::lease(&state, volume, association.target.subsystem.lease?)?;
-    let own = state.nodes().find(|it| it.name == lease.host).map(|it| it.id);
-    readers::replica_under(&state, volume, lease.epoch, own).map(|it| it.node)
+    let own = state.nodes().find(|node| node.name == lease.host).map(|node| node.id);
+    readers::replica_under(&state, volume, lease.epoch, own).map(|place| place.node)
 }
 
 fn leads(hosts: &Hosts, association: &Association) -> bool {
-    hosts.groups.group(association.target.group_id).is_some_and(|it| it.leading_term().is_some())
+    hosts
+        .groups
+        .group(association.target.group_id)
+        .is_some_and(|group| group.leading_term().is_some())
 }
 
 fn subscribe(hosts: &Hosts, association: &Association) -> Option<watch::Receiver<()>> {

@@ -82,9 +82,9 @@ fn check_times(hosts: &Hosts, association: &Association, now: Instant) {
 /// On a cluster that is merely overloaded the links are up, and no path ends.
 fn reaches_majority(hosts: &Hosts, group_id: GroupId) -> bool {
     let state = hosts.cluster.state();
-    let ready = state.replicas_of(group_id).filter(|it| it.state == ReplicaState::Ready);
-    let places = Vec::from_iter(ready.map(|it| state.place_of(it)));
-    2 * places.iter().filter(|&&it| hosts.links.may_be_up(it)).count() > places.len()
+    let ready = state.replicas_of(group_id).filter(|replica| replica.state == ReplicaState::Ready);
+    let places = Vec::from_iter(ready.map(|replica| state.place_of(replica)));
+    2 * places.iter().filter(|&&place| hosts.links.may_be_up(place)).count() > places.len()
 }
 
 /// Ends the association of a lease that is over, and announces a size until the host has it.
