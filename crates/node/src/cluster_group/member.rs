@@ -84,14 +84,12 @@ pub fn cluster_replica(node: NodeId) -> ReplicaId {
 /// A cluster command was not confirmed. It may still have been applied.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ProposeClusterError {
-    /// No leader answered in time.
     #[error(
         "the cluster group has no quorum at the moment; check that most nodes run and see each other"
     )]
     NoQuorum,
 }
 
-/// The cluster group's member on this node.
 pub struct ClusterMember {
     env: Env,
     links: Rc<Links>,
@@ -101,7 +99,6 @@ pub struct ClusterMember {
 }
 
 impl ClusterMember {
-    /// Starts the member stored in `replica`.
     pub(crate) async fn start(
         context: &ShardContext,
         links: &Rc<Links>,
@@ -118,7 +115,6 @@ impl ClusterMember {
         Ok(Self { env: env.clone(), links: links.clone(), group, machine, config: config.clone() })
     }
 
-    /// The Raft group.
     pub fn group(&self) -> &Group {
         &self.group
     }
@@ -167,11 +163,8 @@ impl ClusterMember {
                 self.env.sleep(backoff.pause()).await;
             }
         };
-        let reply = tokio::select! {
-            biased;
-            reply = attempts => reply,
-            () = self.env.sleep(PROPOSE_MAX) => return Err(ProposeClusterError::NoQuorum),
-        };
+        let reply = timeout(&self.env, PROPOSE_MAX, attempts).await;
+        let reply = reply.ok_or(ProposeClusterError::NoQuorum)?;
         // A new member gets the log only after it has introduced itself.
         if !precedes_first_rise || self.group.replica().last().is_some() {
             self.wait_applied(reply.index).await;
@@ -194,7 +187,7 @@ impl ClusterMember {
     fn possible_leaders(&self) -> Vec<NodeShard> {
         let members = Members::of(&self.config, &self.state());
         let mut others = self.links.dialled();
-        others.retain(|it| it.shard == ShardId(0) && members.get(it.node).is_none());
+        others.retain(|place| place.shard == ShardId(0) && members.get(place.node).is_none());
         members.ids().map(NodeId::first_shard).chain(others).collect()
     }
 
@@ -202,11 +195,7 @@ impl ClusterMember {
     async fn wait_applied(&self, index: u64) {
         let mut applied = self.group.applied();
         let reached = applied.wait_for(|id| id.is_some_and(|id| id.index >= index));
-        tokio::select! {
-            biased;
-            _ = reached => {}
-            () = self.env.sleep(ATTEMPT_MAX) => {}
-        }
+        timeout(&self.env, ATTEMPT_MAX, reached).await;
     }
 
     async fn propose_at(&self, target: NodeShard, bytes: Bytes) -> Result<ClusterCallV1, Redirect> {

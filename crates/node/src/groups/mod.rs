@@ -1,102 +1,83 @@
 //! The Raft groups that have a member on this shard, kept as the cluster group says they should be.
 //!
-//! Owns the running members, the attachments that this node vouches for, and whether the cluster
-//! has accepted the pool. Knows no host protocol, and repairs nothing.
+//! [`Groups`] owns the running members. Knows no host protocol, and repairs nothing.
+//!
+//! | module | job |
+//! |---|---|
+//! | `lifecycle` | registers the pool; creates, starts and removes replicas |
+//! | `membership` | changes the members of the groups that are led here |
+//! | `leadership` | finds and moves leaders; quiesces idle groups and wakes them |
+//! | `attachments` | admits writers; copies leases into a volume's log |
+//! | `snapshots` | snapshots, rollbacks, flattens and keys |
+//! | `damage`, `doubt` | what members ask each other after a disk has lost something |
 
-mod agenda;
-mod ask_leader;
-mod attach;
-mod attach_messages;
-mod bases;
-mod birth;
-mod catch_up;
-pub(crate) mod changed_blocks;
-mod changes;
-mod content;
-pub(crate) mod doubt;
+mod attachments;
+mod damage;
+mod doubt;
 mod events;
-mod fetch;
-mod flattening;
-mod forgotten;
-mod forming;
-pub(crate) mod holds;
-mod keys;
 mod leadership;
-mod leading;
-mod leases;
-pub(crate) mod linking;
-pub(crate) mod lost_everywhere;
-mod members;
-pub(crate) mod not_created;
-mod quiesce;
+mod lifecycle;
+mod membership;
 mod raft_server;
-mod reconcile;
-mod renewal;
 mod report;
-mod report_messages;
-mod reservations;
-pub(crate) mod restored;
-pub(crate) mod rewrite_cost;
-mod rota;
-mod snapshot_bytes;
+mod round_robin;
 mod snapshots;
-mod standing;
-mod successor;
-pub(crate) mod survey;
-mod unserved;
-mod volume_groups;
-mod voters;
-mod waking;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
-use self::agenda::{Agenda, Due, SAFETY_PASS};
-use self::standing::Standing;
 use ballast_block::buffer::BufferPool;
-use ballast_block::{AttachmentId, GroupId, NodeId, NodeShard, ReplicaId, ShardId};
-use ballast_cluster::{ClusterState, PoolStart, Replica};
+use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, Sequence, ShardId};
+use ballast_cluster::{ClusterState, Replica};
 use ballast_env::Env;
-use ballast_env::clock::Instant;
+use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::pool::Pool;
+use ballast_raft_store::replica::Replica as Stored;
 use ballast_raft_store::types::Member;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
+use self::attachments::Attachments;
+pub use self::attachments::content::ContentReply;
+pub(crate) use self::attachments::content::{ContentAskV1, RestoredAskV1};
+pub(crate) use self::attachments::leases::{COPY_LAG_MAX, CommitLeasesV1};
+pub(crate) use self::attachments::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
+use self::damage::fetch::Unserved;
+pub(crate) use self::damage::fetch::{NoCopy, Told};
+pub(crate) use self::damage::forgotten::{answer_forgotten, answer_log_end};
+pub(crate) use self::doubt::{AcceptLossV1, AcceptedLossV1};
+pub(crate) use self::leadership::calls::LeaderCall;
+pub use self::leadership::calls::LeaseError;
+pub(crate) use self::leadership::quiesce::answer_sleep;
+pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
+use self::lifecycle::registration::Registration;
+pub(crate) use self::raft_server::DIVERGED;
+pub use self::report::Cover;
+pub(crate) use self::report::ReportAskV1;
+pub(crate) use self::round_robin::RoundRobin;
+pub(crate) use self::snapshots::flattening::{DeepClones, DeletedBases};
+use self::snapshots::holds::Reservations;
+pub(crate) use self::snapshots::holds::{EndHoldV1, Held, HoldV1, Leader, PrepareHoldV1};
+pub(crate) use self::snapshots::queries::{ChangedAskV1, SnapshotBytesAskV1};
+pub(crate) use self::snapshots::rewrite_cost::{CostAskV1, check_room_beside, running_beside};
+pub(crate) use self::snapshots::{Rewrites, Snapshots};
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
+use crate::controller::{Due, Triggers, WorkQueue};
+use crate::limits::PIN_WAIT_MS_MAX;
 use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 use crate::space::Space;
 
-pub use self::ask_leader::LeaseError;
-pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
-pub(crate) use self::bases::give_up_held_bases;
-pub(crate) use self::catch_up::catch_up;
-pub use self::content::ContentReply;
-pub(crate) use self::content::ContentReplyV1;
-pub(crate) use self::events::record_crash;
-pub(crate) use self::fetch::{NoCopy, Told};
-pub(crate) use self::flattening::run_flattening;
-pub(crate) use self::forgotten::{answer_forgotten, answer_log_end};
-pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1, hand_over};
-pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
-pub(crate) use self::quiesce::answer_sleep;
-pub(crate) use self::raft_server::serve_append_stream;
-pub use self::report_messages::Cover;
-pub(crate) use self::report_messages::ReportAskV1;
-pub(crate) use self::rota::Rota;
-pub(crate) use self::snapshot_bytes::SnapshotBytesAskV1;
 pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
-pub(crate) use raft_server::DIVERGED;
 
-/// The groups of one shard.
 pub(crate) struct Groups {
     env: Env,
     config: Rc<NodeConfig>,
@@ -117,29 +98,19 @@ pub(crate) struct Groups {
     changing: RefCell<BTreeSet<GroupId>>,
     /// Notified when a volume group has started.
     started: Notify,
-    /// Volume groups led here whose snapshots a task is committing right now.
-    committing_snapshots: RefCell<BTreeSet<GroupId>>,
-    /// The groups whose snapshots may differ from the cluster's records.
-    snapshot_agenda: Agenda,
-    /// The groups whose members may differ from the cluster's records.
-    member_agenda: Agenda,
+    /// The loops that follow what the volume groups apply.
+    subscribers: RefCell<Vec<Rc<Triggers<GroupId>>>>,
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
     held_leads: leadership::HeldLeads,
     doubts: doubt::Doubts,
-    reservations: reservations::Reservations,
+    reservations: Reservations,
     /// The replicas that the pool fails to create: since when, and why.
     not_created: RefCell<BTreeMap<ReplicaId, (Instant, String)>>,
     /// Blocks that a read found damaged, and no other replica supplied.
-    unserved: unserved::Unserved,
-    /// Attachments that a client of this node holds now.
-    attachments: RefCell<BTreeMap<AttachmentId, GroupId>>,
-    /// Whether the cluster has accepted this start of the pool.
-    standing: RefCell<Standing>,
-    /// A later start of this pool, as reported to this process by the cluster group.
-    told: Cell<Option<PoolStart>>,
-    /// Why the cluster group last refused this start. The node keeps retrying.
-    not_accepted: RefCell<Option<String>>,
+    unserved: Unserved,
+    attachments: Attachments,
+    registration: Registration,
 }
 
 impl Groups {
@@ -166,19 +137,15 @@ impl Groups {
             logged_as_inactive: RefCell::default(),
             changing: RefCell::default(),
             started: Notify::new(),
-            committing_snapshots: RefCell::default(),
-            snapshot_agenda: Agenda::new(SAFETY_PASS),
-            member_agenda: Agenda::new(SAFETY_PASS),
+            subscribers: RefCell::default(),
             led: Cell::new(None),
             held_leads: leadership::HeldLeads::default(),
             doubts: doubt::Doubts::default(),
-            unserved: unserved::Unserved::default(),
+            unserved: Unserved::default(),
             not_created: RefCell::default(),
-            reservations: reservations::Reservations::default(),
-            attachments: RefCell::default(),
-            standing: RefCell::new(Standing::Unannounced),
-            told: Cell::new(None),
-            not_accepted: RefCell::default(),
+            reservations: Reservations::default(),
+            attachments: Attachments::default(),
+            registration: Registration::default(),
         })
     }
 
@@ -188,6 +155,11 @@ impl Groups {
             GroupId::CLUSTER => self.cluster.group().cloned(),
             _ => self.volume_groups.borrow().get(&group_id).map(|member| member.group().clone()),
         }
+    }
+
+    /// The member that runs on `replica`. Its group may run on a successor instead.
+    pub(crate) fn member_on(&self, replica: &Stored) -> Option<Group> {
+        self.group(replica.group_id()).filter(|group| group.replica().id() == replica.id())
     }
 
     /// All groups that have a member here.
@@ -202,17 +174,29 @@ impl Groups {
         self.volume_groups.borrow().get(&group_id).cloned()
     }
 
-    /// All volume groups that run on this shard.
     pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup> {
         self.volume_groups.borrow().values().cloned().collect()
     }
 
-    /// Takes the volume groups that are due on `agenda` and run on this shard.
-    fn take_due(&self, agenda: &Agenda) -> Vec<VolumeGroup> {
-        match agenda.take(&self.cluster.state(), self.env.now()) {
-            Due::All => self.volume_groups(),
-            Due::Only(ids) => ids.into_iter().filter_map(|id| self.volume_group(id)).collect(),
-        }
+    /// Triggers a group when its member starts, and whenever that applies more than writes and
+    /// trims: a change of members or snapshots, a resync, or the first entry of a new leader.
+    pub(crate) fn subscribe(&self) -> Rc<Triggers<GroupId>> {
+        self.subscribers.borrow_mut().push_mut(Rc::default()).clone()
+    }
+
+    fn trigger(&self, group_id: GroupId) {
+        self.subscribers.borrow().iter().for_each(|triggers| triggers.add(group_id));
+    }
+
+    /// Empties `queue` for a round, after adding the groups whose records have changed.
+    fn take_due(&self, queue: &mut WorkQueue<GroupId>) -> Due<GroupId> {
+        queue.note_state(&self.cluster.state(), |old, new| new.groups_changed_since(old));
+        queue.take(self.env.now())
+    }
+
+    /// The ids of all volume groups that run on this shard.
+    fn running_ids(&self) -> Vec<GroupId> {
+        self.volume_groups.borrow().keys().copied().collect()
     }
 
     /// How many buffers have been allocated for hosts' and peers' data.
@@ -220,22 +204,12 @@ impl Groups {
         self.buffers.made()
     }
 
-    /// Whether the cluster has accepted this start of the pool.
-    pub(crate) fn is_accepted(&self) -> bool {
-        *self.standing.borrow() == Standing::Accepted
-    }
-
-    /// Why the cluster has refused this pool for good, if it has.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        match &*self.standing.borrow() {
-            Standing::Refused(reason) => Some(reason.clone()),
-            Standing::Unannounced | Standing::Accepted => None,
+    /// Stops a volume's member, if it runs. Its replica stays on the pool.
+    async fn stop_member(&self, group_id: GroupId) {
+        let member = self.volume_groups.borrow_mut().remove(&group_id);
+        if let Some(member) = member {
+            member.stop().await;
         }
-    }
-
-    /// Why the cluster group last refused this start.
-    pub(crate) fn not_accepted(&self) -> Option<String> {
-        self.not_accepted.borrow().clone()
     }
 
     /// Stops all members. Their replicas stay on the pool.
@@ -278,20 +252,21 @@ impl Groups {
     /// Where a volume's members are, by the cluster's state.
     pub(crate) fn recorded_places(&self, group_id: GroupId) -> Vec<NodeShard> {
         let state = self.cluster.state();
-        state.members_of(group_id).map(|it| state.place_of(it)).collect()
+        state.members_of(group_id).map(|replica| state.place_of(replica)).collect()
     }
 
     /// A volume's home. A replica runs only once the cluster's state has its volume.
     fn home_of(&self, group_id: GroupId) -> ShardId {
-        self.cluster.state().volume_of_group(group_id).map_or(self.shard, |it| it.shard)
+        self.cluster.state().volume_of_group(group_id).map_or(self.shard, |volume| volume.shard)
     }
 
     /// The shard to ask about hosts of a volume on `node`, which passes the question on to its
     /// others. `None` if the node is out of reach.
     pub(crate) fn way_to(&self, node: NodeId, group_id: GroupId) -> Option<NodeShard> {
         let state = self.cluster.state();
-        let likely = state.volume_of_group(group_id).map(|it| node.at(state.shard_for(node, it)));
-        let linked = likely.filter(|&it| self.links.peer(it).is_some());
+        let likely =
+            state.volume_of_group(group_id).map(|volume| node.at(state.shard_for(node, volume)));
+        let linked = likely.filter(|&place| self.links.peer(place).is_some());
         let first = || self.links.reaches(node).then_some(node.first_shard());
         linked.or_else(|| self.links.linked_shard_of(node)).or_else(first)
     }
@@ -301,4 +276,13 @@ impl Groups {
 fn member_of(state: &ClusterState, replica: &Replica) -> Member {
     let volume = state.volume_of_group(replica.group_id).expect("volumes and replicas agree");
     Member::new(state.place_of(replica), volume.shard)
+}
+
+/// Waits briefly for the local replica to apply `sequence`, before it is compared or combined with
+/// a peer's. Returns whether it has.
+pub(crate) async fn catch_up(group: &Group, sequence: Sequence) -> bool {
+    let mut applied = group.applied();
+    let reached = applied.wait_for(|_| group.replica().applied_sequence() >= sequence);
+    let reached = timeout(group.env(), Duration::from_millis(PIN_WAIT_MS_MAX), reached).await;
+    reached.is_some_and(|reached| reached.is_ok())
 }

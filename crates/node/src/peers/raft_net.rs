@@ -27,15 +27,14 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 
-use super::append_sender::waits_for;
-use super::append_stream::OpenStream;
+use super::append_stream::{OpenStream, waits_for};
 use super::calls::{Callee, Tag};
 use super::connection::PeerError;
 use super::links::{Lane, Links};
 use super::raft_codec::Remark;
-use super::transfers::{OfferV1, Transfers};
+use super::transfers::{OfferV1, Transfers, part_bytes};
 use super::wire::{Frame, Kind};
-use super::{forgotten, raft_codec as codec, state_parts};
+use super::{forgotten, raft_codec as codec};
 
 /// Longest wait for the answer to a vote: a campaign is over by then.
 const VOTE_MAX: Duration = Duration::from_secs(1);
@@ -51,17 +50,13 @@ pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes the clients of one group.
 pub struct RaftNet {
-    /// The environment.
     env: Env,
-    /// Links to all peers.
     links: Rc<Links>,
     /// This node's replica of the group.
     replica: Replica,
-    /// Where pins are kept while a peer pulls them.
     transfers: Rc<Transfers>,
     /// The members' acknowledgements, while this replica leads.
     acks: Acks,
-    /// The group's home.
     home: ShardId,
 }
 
@@ -219,13 +214,13 @@ impl RaftClient {
 
     /// Whether `member` has acknowledged an entry of this leader's `term`.
     fn has_reached(&self, member: ReplicaId, term: u64) -> bool {
-        self.acks.acknowledged(member, term).is_some_and(|it| term_of(&it) == term)
+        self.acks.acknowledged(member, term).is_some_and(|id| term_of(&id) == term)
     }
 
     /// Shortens the history of terms, unless a member that is away may need its oldest ones.
     fn forget_old_terms(&self, term: u64) {
         let mut members = self.replica.members().into_keys();
-        if members.all(|it| it == self.replica.id() || self.has_reached(it, term)) {
+        if members.all(|member| member == self.replica.id() || self.has_reached(member, term)) {
             self.replica.forget_terms_before(term);
         }
     }
@@ -253,7 +248,6 @@ impl RaftClient {
 /// The facts about a request that are needed to judge its reply.
 #[derive(Clone, Copy)]
 pub(super) struct Asked {
-    /// The leader's term.
     pub(super) term: u64,
     pub(super) sent: Instant,
     /// The last entry that the member had acknowledged in that term when the request was sent.
@@ -338,7 +332,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let (hidden, held_bytes) = (pin.hidden().encode(), Some(pin.held_bytes()));
         let transfer = self.transfers.begin(pin, self.to, self.env.now());
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
-        let is_large = state.len() > state_parts::part_bytes(&self.env);
+        let is_large = state.len() > part_bytes(&self.env);
         let parts = is_large.then(|| transfer.keep_state(std::mem::take(&mut state)));
         let TermHistory { edges: terms, ids: term_ids } = self.replica.term_history();
         let offer = OfferV1 {

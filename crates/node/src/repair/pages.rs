@@ -11,29 +11,21 @@ use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
 };
 
-use super::Repair;
 use super::messages::ResyncPageAskV1;
-use super::progress::{self, Given};
-use super::rounds;
+use super::progress::Given;
+use super::{Repair, progress, rounds};
 use crate::counter;
 use crate::groups::NoCopy;
 use crate::limits::RESYNC_PAGE_BYTES_MAX;
 use crate::pace::Copying;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
-use crate::peers::state_parts::{self, PartAskV1, PartV1};
+use crate::peers::transfers::{PartAskV1, PartV1};
 use crate::peers::wire::Frame;
 
 /// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
 /// overwritten, so that no peer has the old version; the next pin no longer includes it.
 const REPAIR_ROUNDS_MAX: u32 = 3;
-
-/// The refusal of a page whose pin was dropped. Part of the wire format: the receiver matches on
-/// this text.
-pub(super) const PIN_DROPPED: &str = "transfer is over";
-
-/// The same between two rounds of a move ([`super::rounds`]). It contains that text.
-pub(super) const ROUND_OVER: &str = "transfer is over: another round follows";
 
 impl Repair {
     /// Returns one page of a pin to a peer.
@@ -48,14 +40,14 @@ impl Repair {
         let lent = || self.lent_pins.get(ask.transfer, self.env.now());
         let pin = self.transfers.get(ask.transfer).or_else(lent);
         let pin = pin.filter(|pin| pin.replica().id() == call.to);
-        let pin = pin.ok_or_else(|| refused(PIN_DROPPED))?;
+        let pin = pin.ok_or(PeerError::TransferOver)?;
         if !ask.history && !pin.snapshots().is_empty() {
             return Err(refused("the volume has snapshots: upgrade the node that asks"));
         }
         let copying = self.copying(&pin, call.from, ask);
         let page = self.read_page(&pin, call.from, ask, copying).await?;
         if page.next.is_none() && copying.is_some() && self.ends_round(&pin, call.from, ask.room) {
-            return Err(refused(ROUND_OVER));
+            return Err(PeerError::RoundOver);
         }
         let bytes = page_bytes(&page);
         self.pace_page(copying, bytes).await;
@@ -65,9 +57,8 @@ impl Repair {
         Ok(page)
     }
 
-    /// Returns one part of an offered state to a peer.
     pub(crate) fn answer_part(&self, ask: PartAskV1) -> Result<PartV1, PeerError> {
-        state_parts::answer(&self.env, &self.transfers, ask)
+        self.transfers.answer_part(&self.env, ask)
     }
 
     /// Why a replica joins its volume, if it does.
@@ -113,8 +104,8 @@ impl Repair {
 
     /// On either side: waits if the page is paced.
     pub(super) async fn pace_page(&self, copying: Option<Copying>, bytes: u64) {
-        let wait = copying.map(|it| self.pace.charge(self.env.now(), bytes, it));
-        if let Some(wait) = wait.filter(|it| !it.is_zero()) {
+        let wait = copying.map(|copying| self.pace.charge(self.env.now(), bytes, copying));
+        if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
             self.env.sleep(wait).await;
         }
     }
@@ -136,8 +127,9 @@ impl Repair {
         if ask.holes {
             return replica.diff_holes(pin, since, from, page_max).await.map_err(unreadable);
         }
-        let page_max =
-            copying.map_or(page_max, |it| self.pace.page_bytes(self.env.now(), it).min(page_max));
+        let page_max = copying.map_or(page_max, |copying| {
+            self.pace.page_bytes(self.env.now(), copying).min(page_max)
+        });
         let mut hopeless = Vec::new();
         for _ in 0..REPAIR_ROUNDS_MAX {
             let blocks = match replica.diff_despite(pin, since, from, page_max, &hopeless).await {
@@ -182,9 +174,7 @@ impl Repair {
             NoCopy::InReach
         })
     }
-}
 
-impl Repair {
     /// The refusal of a page, which `ballastctl` shows as the reason why a change is blocked.
     fn waits_for_consent(&self, replica: &Replica, damaged: DamagedBlock) -> String {
         let name = self.cluster.state().volume_of_group(replica.group_id()).map_or_default(handle);

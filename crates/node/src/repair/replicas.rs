@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::refill::Refills;
 use super::{Repair, resync};
-use crate::groups::{MoveLeaderV1, Moved, Rota, Told, give_up_held_bases};
+use crate::groups::{MoveLeaderV1, Moved, RoundRobin, Told};
 
 const ROUND: Duration = Duration::from_secs(2);
 
@@ -42,12 +42,12 @@ const CLUSTER_DIVERGED: &str = "its replica of the cluster group has diverged, w
 impl Repair {
     pub(crate) async fn run_replica_repair(self: Rc<Self>) {
         let (mut held_up, mut refills) = (BTreeMap::new(), Refills::default());
-        let mut rota = Rota::default();
+        let mut scan = RoundRobin::default();
         loop {
             let env = &self.env;
             resync::drop_stale(&self);
-            give_up_held_bases(&self.groups).await;
-            for group in rota.groups(&self.groups) {
+            self.groups.give_up_held_bases().await;
+            for group in scan.groups(&self.groups) {
                 // It has the only copy of some entries, so an administrator decides on it.
                 if group.replica().has_diverged() {
                     if group.replica().group_id() == ballast_block::GroupId::CLUSTER {
@@ -72,10 +72,10 @@ impl Repair {
     /// Repairs blocks that the cleaner found damaged or that a crash tore. Runs as its own task,
     /// because it may have to wait for space.
     pub(crate) async fn run_block_repair(self: Rc<Self>) {
-        let mut rota = Rota::within(PASS_ROUNDS);
+        let mut scan = RoundRobin::within(PASS_ROUNDS);
         loop {
             let env = &self.env;
-            for replica in rota.replicas(&self.groups) {
+            for replica in scan.replicas(&self.groups) {
                 for block in replica.take_damaged() {
                     self.repair_blocks(&replica, vec![block]).await;
                 }
@@ -258,7 +258,8 @@ async fn leave_lead_if_outvoted(repair: &Repair, group: &Group) {
 /// everywhere would keep the leads of idle volumes going round.
 async fn leave_lead_without_key(repair: &Repair, group: &Group) {
     let Some(member) = repair.groups.volume_group(group.replica().group_id()) else { return };
-    if let Some(key) = member.take_missed_key().filter(|it| repair.config.keys.find(it).is_none()) {
+    if let Some(key) = member.take_missed_key().filter(|key| repair.config.keys.find(key).is_none())
+    {
         let (volume, heir) = (&member.founding().name, repair.groups.pass_lead_on(group).await);
         tracing::warn!(volume, %key, ?heir, "the leader lacks the volume's key: transferring the leadership");
     }
@@ -291,7 +292,7 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
     }
     for &leader in &others {
         // A leader that is left with this replica alone refuses it as its heir, and steps down.
-        let heir = others.iter().map(|it| it.node).find(|&node| node != leader.node);
+        let heir = others.iter().map(|place| place.node).find(|&node| node != leader.node);
         let heir = heir.unwrap_or(repair.config.node);
         tracing::warn!(replica = %replica.id(), term, ?end, %heir, "a suspect replica asks for a new election, because it may catch up only in a newer term");
         if ask_to_hand_over(repair, group, leader, heir).await || is_brought_up() {

@@ -7,7 +7,8 @@
 //! space for staging, changes replace the old data as they arrive
 //! (docs/decisions/0004-resync-in-place.md).
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, GroupId, NodeShard, Sequence};
@@ -26,16 +27,15 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
 use super::Repair;
-use super::fit::Share;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
-use super::pages::{PIN_DROPPED, ROUND_OVER, page_bytes};
+use super::pages::page_bytes;
 use super::reach::{Gap, Reach};
 use crate::counter;
 use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::transfers::OfferV1;
+use crate::peers::raft_codec;
+use crate::peers::transfers::{OfferV1, state_of};
 use crate::peers::wire::Frame;
-use crate::peers::{raft_codec, state_parts};
 
 /// Longest wait for a page: the leader reads it from disk.
 const PAGE_MAX: Duration = Duration::from_secs(30);
@@ -68,7 +68,8 @@ impl Repair {
         if replica.lost().is_some() && sequence < replica.applied_sequence() {
             return Err(refused("the offer is older than the blocks that are lost here"));
         }
-        let is_continued = meta.last_log_id.is_none_or(|it| replica.is_continued_by(&history, it));
+        let is_continued =
+            meta.last_log_id.is_none_or(|last| replica.is_continued_by(&history, last));
         let hidden = Hidden::decode(&offer.hidden);
         let Some(share) = self.share_for(&replica, offer.held_bytes) else {
             replica.note_no_space_for_resync();
@@ -77,7 +78,7 @@ impl Repair {
         let bytes = Cell::new(0);
         let transfer = offer.transfer;
         let callee = Callee::replica(from, frame.group_id, frame.from).asked_by(frame.to);
-        let state = state_parts::state_of(&self.links, callee, &offer).await?;
+        let state = state_of(&self.links, callee, &offer).await?;
         let keys = (frame.group_id != GroupId::CLUSTER).then(|| Keys::in_state(&state)).flatten();
         let source = Source { repair: self, callee };
         let pulling = Pulling {
@@ -197,7 +198,7 @@ impl Incoming {
 /// kept.
 fn keep(repair: &Repair, replica: &Replica, mut incoming: Incoming, error: &PeerError) {
     match error {
-        PeerError::Refused(why) if why.contains(ROUND_OVER) => incoming.is_later_round = true,
+        PeerError::RoundOver => incoming.is_later_round = true,
         _ => tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach,
             "the resync was interrupted"),
     }
@@ -243,7 +244,6 @@ async fn not_taken(repair: &Repair, replica: &Replica, error: ResyncError) -> Pe
     refused(error)
 }
 
-/// Why a resync stopped early.
 enum Stopped {
     /// The peer can't supply the changes since the requested sequence.
     NoDelta(String),
@@ -258,9 +258,7 @@ struct Pulling<'a> {
     repair: &'a Repair,
     source: Source<'a>,
     transfer: u64,
-    /// The pin's sequence.
     sequence: Sequence,
-    /// The pin's snapshots.
     snapshots: Snapshots,
     hidden: Hidden,
     /// The data keys of the pin's blocks.
@@ -278,7 +276,7 @@ impl Pulling<'_> {
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
         let (repair, from, sequence) = (self.repair, self.source.callee.place, self.sequence);
         let anew = || first_base(replica, sequence, self.is_continued);
-        let may_go_on = |it: &Incoming| self.is_continued || it.base == ResyncBase::Empty;
+        let may_go_on = |kept: &Incoming| self.is_continued || kept.base == ResyncBase::Empty;
         let kept = go_on(repair, replica, sequence).filter(may_go_on);
         let mut goes_on = kept.is_some();
         let mut incoming = match kept {
@@ -326,7 +324,7 @@ impl Pulling<'_> {
 
     async fn all(&self, replica: &Replica, incoming: &mut Incoming) -> Result<(), Stopped> {
         incoming.resync.expect(&self.snapshots, &self.hidden, self.sequence);
-        self.excerpt.iter().for_each(|it| incoming.resync.expect_excerpt(it));
+        self.excerpt.iter().for_each(|excerpt| incoming.resync.expect_excerpt(excerpt));
         incoming.resync.check_bases().map_err(Stopped::NotTaken)?;
         self.holes(incoming).await?;
         let Some(mut gap) = incoming.reach.gap(self.sequence) else { return Ok(()) };
@@ -339,7 +337,7 @@ impl Pulling<'_> {
             // The sender reads the next page while this one is written. A move is in no hurry, and
             // spares the hosts.
             let is_move =
-                self.repair.motive_of(replica.id()).is_some_and(|it| it != Motive::Repair);
+                self.repair.motive_of(replica.id()).is_some_and(|motive| motive != Motive::Repair);
             let ahead = OptionFuture::from(next.filter(|_| !is_move).map(pull));
             let more = self.note_received(&page);
             let (ahead, stored) = join(ahead, incoming.resync.put(page.records)).await;
@@ -390,9 +388,7 @@ impl Pulling<'_> {
         let ask =
             ResyncPageAskV1 { holes, room, ..ResyncPageAskV1::new(self.transfer, since, from) };
         match self.source.pull(ask).await {
-            Err(PeerError::Refused(reason))
-                if is_first && since > Sequence(0) && !reason.contains(PIN_DROPPED) =>
-            {
+            Err(PeerError::Refused(reason)) if is_first && since > Sequence(0) => {
                 Err(Stopped::NoDelta(reason))
             }
             page => page.map_err(Stopped::Peer),
@@ -407,7 +403,6 @@ fn start_of(gap: Gap, last: Gap, page: &DiffPage) -> DiffCursor {
     page.cursor().filter(goes_on).unwrap_or(gap.from.into())
 }
 
-/// Where the pages of a pin come from.
 pub(crate) struct Source<'a> {
     pub(super) repair: &'a Repair,
     pub(super) callee: Callee,
@@ -418,5 +413,50 @@ impl Source<'_> {
         let asked = self.repair.links.ask_with_payload(self.callee, &ask, Vec::new(), PAGE_MAX);
         let (page, payload) = asked.await?;
         decode_page(page, &payload)
+    }
+}
+
+/// The bytes that the resyncs under way have yet to bring. A resync that can't fit would fill the
+/// pool in vain, and a full pool holds the writes of all its other volumes.
+#[derive(Default)]
+pub(super) struct Awaited(RefCell<Vec<Weak<Cell<u64>>>>);
+
+/// One resync's part of [`Awaited`], until it is dropped.
+#[derive(Default)]
+struct Share(Rc<Cell<u64>>);
+
+impl Awaited {
+    /// Sets `bytes` aside, if `available` has them beside what the other resyncs will bring.
+    fn take(&self, bytes: u64, available: u64) -> Option<Share> {
+        let mut all = self.0.borrow_mut();
+        all.retain(|one| one.strong_count() > 0);
+        let others: u64 = all.iter().filter_map(Weak::upgrade).map(|one| one.get()).sum();
+        (bytes <= available.saturating_sub(others)).then(|| {
+            let share = Share(Rc::new(Cell::new(bytes)));
+            all.push(Rc::downgrade(&share.0));
+            share
+        })
+    }
+}
+
+impl Share {
+    fn note_received(&self, bytes: u64) {
+        self.0.set(self.0.get().saturating_sub(bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resyncs_that_fit_only_one_at_a_time_do_not_both_begin() {
+        let awaited = Awaited::default();
+        let first = awaited.take(60, 100).expect("it fits");
+        assert!(awaited.take(60, 100).is_none() && awaited.take(0, 10).is_some());
+        first.note_received(50);
+        assert!(awaited.take(41, 50).is_none() && awaited.take(40, 50).is_some());
+        drop(first);
+        assert!(awaited.take(60, 60).is_some());
     }
 }

@@ -47,17 +47,12 @@ pub(in crate::groups) fn compare_before_campaigning(groups: &Rc<Groups>, group: 
     }
 }
 
-/// The groups of this shard that wait for a survivor which does not answer, each with that node.
-pub(crate) fn awaited(groups: &Groups, cover: Cover) -> Vec<(GroupId, NodeId)> {
-    let is_covered = |&(id, _): &(GroupId, NodeId)| [Cover::All, Cover::Group(id)].contains(&cover);
-    groups
-        .doubts
-        .survivors
-        .borrow()
-        .iter()
-        .map(|(&id, &node)| (id, node))
-        .filter(is_covered)
-        .collect()
+impl Groups {
+    /// The groups of this shard that wait for a survivor which does not answer, each with that node.
+    pub(crate) fn awaited_survivors(&self, cover: Cover) -> Vec<(GroupId, NodeId)> {
+        let survivors = self.doubts.survivors.borrow();
+        survivors.iter().map(|(&id, &node)| (id, node)).filter(|&(id, _)| cover.has(id)).collect()
+    }
 }
 
 fn ends_in_recovery(replica: &Replica) -> bool {
@@ -68,8 +63,7 @@ fn ends_in_recovery(replica: &Replica) -> bool {
 async fn wait(groups: &Weak<Groups>, replica: &Replica) {
     let mut logged = Wait::OldState;
     while let Some(groups) = groups.upgrade()
-        && let Some(group) = groups.group(replica.group_id())
-        && group.replica().id() == replica.id()
+        && let Some(group) = groups.member_on(replica)
         && ends_in_recovery(replica)
         && let Some(reason) = reason_to_wait(&groups, replica).await
     {
@@ -97,14 +91,10 @@ async fn wait(groups: &Weak<Groups>, replica: &Replica) {
 /// Stops the member and drops its forced entries. `reconcile` starts the member again.
 async fn give_way(groups: &Groups, replica: &Replica) {
     let group_id = replica.group_id();
-    let is_running = groups.group(group_id).is_some_and(|it| it.replica().id() == replica.id());
-    if !is_running || !groups.changing.borrow_mut().insert(group_id) {
+    if groups.member_on(replica).is_none() || !groups.changing.borrow_mut().insert(group_id) {
         return;
     }
-    let member = groups.volume_groups.borrow_mut().remove(&group_id);
-    if let Some(member) = member {
-        member.stop().await;
-    }
+    groups.stop_member(group_id).await;
     if let Some(end) = replica.end_before_recovery().filter(|_| ends_in_recovery(replica)) {
         // A pool that fails reports that itself.
         drop(replica.void_from(log_id(term_of(&end), end.index + 1)).await);
@@ -114,7 +104,8 @@ async fn give_way(groups: &Groups, replica: &Replica) {
 
 async fn reason_to_wait(groups: &Groups, replica: &Replica) -> Option<Wait> {
     // An accepted pool has the state that the recovered cluster group has chosen.
-    let may_serve = groups.cluster.state().replica(replica.id()).map(|it| it.state.may_serve());
+    let may_serve =
+        groups.cluster.state().replica(replica.id()).map(|record| record.state.may_serve());
     if !groups.is_accepted() || may_serve != Some(true) {
         return Some(Wait::OldState);
     }
@@ -139,13 +130,16 @@ fn passed_over(groups: &Groups, replica: &Replica) -> Vec<(ReplicaId, NodeShard)
     let is_needed =
         |id: ReplicaId| id == replica.id() || voters.len() < 3 && voters.contains(&id.0);
     let state = groups.cluster.state();
-    let left = state.members_of(replica.group_id()).filter(|it| it.state == ReplicaState::Ready);
-    left.filter(|it| !is_needed(it.id)).map(|it| (it.id, state.place_of(it))).collect()
+    let left =
+        state.members_of(replica.group_id()).filter(|other| other.state == ReplicaState::Ready);
+    left.filter(|other| !is_needed(other.id))
+        .map(|other| (other.id, state.place_of(other)))
+        .collect()
 }
 
 fn log(groups: &Groups, replica: &Replica, reason: Wait) {
     let state = groups.cluster.state();
-    let name = |place: NodeShard| state.node(place.node).map_or_default(|it| it.name.as_str());
+    let name = |place: NodeShard| state.node(place.node).map_or_default(|node| node.name.as_str());
     let why = match reason {
         Wait::OldState => return,
         Wait::NoAnswer(place) => format!(

@@ -3,7 +3,7 @@
 //!
 //! Reads and writes come from `crates/node/src/hosts/nbd_target.rs` and
 //! `crates/node/src/hosts/nvme/io_queue.rs`. Each operation continues in
-//! [`VolumeClient::run_at_leader`] (`crates/node/src/hosts/client.rs`), or for a snapshot in
+//! `crates/node/src/hosts/client/part.rs`, or for a snapshot in
 //! `crates/node/src/hosts/client/snapshot.rs`.
 
 use std::time::Duration;
@@ -25,7 +25,6 @@ use crate::limits::{CLONE_TRIM_BLOCKS_MAX, STATUS_BYTES_MAX};
 const HELD_MIN: Duration = Duration::from_secs(10);
 
 impl VolumeClient {
-    /// Runs a host's command to its end.
     pub async fn run(&self, command: IoCommand) -> Result<IoReply, IoError> {
         let kind = meters::kind_of(&command);
         let is_read = matches!(command, IoCommand::Read { .. } | IoCommand::BlockStatus { .. });

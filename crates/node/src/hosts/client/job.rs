@@ -28,14 +28,14 @@ pub(crate) struct JobClient(VolumeClient);
 #[derive(Default)]
 pub(crate) struct BlocksRead {
     pub(crate) runs: ChangedPage,
-    /// Of the runs of data.
+    /// The bytes of the runs of data.
     pub(crate) data: Vec<u8>,
 }
 
 impl JobClient {
     pub(crate) fn of_snapshot(hosts: &Rc<Hosts>, volume: &Volume, snapshot: &Snapshot) -> Self {
         let mut client = VolumeClient::of_snapshot(hosts.clone(), volume, snapshot, None);
-        client.is_for_job = true;
+        client.part.is_for_job = true;
         Self(client)
     }
 
@@ -47,7 +47,7 @@ impl JobClient {
         read_only: bool,
     ) -> Result<Self, IoError> {
         let mut client = VolumeClient::unattached(hosts.clone(), volume, read_only, Some(epoch));
-        client.is_for_job = true;
+        client.part.is_for_job = true;
         match timeout(&hosts.env, ATTACH_MAX, client.attach()).await {
             Some(Ok(())) => Ok(Self(client)),
             // An earlier call still runs, on another node.
@@ -121,8 +121,11 @@ impl BlocksRead {
     /// Each block's number and bytes.
     pub(crate) fn blocks(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut data = self.data.chunks(BLOCK_SIZE);
-        let all =
-            self.runs.runs.iter().flat_map(|run| run.blocks.clone().map(|it| (it, run.is_data)));
+        let all = self
+            .runs
+            .runs
+            .iter()
+            .flat_map(|run| run.blocks.clone().map(|block| (block, run.is_data)));
         all.map(move |(block, is_data)| match is_data {
             true => (block, data.next().expect("each run has its bytes")),
             false => (block, &[0; BLOCK_SIZE][..]),

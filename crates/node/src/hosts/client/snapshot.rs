@@ -37,7 +37,7 @@ impl VolumeClient {
         epoch: Option<Epoch>,
     ) -> Self {
         let rank = match epoch {
-            Some(epoch) => readers::rank(snapshot.leases.iter().map(|it| it.epoch), epoch),
+            Some(epoch) => readers::rank(snapshot.leases.iter().map(|lease| lease.epoch), epoch),
             None => hosts.config.node.0 as usize,
         };
         let first =
@@ -84,8 +84,9 @@ impl VolumeClient {
             if let Some(error) = failed {
                 return Err(error);
             }
-            self.may_retry(start)?;
-            if self.is_for_job && self.hosts.env.now().since(start) > JOB_READ_MAX {
+            // A deleted volume keeps its snapshots.
+            self.part.may_retry(start, |_| false)?;
+            if self.part.is_for_job && self.hosts.env.now().since(start) > JOB_READ_MAX {
                 return Err(IoError::TimedOut);
             }
             self.hosts.env.sleep(backoff.pause()).await;
@@ -95,8 +96,10 @@ impl VolumeClient {
     /// Fails once the snapshot is deleted or the lease has ended. Both errors end the session.
     fn may_read(&self, open: &OpenSnapshot) -> Result<(), IoError> {
         let state = self.hosts.cluster.state();
-        let ready = state.snapshot(open.id).filter(|(_, it)| {
-            it.is_readable() || (self.is_for_job && it.phase == SnapshotPhase::Ready)
+        // A job also reads hidden snapshots.
+        let ready = state.snapshot(open.id).filter(|(_, snapshot)| {
+            snapshot.is_readable()
+                || (self.part.is_for_job && snapshot.phase == SnapshotPhase::Ready)
         });
         let (_, snapshot) = ready.ok_or(IoError::ShuttingDown)?;
         match self.epoch {
@@ -109,11 +112,15 @@ impl VolumeClient {
     /// leader's disk to the hosts, if it can.
     fn replica_places(&self, snapshot: &OpenSnapshot) -> Vec<NodeShard> {
         let (own, state) = (self.hosts.groups.place(), self.hosts.cluster.state());
-        let mut all = Vec::from_iter(state.replicas_of(self.group_id).map(|it| state.place_of(it)));
-        all.sort_by_key(|&it| (it != own, Some(it) != snapshot.answered.get(), it));
-        if self.is_for_job {
-            let leader = self.hosts.groups.leader_candidates(self.group_id).believed;
-            all.sort_by_key(|&it| (it != own && !self.hosts.links.is_up(it), Some(it) == leader));
+        let mut all = Vec::from_iter(
+            state.replicas_of(self.part.group_id).map(|replica| state.place_of(replica)),
+        );
+        all.sort_by_key(|&place| (place != own, Some(place) != snapshot.answered.get(), place));
+        if self.part.is_for_job {
+            let leader = self.hosts.groups.leader_candidates(self.part.group_id).believed;
+            all.sort_by_key(|&place| {
+                (place != own && !self.hosts.links.is_up(place), Some(place) == leader)
+            });
         }
         all
     }
@@ -125,10 +132,10 @@ impl VolumeClient {
         query: SnapshotQuery,
     ) -> Result<OperationReply, ExecuteError> {
         if target == self.hosts.groups.place() {
-            return self.hosts.query_here(self.group_id, snapshot.id, query).await;
+            return self.hosts.query_here(self.part.group_id, snapshot.id, query).await;
         }
         let message = operate::encode_query(snapshot.id, query);
-        let reply = self.forward(target, &query.into(), message, Vec::new()).await?;
+        let reply = self.part.forward(target, &query.into(), message, Vec::new()).await?;
         snapshot.answered.set(Some(target));
         Ok(reply)
     }
