@@ -8,10 +8,10 @@ use std::time::Duration;
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_cluster::health::ExposureV1;
 use ballast_cluster::planner::Patience;
-use ballast_cluster::roster::voters_among;
+use ballast_cluster::planner::voters::voters_among;
 use ballast_env::network::Address;
 use ballast_secure::at_rest::Keyring;
-use ballast_volume::group::RaftSettings;
+use ballast_volume::raft::RaftSettings;
 
 use crate::limits::{
     GROUP_RETENTION_BYTES_MAX, MOVE_RATE, MOVE_RATE_MIN, NBD_CONNECTIONS_MAX, NO_SPACE_SECONDS_MAX,

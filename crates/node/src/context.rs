@@ -15,7 +15,7 @@ use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::pool::{Lineage, Pool, PoolExpectation, RecoveryReport};
 use ballast_raft_store::replica::Replica;
-use ballast_volume::raft_snapshot::Checkpoint;
+use ballast_volume::raft::machine::Checkpoint;
 use tokio::sync::watch;
 
 use crate::config::{Contact, NodeConfig};

@@ -6,7 +6,7 @@ use ballast_block::{Level, NodeId, ShardId};
 use ballast_cluster::limits::CLUSTER_NODES_MAX;
 use ballast_env::network::Address;
 use ballast_raft_store::pool::{CreateReplicaError, FormatPoolError, OpenPoolError};
-use ballast_volume::group::StartGroupError;
+use ballast_volume::raft::StartGroupError;
 use thiserror::Error;
 
 #[derive(Debug, Error)]

@@ -7,9 +7,9 @@
 
 pub use ballast_cluster as cluster;
 pub use ballast_raft_store::format::wipe;
-pub use ballast_volume::content;
-pub use ballast_volume::group::RaftSettings;
-pub use ballast_volume::read_gate::Reads;
+pub use ballast_volume::raft::RaftSettings;
+pub use ballast_volume::raft::read_gate::Reads;
+pub use ballast_volume::state::content;
 
 pub mod admin;
 pub mod cluster_group;

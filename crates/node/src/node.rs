@@ -12,7 +12,7 @@ use ballast_env::spawn::OwnedTask;
 use ballast_env::{Detached, Env};
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use ballast_raft_store::stream::PoolFailed;
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, watch};

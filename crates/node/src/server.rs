@@ -7,7 +7,7 @@ use std::rc::{Rc, Weak};
 
 use ballast_block::{GroupId, Level, NodeId, NodeShard};
 use ballast_cluster::Pool;
-use ballast_cluster::roster::{self, RosterRefusal};
+use ballast_cluster::nodes::{self, NodeError};
 use ballast_cluster::security::Traffic;
 use ballast_env::planted::PlantedBug;
 use bytes::Bytes;
@@ -113,8 +113,8 @@ impl Handler for Server {
         let Err(denial) = check_node(&modules, caller, Some(node)) else { return Ok(()) };
         modules.context.config.security.note_refusal(Traffic::Peers, from, caller, &denial);
         // Its removal has voided its certificate, and it learns of that only by being refused.
-        Err(match roster::is_removed(&modules.cluster.state(), node) {
-            true => Refusal::ForGood(RosterRefusal::Removed { node }.to_string()),
+        Err(match nodes::is_removed(&modules.cluster.state(), node) {
+            true => Refusal::ForGood(NodeError::NodeRemoved { node }.to_string()),
             false => Refusal::ForNow(denial.to_string()),
         })
     }

@@ -3,8 +3,8 @@
 //! A maximum-size transfer is one operation at any alignment. The whole blocks of a trim become one
 //! range; its partial blocks become writes of zeroes, which the leader merges.
 //!
-//! Before: `crates/node/src/hosts/client/commands.rs`. After: `crates/node/src/hosts/client.rs`,
-//! which takes the operations to the leader.
+//! Before: `crates/node/src/hosts/client/commands.rs`. After:
+//! `crates/node/src/hosts/client/part.rs`, which takes the operations to the leader.
 
 use ballast_block::ByteRange;
 use ballast_block::geometry::BLOCK_SIZE_U64;

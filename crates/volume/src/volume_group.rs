@@ -2,8 +2,9 @@
 //!
 //! A replica that does not lead returns an error with a hint; nothing is forwarded from here.
 //!
-//! Before: `crates/node/src/hosts/client.rs`, or `crates/node/src/hosts/mod.rs` for an operation
-//! from another node. After: `crates/volume/src/write/mod.rs` or `crates/volume/src/read/mod.rs`.
+//! Before: `crates/node/src/hosts/client/part.rs`, or `crates/node/src/hosts/mod.rs` for an
+//! operation from another node. After: `crates/volume/src/write/mod.rs` or
+//! `crates/volume/src/read/mod.rs`.
 
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::rc::Rc;

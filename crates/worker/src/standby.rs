@@ -6,8 +6,7 @@ use std::ops::Range;
 
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::backups::standby::FollowWork;
-use ballast_cluster::backups::{BackupId, Finish};
+use ballast_cluster::backups::{BackupId, Finish, FollowWork};
 use ballast_cluster::limits::{JOB_CALL_BLOCKS_MAX, JOB_CALL_RUNS_MAX, JOB_CALL_TRIM_BLOCKS_MAX};
 use ballast_repository::{Backup, Catalog, Loss, Piece, Reader};
 use futures_util::future::try_join;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
 use ballast_block::SnapshotId;
-pub use ballast_node::cluster::health::handle;
+pub use ballast_node::cluster::volumes::handle;
 use ballast_node::cluster::{
     ClusterState, RollbackPhase, Snapshot, SnapshotLease, SnapshotPhase, Source, Volume,
     VolumePhase,

@@ -4,8 +4,7 @@ use std::task::{Context, Poll};
 
 use ballast_node::admin::AdminError;
 use ballast_node::admin::backups::BackupError;
-use ballast_node::cluster::RefusalCode;
-use ballast_node::cluster::health::{Objection, Overcommitted};
+use ballast_node::cluster::health::{AbandonError, Overcommitted};
 use ballast_node::groups::LeaseError;
 use futures_util::TryFutureExt;
 use futures_util::future::MapOk;
@@ -42,13 +41,13 @@ pub fn overcommitted(error: Overcommitted) -> Status {
 pub fn status(error: AdminError) -> Status {
     let code = match &error {
         AdminError::Refused(refusal) => match refusal.code() {
-            RefusalCode::InvalidArgument => Code::InvalidArgument,
-            RefusalCode::NotFound => Code::NotFound,
-            RefusalCode::AlreadyExists => Code::AlreadyExists,
-            RefusalCode::FailedPrecondition => Code::FailedPrecondition,
-            RefusalCode::ResourceExhausted => Code::ResourceExhausted,
-            RefusalCode::Aborted => Code::Aborted,
-            RefusalCode::OutOfRange => Code::OutOfRange,
+            ballast_node::cluster::Code::InvalidArgument => Code::InvalidArgument,
+            ballast_node::cluster::Code::NotFound => Code::NotFound,
+            ballast_node::cluster::Code::AlreadyExists => Code::AlreadyExists,
+            ballast_node::cluster::Code::FailedPrecondition => Code::FailedPrecondition,
+            ballast_node::cluster::Code::ResourceExhausted => Code::ResourceExhausted,
+            ballast_node::cluster::Code::Aborted => Code::Aborted,
+            ballast_node::cluster::Code::OutOfRange => Code::OutOfRange,
         },
         AdminError::Backup(error) => of_backup(error),
         AdminError::VolumeUnknown(volume) => return volume_unknown(volume),
@@ -59,7 +58,7 @@ pub fn status(error: AdminError) -> Status {
         AdminError::SinceIsNewer(_) => Code::InvalidArgument,
         AdminError::SnapshotUnknown(_)
         | AdminError::BookmarkUnknown { .. }
-        | AdminError::PoolKept(Objection::PoolUnknown(_)) => Code::NotFound,
+        | AdminError::PoolKept(AbandonError::NoPoolToAbandon(_)) => Code::NotFound,
         AdminError::StateFull { .. } | AdminError::TooManyDataKeys(_) => Code::ResourceExhausted,
         AdminError::NoQuorum(_)
         | AdminError::LossNotAccepted { .. }

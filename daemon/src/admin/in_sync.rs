@@ -1,8 +1,9 @@
 //! Whether the other nodes can rely on this one now, so that one of them may stop.
 
 use ballast_block::NodeId;
-use ballast_node::cluster::health::{Observation, handle};
-use ballast_node::cluster::stops::in_maintenance;
+use ballast_node::cluster::health::Observation;
+use ballast_node::cluster::nodes::in_maintenance;
+use ballast_node::cluster::volumes::handle;
 use ballast_node::cluster::{Volume, VolumePhase};
 use ballast_node::groups::Cover;
 
@@ -38,8 +39,8 @@ fn check(seen: &Observation, node: NodeId) -> Result<(), String> {
 
 fn is_behind(seen: &Observation, volume: &Volume, node: NodeId) -> bool {
     // Once a switch has begun, the replicas that join may vote already.
-    let joining = volume.joining().iter().filter_map(|&id| seen.state.replica(id));
-    let mut voting = joining.filter(|_| volume.is_switching());
+    let joining = volume.part.joining().iter().filter_map(|&id| seen.state.replica(id));
+    let mut voting = joining.filter(|_| volume.part.is_switching());
     voting.any(|replica| replica.node == node && !seen.in_sync(replica))
         || seen.counted(volume).any(|replica| replica.node == node && !seen.is_good(replica))
 }

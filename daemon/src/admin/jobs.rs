@@ -77,7 +77,7 @@ fn no_worker(admin: &Admin, job: &Job) -> Option<String> {
 fn full_pool(state: &ClusterState, job: &Job) -> Option<String> {
     let volume = state.volume(job.volume.filter(|_| job.fills())?.volume())?;
     let mut pools =
-        state.replicas_of(volume.group_id).filter_map(|replica| state.pool(replica.pool));
+        state.replicas_of(volume.part.group_id).filter_map(|replica| state.pool(replica.pool));
     let full = pools
         .find(|pool| pool.space.used_bytes > pool.space.capacity_bytes / 100 * FULL_PERCENT)?;
     Some(format!(

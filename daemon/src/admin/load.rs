@@ -4,7 +4,7 @@ use ballast_api::v1 as api;
 use ballast_block::GroupId;
 use ballast_node::admin::load::{self, BUCKET_BOUNDS_US, CommandsV1, VolumeLoadV1};
 use ballast_node::cluster::ClusterState;
-use ballast_node::cluster::health::handle;
+use ballast_node::cluster::volumes::handle;
 use ballast_node::node::Node;
 
 pub async fn get(node: Node) -> api::GetLoadResponse {

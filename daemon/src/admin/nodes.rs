@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::NodeId;
-use ballast_node::cluster::health::{Objection, Observation};
-use ballast_node::cluster::roster;
+use ballast_node::cluster::health::{AbandonError, Observation};
+use ballast_node::cluster::nodes;
 use ballast_node::node::Node;
 use tonic::Status;
 
@@ -38,7 +38,7 @@ pub async fn find(node: &Node, name: &str) -> Result<NodeId, Status> {
     let state = node.admin().cluster_state();
     let by_number = name.parse().ok().map(NodeId);
     let by_number =
-        by_number.filter(|&id| state.node(id).is_some() || roster::is_removed(&state, id));
+        by_number.filter(|&id| state.node(id).is_some() || nodes::is_removed(&state, id));
     by_number.or(state.find_node(name).map(|node| node.id)).ok_or_else(|| node_unknown(name))
 }
 
@@ -53,7 +53,7 @@ pub async fn cordon(
 
 /// Whether a group has yet to find its leader, as in the second after the node has died.
 pub fn waits_for_election(seen: &Observation, dead: NodeId) -> bool {
-    matches!(seen.check_is_dead(dead), Err(Objection::NotKnown { .. }))
+    matches!(seen.check_is_dead(dead), Err(AbandonError::SyncNotKnown { .. }))
 }
 
 pub async fn remove(

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, PoolId, ShardId};
 use ballast_node::admin::Replacement;
-use ballast_node::cluster::health::{Objection, Observation};
+use ballast_node::cluster::health::{AbandonError, Observation};
 use ballast_node::cluster::{ClusterState, Pool, PoolState};
 use ballast_node::node::Node;
 use ballast_node::offline::format::disk_for;
@@ -72,7 +72,7 @@ pub fn waits_for_election(status_report: &StatusReport, request: &api::ReplacePo
     let node = find_node(status_report, &request.node);
     let id = node.and_then(|node| find(&status_report.state, node, &request.pool_id));
     let objection = id.ok().and_then(|id| status_report.check_abandon(id, request.force).err());
-    matches!(objection, Some(Objection::NotKnown { .. }))
+    matches!(objection, Some(AbandonError::SyncNotKnown { .. }))
 }
 
 /// Replaces the pool, unless the cluster's records forbid it.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
 use ballast_block::attributes::{self, AttributeError, Attributes, Rate};
-use ballast_node::cluster::attributes::{Claim, Goal, Modification, Profile};
-use ballast_node::cluster::backups::{BackupRefusal, Series};
+use ballast_node::cluster::backups::{BackupError, Series};
+use ballast_node::cluster::volumes::{Claim, Goal, Modification, Profile};
 use ballast_node::cluster::{ClusterState, Volume};
 use tonic::Status;
 
@@ -108,7 +108,7 @@ fn standby(volume: &Volume) -> Option<api::Standby> {
         snapshot: volume.whole_snapshot().map_or_default(|snapshot| snapshot.name.clone()),
         max_age_seconds: standby.max_age_seconds,
         problem: match standby.is_in_doubt {
-            true => BackupRefusal::StandbyInDoubt(volume.name.clone()).to_string(),
+            true => BackupError::StandbyInDoubt(volume.name.clone()).to_string(),
             false => standby.problem.clone(),
         },
     })

@@ -3,8 +3,9 @@
 use ballast_api::v1 as api;
 use ballast_api::v1::change_replicas_request::Wish as Asked;
 use ballast_block::NodeId;
-use ballast_node::cluster::changes::{Stage, Wish};
 use ballast_node::cluster::health::check_replicas;
+use ballast_node::cluster::planner::changes::Wish;
+use ballast_node::cluster::replicas::Stage;
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
@@ -32,9 +33,9 @@ pub fn in_words(request: &api::ChangeReplicasRequest) -> (&'static str, String) 
 
 /// The reports that describe a volume. While its clones move, their progress is its own.
 pub fn cover_of(volume: &Volume) -> Cover {
-    match volume.change().map(|change| change.stage) {
+    match volume.part.change().map(|change| change.stage) {
         Some(Stage::MovingClones) => Cover::All,
-        _ => Cover::Group(volume.group_id),
+        _ => Cover::Group(volume.part.group_id),
     }
 }
 
@@ -89,7 +90,7 @@ fn to_pool(
         let pool = &asked.to_pool;
         Status::not_found(format!("there is no pool {pool:?}: see `ballastctl pool list`"))
     })?;
-    let old = state.replicas_of(volume.group_id).find(|replica| replica.node == from);
+    let old = state.replicas_of(volume.part.group_id).find(|replica| replica.node == from);
     Ok(Wish::Place {
         from: old.map_or(from.first_shard(), |replica| state.place_of(replica)),
         to: to.id,

@@ -9,6 +9,8 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Epoch, VolumeId};
 use ballast_node::admin::AdminError;
 use ballast_node::admin::changed_blocks::{self, Listed};
+use ballast_node::cluster::snapshots::SnapshotCommand;
+use ballast_node::cluster::volumes::VolumeCommand;
 use ballast_node::cluster::{ClusterState, Snapshot, Volume};
 use ballast_node::node::Node;
 use futures_util::future::join_all;
@@ -177,7 +179,7 @@ pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Sn
         let state = node.admin().cluster_state();
         let known = owners.into_iter().filter_map(|id| state.volume(id));
         Vec::from_iter(
-            known.map(|volume| (volume.id, state.shard_for(node.identity().node, volume))),
+            known.map(|volume| (volume.id, state.shard_for(node.identity().node, &volume.part))),
         )
     };
     let owners = access.first().ask(find).await.unwrap_or_default();
@@ -282,7 +284,7 @@ mod tests {
         assert_eq!(names(&state, &mut request), ["v-000-0", "v-000-1"]);
         for name in ["v-000-1", "v-001-0"] {
             let snapshot = state.snapshot_by_name(name).unwrap().1.id;
-            state.apply(Command::DeleteSnapshot { snapshot, force: false });
+            state.apply(Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
         }
         assert_eq!(names(&state, &mut request), ["v-000-2", "v-001-1"]);
         assert_eq!(names(&state, &mut request), ["v-001-2"]);
@@ -324,7 +326,7 @@ mod tests {
     fn a_deleted_volume_is_found_by_its_id_and_its_last_name() {
         let mut state = with_snapshots(1, 1);
         let volume = state.volumes().next().unwrap().id;
-        state.apply(Command::DeleteVolume { volume });
+        state.apply(Command::Volume(VolumeCommand::Delete { volume }));
         let of = |volume: String| {
             page(&state, &api::ListSnapshotsRequest { volume, ..Default::default() })
         };

@@ -12,12 +12,12 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
 use ballast_node::cluster::health::{Observation, Role};
+use ballast_node::cluster::nodes::Duty;
 use ballast_node::cluster::planner::Patience;
-use ballast_node::cluster::roster::Duty;
 use ballast_node::cluster::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
+    pools, readers,
 };
-use ballast_node::cluster::{disks, readers};
 use ballast_node::cluster_group::Members;
 use ballast_node::groups::{Cover, NodeReportV1, ReplicaReportV1};
 use ballast_node::node;
@@ -156,9 +156,9 @@ impl StatusReport {
             size_bytes: volume.size_bytes,
             replicas: volume.replica_count,
             phase: phase.into(),
-            family: volume.group_id.0,
+            family: volume.part.group_id.0,
             created_at_ms: volume.created_at_ms,
-            leader_node: self.leader(volume.group_id).map_or(0, |(node, _)| node.0),
+            leader_node: self.leader(volume.part.group_id).map_or(0, |(node, _)| node.0),
             health: health.into(),
             shard: volume.shard.0,
             leases: volume.leases.iter().map(lease).collect(),
@@ -171,10 +171,14 @@ impl StatusReport {
             rollback: api_rollback(volume),
             flattening: volume.rewrites.flatten.is_some(),
             progress: self
-                .leader(volume.group_id)
+                .leader(volume.part.group_id)
                 .and_then(|(_, report)| api_progress(volume, report)),
             change: self.change(volume),
-            change_cancelled: volume.changes.cancelled.map_or_default(|cause| cause.to_string()),
+            change_cancelled: volume
+                .part
+                .changes
+                .cancelled
+                .map_or_default(|cause| cause.to_string()),
             disks: volume.disks.map_or_default(|class| class.to_string()),
             encryption: self.encryption(volume),
             backups: profile::backups(&self.state, volume),
@@ -221,7 +225,7 @@ impl StatusReport {
 
     /// A volume's writers, as reported by its leader.
     pub fn writers_of(&self, volume: &Volume) -> Vec<api::Writer> {
-        let leader = self.leader(volume.group_id).into_iter();
+        let leader = self.leader(volume.part.group_id).into_iter();
         let writers = leader.flat_map(|(_, report)| &report.writers);
         writers.map(|writer| api::Writer { node: writer.node, epoch: writer.epoch }).collect()
     }
@@ -236,7 +240,7 @@ impl StatusReport {
         let state = match replica.state {
             ReplicaState::Creating => api::ReplicaState::Creating,
             ReplicaState::Ready
-                if volume.is_some_and(|volume| volume.joining().contains(&replica.id)) =>
+                if volume.is_some_and(|volume| volume.part.joining().contains(&replica.id)) =>
             {
                 api::ReplicaState::Filling
             }
@@ -351,9 +355,9 @@ impl StatusReport {
             PoolState::Lost => api::PoolState::Lost,
         };
         let condition = match pool.disk.condition {
-            disks::Condition::Sound => api::DiskCondition::Sound,
-            disks::Condition::Slow => api::DiskCondition::Slow,
-            disks::Condition::Failing => api::DiskCondition::Failing,
+            pools::Condition::Sound => api::DiskCondition::Sound,
+            pools::Condition::Slow => api::DiskCondition::Slow,
+            pools::Condition::Failing => api::DiskCondition::Failing,
         };
         api::Pool {
             id: pool.id.to_string(),

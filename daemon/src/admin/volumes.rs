@@ -12,7 +12,12 @@ use ballast_node::admin::{
 };
 use ballast_node::cluster::backups::Id;
 use ballast_node::cluster::health::{check_growth, check_new};
-use ballast_node::cluster::{ClusterState, Volume};
+use ballast_node::cluster::leases::LeaseCommand;
+use ballast_node::cluster::pools::PoolCommand;
+use ballast_node::cluster::replicas::ReplicaCommand;
+use ballast_node::cluster::snapshots::SnapshotCommand;
+use ballast_node::cluster::volumes::VolumeCommand;
+use ballast_node::cluster::{ClusterCommand, ClusterState, Volume};
 use ballast_node::node::Node;
 use tonic::Status;
 
@@ -334,7 +339,7 @@ pub(super) mod tests {
             peer_address: "10.0.0.1:7300".to_owned(),
             labels: BTreeMap::new(),
         }));
-        state.apply(Command::NodeBooted(NodeBooted {
+        state.apply(Command::Pool(PoolCommand::Booted(NodeBooted {
             node,
             pool: PoolId::from_bytes([1; 16]),
             shard: ShardId(0),
@@ -347,24 +352,26 @@ pub(super) mod tests {
             member: None,
             told: None,
             level: Level::FIRST,
-        }));
+        })));
         for number in 0..volumes {
             let volume = VolumeId::from_bytes(u128::from(number + 1).to_le_bytes());
-            let Reply::Volume(made) = state.apply(Command::CreateVolume(CreateVolume {
-                volume,
-                name: format!("v-{number:03}"),
-                size_bytes: 1 << 20,
-                replicas: 1,
-                created_at_ms: 0,
-                preferred: Vec::new(),
-                absent: Vec::new(),
-                disks: None,
-                key: None,
-                profile: Default::default(),
-            })) else {
+            let Reply::Volume(made) =
+                state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
+                    volume,
+                    name: format!("v-{number:03}"),
+                    size_bytes: 1 << 20,
+                    replicas: 1,
+                    created_at_ms: 0,
+                    preferred: Vec::new(),
+                    absent: Vec::new(),
+                    disks: None,
+                    key: None,
+                    profile: Default::default(),
+                })))
+            else {
                 panic!("not a volume")
             };
-            state.apply(Command::GroupFormed { group_id: made.group_id });
+            state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: made.group_id }));
             for host in 0..leases {
                 let (host, mode) = (format!("host-{host}"), LeaseMode::Readers);
                 let (read_only, force, reason, at_ms) = (true, false, String::new(), 0);
@@ -380,7 +387,10 @@ pub(super) mod tests {
                     unique_epoch: true,
                     seen_revision: None,
                 };
-                assert_matches!(state.apply(Command::AcquireLease(lease)), Reply::Volume(_));
+                assert_matches!(
+                    state.apply(Command::Lease(LeaseCommand::Acquire(lease))),
+                    Reply::Volume(_)
+                );
             }
         }
         state
@@ -391,7 +401,7 @@ pub(super) mod tests {
         let mut state = leased(volumes, 0);
         let start = PoolStart { boot_counter: 1, incarnation: 1 };
         let starts = [(PoolId::from_bytes([1; 16]), start)].into();
-        state.apply(Command::RaiseLevel { to: Level::NEWEST, starts });
+        state.apply(Command::Cluster(ClusterCommand::RaiseLevel { to: Level::NEWEST, starts }));
         let volumes: Vec<_> =
             state.volumes().map(|volume| (volume.id, volume.name.clone())).collect();
         for night in 0..each {
@@ -406,7 +416,10 @@ pub(super) mod tests {
                     created_at_ms: night,
                     absent: Vec::new(),
                 };
-                assert_matches!(state.apply(Command::CreateSnapshot(create)), Reply::Snapshot(_));
+                assert_matches!(
+                    state.apply(Command::Snapshot(SnapshotCommand::Create(create))),
+                    Reply::Snapshot(_)
+                );
             }
         }
         state

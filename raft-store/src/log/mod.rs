@@ -1,6 +1,6 @@
 //! The Raft log of a replica: openraft's log storage. Step 5 (append) of a write.
 //!
-//! Before, through openraft: `crates/volume/src/proposal.rs` on the leader,
+//! Before, through openraft: `crates/volume/src/raft/proposal.rs` on the leader,
 //! `crates/node/src/groups/raft_server.rs` on a follower. After: `raft-store/src/log/append.rs`.
 //!
 //! Owns the index of retained entries, vote, truncation, purge. `append` queues and returns;

@@ -1,8 +1,8 @@
 //! Reads log entries: from the index alone, or with their payload for replication.
 //!
 //! Before: `raft-store/src/log/mod.rs`. After, through openraft:
-//! `crates/node/src/peers/raft_net.rs`, which sends the entries, or `crates/volume/src/machine.rs`,
-//! which applies them.
+//! `crates/node/src/peers/raft_net.rs`, which sends the entries, or
+//! `crates/volume/src/raft/machine.rs`, which applies them.
 
 use std::io;
 

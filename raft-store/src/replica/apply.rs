@@ -1,6 +1,6 @@
 //! Apply: step 7 of a write. Points the map at payload in the log. Memory only, no await.
 //!
-//! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/machine.rs`. After:
+//! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/raft/machine.rs`. After:
 //! `crates/extent-map/src/lib.rs`.
 
 use std::pin::pin;

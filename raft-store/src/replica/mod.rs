@@ -1,9 +1,9 @@
 //! A replica: one group's log, map and state on one pool. Steps 5 (through [`Log`]) and 7 (apply)
 //! of a write, and the disk part of a read.
 //!
-//! Apply comes from `crates/volume/src/machine.rs` and continues in
-//! `raft-store/src/replica/apply.rs`. A read comes from `crates/volume/src/read.rs` and continues
-//! in `raft-store/src/replica/read.rs`.
+//! Apply comes from `crates/volume/src/raft/machine.rs` and continues in
+//! `raft-store/src/replica/apply.rs`. A read comes from `crates/volume/src/read/mod.rs` and
+//! continues in `raft-store/src/replica/read.rs`.
 //!
 //! Owns the applied state and its log id. Never decides what an entry means: the layer above
 //! decides, then calls one `apply_*` per entry, in log order. Never talks to a peer: it reports

@@ -1,6 +1,6 @@
 //! The disk part of a read: map look-up, one read per run of blocks, checksums.
 //!
-//! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/read.rs`. After:
+//! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/read/mod.rs`. After:
 //! `crates/extent-map/src/lib.rs` for the places, then `raft-store/src/stream/set.rs` for the data.
 //!
 //! Never returns a byte whose checksum fails (guarantee **checked**): it reports the blocks, and

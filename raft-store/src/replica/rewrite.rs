@@ -1,5 +1,5 @@
 //! Finds the blocks that a rollback, a flatten or a rekey has yet to write. Reads only maps, and
-//! changes nothing: `crates/volume/src/rewrite.rs` writes them through the log.
+//! changes nothing: `crates/volume/src/write/rewrite.rs` writes them through the log.
 //!
 //! What a map has lost looks unchanged. So no range is skipped while a map has lost any, and the
 //! look-up of that range says so.

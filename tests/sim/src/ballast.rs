@@ -211,7 +211,7 @@ impl Ballast {
     pub fn shard_of(&self, id: NodeId, volume: usize) -> Option<ShardId> {
         let node = self.running_shards(id).into_iter().next()?;
         let state = node.admin().cluster_state();
-        Some(state.shard_for(id, state.volume_by_name(&volume_name(volume))?))
+        Some(state.shard_for(id, &state.volume_by_name(&volume_name(volume))?.part))
     }
 
     /// The shard on machine `id` that runs the newest member of a volume, or else would serve it.
@@ -219,8 +219,9 @@ impl Ballast {
         let of = |node: Node| {
             let state = node.admin().cluster_state();
             let volume = state.volume(volume)?;
-            let member = node.volume_group(volume.group_id).map(|it| it.group().replica().id());
-            Some((member, member.map_or(state.shard_for(id, volume), |_| node.shard())))
+            let member =
+                node.volume_group(volume.part.group_id).map(|it| it.group().replica().id());
+            Some((member, member.map_or(state.shard_for(id, &volume.part), |_| node.shard())))
         };
         self.running_shards(id).into_iter().filter_map(of).max().map_or(ShardId(0), |it| it.1)
     }
@@ -229,7 +230,7 @@ impl Ballast {
     pub fn member(&self, id: NodeId, volume: usize) -> Option<VolumeGroup> {
         let member = |node: Node| {
             let state = node.admin().cluster_state();
-            node.volume_group(state.volume_by_name(&volume_name(volume))?.group_id)
+            node.volume_group(state.volume_by_name(&volume_name(volume))?.part.group_id)
         };
         // While it moves within the node, the one that counts for more.
         let members = self.running_shards(id).into_iter().filter_map(member);

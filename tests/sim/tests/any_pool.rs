@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ballast_block::{BlockRange, NodeId, NodeShard, ShardId};
 use ballast_cluster::LeaseMode;
-use ballast_cluster::changes::Wish;
 use ballast_cluster::planner::Patience;
+use ballast_cluster::planner::changes::Wish;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, pool_of};
 use ballast_sim::machine::Crash;
@@ -47,7 +47,7 @@ fn holds(sizes: Sizes, script: impl AsyncFn(&Scene)) {
 /// Where the current volume's replicas on that node are.
 fn shards_on(scene: &Scene, id: NodeId) -> Vec<ShardId> {
     let state = state(scene);
-    let own = state.replicas_of(volume(scene).group_id).filter(|it| it.node == id);
+    let own = state.replicas_of(volume(scene).part.group_id).filter(|it| it.node == id);
     own.map(|it| state.place_of(it).shard).collect()
 }
 
@@ -298,7 +298,7 @@ fn two_replicas_that_a_recovery_leaves_on_one_node_are_parted() {
         with_data(&scene).await;
         begin_swap(&scene, N3).await;
         let is_joint = |shard| {
-            let member = scene.shard(N3, shard).volume_group(volume(&scene).group_id);
+            let member = scene.shard(N3, shard).volume_group(volume(&scene).part.group_id);
             member.is_some_and(|it| {
                 it.group().replica().last_membership().get_joint_config().len() > 1
             })

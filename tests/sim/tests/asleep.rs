@@ -11,7 +11,7 @@ use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
-use ballast_volume::group::RaftSettings;
+use ballast_volume::raft::RaftSettings;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::tier::seeds;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId, ShardId};
-use ballast_cluster::disks::Condition;
-use ballast_cluster::roster;
+use ballast_cluster::nodes;
+use ballast_cluster::pools::Condition;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::env::disk::DiskFaults;
@@ -137,7 +137,7 @@ fn small_segments(replicas: u32) -> Sizes {
 }
 
 fn is_empty(scene: &Scene) -> bool {
-    roster::replicas_in_the_way(&state(scene), N1).next().is_none()
+    nodes::replicas_in_the_way(&state(scene), N1).next().is_none()
 }
 
 #[test]

@@ -133,9 +133,9 @@ fn pools_that_a_volume_has_left_or_joined_erase_too() {
     play(1, Sizes { nodes: 5, ..snapshots::sizes() }, None, async |scene: Scene| {
         write_blocks(&writer(&scene, N2).await, 0..500).await;
         let plain = scene.snapshot().await;
-        assert_eq!(volume(&scene).changes.revision, 0);
+        assert_eq!(volume(&scene).part.changes.revision, 0);
         move_replica(&scene, N3, N4).await;
-        scene.until("it has moved", || volume(&scene).changes.open.is_none()).await;
+        scene.until("it has moved", || volume(&scene).part.changes.open.is_none()).await;
         assert!(has_plain_block(&scene, N3));
         rekey(&scene).await;
         until_only_on(&scene, &[N1, N2, N4]).await;

@@ -2,7 +2,7 @@
 //! greedy ones get equal parts.
 
 use ballast_block::{BlockRange, NodeId};
-use ballast_cluster::disks::Condition;
+use ballast_cluster::pools::Condition;
 use ballast_env::planted::PlantedBug;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::disk::DiskFaults;

@@ -23,7 +23,7 @@ const FORMED_MS: u64 = 24;
 fn former(scene: &Scene, asked: NodeId, name: &str) -> Option<NodeId> {
     let node = scene.node(asked);
     let state = node.admin().cluster_state();
-    let group_id = state.volume_by_name(name)?.group_id;
+    let group_id = state.volume_by_name(name)?.part.group_id;
     state.replicas_of(group_id).next().map(|replica| replica.node)
 }
 
@@ -151,7 +151,7 @@ fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
     let node = scene.node(asked);
     let state = node.admin().cluster_state();
     let Some(volume) = state.volume_by_name(name) else { return Vec::new() };
-    state.replicas_of(volume.group_id).copied().collect()
+    state.replicas_of(volume.part.group_id).copied().collect()
 }
 
 /// A node dies before creating its replica, then another loses its disk. Too few replicas remain to

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId};
-use ballast_cluster::attributes::Modification;
-use ballast_cluster::changes::Wish;
+use ballast_cluster::planner::changes::Wish;
+use ballast_cluster::volumes::Modification;
 use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
@@ -40,7 +40,7 @@ async fn ask_for(scene: &Scene, count: u32) {
 async fn until_it_has(scene: &Scene, host: &ScriptHost, count: u32) {
     for _ in 0..1_200 {
         let volume = state(scene).volume_by_name(&volume_name(0)).unwrap().clone();
-        if !volume.has_goal() && volume.change().is_none() {
+        if !volume.has_goal() && volume.part.change().is_none() {
             return assert_eq!(volume.replica_count, count);
         }
         host.must_write(BlockRange::new(300, 1)).await;

@@ -7,8 +7,8 @@ use ballast_block::{BlockRange, NodeId};
 use ballast_raft_store::entry::Command;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::scene::{Scene, play};
-use ballast_volume::machine::Machine;
 use ballast_volume::offline::replay;
+use ballast_volume::raft::machine::Machine;
 use ballast_volume::state::VolumeState;
 use bytes::Bytes;
 

@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use ballast_block::{BlockRange, NodeId};
-use ballast_cluster::health::{Objection, Observation, Redundancy};
+use ballast_cluster::health::{AbandonError, Observation, Redundancy};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::AdminError;
 use ballast_sim::ballast::Sizes;
@@ -62,10 +62,10 @@ async fn a_disk_hangs(scene: Scene, id: NodeId) {
             other => panic!("the guard let it pass: {other:?}"),
         }
     };
-    assert_eq!(objection().await, Objection::Serves { pool, node: THIRD });
+    assert_eq!(objection().await, AbandonError::PoolServes { pool, node: THIRD });
     scene.machine(THIRD).crash(Crash::Kill);
     let said = objection().await;
-    assert_matches!(said, Objection::NotKnown { .. } | Objection::VolumeNeedsIt { .. });
+    assert_matches!(said, AbandonError::SyncNotKnown { .. } | AbandonError::VolumeNeedsPool { .. });
     scene.machine(id).crash(Crash::PowerLoss);
     scene.end().await;
 }

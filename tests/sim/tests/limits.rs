@@ -6,7 +6,7 @@ use std::rc::Rc;
 use ballast_block::NodeId;
 use ballast_block::attributes::Attribute::{self, Iops, IopsPerGib, Throughput};
 use ballast_cluster::LeaseMode;
-use ballast_cluster::attributes::Modification;
+use ballast_cluster::volumes::Modification;
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::attributes;
 use ballast_node::node::Node;

@@ -7,7 +7,7 @@ use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, play};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 
 use crate::tier::seeds;
 

@@ -2,7 +2,8 @@
 //! (docs/internals/replica-changes.md).
 
 use ballast_block::{BlockRange, GroupId, NodeId, ShardId};
-use ballast_cluster::changes::{Cause, Stage, Wish};
+use ballast_cluster::planner::changes::Wish;
+use ballast_cluster::replicas::{Cause, Stage};
 use ballast_cluster::{LeaseMode, ReplicaState, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::AdminError;
@@ -62,11 +63,11 @@ fn nodes_of(scene: &Scene, group_id: GroupId) -> Vec<u32> {
 }
 
 fn nodes(scene: &Scene) -> Vec<u32> {
-    nodes_of(scene, volume(scene).group_id)
+    nodes_of(scene, volume(scene).part.group_id)
 }
 
 fn stage(scene: &Scene) -> Option<Stage> {
-    volume(scene).change().map(|change| change.stage)
+    volume(scene).part.change().map(|change| change.stage)
 }
 
 /// Whether the volume's log on that node ends in a joint membership.
@@ -202,7 +203,7 @@ async fn a_move_is_cancelled(scene: Scene) {
     assert_eq!(scene.voters(), voters, "an empty replica votes");
     cancel(&scene).await.expect("it is still filling");
     scene.until("the change ends without the new node", || stage(&scene).is_none()).await;
-    assert_eq!(volume(&scene).changes.cancelled, Some(Cause::Asked));
+    assert_eq!(volume(&scene).part.changes.cancelled, Some(Cause::Asked));
     scene.heal();
     settle(&scene).await;
     assert_eq!(scene.voters(), voters);
@@ -256,7 +257,7 @@ fn a_lost_pool_cancels_a_move_to_it() {
         replace_disk(&scene, N4).await;
         scene.heal();
         settle(&scene).await;
-        assert_eq!(volume(&scene).changes.cancelled, Some(Cause::PoolLost));
+        assert_eq!(volume(&scene).part.changes.cancelled, Some(Cause::PoolLost));
         assert_eq!(nodes(&scene), [1, 2, 3]);
         scene.end().await;
     });
@@ -292,7 +293,7 @@ fn a_new_pool_fills_up(by_log: bool) {
         scene.heal();
         settle(&scene).await;
         assert_eq!(
-            (volume(&scene).changes.cancelled, nodes(&scene)),
+            (volume(&scene).part.changes.cancelled, nodes(&scene)),
             (Some(Cause::NoSpace), vec![1])
         );
         write_blocks(&neighbour, tenth * 6..tenth * 9).await;
@@ -372,7 +373,7 @@ fn a_move_goes_on_after_a_power_loss_at_any_stage() {
         |scene, new| scene.ballast.member(new, 0).is_some(),
         |scene, _| stage(scene) == Some(Stage::Switching),
         |scene, new| is_joint_on(scene, new),
-        |scene, _| scene.voters().iter().any(|id| volume(scene).joining().contains(id)),
+        |scene, _| scene.voters().iter().any(|id| volume(scene).part.joining().contains(id)),
         |scene, _| stage(scene).is_none(),
     ];
     for replicas in [1, 3] {
@@ -471,7 +472,7 @@ fn a_deleted_source_moves_with_clones_three_deep() {
 #[test]
 fn a_snapshot_of_one_replica_is_restored_to_three() {
     holds(1, async |scene: Scene| {
-        let (_host, source) = (with_data(&scene).await, volume(&scene).group_id);
+        let (_host, source) = (with_data(&scene).await, volume(&scene).part.group_id);
         let taken = scene.snapshot().await;
         let clone = scene.in_time("a clone", scene.history().restore(&taken, 3)).await;
         scene.use_volume(&clone.expect("there are nodes enough"));

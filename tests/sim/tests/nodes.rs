@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::ClusterState;
-use ballast_cluster::changes::Wish;
+use ballast_cluster::planner::changes::Wish;
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::Placing;
 use ballast_node::node::Node;

@@ -2,9 +2,10 @@
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, GroupId, NodeId, ReplicaId, VolumeId};
-use ballast_cluster::changes::{Cause, Wish};
 use ballast_cluster::planner::Patience;
-use ballast_cluster::{ReplicaState, Volume, disks};
+use ballast_cluster::planner::changes::Wish;
+use ballast_cluster::replicas::Cause;
+use ballast_cluster::{ReplicaState, Volume, pools};
 use ballast_node::admin::{AdminError, Placing, READY_MAX};
 use ballast_node::node::Node;
 use ballast_raft_store::pool::ReplicaDescriptor;
@@ -89,7 +90,7 @@ async fn serves_on(scene: &Scene, nodes: &[u32]) {
         found.sort_unstable();
         found == nodes
             && state.replica_count() == nodes.len()
-            && scene.voters() == volume(scene).replicas
+            && scene.voters() == volume(scene).part.replicas
     };
     scene.until_within(60_000, "it has all its replicas", is_there).await;
     let host = scene.host();
@@ -147,9 +148,9 @@ fn a_change_is_cancelled_when_its_new_replica_is_not_created() {
         let wish = Wish::Move { from: N1, to: Some(to) };
         let begin = async move |it: Node| it.admin().change_replicas(id, wish, false).await;
         assert!(scene.ask(N1, begin).await.unwrap().change().is_some());
-        scene.until_within(70_000, "it has ended", || volume(&scene).change().is_none()).await;
-        assert_eq!(volume(&scene).changes.cancelled, Some(Cause::NotCreated));
+        scene.until_within(70_000, "it has ended", || volume(&scene).part.change().is_none()).await;
+        assert_eq!(volume(&scene).part.changes.cancelled, Some(Cause::NotCreated));
         serves_on(&scene, &[1, 2, 3]).await;
-        assert_eq!(disks::replica_room(&state(&scene), scene.node(to).pool().id()), 0);
+        assert_eq!(pools::replica_room(&state(&scene), scene.node(to).pool().id()), 0);
     });
 }

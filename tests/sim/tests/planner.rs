@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{BlockRange, NodeId, ReplicaId};
-use ballast_cluster::changes::Cause;
 use ballast_cluster::planner::Patience;
-use ballast_cluster::{Volume, roster};
+use ballast_cluster::replicas::Cause;
+use ballast_cluster::{Volume, nodes};
 use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
@@ -56,8 +56,8 @@ fn first(scene: &Scene) -> Volume {
 
 /// Waits until the first volume moves, and returns where to.
 async fn until_it_moves(scene: &Scene) -> NodeId {
-    scene.until("it moves", || first(scene).change().is_some()).await;
-    state(scene).replica(first(scene).joining()[0]).unwrap().node
+    scene.until("it moves", || first(scene).part.change().is_some()).await;
+    state(scene).replica(first(scene).part.joining()[0]).unwrap().node
 }
 
 async fn drain(scene: &Scene) {
@@ -65,7 +65,7 @@ async fn drain(scene: &Scene) {
 }
 
 async fn until_empty(scene: &Scene) {
-    let is_empty = || roster::replicas_in_the_way(&state(scene), OLD).next().is_none();
+    let is_empty = || nodes::replicas_in_the_way(&state(scene), OLD).next().is_none();
     scene.until_within(120_000, "it is empty", is_empty).await;
 }
 
@@ -76,7 +76,7 @@ fn a_move_copies_what_its_host_wrote_meanwhile_before_it_turns_to_the_log() {
         drain(scene).await;
         let new = until_it_moves(scene).await;
         let sequence = |id| {
-            let member = scene.node(id).volume_group(first(scene).group_id);
+            let member = scene.node(id).volume_group(first(scene).part.group_id);
             member.map_or(0, |it| it.group().replica().applied_sequence().0)
         };
         let (mut block, before) = (0, sequence(NodeId(1)));
@@ -119,7 +119,7 @@ fn a_drain_keeps_to_its_rate_and_ends_with_the_cordon() {
         assert!((1 << 20..=2 << 20).contains(&scene.node(to).admin().resyncs().received));
         scene.ask(OLD, async |it: Node| it.admin().cordon(OLD, false).await).await.unwrap();
         settle(scene).await;
-        assert_eq!(first(scene).changes.cancelled, Some(Cause::NotNeeded));
+        assert_eq!(first(scene).part.changes.cancelled, Some(Cause::NotNeeded));
     });
 }
 
@@ -138,7 +138,7 @@ fn a_dead_node_is_replaced_when_its_maintenance_is_over() {
         maintain(scene, OLD, 60).await;
         scene.machine(OLD).crash(Crash::PowerLoss);
         scene.world.sleep_ms(50_000).await;
-        assert_eq!(first(scene).changes.revision, 0);
+        assert_eq!(first(scene).part.changes.revision, 0);
         until_empty(scene).await;
         let events = Vec::from_iter(state(scene).notices().events().map(|it| it.1.text.clone()));
         for words in ["node n3 does not answer", "repair: volume vol-0 begins to move from n3"] {
@@ -154,7 +154,7 @@ fn a_node_that_returns_cancels_its_repair() {
         until_it_moves(scene).await;
         scene.start_node(OLD);
         settle(scene).await;
-        assert_eq!(first(scene).changes.cancelled, Some(Cause::NotNeeded));
+        assert_eq!(first(scene).part.changes.cancelled, Some(Cause::NotNeeded));
     });
 }
 
@@ -164,7 +164,7 @@ fn a_planner_with_a_bad_cable_repairs_nothing() {
         scene.move_leader(NodeId(2)).await;
         scene.set_cut(&[(1, 3), (3, 1)], true);
         scene.world.sleep_ms(60_000).await;
-        assert_eq!(first(scene).changes.revision, 0);
+        assert_eq!(first(scene).part.changes.revision, 0);
     });
 }
 
@@ -186,8 +186,8 @@ async fn one_large_volume(scene: Scene) {
         scene.world.sleep_ms(500).await;
         let (state, volume) = (state(&scene), first(&scene));
         let node = |id: &ReplicaId| state.replica(*id).unwrap().node;
-        assert!(!volume.joining().iter().any(|it| left.contains(&node(it))), "it moves back");
-        left.extend(volume.leaving().iter().map(node));
+        assert!(!volume.part.joining().iter().any(|it| left.contains(&node(it))), "it moves back");
+        left.extend(volume.part.leaving().iter().map(node));
     }
     assert_eq!(left, BTreeSet::new());
 }

@@ -10,8 +10,7 @@ use ballast_sim::ballast::Sizes;
 use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::host::nbd::{Command, NbdClient};
 use ballast_sim::scene::{Asked, Scene, play};
-use ballast_volume::split::Operation;
-use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
 use futures_util::FutureExt;
 
 use crate::tier::seeds;

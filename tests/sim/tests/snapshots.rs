@@ -14,7 +14,7 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::stamp::recognise;
 use ballast_sim::oracle::{Outcome, Value};
 use ballast_sim::scene::{Asked, Scene, ScriptHost, fails, play};
-use ballast_volume::command::{SetSnapshotsV1, VolumeCommand};
+use ballast_volume::state::command::{SetSnapshotsV1, VolumeCommand};
 
 use crate::away::{purge_logs, replace_disk};
 use crate::pools::{small_pools, writer};

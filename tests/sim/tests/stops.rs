@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::health::Observation;
-use ballast_cluster::{LeaseMode, stops};
+use ballast_cluster::{LeaseMode, nodes, stops};
 use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Act, Sizes, volume_name};
@@ -42,7 +42,7 @@ fn may_stop(scene: &Scene, id: NodeId) -> bool {
 }
 
 fn rests(scene: &Scene, id: NodeId) -> bool {
-    stops::in_maintenance(&scene.ballast.newest_state(&scene.world).expect("one runs"), id)
+    nodes::in_maintenance(&scene.ballast.newest_state(&scene.world).expect("one runs"), id)
 }
 
 fn leads(scene: &Scene, id: NodeId) -> usize {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ballast_block::attributes::Attribute::KeepDeleted;
 use ballast_block::{BlockRange, NodeId};
 use ballast_cluster::planner::Patience;
-use ballast_cluster::{roster, trash};
+use ballast_cluster::{nodes, trash};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::trash::restore;
 use ballast_node::node::Node;
@@ -94,7 +94,7 @@ fn a_volume_in_the_trash_is_repaired_and_so_outlives_two_of_its_nodes() {
     let script = async |scene: Scene| {
         delete_for(&scene, 3_600).await;
         for dead in [NodeId(3), NodeId(2)] {
-            let is_empty = || roster::replicas_in_the_way(&state(&scene), dead).next().is_none();
+            let is_empty = || nodes::replicas_in_the_way(&state(&scene), dead).next().is_none();
             assert!(!is_empty());
             scene.machine(dead).crash(Crash::PowerLoss);
             scene.until_within(120_000, "it is repaired", is_empty).await;

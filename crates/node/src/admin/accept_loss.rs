@@ -1,6 +1,6 @@
 //! Lets the replicas of a node go on without the absent nodes that alone could vouch for their
 //! damaged last write (`crates/node/src/groups/doubt/mod.rs`), and without the map pages that keep
-//! them from starting (`crates/node/src/groups/reconcile/unloaded.rs`). Needs no quorum.
+//! them from starting (`crates/node/src/groups/damage/unloaded.rs`). Needs no quorum.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

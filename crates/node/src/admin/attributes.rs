@@ -1,7 +1,7 @@
 //! Changes a volume's attributes and its goal.
 
 use ballast_block::VolumeId;
-use ballast_cluster::attributes::{Modification, ModifyVolume, Profile};
+use ballast_cluster::volumes::{Modification, ModifyVolume, Profile, VolumeCommand};
 use ballast_cluster::{Command, Volume};
 
 use super::{Admin, AdminError};
@@ -14,7 +14,8 @@ pub async fn modify(
 ) -> Result<Volume, AdminError> {
     admin.hear_all().await?;
     let seen_revision = admin.cluster_state().revision();
-    let command = Command::ModifyVolume(ModifyVolume { volume, seen_revision, to });
+    let command =
+        Command::Volume(VolumeCommand::Modify(ModifyVolume { volume, seen_revision, to }));
     admin.propose_about_volume(&command).await
 }
 

@@ -3,7 +3,8 @@
 use ballast_block::SnapshotId;
 use ballast_block::changed::ChangedPage;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::{ClusterState, Snapshot, SnapshotRefusal};
+use ballast_cluster::snapshots::SnapshotError;
+use ballast_cluster::{ClusterState, Snapshot};
 use ballast_volume::changed::NotListed;
 
 use super::{Admin, AdminError};
@@ -46,7 +47,7 @@ pub(super) async fn page_of(
     let volume = admin
         .cluster_state()
         .volume(snapshot.volume)
-        .map(|volume| (volume.group_id, volume.name.clone()));
+        .map(|volume| (volume.part.group_id, volume.name.clone()));
     let (group_id, volume) = volume.ok_or(AdminError::SnapshotUnknown(snapshot.name.clone()))?;
     let ask = ChangedAskV1::new(snapshot.id, since, from.min(snapshot.size_bytes / BLOCK_SIZE_U64));
     let since = since.unwrap_or_default();
@@ -74,7 +75,7 @@ fn older(state: &ClusterState, newer: &Snapshot, since: &str) -> Result<Snapshot
     };
     if older.volume != newer.volume {
         let (one, other) = (older.name, newer.name.clone());
-        return Err(AdminError::Refused(SnapshotRefusal::Unrelated { one, other }.into()));
+        return Err(AdminError::Refused(SnapshotError::SnapshotsUnrelated { one, other }.into()));
     }
     // A replica that has not applied its cut yet would not know it.
     if older.sequence > newer.sequence {

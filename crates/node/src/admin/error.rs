@@ -1,8 +1,8 @@
 //! Why an administrator's request was not carried out.
 
 use ballast_block::{KeyId, Level, NodeId, SnapshotId};
-use ballast_cluster::health::{Objection, Shortfall};
-use ballast_cluster::{InTheWay, Refusal};
+use ballast_cluster::health::{AbandonError, Shortfall};
+use ballast_cluster::{Error, InTheWay};
 use ballast_volume::limits::HOLD_MS_MAX;
 use thiserror::Error;
 
@@ -14,13 +14,13 @@ use crate::groups::LeaseError;
 pub enum AdminError {
     /// The cluster refused it.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] Error),
     /// See [`BackupError`].
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The nodes' reports speak against abandoning a pool. Nothing was proposed.
     #[error(transparent)]
-    PoolKept(#[from] Objection),
+    PoolKept(#[from] AbandonError),
     /// A group needs a node that is to stop.
     #[error(
         "maintenance is not granted, because {0}: see `ballastctl node ok-to-stop`, or accept the \

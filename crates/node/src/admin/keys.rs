@@ -9,9 +9,9 @@ use std::time::Duration;
 use ballast_block::key::DEFAULT_KEY;
 use ballast_block::{KeyId, NodeId, ShardId, VolumeId};
 use ballast_cluster::health::Observation;
-use ballast_cluster::keys::{self, KeyCommand, KeyRefusal, KeyV1, Rekey};
+use ballast_cluster::keys::{self, KeyCommand, KeyError, KeyV1, Rekey};
 use ballast_cluster::limits::SNAPSHOT_POOL_PERCENT_MAX;
-use ballast_cluster::{ClusterState, Command, Refusal, Replica, Volume};
+use ballast_cluster::{ClusterState, Command, Error, Replica, Volume};
 
 use super::{Admin, AdminError};
 use crate::groups::Cover;
@@ -30,7 +30,7 @@ type Held = BTreeMap<NodeId, Vec<KeyId>>;
 /// # Errors
 /// [`AdminError`]; [`AdminError::KeyMissing`] if a node lacks the version in use.
 pub async fn adopt(admin: &Admin, name: &str) -> Result<KeyId, AdminError> {
-    keys::check_name(name).map_err(Refusal::from)?;
+    keys::check_name(name)?;
     let reports = admin.reports_on(Cover::NODE).await.into_iter();
     let held: Held = reports
         .filter(|(place, _)| place.shard == ShardId(0))
@@ -57,7 +57,7 @@ fn choose(name: &str, used: Option<&KeyId>, held: &Held) -> Result<KeyId, AdminE
         return Ok(key.clone());
     }
     let key = used.or_else(|| newer().min_by_key(|key| lacking(key).len()));
-    let key = key.ok_or_else(|| Refusal::from(KeyRefusal::Unknown(name.to_owned())))?.clone();
+    let key = key.ok_or_else(|| Error::from(KeyError::UnknownKey(name.to_owned())))?.clone();
     match lacking(&key) {
         nodes if nodes.is_empty() => Ok(key),
         nodes => Err(AdminError::KeyMissing { key, nodes }),
@@ -109,7 +109,7 @@ pub async fn rewrap(admin: &Admin, volumes: Vec<VolumeId>) -> Result<(), AdminEr
 }
 
 fn has_reported(state: &ClusterState, id: VolumeId) -> bool {
-    state.volume(id).is_none_or(|volume| volume.snapshots_reported == volume.snapshot_revision)
+    state.volume(id).is_none_or(|volume| volume.part.snapshots_reported == volume.snapshot_revision)
 }
 
 /// Begins to write a volume anew under a new data key, which `key` wraps, or else its present key.
@@ -145,7 +145,7 @@ pub async fn rekey(admin: &Admin, volume: &str, key: Option<&str>) -> Result<Vol
         base.and_then(|id| seen.state.snapshot(id)).map_or(0, |snapshot| snapshot.1.data_bytes);
     let bytes = adds_bytes + stored_twice(&seen, &known) + promised_beside(&seen, &known);
     let adds = (bytes, SNAPSHOT_POOL_PERCENT_MAX);
-    known.check_room(&seen.state, adds, &admin.absent(), REKEY_REMEDY).map_err(Refusal::from)?;
+    known.check_room(&seen.state, adds, &admin.absent(), REKEY_REMEDY)?;
     let (volume, seen) = (known.id, known.encryption.as_ref().map(|encryption| encryption.asked));
     let command = Command::Key(KeyCommand::Rekey(Rekey { volume, key, seen, adds_bytes }));
     let asked = admin.propose_about_volume(&command).await?;
@@ -168,7 +168,7 @@ fn promised_beside(seen: &Observation, volume: &Volume) -> u64 {
             && other.encryption.as_ref().is_some_and(|encryption| is_due(encryption.asked))
     };
     let pools =
-        |volume: &Volume| seen.state.members_of(volume.group_id).map(|replica| replica.pool);
+        |volume: &Volume| seen.state.members_of(volume.part.group_id).map(|replica| replica.pool);
     let mut promised = BTreeMap::from_iter(pools(volume).map(|pool| (pool, 0)));
     for other in seen.state.volumes().filter(is_running) {
         let flattens = other.rewrites.flatten.as_ref().map_or(0, |flatten| flatten.adds_bytes);

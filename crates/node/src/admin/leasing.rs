@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use ballast_block::{Epoch, VolumeId};
+use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::{AcquireLease, Command, Lease, LeaseMode, LeaseOwner, Volume, VolumePhase};
 use ballast_env::planted::PlantedBug;
-use ballast_volume::content::{Author, Content};
+use ballast_volume::state::content::{Author, Content};
 
 use super::Admin;
 use super::error::AdminError;
@@ -95,7 +96,7 @@ impl Admin {
         ask: LeaseAsk,
     ) -> Result<(Volume, Lease), AdminError> {
         let LeaseAsk { host, mode, read_only, by_force, seen_revision } = ask;
-        let command = Command::AcquireLease(AcquireLease {
+        let command = Command::Lease(LeaseCommand::Acquire(AcquireLease {
             volume,
             host: host.clone(),
             mode,
@@ -106,7 +107,7 @@ impl Admin {
             unique_epoch: !self.env.is_planted(PlantedBug::EpochsAnew),
             seen_revision,
             owner,
-        });
+        }));
         let volume = self.propose_about_volume(&command).await?;
         let lease = volume.lease(&host).cloned();
         let lease = lease.ok_or_else(|| AdminError::NotHeard(volume.name.clone()))?;
@@ -150,7 +151,8 @@ impl Admin {
     ) -> Result<bool, AdminError> {
         let held = before.lease(host).map(|lease| lease.epoch);
         let (id, name) = (before.id, host.to_owned());
-        let command = Command::ReleaseLease { volume: id, host: name, epoch, seen_revision };
+        let command =
+            Command::Lease(LeaseCommand::Release { volume: id, host: name, epoch, seen_revision });
         let volume = self.propose_about_volume(&command).await?;
         if volume.phase == VolumePhase::Ready {
             let taken_over = tokio::select! {

@@ -2,7 +2,7 @@
 //!
 //! A pool is raised before it can hold any data of the new level, so that an older version refuses
 //! it with a clear error instead of misreading it. All pools are therefore raised first, and then
-//! the cluster, by an entry in the cluster group (`crates/cluster/src/level.rs` decides). A pool
+//! the cluster, by an entry in the cluster group (`crates/cluster/src/commands/cluster.rs` decides). A pool
 //! that joins later is raised when a peer reports the level, before that connection carries
 //! anything else.
 //!
@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Feature, Level, NodeId, PoolId, ShardId};
-use ballast_cluster::{Command, InTheWay, NodeLevel, PoolStart, PoolState, Rise};
+use ballast_cluster::{ClusterCommand, Command, InTheWay, NodeLevel, PoolStart, PoolState, Rise};
 use ballast_env::clock::timeout;
 use prost::Message;
 
@@ -334,7 +334,7 @@ async fn raise(
     }
     let (Rise { to, starts, .. }, _) = ready(planned.to).await?;
     let to = to.min(planned.to);
-    admin.decide(Command::RaiseLevel { to, starts }).await?;
+    admin.decide(Command::Cluster(ClusterCommand::RaiseLevel { to, starts })).await?;
     tracing::info!(%to, "the cluster has risen to a feature level");
     Ok(())
 }

@@ -6,10 +6,10 @@
 use std::cmp::Reverse;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_cluster::disks::Condition;
-use ballast_cluster::health::handle;
+use ballast_cluster::pools::Condition;
+use ballast_cluster::volumes::handle;
 use ballast_raft_store::replica::Health;
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
 use openraft::async_runtime::WatchReceiver;
@@ -215,7 +215,7 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
     let (mut held, mut total) = (Vec::new(), 0);
     for replica in members.iter().map(|member| member.group().replica()) {
         let Some(volume) = state.volume_of_group(replica.group_id()) else { continue };
-        let labels = [("volume", volume_name(admin, volume.group_id))];
+        let labels = [("volume", volume_name(admin, volume.part.group_id))];
         if let Some((_, base)) = volume.base().and_then(|base| state.snapshot(base.snapshot)) {
             gauge!("ballast_volume_shared_bytes", &labels).set(base.data_bytes as f64);
             gauge!("ballast_raft_base_missing", &labels).set(flag(!replica.has_base()));
@@ -234,7 +234,7 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
     for (id, bytes) in held.into_iter().take(SNAPSHOT_SERIES_MAX) {
         let Some((volume, snapshot)) = state.snapshot(id) else { continue };
         let name = if snapshot.is_listed() { snapshot.name.clone() } else { id.to_string() };
-        let labels = [("volume", volume_name(admin, volume.group_id)), ("snapshot", name)];
+        let labels = [("volume", volume_name(admin, volume.part.group_id)), ("snapshot", name)];
         gauge!("ballast_snapshot_held_bytes", &labels).set(bytes as f64);
     }
 }
@@ -439,7 +439,7 @@ fn peers(admin: &Admin) {
     gauge!("ballast_node_info", "name" => peer_name(admin, admin.config.node)).set(1.0);
     let dialled = admin.links.dialled();
     for peer in admin.members().peers() {
-        let rests = ballast_cluster::stops::in_maintenance(&admin.cluster.state(), peer.node);
+        let rests = ballast_cluster::nodes::in_maintenance(&admin.cluster.state(), peer.node);
         gauge!("ballast_peer_maintenance", "peer" => peer.name.clone()).set(flag(rests));
         let places = || dialled.iter().copied().filter(|place| place.node == peer.node);
         let is_up = |place| admin.links.peer(place).is_some();

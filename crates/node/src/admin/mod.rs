@@ -31,6 +31,7 @@ use std::time::Duration;
 use ballast_block::{DiskClass, GroupId, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 use ballast_cluster::backups::calendar::time_zone;
 use ballast_cluster::health::{Observation, WatchV1};
+use ballast_cluster::pools::PoolCommand;
 use ballast_cluster::{ClusterState, Command, InTheWay, PoolState, Reply};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -200,7 +201,8 @@ impl Admin {
         let id = self.links.identity().pool;
         let space = self.cluster.state().pool(id).map(|pool| pool.space);
         let Some(space) = space else { return };
-        let failed = Command::ReportPool { pool: id, space, state: PoolState::Failed };
+        let failed =
+            Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Failed });
         tokio::select! {
             biased;
             _ = self.cluster.propose(&failed) => {}
@@ -219,7 +221,8 @@ impl Admin {
         };
         for pool in pools {
             let (id, space) = (pool.id, pool.space);
-            let failed = Command::ReportPool { pool: id, space, state: PoolState::Failed };
+            let failed =
+                Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Failed });
             if self.cluster.propose(&failed).await.is_err() {
                 return false;
             }
@@ -236,7 +239,7 @@ impl Admin {
         force: bool,
     ) -> Result<Replacement, AdminError> {
         let node = seen.check_abandon(pool, force)?.node;
-        let replace = Command::ReplacePool { node, pool, guarded: !force };
+        let replace = Command::Pool(PoolCommand::Replace { node, pool, guarded: !force });
         match self.cluster.propose(&replace).await? {
             Reply::Replacing { member } => Ok(Replacement::Member(member)),
             Reply::Abandoned => Ok(Replacement::NoMember),
@@ -251,7 +254,7 @@ impl Admin {
         Observation::new(self.config.node, self.members().count(), self.cluster_state().clone())
     }
 
-    /// The state, with the reports that this shard collects (`crates/node/src/groups/survey.rs`).
+    /// The state, with the reports that this shard collects (`crates/node/src/groups/report.rs`).
     pub async fn observe(&self, cover: Cover) -> Observation {
         let reports = self.reports_on(cover).await;
         let mut seen = self.observation();

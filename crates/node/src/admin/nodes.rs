@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{NodeId, PoolId};
-use ballast_cluster::disks::DiskChange;
 use ballast_cluster::health::Observation;
-use ballast_cluster::roster::{self, RosterCommand};
-use ballast_cluster::security::{SecurityRefusal, identity_of_node};
+use ballast_cluster::nodes::{self, RosterCommand};
+use ballast_cluster::pools::{DiskChange, PoolCommand};
+use ballast_cluster::security::{SecurityError, identity_of_node};
 use ballast_cluster::stops::{self, StopCommand};
-use ballast_cluster::{Command, Node, Refusal, Reply};
+use ballast_cluster::{Command, Error, Node, Reply};
 
 use super::{Admin, AdminError};
 
@@ -28,7 +28,7 @@ impl Admin {
     /// Has the planner move all replicas off a pool. Without `on`, ends that, also for a disk that
     /// is failing.
     pub async fn retire_pool(&self, pool: PoolId, on: bool) -> Result<(), AdminError> {
-        self.decide(Command::Disk(pool, DiskChange::Retired(on))).await
+        self.decide(Command::Pool(PoolCommand::Disk(pool, DiskChange::Retired(on)))).await
     }
 
     /// Keeps the planner from beginning moves, or lets it again.
@@ -82,11 +82,11 @@ impl Admin {
         if self.config.security.certificates().is_some()
             && !self.cluster.state().node(node).is_none_or(can_be_voided)
         {
-            return Err(Refusal::from(SecurityRefusal::TooMany).into());
+            return Err(Error::from(SecurityError::TooManyRevocations).into());
         }
         self.change_roster(RosterCommand::Leave { node, dead: dead.is_some() }).await?;
         let is_removed =
-            self.cluster.until(&self.env, patience, |state| roster::is_removed(state, node));
+            self.cluster.until(&self.env, patience, |state| nodes::is_removed(state, node));
         // This node may hear of its own removal only by being refused.
         let mut stopping = self.stopping.subscribe();
         tokio::select! {

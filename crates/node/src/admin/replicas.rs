@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use ballast_block::VolumeId;
-use ballast_cluster::attributes::{Modification, ModifyVolume};
-use ballast_cluster::changes::{self, Cause, Motive, Observed, Step, Wish};
 use ballast_cluster::health::Observation;
-use ballast_cluster::{ClusterState, Command, Refusal, RefusalCode, Volume};
+use ballast_cluster::planner::changes::{self, Observed, Wish};
+use ballast_cluster::replicas::{self, Cause, Motive, ReplicaError, Step};
+use ballast_cluster::volumes::{Modification, ModifyVolume, VolumeCommand, VolumeError};
+use ballast_cluster::{ClusterState, Code, Command, Error, Volume};
 
 use super::Admin;
 use super::error::AdminError;
@@ -32,7 +33,7 @@ impl Admin {
         let plan = async |volume: Volume| {
             // A node can take a new replica only when it has deleted that of the last change.
             let is_deleted = |state: &ClusterState| {
-                let all = state.volumes().flat_map(|volume| &volume.changes.dropped);
+                let all = state.volumes().flat_map(|volume| &volume.part.changes.dropped);
                 !all.filter_map(|&id| state.replica(id)).any(|replica| self.is_linked(replica.node))
             };
             self.cluster.until(&self.env, DELETION_MAX, is_deleted).await;
@@ -44,13 +45,14 @@ impl Admin {
     /// The reports that the plan of a volume's change needs.
     pub(crate) async fn observe_for_change(&self, volume: &Volume) -> Observation {
         let is_alone = volume.held().is_none() && volume.snapshots.is_empty();
-        self.observe(if is_alone { Cover::Group(volume.group_id) } else { Cover::All }).await
+        self.observe(if is_alone { Cover::Group(volume.part.group_id) } else { Cover::All }).await
     }
 
     /// Cancels the change of a volume's replicas, or its goal for their number. Returns the volume.
     pub async fn cancel_change(&self, volume: VolumeId) -> Result<Volume, AdminError> {
         let plan = async |volume: Volume| {
-            let cancel = volume.change().map(|_| volume.change_command(Step::Cancel(Cause::Asked)));
+            let cancel =
+                volume.part.change().map(|_| volume.change_command(Step::Cancel(Cause::Asked)));
             let cancel = cancel
                 .or_else(|| replace_goal(&self.cluster_state(), &volume, volume.replica_count));
             Ok((volume, cancel))
@@ -63,7 +65,7 @@ impl Admin {
     pub async fn skip_damaged(&self, volume: VolumeId) -> Result<Volume, AdminError> {
         self.need(Step::SkipDamaged.feature(), "--skip-damaged").await?;
         let plan = async |volume: Volume| {
-            let skip = volume.change().map(|_| volume.change_command(Step::SkipDamaged));
+            let skip = volume.part.change().map(|_| volume.change_command(Step::SkipDamaged));
             Ok((volume, skip))
         };
         self.take_step(volume, plan).await
@@ -73,19 +75,17 @@ impl Admin {
     async fn take_step(
         &self,
         id: VolumeId,
-        plan: impl AsyncFn(Volume) -> Result<(Volume, Option<Command>), Refusal>,
+        plan: impl AsyncFn(Volume) -> Result<(Volume, Option<Command>), Error>,
     ) -> Result<Volume, AdminError> {
         self.hear_all().await?;
         let mut plans = 1;
         loop {
             let known = self.cluster_state().volume(id).cloned();
             let (volume, command) =
-                plan(known.ok_or(Refusal::UnknownVolume { volume: id })?).await?;
+                plan(known.ok_or(VolumeError::UnknownVolume { volume: id })?).await?;
             let Some(command) = command else { return Ok(volume) };
             match self.propose_about_volume(&command).await {
-                Err(AdminError::Refused(it))
-                    if it.code() == RefusalCode::Aborted && plans < PLANS_MAX =>
-                {
+                Err(AdminError::Refused(it)) if it.code == Code::Aborted && plans < PLANS_MAX => {
                     plans += 1
                 }
                 answer => return answer,
@@ -100,8 +100,8 @@ fn plan_up(
     id: VolumeId,
     wish: Wish,
     with_source: bool,
-) -> Result<(Volume, Option<Command>), Refusal> {
-    let volume = seen.state.volume(id).ok_or(Refusal::UnknownVolume { volume: id })?;
+) -> Result<(Volume, Option<Command>), Error> {
+    let volume = seen.state.volume(id).ok_or(VolumeError::UnknownVolume { volume: id })?;
     let planned =
         changes::plan(&seen.state, volume, wish, &Observed::of(seen, volume, Motive::Asked));
     // A source that has enough replicas is not what is missing, and must not lose any.
@@ -112,8 +112,10 @@ fn plan_up(
             seen.counted(source).any(|replica| seen.state.place_of(replica) == from)
         }
     };
-    match (planned, changes::source_of(&seen.state, volume).filter(would_help)) {
-        (Err(Refusal::Change(it)), Some(source)) if with_source && it.needs_source() => {
+    match (planned, replicas::source_of(&seen.state, volume).filter(would_help)) {
+        (Err(error), Some(source))
+            if with_source && error.is(ReplicaError::NO_PLACE_BESIDE_SOURCE) =>
+        {
             plan_up(seen, source.id, wish, with_source)
         }
         // It has or is getting that many, and the planner would change that.
@@ -129,9 +131,9 @@ fn plan_up(
 fn replace_goal(state: &ClusterState, volume: &Volume, count: u32) -> Option<Command> {
     volume.goal.replicas.filter(|&goal| goal != count)?;
     let to = Modification { replicas: Some(count), ..Modification::default() };
-    Some(Command::ModifyVolume(ModifyVolume {
+    Some(Command::Volume(VolumeCommand::Modify(ModifyVolume {
         volume: volume.id,
         seen_revision: state.revision(),
         to,
-    }))
+    })))
 }

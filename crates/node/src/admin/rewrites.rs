@@ -2,13 +2,15 @@
 //!
 //! Whatever can refuse a request is checked before it is recorded, so a refusal changes nothing.
 //! They return once the cluster group has the request; the volume's leader then carries it out
-//! (`crates/node/src/groups/snapshots.rs`), and the volume's record shows the end.
+//! (`crates/node/src/groups/snapshots/mod.rs`), and the volume's record shows the end.
 
 use std::time::Duration;
 
+use ballast_block::limits::BASES_MAX;
 use ballast_block::{NodeId, SnapshotId, VolumeId};
 use ballast_cluster::health::Role;
-use ballast_cluster::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
+use ballast_cluster::limits::REWRITE_POOL_PERCENT_MAX;
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{
     ClusterState, Command, FlattenVolume, Replica, Reply, RollbackVolume, Volume,
 };
@@ -61,7 +63,7 @@ impl Admin {
         self.hear_all().await?;
         let (known, to) =
             (self.find_volume(&volume.to_string())?, self.find_snapshot(&ask.snapshot)?);
-        let command = Command::RollbackVolume(RollbackVolume {
+        let command = Command::Snapshot(SnapshotCommand::RollbackVolume(RollbackVolume {
             volume,
             snapshot: to.id,
             seen_rollbacks: ask.seen_rollbacks.unwrap_or(known.rewrites.rollbacks()),
@@ -69,7 +71,7 @@ impl Admin {
             force: ask.force,
             skip_damaged: ask.skip_damaged,
             at_ms: self.env.wall_ms(),
-        });
+        }));
         if !self.would_change(&command)? {
             return self.find_volume(&volume.to_string());
         }
@@ -93,8 +95,13 @@ impl Admin {
     ) -> Result<Volume, AdminError> {
         self.hear_all().await?;
         let known = self.find_volume(&volume.to_string())?;
-        let command =
-            |adds_bytes| Command::FlattenVolume(FlattenVolume { volume, skip_damaged, adds_bytes });
+        let command = |adds_bytes| {
+            Command::Snapshot(SnapshotCommand::FlattenVolume(FlattenVolume {
+                volume,
+                skip_damaged,
+                adds_bytes,
+            }))
+        };
         if !self.would_change(&command(0))? {
             return Ok(known);
         }
@@ -189,10 +196,11 @@ impl Admin {
     /// The nodes whose replica of the volume does not count now: they don't answer, or the leader
     /// says that it is not in sync.
     async fn uncounted(&self, volume: &Volume) -> Vec<NodeId> {
-        let reports = self.reports_on(Cover::Group(volume.group_id)).await;
+        let reports = self.reports_on(Cover::Group(volume.part.group_id)).await;
         let members = || reports.values().flat_map(|node| &node.replicas);
-        let leaders = members()
-            .filter(|report| report.group_id == volume.group_id.0 && report.role() == Role::Leader);
+        let leaders = members().filter(|report| {
+            report.group_id == volume.part.group_id.0 && report.role() == Role::Leader
+        });
         let leader =
             leaders.max_by_key(|report| report.term).filter(|report| report.says_in_sync(report));
         let state = self.cluster_state();
@@ -202,7 +210,7 @@ impl Admin {
             None => reports.contains_key(&state.place_of(replica)),
         };
         state
-            .replicas_of(volume.group_id)
+            .replicas_of(volume.part.group_id)
             .filter(|replica| !counts(replica))
             .map(|replica| replica.node)
             .collect()

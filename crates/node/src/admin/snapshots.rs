@@ -1,7 +1,7 @@
 //! Creates, finds, leases and deletes snapshots, and clones them and volumes.
 //!
 //! The `cluster` crate decides each request, and the volume's leader carries it out
-//! (`crates/node/src/groups/snapshots.rs`). These functions only wait for the result in the
+//! (`crates/node/src/groups/snapshots/mod.rs`). These functions only wait for the result in the
 //! cluster's state, so they work on any shard unless they say otherwise. On the volume's shard they
 //! also call its leader, which hands over sooner if it is cut off from the cluster group.
 
@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, SnapshotId, VolumeId};
 use ballast_cluster::backups::Id;
+use ballast_cluster::leases::LeaseCommand;
+use ballast_cluster::snapshots::{SnapshotCommand, SnapshotError};
 use ballast_cluster::{
-    CloneVolume, ClusterState, Command, CreateSnapshot, RefusalCode, Reply, Snapshot,
-    SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume, keys, requests,
+    CloneVolume, ClusterState, Code, Command, CreateSnapshot, Reply, Snapshot, SnapshotLease,
+    SnapshotPhase, Source, Volume, keys, requests,
 };
 
 use super::Admin;
@@ -85,14 +87,14 @@ impl Admin {
             self.state_room.check(&self.cluster_state())?;
             absent = self.before_snapshot(volume, ready_max / 2).await;
         }
-        let command = Command::CreateSnapshot(CreateSnapshot {
+        let command = Command::Snapshot(SnapshotCommand::Create(CreateSnapshot {
             volume,
             name: name.to_owned(),
             random: SnapshotId::from_random(self.env.random_16()),
             created_at_ms: self.env.wall_ms(),
             absent,
             request: requests::storable(&self.cluster_state(), request),
-        });
+        }));
         let asked = self.propose_about_snapshot(&command).await?;
         // The reply may be ahead of this node's state.
         let is_over = |state: &ClusterState| {
@@ -108,7 +110,9 @@ impl Admin {
         }
         match self.cluster_state().snapshot(asked.id).filter(|(_, snapshot)| snapshot.is_listed()) {
             Some((_, snapshot)) if snapshot.is_readable() => Ok(snapshot.clone()),
-            Some(_) => Err(AdminError::Refused(SnapshotRefusal::Lost { name: asked.name }.into())),
+            Some(_) => {
+                Err(AdminError::Refused(SnapshotError::SnapshotLost { name: asked.name }.into()))
+            }
             None => Err(AdminError::SnapshotUnknown(asked.name)),
         }
     }
@@ -137,7 +141,8 @@ impl Admin {
             Err(AdminError::SnapshotUnknown(_)) => return Ok(false),
             found => found?,
         };
-        self.propose_done(&Command::DeleteSnapshot { snapshot: id, force }).await?;
+        self.propose_done(&Command::Snapshot(SnapshotCommand::Delete { snapshot: id, force }))
+            .await?;
         // Until then it counts against the volume's limit.
         let is_over = |state: &ClusterState| {
             state.snapshot(id).is_none_or(|(_, snapshot)| snapshot.phase != SnapshotPhase::Deleting)
@@ -161,10 +166,15 @@ impl Admin {
         let (snapshot, at_ms) = (known.id, self.env.wall_ms());
         let leased = loop {
             let (host, seen_revision) = (host.to_owned(), Some(seen));
-            let command = Command::AcquireSnapshotLease { snapshot, host, at_ms, seen_revision };
+            let command = Command::Lease(LeaseCommand::AcquireSnapshot {
+                snapshot,
+                host,
+                at_ms,
+                seen_revision,
+            });
             match self.propose_about_snapshot(&command).await {
                 Err(AdminError::Refused(refusal))
-                    if refusal.code() == RefusalCode::Aborted && self.env.now() < end =>
+                    if refusal.code == Code::Aborted && self.env.now() < end =>
                 {
                     seen = self.cluster_state().revision();
                 }
@@ -190,8 +200,13 @@ impl Admin {
             known.lease(host).is_some_and(|lease| epoch.is_none_or(|epoch| epoch == lease.epoch));
         let (snapshot, host) = (known.id, host.to_owned());
         let seen_revision = Some(self.cluster_state().revision());
-        self.propose_done(&Command::ReleaseSnapshotLease { snapshot, host, epoch, seen_revision })
-            .await?;
+        self.propose_done(&Command::Lease(LeaseCommand::ReleaseSnapshot {
+            snapshot,
+            host,
+            epoch,
+            seen_revision,
+        }))
+        .await?;
         Ok(held)
     }
 
@@ -233,7 +248,7 @@ impl Admin {
                 absent.extend(self.before_snapshot(volume, ready_max / 2).await);
             }
         }
-        let command = Command::CloneVolume(CloneVolume {
+        let command = Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
             volume: VolumeId::from_random(self.env.random_16()),
             name,
             source,
@@ -247,7 +262,7 @@ impl Admin {
             key,
             profile,
             request: requests::storable(&self.cluster_state(), request),
-        });
+        }));
         let clone = self.propose_about_volume(&command).await?;
         let awaited = clone.held().filter(|_| clone.awaits_cut());
         let parent = awaited.and_then(|id| Some(self.cluster_state().snapshot(id)?.0.id));

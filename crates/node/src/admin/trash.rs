@@ -1,8 +1,8 @@
 //! Restores and purges the volumes in the trash, and sets the cluster's time for it.
 
 use ballast_block::VolumeId;
-use ballast_cluster::trash::{self, TrashCommand, TrashRefusal};
-use ballast_cluster::{Command, Refusal, Volume};
+use ballast_cluster::trash::{self, TrashCommand, TrashError};
+use ballast_cluster::{Command, Error, Volume};
 
 use super::{Admin, AdminError};
 
@@ -31,7 +31,7 @@ pub async fn restore(
                     && name.is_none_or(|name| name == volume.name)
             };
             let live = admin.find_volume(name_or_id).ok();
-            return live.filter(is_restored).ok_or(Refusal::from(refusal).into());
+            return live.filter(is_restored).ok_or(Error::from(refusal).into());
         }
     };
     admin.propose_about_volume(&Command::Trash(restore)).await
@@ -42,8 +42,8 @@ pub async fn purge(admin: &Admin, name_or_id: &str) -> Result<Option<VolumeId>, 
     admin.hear_all().await?;
     let (volume, deleted_at) = match trash::find(&admin.cluster_state(), name_or_id) {
         Ok((volume, trashed)) => (volume.id, trashed.deleted_at),
-        Err(TrashRefusal::Unknown(_)) => return Ok(None),
-        Err(refusal) => return Err(Refusal::from(refusal).into()),
+        Err(error) if error.is(TrashError::NOT_IN_TRASH) => return Ok(None),
+        Err(refusal) => return Err(Error::from(refusal).into()),
     };
     admin.decide(Command::Trash(TrashCommand::Purge { volume, deleted_at })).await?;
     Ok(trash::is_purged(&admin.cluster_state(), volume).then_some(volume))

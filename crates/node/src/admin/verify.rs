@@ -70,7 +70,7 @@ fn layers<'a>(
         }
         let (blocks, upto) =
             (bytes.div_ceil(BLOCK_SIZE_U64), snapshot.map(|snapshot| snapshot.sequence));
-        layers.push(Layer { group_id: volume.group_id, blocks, upto });
+        layers.push(Layer { group_id: volume.part.group_id, blocks, upto });
         let depth = upto.map_or(volume.depth(), |cut| volume.depth_at(cut));
         let Some(base) = volume.base().filter(|_| depth > 0) else { return Ok(layers) };
         let gone = || format!("its base, snapshot {}, is gone", base.snapshot);

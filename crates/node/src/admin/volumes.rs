@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{DiskClass, NodeId, NodeShard, VolumeId};
-use ballast_cluster::attributes::Profile;
-use ballast_cluster::disks;
 use ballast_cluster::health::Role;
-use ballast_cluster::stops::{self, StopCommand};
-use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
+use ballast_cluster::stops::StopCommand;
+use ballast_cluster::volumes::{Profile, VolumeCommand};
+use ballast_cluster::{
+    ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase, nodes, pools,
+};
 use ballast_env::clock::{Instant, timeout};
 
 use super::Admin;
@@ -71,7 +72,7 @@ impl Admin {
         }
         let env = &self.env;
         let end = env.now().after(ready_max);
-        let command = Command::CreateVolume(CreateVolume {
+        let command = Command::Volume(VolumeCommand::Create(CreateVolume {
             volume: VolumeId::from_random(env.random_16()),
             name: name.to_owned(),
             size_bytes,
@@ -82,7 +83,7 @@ impl Admin {
             disks,
             key,
             profile,
-        });
+        }));
         let volume = self.propose_about_volume(&command).await?;
         self.until_ready(&volume, end).await
     }
@@ -145,7 +146,8 @@ impl Admin {
     /// [`AdminError::NoQuorum`].
     pub async fn hear_all(&self) -> Result<(), AdminError> {
         // A no-op, as no volume has this id. Once it is applied here, so are all earlier entries.
-        let nothing = Command::DeleteVolume { volume: VolumeId::from_bytes([0; 16]) };
+        let nothing =
+            Command::Volume(VolumeCommand::Delete { volume: VolumeId::from_bytes([0; 16]) });
         self.cluster.propose(&nothing).await?;
         Ok(())
     }
@@ -178,7 +180,11 @@ impl Admin {
             Err(AdminError::VolumeUnknown(_)) => return Ok(false),
             Err(error) => return Err(error),
         };
-        match self.cluster.propose(&Command::DeleteVolume { volume: volume.id }).await? {
+        match self
+            .cluster
+            .propose(&Command::Volume(VolumeCommand::Delete { volume: volume.id }))
+            .await?
+        {
             Reply::Refused(refusal) => Err(refusal.into()),
             _ => Ok(volume.phase != VolumePhase::Deleting),
         }
@@ -195,7 +201,7 @@ impl Admin {
         size_bytes: u64,
     ) -> Result<Volume, AdminError> {
         let volume = self.find_volume_surely(name_or_id).await?.id;
-        let command = Command::ResizeVolume { volume, size_bytes };
+        let command = Command::Volume(VolumeCommand::Resize { volume, size_bytes });
         let grown = self.propose_about_volume(&command).await?;
         self.take_over(&grown).await?;
         Ok(grown)
@@ -222,7 +228,9 @@ impl Admin {
     pub async fn move_leader(&self, name_or_id: &str, node: NodeId) -> Result<(), AdminError> {
         let volume = self.find_any_volume(name_or_id).await?;
         let has_one = || {
-            self.cluster_state().replicas_of(volume.group_id).any(|replica| replica.node == node)
+            self.cluster_state()
+                .replicas_of(volume.part.group_id)
+                .any(|replica| replica.node == node)
         };
         if !has_one() {
             // A move may just have ended.
@@ -235,12 +243,12 @@ impl Admin {
             let reason = "it has no replica there; `ballastctl volume show` lists them".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
-        if stops::in_maintenance(&self.cluster_state(), node) {
+        if nodes::in_maintenance(&self.cluster_state(), node) {
             let reason = "it is in maintenance".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
-        let place = node.at(self.cluster_state().shard_for(node, &volume));
-        if disks::is_troubled(&self.cluster_state(), place) {
+        let place = node.at(self.cluster_state().shard_for(node, &volume.part));
+        if pools::is_troubled(&self.cluster_state(), place) {
             let reason = "its disk is slow or failing; see `ballastctl status`".to_owned();
             return Err(AdminError::CantMove { volume: volume.name, node, reason });
         }
@@ -249,9 +257,9 @@ impl Admin {
         let end = env.now().after(MOVED_MAX);
         let mut reason = "no leader answers; check the volume's nodes".to_owned();
         while env.now() < end {
-            for (leader, report) in self.reports_on(Cover::Group(volume.group_id)).await {
+            for (leader, report) in self.reports_on(Cover::Group(volume.part.group_id)).await {
                 let leads = report.replicas.iter().any(|replica| {
-                    replica.group_id == volume.group_id.0 && replica.role() == Role::Leader
+                    replica.group_id == volume.part.group_id.0 && replica.role() == Role::Leader
                 });
                 if leads && leader.node == node {
                     // It leads even if this is lost.
@@ -273,7 +281,7 @@ impl Admin {
     /// Moves the open NVMe paths to a new leader, which opens none before its first commit.
     async fn bring_paths(&self, volume: &Volume, node: NodeId) {
         let end = self.env.now().after(MOVED_MAX);
-        while !self.hosts.move_paths(volume.group_id, node).await {
+        while !self.hosts.move_paths(volume.part.group_id, node).await {
             if self.env.now() >= end {
                 return tracing::warn!(volume = volume.name, %node,
                     "the leader has moved, but an NVMe path has not: repeat `volume move-leader`");
@@ -301,8 +309,8 @@ impl Admin {
         ask: MoveLeaderV1,
     ) -> Result<Moved, Redirect> {
         if leader == self.groups.place() {
-            return self.groups.answer_move_leader(volume.group_id, ask).await;
+            return self.groups.answer_move_leader(volume.part.group_id, ask).await;
         }
-        self.groups.ask_to_move(volume.group_id, leader, ask, CALL_MAX).await
+        self.groups.ask_to_move(volume.part.group_id, leader, ask, CALL_MAX).await
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_cluster::roster::{self, RosterCommand};
+use ballast_cluster::nodes::{self, RosterCommand};
 use ballast_cluster::{ClusterState, Command, Past, PoolState, Reply};
 use ballast_env::network::Address;
 use ballast_env::planted::PlantedBug;
@@ -86,7 +86,7 @@ fn is_outdated(state: &ClusterState, asker: &Identity) -> bool {
         let past = known.past_of(asker.boot, asker.incarnation, asker.marks);
         known.state == PoolState::Lost || past == Past::RolledBack
     });
-    roster::is_removed(state, asker.node) || is_replaced || is_older
+    nodes::is_removed(state, asker.node) || is_replaced || is_older
 }
 
 /// Keeps an old copy of the cluster's only voter from leading beside the real cluster (hazard

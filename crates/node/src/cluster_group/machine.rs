@@ -1,10 +1,10 @@
 //! The cluster's state as the state machine of a Raft group.
 
 use ballast_block::{ClusterId, Sequence};
-use ballast_cluster::{ClusterState, Command};
+use ballast_cluster::{ClusterCommand, ClusterState, Command};
 use ballast_raft_store::entry::{Body, Command as LogCommand};
 use ballast_raft_store::types::ApplyReply;
-use ballast_volume::machine::{Decision, DecodeStateError, Machine};
+use ballast_volume::raft::machine::{Decision, DecodeStateError, Machine};
 use bytes::Bytes;
 
 pub struct ClusterMachine {
@@ -57,6 +57,9 @@ impl Machine for ClusterMachine {
     /// The lost write may have given out ids and epochs, so the state skips some, as in a recovery.
     fn after_accepted_loss(&mut self) {
         let generation = self.state.generation() + 1;
-        self.state.apply(Command::Recover { generation, lost: Default::default() });
+        self.state.apply(Command::Cluster(ClusterCommand::Recover {
+            generation,
+            lost: Default::default(),
+        }));
     }
 }

@@ -6,13 +6,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{NodeId, NodeShard, ReplicaId, ShardId};
-use ballast_cluster::{ClusterState, Command, Reply};
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::{ClusterCommand, ClusterState, Command, Reply};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::entry::Command as LogCommand;
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::{ApplyReply, Member};
-use ballast_volume::group::{Group, ProposeError, StartGroupError};
+use ballast_volume::raft::{Group, ProposeError, StartGroupError};
 use bytes::Bytes;
 use prost::Message;
 use thiserror::Error;
@@ -136,9 +137,11 @@ impl ClusterMember {
     pub async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
         let precedes_first_rise = matches!(
             command,
-            Command::RegisterNode(_) | Command::NodeBooted(_) | Command::RaiseLevel { .. }
+            Command::RegisterNode(_)
+                | Command::Pool(PoolCommand::Booted(_))
+                | Command::Cluster(ClusterCommand::RaiseLevel { .. })
         );
-        if !precedes_first_rise && !matches!(command, Command::ReportPool { .. }) {
+        if !precedes_first_rise && !matches!(command, Command::Pool(PoolCommand::Report { .. })) {
             self.until_first_rise().await?;
         }
         if let Err(refusal) = self.state().check_level(command) {

@@ -5,7 +5,7 @@
 //! It includes nodes that have not started yet, and does not say who votes in the cluster group.
 
 use ballast_block::{Feature, NodeId};
-use ballast_cluster::{ClusterState, Node, roster};
+use ballast_cluster::{ClusterState, Node, nodes};
 use ballast_env::network::Address;
 
 use crate::config::{Contact, NodeConfig};
@@ -28,7 +28,7 @@ impl Members {
         let has_roster = state.level().has(Feature::Roster) || !config.lists_nodes();
         let (own, founders) = (config.node, config.founders());
         let counts = |node: NodeId| match has_roster {
-            true => !roster::is_removed(state, node),
+            true => !nodes::is_removed(state, node),
             false => founders.contains(&node) || state.node(node).is_some(),
         };
         let mut all = config.listed.clone();

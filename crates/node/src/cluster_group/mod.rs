@@ -15,7 +15,7 @@ use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::types::LogId;
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use tokio::sync::watch;
 
 pub(crate) use self::copy::ClusterCopy;

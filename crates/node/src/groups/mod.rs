@@ -36,7 +36,7 @@ use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::Replica as Stored;
 use ballast_raft_store::types::Member;
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Notify, watch};
@@ -257,15 +257,19 @@ impl Groups {
 
     /// A volume's home. A replica runs only once the cluster's state has its volume.
     fn home_of(&self, group_id: GroupId) -> ShardId {
-        self.cluster.state().volume_of_group(group_id).map_or(self.shard, |volume| volume.shard)
+        self.cluster
+            .state()
+            .volume_of_group(group_id)
+            .map_or(self.shard, |volume| volume.part.shard)
     }
 
     /// The shard to ask about hosts of a volume on `node`, which passes the question on to its
     /// others. `None` if the node is out of reach.
     pub(crate) fn way_to(&self, node: NodeId, group_id: GroupId) -> Option<NodeShard> {
         let state = self.cluster.state();
-        let likely =
-            state.volume_of_group(group_id).map(|volume| node.at(state.shard_for(node, volume)));
+        let likely = state
+            .volume_of_group(group_id)
+            .map(|volume| node.at(state.shard_for(node, &volume.part)));
         let linked = likely.filter(|&place| self.links.peer(place).is_some());
         let first = || self.links.reaches(node).then_some(node.first_shard());
         linked.or_else(|| self.links.linked_shard_of(node)).or_else(first)
@@ -275,7 +279,7 @@ impl Groups {
 /// A replica's entry in its group's membership.
 fn member_of(state: &ClusterState, replica: &Replica) -> Member {
     let volume = state.volume_of_group(replica.group_id).expect("volumes and replicas agree");
-    Member::new(state.place_of(replica), volume.shard)
+    Member::new(state.place_of(replica), volume.part.shard)
 }
 
 /// Waits briefly for the local replica to apply `sequence`, before it is compared or combined with

@@ -13,13 +13,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use ballast_cluster::VolumePhase;
-use ballast_cluster::disks::Condition;
+use ballast_cluster::pools::Condition;
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::pool::turns::{Turn, Work};
 use ballast_raft_store::replica::TermHistory;
 use ballast_raft_store::types::{Entry, EntryPayload, TypeConfig};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, AppendError};

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use ballast_block::ReplicaId;
 use ballast_raft_store::replica::Replica;
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 
 use super::Groups;
 

@@ -27,8 +27,8 @@ use ballast_env::network::Address;
 use ballast_env::{AnyListener, Env};
 use ballast_raft_store::entry::Origin;
 use ballast_session::RequestMemory;
-use ballast_volume::split::Operation;
-use ballast_volume::volume_group::{ExecuteError, OperationReply, VolumeGroup};
+use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
+use ballast_volume::volume_group::VolumeGroup;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::{Notify, watch};
 
@@ -145,14 +145,14 @@ impl Hosts {
 
     /// The other shard of this node that should serve a volume's new host, if it can take one.
     fn better_shard(&self, volume: &Volume) -> Option<ShardId> {
-        let shard = self.cluster.state().shard_for(self.config.node, volume);
+        let shard = self.cluster.state().shard_for(self.config.node, &volume.part);
         (shard != self.shard && self.channels.reserve(shard).is_ok()).then_some(shard)
     }
 
     /// The shard that a volume's new host must wait for. Served from here, its requests would be
     /// forwarded for as long as it stays.
     fn awaited_shard(&self, volume: &Volume) -> Option<ShardId> {
-        let shard = self.cluster.state().shard_for(self.config.node, volume);
+        let shard = self.cluster.state().shard_for(self.config.node, &volume.part);
         let is_starting = shard != self.shard && self.channels.is_starting(shard);
         is_starting.then_some(shard)
     }

@@ -13,8 +13,7 @@ use ballast_block::{
     AttachmentId, BlockRange, ByteRange, Epoch, Generation, IoError, NodeId, SnapshotId,
 };
 use ballast_raft_store::entry::Origin;
-use ballast_volume::split::Operation;
-use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
 use bytes::Bytes;
 use prost::Message;
 

@@ -13,7 +13,9 @@ use std::time::Duration;
 use ballast_block::checksum::crc32;
 use ballast_block::{Feature, GroupId, Level, NodeId, NodeShard, PoolId, ReplicaId, ShardId};
 use ballast_cluster::security::revoked_nodes;
-use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase};
+use ballast_cluster::{
+    ClusterCommand, ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase,
+};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::entry::Command as LogCommand;
@@ -21,8 +23,8 @@ use ballast_raft_store::pool::{CheckpointError, OpenPoolError, PoolFailure};
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::types::{EntryPayload, LogId, Member, Membership};
-use ballast_volume::machine::DecodeStateError;
 use ballast_volume::offline;
+use ballast_volume::raft::machine::DecodeStateError;
 use openraft::storage::RaftLogStorage;
 use thiserror::Error;
 
@@ -186,20 +188,23 @@ impl Facts {
     /// name the old voters, the new ones or both, so the cluster's state decides. Were only one of
     /// them recovered, its log would win against a longer one.
     fn fate_of_volume(&self, volume: &Volume, replica: &Replica, last: (u64, u64)) -> Fate {
-        let (members, by_log) = (replica.last_membership(), self.fate_of(volume.shard, replica));
+        let (members, by_log) =
+            (replica.last_membership(), self.fate_of(volume.part.shard, replica));
         let voters: BTreeSet<ReplicaId> = members.voter_ids().map(ReplicaId).collect();
-        let is_behind = last < volume.changes.switched_at;
-        let mut halves = vec![BTreeSet::from_iter(volume.replicas.iter().copied())];
-        if volume.is_switching() || volume.joining().iter().any(|id| voters.contains(id)) {
-            halves.push(volume.replicas_after());
+        let is_behind = last < volume.part.changes.switched_at;
+        let mut halves = vec![BTreeSet::from_iter(volume.part.replicas.iter().copied())];
+        if volume.part.is_switching() || volume.part.joining().iter().any(|id| voters.contains(id))
+        {
+            halves.push(volume.part.replicas_after());
         } else if !is_behind {
             return by_log;
         }
-        let all = self.state.members_of(volume.group_id);
-        let member = |replica| Member::new(self.state.place_of(replica), volume.shard);
+        let all = self.state.members_of(volume.part.group_id);
+        let member = |replica| Member::new(self.state.place_of(replica), volume.part.shard);
         let mut left: BTreeMap<_, _> = all.map(|replica| (replica.id, member(replica))).collect();
         left.retain(|id, kept| {
-            halves.iter().any(|half| half.contains(id)) && self.is_left(volume.shard, *id, kept)
+            halves.iter().any(|half| half.contains(id))
+                && self.is_left(volume.part.shard, *id, kept)
         });
         let has_majority = |half: &BTreeSet<ReplicaId>| {
             half.iter().filter(|id| left.contains_key(id)).count() * 2 > half.len()
@@ -251,7 +256,10 @@ pub async fn plan(
     let generation = facts.state.generation() + 1;
     let mut after = facts.state.clone();
     if takes_cluster {
-        after.apply(Command::Recover { generation, lost: facts.named.clone() });
+        after.apply(Command::Cluster(ClusterCommand::Recover {
+            generation,
+            lost: facts.named.clone(),
+        }));
     }
     let replaced = after.nodes().filter(|node| node.replacing);
     let replacements = replaced.map(|node| (node.name.clone(), node.cluster_member())).collect();
@@ -488,7 +496,7 @@ fn others(
 ) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
     let (mut gone, mut elsewhere) = (Vec::new(), Vec::new());
     for volume in facts.state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting) {
-        if groups.iter().any(|group| group.group_id == volume.group_id) {
+        if groups.iter().any(|group| group.group_id == volume.part.group_id) {
             continue;
         }
         let is_left = |replica: &&ballast_cluster::Replica| {
@@ -496,9 +504,9 @@ fn others(
             replica.state != ReplicaState::Lost && pool.is_some_and(|pool| !facts.is_lost(pool))
         };
         let may_vote = |replica: &&ballast_cluster::Replica| {
-            volume.is_switching() || volume.replicas.contains(&replica.id)
+            volume.part.is_switching() || volume.part.replicas.contains(&replica.id)
         };
-        let voters = facts.state.members_of(volume.group_id).filter(may_vote);
+        let voters = facts.state.members_of(volume.part.group_id).filter(may_vote);
         let left: Vec<NodeId> = voters.filter(is_left).map(|node| node.node).collect();
         // This node may be on record for a replica that it never got.
         let names =
@@ -506,7 +514,9 @@ fn others(
         let names: Vec<String> = names.map(|node| node.name.clone()).collect();
         match left.len() {
             _ if names.is_empty() => gone.push((label(volume), volume.id.to_string())),
-            left if left * 2 <= volume.replicas.len() => elsewhere.push((label(volume), names)),
+            left if left * 2 <= volume.part.replicas.len() => {
+                elsewhere.push((label(volume), names))
+            }
             _ => {}
         }
     }
@@ -543,7 +553,8 @@ pub async fn execute(
             let mut payloads = vec![EntryPayload::Membership(only(left, needs_all))];
             if group.group_id == GroupId::CLUSTER {
                 let (generation, lost) = (plan.generation, plan.lost.clone());
-                let command = Command::Recover { generation, lost }.encode();
+                let command =
+                    Command::Cluster(ClusterCommand::Recover { generation, lost }).encode();
                 payloads.push(EntryPayload::Normal(LogCommand::control(command.into())));
             }
             let end = replica.force(plan.decision, payloads).await?;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ballast_block::{Level, NodeShard, PoolId, ShardId};
-use ballast_cluster::roster::{self, RosterRefusal};
+use ballast_cluster::nodes::{self, NodeError};
 use ballast_cluster::{ClusterState, Past, Pool, PoolState};
 use ballast_env::Env;
 
@@ -70,8 +70,8 @@ impl Admission {
             );
             return Err(Refusal::ForGood(text));
         }
-        if roster::is_removed(state, peer.node) {
-            return Err(Refusal::ForGood(RosterRefusal::Removed { node: peer.node }.to_string()));
+        if nodes::is_removed(state, peer.node) {
+            return Err(Refusal::ForGood(NodeError::NodeRemoved { node: peer.node }.to_string()));
         }
         let level = state.level().max(Level::OLDEST);
         if peer.known < level {

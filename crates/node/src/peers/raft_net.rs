@@ -1,7 +1,7 @@
 //! Raft's network: sends a local group's messages to its members on other nodes.
 //!
 //! Step 5 of a write, towards the followers: openraft calls this after the proposal in
-//! `crates/volume/src/proposal.rs`. Single calls are here; streams of entries continue in
+//! `crates/volume/src/raft/proposal.rs`. Single calls are here; streams of entries continue in
 //! [`super::append_stream`], and arrive in `crates/node/src/groups/raft_server.rs`.
 
 use std::future::Future;
@@ -13,8 +13,8 @@ use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{Replica, SnapshotV1, TermHistory};
 use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote, term_of};
-use ballast_volume::acks::{Acks, Answer, NotesAcks};
-use ballast_volume::raft_snapshot::GroupSnapshot;
+use ballast_volume::raft::acks::{Acks, Answer, NotesAcks};
+use ballast_volume::raft::machine::GroupSnapshot;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;

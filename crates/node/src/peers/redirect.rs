@@ -6,9 +6,9 @@
 
 use ballast_block::{NodeId, ShardId};
 use ballast_raft_store::types::Member;
-use ballast_volume::group::ProposeError;
-use ballast_volume::read_gate::GateShut;
-use ballast_volume::volume_group::ExecuteError;
+use ballast_volume::operation::ExecuteError;
+use ballast_volume::raft::ProposeError;
+use ballast_volume::raft::read_gate::GateShut;
 use bytes::Bytes;
 use prost::Message;
 

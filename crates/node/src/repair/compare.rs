@@ -14,7 +14,7 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId, Sequence};
 use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::replica::{Stretch, Written};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use prost::Message;
 use thiserror::Error;
 

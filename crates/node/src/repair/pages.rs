@@ -4,8 +4,8 @@
 //! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
 
 use ballast_block::{ReplicaId, Sequence};
-use ballast_cluster::changes::{self, Motive};
-use ballast_cluster::health::handle;
+use ballast_cluster::replicas::{self, Motive};
+use ballast_cluster::volumes::handle;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
@@ -63,14 +63,14 @@ impl Repair {
 
     /// Why a replica joins its volume, if it does.
     pub(super) fn motive_of(&self, to: ReplicaId) -> Option<Motive> {
-        changes::change_that_adds(&self.cluster.state(), to).map(|change| change.motive)
+        replicas::change_that_adds(&self.cluster.state(), to).map(|change| change.motive)
     }
 
     /// `None` unless a page is of the first copy for a replica that joins.
     pub(super) fn first_copy(&self, to: ReplicaId, since: Sequence) -> Option<Copying> {
         let motive = self.motive_of(to).filter(|_| since == Sequence(0))?;
         let is_urgent =
-            motive == Motive::Repair || changes::replaces_failing_disk(&self.cluster.state(), to);
+            motive == Motive::Repair || replicas::replaces_failing_disk(&self.cluster.state(), to);
         Some(if is_urgent { Copying::Repair } else { Copying::Move })
     }
 
@@ -140,7 +140,7 @@ impl Repair {
                 match self.repair_block(replica, block, Some(to)).await {
                     Ok(()) => {}
                     Err(NoCopy::Anywhere)
-                        if changes::waits_for_damaged(&self.cluster.state(), to) =>
+                        if replicas::waits_for_damaged(&self.cluster.state(), to) =>
                     {
                         self.groups.unserved().add(replica.group_id(), block.block);
                         return Err(refused(self.waits_for_consent(replica, block)));

@@ -16,8 +16,8 @@ use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{
     DiffCursor, Hidden, HiddenV1, Pin, Replica, Resync, ResyncBase, ResyncError, SnapshotV1,
 };
-use ballast_volume::group::Group;
-use ballast_volume::machine::Machine;
+use ballast_volume::raft::Group;
+use ballast_volume::raft::machine::Machine;
 use bytes::Bytes;
 use prost::Message;
 

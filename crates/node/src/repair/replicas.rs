@@ -15,7 +15,7 @@ use ballast_block::{NodeId, NodeShard, ReplicaId};
 use ballast_raft_store::limits::CLEANER_STUCK_SECONDS;
 use ballast_raft_store::replica::{Health, Remains};
 use ballast_raft_store::types::LogId;
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use bytes::Bytes;
 
 use super::refill::Refills;

@@ -12,15 +12,15 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, GroupId, NodeShard, Sequence};
-use ballast_cluster::changes::Motive;
+use ballast_cluster::replicas::Motive;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
     DiffCursor, DiffPage, Hidden, Replica, Resync, ResyncBase, ResyncError, Snapshots, TermHistory,
 };
 use ballast_raft_store::types::{LogId, Vote};
-use ballast_volume::group::Group;
-use ballast_volume::keys::Keys;
-use ballast_volume::raft_snapshot::GroupSnapshot;
+use ballast_volume::raft::Group;
+use ballast_volume::raft::machine::GroupSnapshot;
+use ballast_volume::state::keys::Keys;
 use bytes::Bytes;
 use futures_util::future::{OptionFuture, join};
 use openraft::raft::AppendEntriesRequest;

@@ -1,8 +1,8 @@
 //! Space in the pools of this node and its peers: reports to the peers, and reservations for
 //! writes.
 //!
-//! Step 3 of a write: `crates/volume/src/admission.rs` calls in through
-//! `crates/node/src/groups/volume_groups.rs`. The rules follow in [`table`]; this file connects
+//! Step 3 of a write: `crates/volume/src/write/admission.rs` calls in through
+//! `crates/node/src/groups/lifecycle/mod.rs`. The rules follow in [`table`]; this file connects
 //! them with clock, pool and links.
 
 mod pace;
@@ -20,7 +20,7 @@ use ballast_block::NodeShard;
 use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 use ballast_raft_store::pool::Pool;
-use ballast_volume::volume_group::{Reservation, Waits};
+use ballast_volume::services::{Reservation, Waits};
 use tokio::sync::Notify;
 
 use crate::context::ShardContext;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ballast_block::{AttachmentId, GroupId, NodeShard};
 use ballast_env::clock::Instant;
-use ballast_volume::volume_group::{Reservation, SpaceRequest};
+use ballast_volume::services::{Reservation, SpaceRequest};
 use tokio::sync::Notify;
 
 /// How long a write keeps its queue position between attempts, in milliseconds: a few round trips

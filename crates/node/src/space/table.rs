@@ -1,5 +1,6 @@
 //! Reserves space in the pools of this node and its peers (hazard **full-follower**). A write comes
-//! here from `crates/node/src/space/mod.rs`, and continues in `crates/volume/src/admission.rs`.
+//! here from `crates/node/src/space/mod.rs`, and continues in
+//! `crates/volume/src/write/admission.rs`.
 //!
 //! Every node reports its credit to its peers at least once a second. Before a leader proposes a
 //! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted
@@ -23,7 +24,7 @@ use std::time::Duration;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{GroupId, NodeShard};
 use ballast_env::clock::Instant;
-use ballast_volume::volume_group::{Reservation, SpaceRequest};
+use ballast_volume::services::{Reservation, SpaceRequest};
 
 use super::pace::Paces;
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};

@@ -13,6 +13,7 @@ use ballast_cluster::backups::{
     standby, together,
 };
 use ballast_cluster::snapshot_groups::{Delete, SnapshotGroupCommand};
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{Command, Volume};
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
@@ -92,7 +93,8 @@ fn expired_snapshots(upkeep: &Upkeep, rounds: &mut Rounds) -> Vec<Command> {
     }
     let volumes = state.volumes().filter(|volume| volume.is_live() && !volume.snapshots.is_empty());
     let single = volumes.flat_map(|volume| schedules::expired(&state, volume));
-    let single = single.map(|snapshot| Command::DeleteSnapshot { snapshot, force: false });
+    let single = single
+        .map(|snapshot| Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
     let of_snapshots =
         state.backups().schedules().values().filter(|schedule| schedule.repository.is_none());
     let groups = of_snapshots.flat_map(|schedule| together::expired(&state, schedule));

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::Feature;
-use ballast_cluster::disks::{Condition, DiskChange};
 use ballast_cluster::limits::SLOW_WRITE_MICROS;
+use ballast_cluster::pools::{Condition, DiskChange, PoolCommand};
 use ballast_cluster::{Command, Pool};
 
 use super::Upkeep;
@@ -54,7 +54,8 @@ impl Upkeep {
             let change = class.map(DiskChange::Class).or(found.map(DiskChange::Condition));
             if let Some(change) = change.or(self.new_replica_limit(&pool)) {
                 // A later round tries again.
-                let _ = self.cluster.propose(&Command::Disk(pool.id, change)).await;
+                let _ =
+                    self.cluster.propose(&Command::Pool(PoolCommand::Disk(pool.id, change))).await;
             }
         }
     }

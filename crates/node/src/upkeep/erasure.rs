@@ -1,5 +1,5 @@
 //! Has the pool erase the plain data of volumes that were encrypted later, and tells the cluster
-//! when that is done (`crates/cluster/src/keys/erasures.rs`).
+//! when that is done (`crates/cluster/src/commands/keys/erasures.rs`).
 //!
 //! One erasure serves all volumes that are ready when it begins. Later ones share the next.
 

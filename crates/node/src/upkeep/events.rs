@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_cluster::disks::Condition;
-use ballast_cluster::roster::{self, Duty};
+use ballast_cluster::nodes::{self, Duty};
+use ballast_cluster::pools::Condition;
 use ballast_cluster::{Node, NodeState, PoolState};
 use ballast_env::clock::Instant;
 
@@ -85,7 +85,7 @@ impl Upkeep {
 
     fn condition(&self, node: &Node) -> &'static str {
         let is_empty =
-            || roster::replicas_in_the_way(&self.cluster.state(), node.id).next().is_none();
+            || nodes::replicas_in_the_way(&self.cluster.state(), node.id).next().is_none();
         match node.duty {
             Duty::Draining if is_empty() => "is drained",
             _ if node.maintenance.is_some() => "is in maintenance",

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, NodeShard};
-use ballast_cluster::{Pool, PoolState, disks, stops};
+use ballast_cluster::{Pool, PoolState, nodes, pools, stops};
 use ballast_env::clock::{Instant, timeout};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::StreamExt;
 
@@ -102,11 +102,11 @@ impl Upkeep {
     }
 
     fn may_lead(&self, place: NodeShard) -> bool {
-        self.links.is_up(place) && !stops::in_maintenance(&self.cluster.state(), place.node)
+        self.links.is_up(place) && !nodes::in_maintenance(&self.cluster.state(), place.node)
     }
 
     fn should_lead(&self, place: NodeShard) -> bool {
-        self.may_lead(place) && !disks::is_troubled(&self.cluster.state(), place)
+        self.may_lead(place) && !pools::is_troubled(&self.cluster.state(), place)
     }
 
     fn presences(&self) -> Vec<(NodeShard, Presence)> {
@@ -212,7 +212,7 @@ impl Upkeep {
     async fn move_paths_away(&self) {
         let all = futures_util::stream::iter(self.hosts.volumes_written_by_nvme());
         let moved = all.for_each_concurrent(HAND_OVERS_MAX, async |id| {
-            let rests = stops::in_maintenance(&self.cluster.state(), self.config.node);
+            let rests = nodes::in_maintenance(&self.cluster.state(), self.config.node);
             let places = match self.groups.group(id) {
                 Some(group) => Vec::from_iter(group.leader_place()),
                 // The leader is not known here, but it will follow the writer.

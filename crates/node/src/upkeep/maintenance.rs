@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_cluster::stops::{Maintenance, StopCommand};
+use ballast_cluster::nodes::Maintenance;
+use ballast_cluster::stops::StopCommand;
 use ballast_cluster::{ClusterState, Command};
 use ballast_env::clock::Instant;
 

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{NodeShard, PoolId, ShardId, VolumeId};
-use ballast_cluster::attributes::Goal;
-use ballast_cluster::changes::Motive;
-use ballast_cluster::health::{WatchV1, handle};
+use ballast_cluster::health::WatchV1;
+use ballast_cluster::nodes::Duty;
 use ballast_cluster::planner::{self, Move, Turn};
-use ballast_cluster::roster::Duty;
+use ballast_cluster::replicas::Motive;
+use ballast_cluster::volumes::{Goal, handle};
 use ballast_cluster::{ClusterState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::planted::PlantedBug;
 
@@ -141,18 +141,20 @@ impl Upkeep {
         let places = BTreeSet::from_iter(state.pools().map(Pool::place)).len();
         let is_due = is_over(watch.settled_seconds, patience.balance())
             || state.pools().filter(is_going).any(|pool| state.replica_count_of(pool.id) > 0);
-        let mut movable = state.volumes().filter(|volume| volume.replicas.len() < places);
+        let mut movable = state.volumes().filter(|volume| volume.part.replicas.len() < places);
         let shares_node = |volume: &Volume| {
             let mut nodes = BTreeSet::new();
-            !state.replicas_of(volume.group_id).all(|replica| nodes.insert(replica.node))
+            !state.replicas_of(volume.part.group_id).all(|replica| nodes.insert(replica.node))
         };
-        let is_moved =
-            |volume: &Volume| volume.change().is_some_and(|change| change.motive != Motive::Asked);
+        let is_moved = |volume: &Volume| {
+            volume.part.change().is_some_and(|change| change.motive != Motive::Asked)
+        };
         let is_awaited = |replica: &Replica| {
             replica.state == ReplicaState::Creating && self.admin.is_linked(replica.node)
         };
         let lacks_replica = |volume: &Volume| {
-            volume.phase == VolumePhase::Ready && state.replicas_of(volume.group_id).any(is_awaited)
+            volume.phase == VolumePhase::Ready
+                && state.replicas_of(volume.part.group_id).any(is_awaited)
         };
         state.volumes().any(Volume::has_goal)
             || movable.any(|volume| {
@@ -177,13 +179,14 @@ impl Upkeep {
 }
 
 fn is_changing(state: &ClusterState, volume: VolumeId) -> bool {
-    state.volume(volume).is_some_and(|volume| volume.change().is_some())
+    state.volume(volume).is_some_and(|volume| volume.part.change().is_some())
 }
 
 fn in_words(state: &ClusterState, one: &Move) -> String {
     let volume = state.volume(one.volume).expect("the plan is of this state");
     if one.from.is_none() || one.to.is_none() {
-        let does = if volume.change().is_some() { "no longer changes" } else { "begins to change" };
+        let does =
+            if volume.part.change().is_some() { "no longer changes" } else { "begins to change" };
         return format!(
             "{}: volume {} {does} its number of replicas",
             one.motive.name(),
@@ -198,6 +201,6 @@ fn in_words(state: &ClusterState, one: &Move) -> String {
         }
     };
     let [from, to] = [one.from, one.to].map(|place| place.map_or_default(name));
-    let does = if volume.change().is_some() { "no longer moves" } else { "begins to move" };
+    let does = if volume.part.change().is_some() { "no longer moves" } else { "begins to move" };
     format!("{}: volume {} {does} from {from} to {to}", one.motive.name(), handle(volume))
 }

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_block::{GroupId, ShardId};
-use ballast_cluster::health::{Observation, handle};
+use ballast_cluster::health::Observation;
+use ballast_cluster::volumes::handle;
 use ballast_cluster::{Replica, VolumePhase};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
@@ -79,13 +80,13 @@ impl Upkeep {
                     || own.is_stand_in && seen.state.place_of(replica) == own.place()
             };
             let Some(replica) = seen.counted(volume).find(is_here) else { continue };
-            caught_up.extend(seen.is_good(replica).then_some(volume.group_id));
+            caught_up.extend(seen.is_good(replica).then_some(volume.part.group_id));
             let mut since = now;
-            if seen.leader(volume.group_id).is_none() {
-                since = before.get(&volume.group_id).copied().unwrap_or(now);
-                self.readiness.leaderless.borrow_mut().insert(volume.group_id, since);
+            if seen.leader(volume.part.group_id).is_none() {
+                since = before.get(&volume.part.group_id).copied().unwrap_or(now);
+                self.readiness.leaderless.borrow_mut().insert(volume.part.group_id, since);
             }
-            if now.since(since) < LEADERLESS_MAX && !caught_up.contains(&volume.group_id) {
+            if now.since(since) < LEADERLESS_MAX && !caught_up.contains(&volume.part.group_id) {
                 behind.push(volume);
             }
         }

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use ballast_block::VolumeId;
 use ballast_cluster::Volume;
-use ballast_cluster::changes::{self, Motive, Observed, Wish};
-use ballast_cluster::health::handle;
+use ballast_cluster::planner::changes::{self, Observed, Wish};
+use ballast_cluster::replicas::Motive;
+use ballast_cluster::volumes::handle;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 
@@ -63,8 +64,9 @@ impl Upkeep {
 
 async fn reduce(upkeep: &Upkeep, volume: &Volume, count: u32) -> Result<(), Obstacle> {
     let admin = &upkeep.admin;
-    let is_same =
-        |current: &&Volume| (current.goal, &current.replicas) == (volume.goal, &volume.replicas);
+    let is_same = |current: &&Volume| {
+        (current.goal, &current.replicas) == (volume.goal, &volume.part.replicas)
+    };
     let mut next = (!upkeep.env.is_planted(PlantedBug::ReducedUnverified)).then_some(0);
     while let Some(from) = next {
         let found = admin.verify_volume(&volume.id.to_string(), from).await?;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use ballast_block::VolumeId;
 use ballast_cluster::Command;
-use ballast_cluster::trash::{self, Elapsed, TrashCommand, Trashed};
+use ballast_cluster::trash::{self, Elapsed, TrashCommand};
+use ballast_cluster::volumes::Trashed;
 use ballast_env::planted::PlantedBug;
 
 use super::Upkeep;

@@ -68,7 +68,7 @@ impl Service {
         let name = volume.to_owned();
         let find = async move |node: Node| {
             let volume = node.admin().find_any_volume(&name).await.map_err(errors::status)?;
-            let near = node.admin().cluster_state().shard_for(node.identity().node, &volume);
+            let near = node.admin().cluster_state().shard_for(node.identity().node, &volume.part);
             Ok((volume, near))
         };
         let (volume, near) = self.ask(find).await.flatten()?;
@@ -90,7 +90,7 @@ impl Service {
         self.check_is_not_refused().await?;
         let near = async move |node: Node| {
             let state = node.admin().cluster_state();
-            Some(state.shard_for(node.identity().node, find(&state)?))
+            Some(state.shard_for(node.identity().node, &find(&state)?.part))
         };
         let shard = self.access.near(self.ask(near).await?.unwrap_or(ShardId(0)));
         shard.ask(question).await.map_err(unavailable)?
@@ -135,7 +135,10 @@ impl Service {
 
     /// A volume with its health, without a report on all the others.
     pub(super) async fn shown(&self, volume: &Volume) -> Result<api::Volume, Status> {
-        Ok(with_conditions(&self.status_report_of(Cover::Group(volume.group_id)).await?, volume))
+        Ok(with_conditions(
+            &self.status_report_of(Cover::Group(volume.part.group_id)).await?,
+            volume,
+        ))
     }
 
     /// Replaces "unavailable" by the cause, if no node could verify that piece either.

@@ -154,8 +154,9 @@ pub(super) async fn status(
         let (state, mut objects) = (node.admin().cluster_state(), BTreeSet::new());
         for volume in state.volumes().filter(|volume| is_leased(volume, &host)) {
             objects.insert(volume.name.clone());
-            objects
-                .extend(state.replicas_of(volume.group_id).map(|replica| replica.pool.to_string()));
+            objects.extend(
+                state.replicas_of(volume.part.group_id).map(|replica| replica.pool.to_string()),
+            );
         }
         objects
     });

@@ -2,7 +2,7 @@
 
 use ballast_api::v1 as api;
 use ballast_block::GroupId;
-use ballast_node::cluster::health::handle;
+use ballast_node::cluster::volumes::handle;
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
 use tonic::{Request, Status};

@@ -1,9 +1,9 @@
 //! Drains nodes, retires pools, pauses the planner, and shows its plan.
 
 use ballast_api::v1 as api;
-use ballast_node::cluster::changes::source_of;
-use ballast_node::cluster::disks::DiskChange;
-use ballast_node::cluster::roster::RosterCommand;
+use ballast_node::cluster::nodes::RosterCommand;
+use ballast_node::cluster::pools::{DiskChange, PoolCommand};
+use ballast_node::cluster::replicas::source_of;
 use ballast_node::cluster::{Command, Reply};
 use ballast_node::node::Node;
 use tonic::{Request, Status};
@@ -73,7 +73,8 @@ pub(super) fn wanted(
         (!request.drain_of.is_empty()).then(|| find_node(&seen, &request.drain_of)).transpose()?;
     let retired = drained.zip(request.pool_id.as_ref());
     let retired = retired.map(|(node, id)| pools::find(&seen.state, node, id)).transpose()?;
-    let retire = retired.map(|pool| Command::Disk(pool, DiskChange::Retired(true)));
+    let retire =
+        retired.map(|pool| Command::Pool(PoolCommand::Disk(pool, DiskChange::Retired(true))));
     if let Some(drain) = retire.or(drained.map(|node| Command::Roster(RosterCommand::Drain(node))))
         && let Reply::Refused(refusal) = seen.state.apply(drain)
     {

@@ -3,8 +3,8 @@
 use ballast_api::v1 as api;
 use ballast_node::admin::backups::{BackupError, named};
 use ballast_node::admin::{Admin, AdminError};
-use ballast_node::cluster::Refusal;
-use ballast_node::cluster::backups::{BackupRefusal, Handle, NamedBackup, Outcome};
+use ballast_node::cluster::Error;
+use ballast_node::cluster::backups::{Handle, NamedBackup, Outcome};
 use tonic::{Request, Status};
 
 use super::Service;
@@ -50,9 +50,9 @@ async fn patiently<T: Send + 'static>(
     let answered = ask(service, async move |admin| match question(admin).await {
         Err(
             passing @ (AdminError::Backup(BackupError::NoAnswer(_) | BackupError::Store(..))
-            | AdminError::Refused(Refusal::Backup(BackupRefusal::BeingRestored {
-                ..
-            }))),
+            | AdminError::Refused(Error::Backup(
+                ballast_node::cluster::backups::BackupError::BeingRestored { .. },
+            ))),
         ) => Ok(Err(Status::unavailable(passing.to_string()))),
         other => other.map(Ok),
     });

@@ -5,7 +5,7 @@ use ballast_block::key::DEFAULT_KEY;
 use ballast_node::admin::backups::{self, RestoreAsk};
 use ballast_node::cluster::backups::{Id, Job, check_request};
 use ballast_node::cluster::health::check_new;
-use ballast_node::cluster::{Refusal, Volume, check_volume_name, requests};
+use ballast_node::cluster::{Error, Volume, check_volume_name, requests};
 use ballast_node::node::Node;
 use tonic::{Request, Status};
 
@@ -51,7 +51,7 @@ pub(super) async fn begin(
         }
         Ok(Some((volume, once))) => check_same(&volume, &new, asked.plain)
             .and_then(|()| {
-                check_request(&volume, once).map_err(|error| status(Refusal::from(error).into()))
+                check_request(&volume, once).map_err(|error| status(Error::from(error).into()))
             })
             .map(|()| (volume, true)),
         Ok(None) => create(service, id, asked, new).await.map(|volume| (volume, false)),

@@ -4,6 +4,7 @@ use ballast_api::v1::snapshot_groups_server::SnapshotGroups;
 use ballast_api::{timeout_of, v1 as api};
 use ballast_node::admin::snapshot_groups::{self, Created};
 use ballast_node::cluster::snapshot_groups::SnapshotGroup;
+use ballast_node::cluster::snapshots::SnapshotCommand;
 use ballast_node::cluster::{ClusterState, check_snapshot_name};
 use tonic::{Request, Response, Status};
 
@@ -160,7 +161,7 @@ mod tests {
                 data_bytes: 0,
                 at_ms: None,
             };
-            state.apply(Command::SnapshotsApplied(SnapshotsApplied {
+            state.apply(Command::Snapshot(SnapshotCommand::Applied(SnapshotsApplied {
                 volume: volume.id,
                 revision: volume.snapshot_revision,
                 cuts: vec![cut],
@@ -168,7 +169,7 @@ mod tests {
                 ended: false,
                 at_ms: 0,
                 rewrites: None,
-            }));
+            })));
             cuts.push(ConfirmedCut { snapshot: member.snapshot, sequence: 0, at_ms: 0 });
         }
         let confirm = Confirm { id, name: format!("g-{number:02}"), cuts, ..Confirm::default() };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ballast_api::v1 as api;
 use ballast_api::v1::surveys_server::Surveys;
 use ballast_node::cluster::health::Redundancy;
-use ballast_node::cluster::health::handle;
+use ballast_node::cluster::volumes::handle;
 use tonic::{Request, Response, Status};
 
 use super::{Service, moves};

@@ -7,7 +7,7 @@ use ballast_api::v1 as api;
 use ballast_block::show::show_seconds;
 use ballast_node::cluster::backups::schedules::{self, Overdue};
 use ballast_node::cluster::backups::standby::{self, Behind};
-use ballast_node::cluster::backups::{self, BackupRefusal, Job, Series, orphans};
+use ballast_node::cluster::backups::{self, BackupError, Job, Series, orphans};
 use ballast_node::cluster::{ClusterState, Volume};
 
 use super::reason;
@@ -95,7 +95,7 @@ fn overdue(
 fn behind((volume, why): (&Volume, Behind<'_>)) -> api::HealthReason {
     let name = &volume.name;
     let message = match why {
-        Behind::InDoubt => BackupRefusal::StandbyInDoubt(name.clone()).to_string(),
+        Behind::InDoubt => BackupError::StandbyInDoubt(name.clone()).to_string(),
         Behind::Stuck(problem) => format!("the standby {name} does not follow: {problem}"),
         Behind::Old(seconds) => format!(
             "the standby {name} has no data of the last {}: see `ballastctl job list`, and whether \

@@ -1,6 +1,7 @@
 //! What each status reason of a volume means for its users, and the health that follows from that.
 
 use ballast_api::v1::{self as api, Effect};
+use ballast_node::cluster::pools::PoolCommand;
 use ballast_node::cluster::{ReplicaState, Volume, VolumePhase};
 
 use super::volumes::{UNAVAILABLE, all_maps_are_damaged, of_one};
@@ -101,7 +102,11 @@ mod tests {
             assert_eq!(found(&seen, code), Some(effect), "{code}");
         }
         let (pool, space) = (replica.pool, PoolSpace::default());
-        seen.state.apply(Command::ReportPool { pool, space, state: PoolState::Lost });
+        seen.state.apply(Command::Pool(PoolCommand::Report {
+            pool,
+            space,
+            state: PoolState::Lost,
+        }));
         assert_eq!(found(&seen, "volume-unavailable"), Some(Effect::DataLoss));
     }
 }

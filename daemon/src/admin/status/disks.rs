@@ -2,10 +2,10 @@
 
 use ballast_api::v1 as api;
 use ballast_block::show::show_size;
-use ballast_node::cluster::disks::Condition;
-use ballast_node::cluster::health::handle;
+use ballast_node::cluster::nodes::replicas_in_the_way;
 use ballast_node::cluster::planner::Move;
-use ballast_node::cluster::roster::replicas_in_the_way;
+use ballast_node::cluster::pools::Condition;
+use ballast_node::cluster::volumes::handle;
 use ballast_node::cluster::{Pool, PoolState};
 
 use super::reason;

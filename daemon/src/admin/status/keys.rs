@@ -34,7 +34,9 @@ pub fn wrapped_before<'a>(seen: &'a StatusReport, key: &KeyId) -> Vec<&'a Volume
         used.is_some_and(|used| used.name == key.name && used.version < key.version)
     };
     let old = replicas(seen).filter(|(_, replica)| is_old(replica));
-    BTreeMap::from_iter(old.map(|(volume, _)| (volume.group_id, volume))).into_values().collect()
+    BTreeMap::from_iter(old.map(|(volume, _)| (volume.part.group_id, volume)))
+        .into_values()
+        .collect()
 }
 
 /// Whether only its replicas know that a volume is encrypted, as after a recovery.
@@ -140,7 +142,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 
 fn rekey(seen: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
     seen.encryption(volume)?.rekeying.filter(|&is_rekeying| is_rekeying)?;
-    let progress = seen.leader(volume.group_id).and_then(|(_, leader)| leader.rewrite);
+    let progress = seen.leader(volume.part.group_id).and_then(|(_, leader)| leader.rewrite);
     let (ok, degraded) = (api::ClusterHealth::Ok, api::ClusterHealth::Degraded);
     let (severity, code, state) = match progress.filter(|_| volume.rewrites.open().is_none()) {
         None if volume.rewrites.open().is_some() => {

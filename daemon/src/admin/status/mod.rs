@@ -21,6 +21,7 @@ use std::time::Instant;
 use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
 use ballast_node::cluster::health::Provisioning;
+use ballast_node::cluster::pools::PoolCommand;
 use ballast_node::cluster::{PoolState, ReplicaState};
 use ballast_node::config::Contact;
 
@@ -239,7 +240,7 @@ mod tests {
         let mut state = leased(1, 0);
         assert!(removal_waits_for(&state, NodeId(1)).contains("to be rebuilt elsewhere"));
         let (pool, space) = (PoolId::from_bytes([1; 16]), PoolSpace::default());
-        state.apply(Command::ReportPool { pool, space, state: PoolState::Lost });
+        state.apply(Command::Pool(PoolCommand::Report { pool, space, state: PoolState::Lost }));
         assert!(removal_waits_for(&state, NodeId(1)).contains("can't be rebuilt"));
     }
 
@@ -248,7 +249,7 @@ mod tests {
         let mut state = leased(3, 0);
         let (pool, state_of_pool) = (PoolId::from_bytes([1; 16]), PoolState::Ok);
         let space = PoolSpace { capacity_bytes: 1 << 20, used_bytes: 0 };
-        state.apply(Command::ReportPool { pool, space, state: state_of_pool });
+        state.apply(Command::Pool(PoolCommand::Report { pool, space, state: state_of_pool }));
         let mut status_report = status_report(state);
         let mut told = |percent| {
             status_report.overcommit_percent = percent;

@@ -1,9 +1,9 @@
 //! Notes on what the planner does about nodes that are drained or gone, and about goals.
 
 use ballast_api::v1 as api;
-use ballast_node::cluster::changes::Motive;
+use ballast_node::cluster::nodes::{self, Duty};
 use ballast_node::cluster::planner::{Hold, Move, Turn};
-use ballast_node::cluster::roster::{self, Duty};
+use ballast_node::cluster::replicas::Motive;
 use ballast_node::cluster::{Node, Volume};
 
 use super::reason;
@@ -24,7 +24,7 @@ pub fn notes(seen: &StatusReport, notes: &mut Vec<api::HealthReason>) {
         }
     }
     let waiting =
-        seen.state.volumes().filter(|volume| volume.has_goal() && volume.change().is_none());
+        seen.state.volumes().filter(|volume| volume.has_goal() && volume.part.change().is_none());
     notes.extend(waiting.filter_map(|volume| goal(seen, volume, &moves)));
 }
 
@@ -40,7 +40,7 @@ fn goal(seen: &StatusReport, volume: &Volume, moves: &[Move]) -> Option<api::Hea
 fn drain(seen: &StatusReport, node: &Node, moves: &[Move]) -> api::HealthReason {
     let concerns = |one: &&Move| one.places(&seen.state).any(|place| place.node == node.id);
     let (name, left) = (&node.name, seen.plan(moves.iter().filter(concerns)));
-    let message = match roster::replicas_in_the_way(&seen.state, node.id).next() {
+    let message = match nodes::replicas_in_the_way(&seen.state, node.id).next() {
         Some(_) => format!("node {name} is being drained; {left}"),
         None => format!("node {name} is drained: remove it, or `ballastctl node uncordon {name}`"),
     };

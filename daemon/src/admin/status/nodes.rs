@@ -2,9 +2,9 @@
 
 use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
-use ballast_node::cluster::changes::has_majority;
-use ballast_node::cluster::health::handle;
-use ballast_node::cluster::roster::{self, Duty};
+use ballast_node::cluster::nodes::{self, Duty};
+use ballast_node::cluster::replicas::has_majority;
+use ballast_node::cluster::volumes::handle;
 use ballast_node::cluster::{ClusterState, NodeState};
 
 use super::reason;
@@ -185,16 +185,16 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
 
 /// What keeps a leaving node in the cluster, with the remedy.
 pub fn removal_waits_for(state: &ClusterState, node: NodeId) -> String {
-    let mut held = roster::replicas_in_the_way(state, node);
+    let mut held = nodes::replicas_in_the_way(state, node);
     match held
         .find_map(|replica| state.volume_of_group(replica.group_id))
         .map(|volume| (volume, handle(volume)))
     {
-        Some((new, volume)) if roster::never_forms_without(state, new, node) => format!(
+        Some((new, volume)) if nodes::never_forms_without(state, new, node) => format!(
             "`ballastctl volume delete {volume}`: that volume lost most of its disks before it \
              was ready; for a clone, see `creation-waits` in docs/guide/trouble.md before that"
         ),
-        Some((lost, volume)) if !has_majority(state, lost) => format!(
+        Some((lost, volume)) if !has_majority(state, &lost.part) => format!(
             "volume {volume}, which can't be rebuilt because most of its replicas are lost: \
              recover what is left (docs/guide/recover.md), or delete it"
         ),

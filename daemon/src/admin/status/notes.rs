@@ -3,8 +3,9 @@
 use ballast_api::v1 as api;
 use ballast_block::Level;
 use ballast_block::show::{show_seconds, show_size};
-use ballast_node::cluster::health::{Provisioning, handle};
-use ballast_node::cluster::roster::Duty;
+use ballast_node::cluster::health::Provisioning;
+use ballast_node::cluster::nodes::Duty;
+use ballast_node::cluster::volumes::handle;
 use ballast_node::cluster::{Node, Replica, ReplicaState, Volume, VolumePhase, trash};
 
 use super::reason;
@@ -126,7 +127,7 @@ fn creation_waits(status_report: &StatusReport, volume: &Volume) -> Option<api::
 fn changing(status_report: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
     let (progress, is_blocked) = match status_report.change(volume) {
         Some(change) => (change.progress, change.blocked),
-        None if !volume.changes.widening => return None,
+        None if !volume.part.changes.widening => return None,
         None if volume.held().is_some() => ("it is first copied from its source".to_owned(), false),
         None => ("too few nodes with space answer: start or add some".to_owned(), true),
     };

@@ -27,7 +27,9 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
         }
         match all.iter().filter(is_lost).count() {
             lost if lost == all.len() => gone.push(volume.name.as_str()),
-            lost if lost * 2 >= all.len() && status_report.leader(volume.group_id).is_none() => {
+            lost if lost * 2 >= all.len()
+                && status_report.leader(volume.part.group_id).is_none() =>
+            {
                 left.push(volume.name.as_str())
             }
             _ => {}
@@ -78,7 +80,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
     }
     match status_report.pool_state(pool) {
         PoolState::Lost
-            if ballast_node::cluster::roster::is_leaving(&status_report.state, pool.node) => {}
+            if ballast_node::cluster::nodes::is_leaving(&status_report.state, pool.node) => {}
         PoolState::Lost => {
             let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
             let serves = |other: &Pool| other.state != PoolState::Lost;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use ballast_api::v1 as api;
 use ballast_block::VolumeId;
 use ballast_block::show::show_seconds;
-use ballast_node::cluster::changes::{Stage, other_pool};
+use ballast_node::cluster::replicas::{ReplicaCommand, Stage, other_pool};
+use ballast_node::cluster::volumes::VolumeCommand;
 use ballast_node::cluster::{Replica, ReplicaState, Volume, VolumePhase};
 
 use super::reason;
@@ -43,7 +44,7 @@ impl Progress {
 
 /// The work under way. A change that waits for its clones leaves the progress to theirs.
 fn work(seen: &StatusReport, volume: &Volume) -> Option<&'static str> {
-    let mut replicas = seen.state.replicas_of(volume.group_id);
+    let mut replicas = seen.state.replicas_of(volume.part.group_id);
     match volume.phase {
         VolumePhase::Creating => Some("creation"),
         VolumePhase::Deleting => Some("deletion"),
@@ -51,6 +52,7 @@ fn work(seen: &StatusReport, volume: &Volume) -> Option<&'static str> {
             Some("creation of a replica")
         }
         VolumePhase::Ready => volume
+            .part
             .change()
             .filter(|change| change.stage != Stage::MovingClones)
             .map(|_| "change of replicas"),
@@ -58,16 +60,19 @@ fn work(seen: &StatusReport, volume: &Volume) -> Option<&'static str> {
 }
 
 fn mark(seen: &StatusReport, volume: &Volume) -> Mark {
-    let leader = seen.leader(volume.group_id).map(|(_, report)| report);
+    let leader = seen.leader(volume.part.group_id).map(|(_, report)| report);
     let of = |replica: &Replica| {
         let mut rebuilds = leader.into_iter().flat_map(|report| &report.rebuilds);
         let copied = rebuilds
             .find(|rebuild| rebuild.replica == replica.id.0)
             .map(|rebuild| rebuild.done_bytes);
-        let joins = seen.report(replica).filter(|_| volume.joining().contains(&replica.id));
+        let joins = seen.report(replica).filter(|_| volume.part.joining().contains(&replica.id));
         (replica.state, copied, joins.map(|report| report.last_index))
     };
-    (volume.changes.revision, seen.state.all_replicas_of(volume.group_id).map(of).collect())
+    (
+        volume.part.changes.revision,
+        seen.state.all_replicas_of(volume.part.group_id).map(of).collect(),
+    )
 }
 
 /// Adds a reason for each volume that is stuck.
@@ -75,7 +80,7 @@ pub fn all(seen: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     for &(id, lasts) in &seen.stuck {
         let volume = seen.state.volume(id).expect("it was found in this state");
         let (name, lasts) = (handle(volume), show_seconds(lasts.as_secs()));
-        let replicas = seen.state.all_replicas_of(volume.group_id);
+        let replicas = seen.state.all_replicas_of(volume.part.group_id);
         let mut causes =
             Vec::from_iter(replicas.filter_map(|replica| cause(seen, volume, replica)));
         causes.extend(seen.change(volume).map(|change| change.progress));
@@ -121,18 +126,20 @@ mod tests {
     #[test]
     fn a_replica_without_another_pool_is_reported_also_once_its_volume_is_ready() {
         let mut state = with_snapshots(0, 0);
-        let Reply::Volume(volume) = state.apply(Command::CreateVolume(CreateVolume {
-            volume: VolumeId::from_bytes([7; 16]),
-            name: "db".to_owned(),
-            size_bytes: 1 << 20,
-            replicas: 1,
-            created_at_ms: 0,
-            preferred: Vec::new(),
-            absent: Vec::new(),
-            disks: None,
-            key: None,
-            profile: Default::default(),
-        })) else {
+        let Reply::Volume(volume) =
+            state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
+                volume: VolumeId::from_bytes([7; 16]),
+                name: "db".to_owned(),
+                size_bytes: 1 << 20,
+                replicas: 1,
+                created_at_ms: 0,
+                preferred: Vec::new(),
+                absent: Vec::new(),
+                disks: None,
+                key: None,
+                profile: Default::default(),
+            })))
+        else {
             panic!("not a volume")
         };
         let replica = *state.replica(volume.replicas[0]).unwrap();
@@ -148,7 +155,9 @@ mod tests {
             let said = &reasons[0].message;
             assert!(said.starts_with(&format!("the {work} of volume db")), "{said}");
             assert!(said.contains("no slot; no other pool can take it"), "{said}");
-            state.apply(Command::GroupFormed { group_id: volume.group_id });
+            state.apply(Command::Replica(ReplicaCommand::GroupFormed {
+                group_id: volume.part.group_id,
+            }));
         }
     }
 }

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
+use ballast_node::cluster::pools::PoolCommand;
+use ballast_node::cluster::replicas::ReplicaCommand;
+use ballast_node::cluster::snapshots::SnapshotCommand;
+use ballast_node::cluster::volumes::VolumeCommand;
 use ballast_node::cluster::{SnapshotPhase, Volume, VolumePhase};
 
 use super::reason;
@@ -87,7 +91,7 @@ pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
 fn rewrites(status_report: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
     let open = status_report.state.volumes().filter(|volume| volume.rewrites.open().is_some());
     open.map(|volume| {
-        let leader = status_report.leader(volume.group_id);
+        let leader = status_report.leader(volume.part.group_id);
         rewrite(volume, leader.map(|(_, report)| api_progress(volume, report).unwrap_or_default()))
     })
 }
@@ -199,7 +203,7 @@ mod tests {
             at_ms: 0,
             rewrites: None,
         };
-        state.apply(Command::SnapshotsApplied(taken.clone()));
+        state.apply(Command::Snapshot(SnapshotCommand::Applied(taken.clone())));
         (state, taken)
     }
 
@@ -207,21 +211,23 @@ mod tests {
     fn with_a_clone() -> (ClusterState, VolumeId, Volume) {
         let (mut state, taken) = with_a_ready_snapshot();
         let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
-        let Reply::Volume(clone) = state.apply(Command::CloneVolume(CloneVolume {
-            request: None,
-            volume: VolumeId::from_bytes([9; 16]),
-            name: "clone".to_owned(),
-            source: Source::Snapshot(snapshot),
-            random: SnapshotId::from_bytes([9; 16]),
-            size_bytes: None,
-            replicas: None,
-            created_at_ms: 0,
-            preferred: Vec::new(),
-            absent: Vec::new(),
-            disks: None,
-            key: None,
-            profile: Default::default(),
-        })) else {
+        let Reply::Volume(clone) =
+            state.apply(Command::Snapshot(SnapshotCommand::CloneVolume(CloneVolume {
+                request: None,
+                volume: VolumeId::from_bytes([9; 16]),
+                name: "clone".to_owned(),
+                source: Source::Snapshot(snapshot),
+                random: SnapshotId::from_bytes([9; 16]),
+                size_bytes: None,
+                replicas: None,
+                created_at_ms: 0,
+                preferred: Vec::new(),
+                absent: Vec::new(),
+                disks: None,
+                key: None,
+                profile: Default::default(),
+            })))
+        else {
             panic!("not a volume")
         };
         (state, volume, Volume::clone(&clone))
@@ -242,10 +248,10 @@ mod tests {
         let (mut state, taken) = with_a_ready_snapshot();
         let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
         assert_eq!(said(&state, NodeReportV1::default(), "snapshot-lost"), None);
-        state.apply(Command::DoubtSnapshots { volume });
+        state.apply(Command::Snapshot(SnapshotCommand::Doubt { volume }));
         let revision = state.volume(volume).unwrap().snapshot_revision;
         let lost = SnapshotsApplied { revision, cuts: Vec::new(), absent: vec![snapshot], ..taken };
-        state.apply(Command::SnapshotsApplied(lost));
+        state.apply(Command::Snapshot(SnapshotCommand::Applied(lost)));
         let reason = said(&state, NodeReportV1::default(), "snapshot-lost").unwrap();
         assert_eq!(reason.object, "v-000-0");
     }
@@ -253,15 +259,17 @@ mod tests {
     #[test]
     fn a_rollback_is_a_note_until_it_is_stuck() {
         let (mut state, taken) = with_a_ready_snapshot();
-        let Reply::Volume(volume) = state.apply(Command::RollbackVolume(RollbackVolume {
-            volume: taken.volume,
-            snapshot: taken.cuts[0].snapshot,
-            seen_rollbacks: 0,
-            keep: None,
-            force: false,
-            skip_damaged: false,
-            at_ms: 0,
-        })) else {
+        let Reply::Volume(volume) =
+            state.apply(Command::Snapshot(SnapshotCommand::RollbackVolume(RollbackVolume {
+                volume: taken.volume,
+                snapshot: taken.cuts[0].snapshot,
+                seen_rollbacks: 0,
+                keep: None,
+                force: false,
+                skip_damaged: false,
+                at_ms: 0,
+            })))
+        else {
             panic!("not a volume")
         };
         let notes = status(&status_report(state.clone())).notes;
@@ -269,7 +277,7 @@ mod tests {
         assert!(note.unwrap().message.ends_with("to have a leader"), "{note:?}");
         let stuck = |rewrite: RewriteReportV1, code| {
             let rewrite = Some(RewriteReportV1 { number: volume.snapshot_revision, ..rewrite });
-            let (group_id, role_name) = (volume.group_id.0, "leader".to_owned());
+            let (group_id, role_name) = (volume.part.group_id.0, "leader".to_owned());
             let replicas =
                 vec![ReplicaReportV1 { group_id, role_name, rewrite, ..Default::default() }];
             said(&state, NodeReportV1 { replicas, ..Default::default() }, code).unwrap().message
@@ -297,11 +305,11 @@ mod tests {
     #[test]
     fn a_deleted_source_is_not_counted_and_its_troubles_are_told() {
         let (mut state, volume, clone) = with_a_clone();
-        state.apply(Command::DeleteVolume { volume });
+        state.apply(Command::Volume(VolumeCommand::Delete { volume }));
         let counts = status(&status_report(state.clone())).counts.unwrap();
         assert_eq!((counts.volumes, counts.snapshots, counts.promised_bytes), (1, 1, 1 << 20));
 
-        let (group_id, replica) = (clone.group_id.0, clone.replicas[0].0);
+        let (group_id, replica) = (clone.part.group_id.0, clone.replicas[0].0);
         let report =
             ReplicaReportV1 { group_id, replica, base_missing: true, ..Default::default() };
         let report = NodeReportV1 { replicas: vec![report], ..Default::default() };
@@ -317,7 +325,7 @@ mod tests {
     fn a_clone_of_a_damaged_map_is_not_promised_a_rebuild() {
         let (state, source, clone) = with_a_clone();
         let of = |volume: &Volume| ReplicaReportV1 {
-            group_id: volume.group_id.0,
+            group_id: volume.part.group_id.0,
             replica: volume.replicas[0].0,
             role_name: "leader".to_owned(),
             ..Default::default()
@@ -338,17 +346,18 @@ mod tests {
         let note_at = |state: &mut ClusterState, used_bytes| {
             let pool = PoolId::from_bytes([1; 16]);
             let space = PoolSpace { capacity_bytes: 100 << 20, used_bytes };
-            state.apply(Command::ReportPool { pool, space, state: PoolState::Ok });
+            state.apply(Command::Pool(PoolCommand::Report { pool, space, state: PoolState::Ok }));
             let notes = status(&status_report(state.clone())).notes;
             notes.into_iter().find(|note| note.code == "source-kept")
         };
         let mut creating = state.clone();
-        state.apply(Command::ReplicaReady { replica: clone.replicas[0] });
-        state.apply(Command::GroupFormed { group_id: clone.group_id });
+        state.apply(Command::Replica(ReplicaCommand::Ready { replica: clone.replicas[0] }));
+        state
+            .apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: clone.part.group_id }));
         assert_eq!(note_at(&mut state, 90 << 20), None, "the snapshot is still listed");
         let snapshot = clone.base().unwrap().snapshot;
-        state.apply(Command::DeleteSnapshot { snapshot, force: false });
-        creating.apply(Command::DeleteSnapshot { snapshot, force: false });
+        state.apply(Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
+        creating.apply(Command::Snapshot(SnapshotCommand::Delete { snapshot, force: false }));
         assert_eq!(note_at(&mut creating, 10 << 20), None);
         assert_eq!(note_at(&mut state, 10 << 20), None);
         let note = note_at(&mut state, 90 << 20).unwrap();

@@ -43,8 +43,8 @@ pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthR
     let (name, mut reasons) = (&handle(volume), Vec::new());
     match status_report.redundancy(volume) {
         Redundancy::Unavailable => {
-            reasons.extend(doubts::of_group(status_report, volume.group_id, Some(name)));
-            reasons.extend(doubts::of_survivor(status_report, volume.group_id, name));
+            reasons.extend(doubts::of_group(status_report, volume.part.group_id, Some(name)));
+            reasons.extend(doubts::of_survivor(status_report, volume.part.group_id, name));
             let message = unavailable(status_report, volume);
             reasons.push(reason(api::ClusterHealth::Unavailable, UNAVAILABLE, name, message));
         }
@@ -56,7 +56,7 @@ pub fn of_one(status_report: &StatusReport, volume: &Volume) -> Vec<api::HealthR
         )),
         // Without a quorum, this node may not have learnt that a new volume became ready.
         Redundancy::Unknown => {
-            reasons.extend(doubts::of_group(status_report, volume.group_id, Some(name)));
+            reasons.extend(doubts::of_group(status_report, volume.part.group_id, Some(name)));
         }
         Redundancy::Ok => {}
     }
@@ -94,7 +94,7 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
             _ if status_report.report(replica).is_some_and(|report| report.base_missing) => {
                 "waits for the replica of its source there".to_owned()
             }
-            _ if volume.is_switching() => "does not count while the volume switches to other replicas".to_owned(),
+            _ if volume.part.is_switching() => "does not count while the volume switches to other replicas".to_owned(),
             _ if volume.replicas.len() == 1 => "is the only copy, and is not whole: see its node's log".to_owned(),
             (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
         };
@@ -122,13 +122,13 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
              source: its hosts wait until one has (`ballastctl key status`)"
         );
     }
-    let in_doubt = status_report.doubt(volume.group_id).map(|_| "write-in-doubt");
-    let awaits = status_report.awaited_survivor(volume.group_id).map(|_| "survivor-awaited");
+    let in_doubt = status_report.doubt(volume.part.group_id).map(|_| "write-in-doubt");
+    let awaits = status_report.awaited_survivor(volume.part.group_id).map(|_| "survivor-awaited");
     let is_unloaded = unloaded(status_report, volume).next().map(|_| "map-unreadable");
     if let Some(code) = in_doubt.or(awaits).or(is_unloaded) {
         return format!("volume {name} has no leader, and hosts wait: do what `{code}` says");
     }
-    if volume.is_switching() {
+    if volume.part.is_switching() {
         return unavailable_in_switch(status_report, volume);
     }
     if lost == all.len() {
@@ -286,7 +286,7 @@ pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bo
 fn unloaded<'a>(seen: &'a StatusReport, volume: &'a Volume) -> impl Iterator<Item = &'a Replica> {
     seen.counted(volume).filter(|replica| {
         let report = seen.shard_report(seen.state.place_of(replica));
-        report.is_some_and(|report| report.unloaded.contains(&volume.group_id.0))
+        report.is_some_and(|report| report.unloaded.contains(&volume.part.group_id.0))
     })
 }
 

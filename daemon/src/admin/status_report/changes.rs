@@ -2,8 +2,8 @@
 
 use ballast_api::v1 as api;
 use ballast_block::ReplicaId;
-use ballast_node::cluster::changes::{Change, Stage, clones_in_the_way};
-use ballast_node::cluster::health::handle;
+use ballast_node::cluster::replicas::{Change, Stage, clones_in_the_way};
+use ballast_node::cluster::volumes::handle;
 use ballast_node::cluster::{Replica, Volume};
 
 use super::StatusReport;
@@ -14,7 +14,7 @@ type Progress = Result<String, String>;
 impl StatusReport {
     /// The volume's open change.
     pub fn change(&self, volume: &Volume) -> Option<api::ReplicaChange> {
-        let change = volume.change()?;
+        let change = volume.part.change()?;
         let stage = match change.stage {
             Stage::Filling => api::ChangeStage::Filling,
             Stage::MovingClones => api::ChangeStage::MovingClones,
@@ -37,11 +37,11 @@ impl StatusReport {
     }
 
     fn progress(&self, volume: &Volume, change: &Change) -> Progress {
-        let Some((_, leader)) = self.leader(volume.group_id) else {
+        let Some((_, leader)) = self.leader(volume.part.group_id) else {
             return Err("it waits for the volume to have a leader".to_owned());
         };
         // A replica that stays is waited for only while their number falls, or if it has no vote.
-        let mut awaited = Vec::from_iter(volume.replicas_after());
+        let mut awaited = Vec::from_iter(volume.part.replicas_after());
         awaited.retain(|id| change.add.is_empty() || !leader.voters.contains(&id.0));
         awaited.retain(|id| !leader.caught_up.contains(&id.0));
         match change.stage {
@@ -76,7 +76,7 @@ impl StatusReport {
         let clones = clones_in_the_way(&self.state, source);
         let of_clone = |(clone, _): &(&Volume, _)| {
             let name = |text| format!("clone {}: {text}", handle(clone));
-            Some(self.progress(clone, clone.change()?).map(name).map_err(name))
+            Some(self.progress(clone, clone.part.change()?).map(name).map_err(name))
         };
         let moving = clones.iter().filter_map(of_clone).collect::<Result<Vec<_>, _>>()?;
         match (moving.first(), clones.first()) {

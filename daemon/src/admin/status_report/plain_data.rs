@@ -15,7 +15,7 @@ pub fn of(seen: &StatusReport, id: VolumeId) -> Option<api::PlainData> {
     let snapshots = volume.map_or_default(|volume| plain_snapshots(seen, volume));
     let pools = pools.map(|pool| {
         let has_replica = |volume: &Volume| {
-            seen.state.members_of(volume.group_id).any(|replica| replica.pool == pool.id)
+            seen.state.members_of(volume.part.group_id).any(|replica| replica.pool == pool.id)
         };
         on_pool(seen, pool, !snapshots.is_empty() && volume.is_some_and(has_replica))
     });

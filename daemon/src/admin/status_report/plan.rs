@@ -2,9 +2,9 @@
 
 use ballast_api::v1 as api;
 use ballast_block::NodeShard;
-use ballast_node::cluster::changes::moving_with;
-use ballast_node::cluster::health::handle;
 use ballast_node::cluster::planner::{self, Hold, Move, Turn};
+use ballast_node::cluster::replicas::moving_with;
+use ballast_node::cluster::volumes::handle;
 
 use super::StatusReport;
 
@@ -39,7 +39,7 @@ impl StatusReport {
                 }
                 (_, None) => ("waits for its turn".to_owned(), false),
             };
-            let new = volume.joining().first().filter(|_| running);
+            let new = volume.part.joining().first().filter(|_| running);
             let copy =
                 new.and_then(|&id| self.rebuild(self.state.replica(id)?)).unwrap_or_default();
             plan.left_bytes += one.bytes.saturating_sub(copy.done_bytes).max(copy.left_bytes);

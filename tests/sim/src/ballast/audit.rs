@@ -11,7 +11,8 @@ use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{ByteRange, NodeId, SnapshotId};
 use ballast_cluster::{Volume, VolumePhase};
 use ballast_raft_store::replica::ReadError;
-use ballast_volume::volume_group::{OperationReply, VolumeGroup};
+use ballast_volume::operation::OperationReply;
+use ballast_volume::volume_group::VolumeGroup;
 
 use super::Ballast;
 use super::digest::{digest, digest_of};
@@ -82,7 +83,8 @@ impl Ballast {
         let member = |id| {
             Some((
                 id,
-                self.shard(id, self.shard_with(id, volume.id))?.volume_group(volume.group_id)?,
+                self.shard(id, self.shard_with(id, volume.id))?
+                    .volume_group(volume.part.group_id)?,
             ))
         };
         let members: Vec<_> = up.iter().copied().filter_map(member).collect();
@@ -113,7 +115,7 @@ impl Ballast {
         nodes: &[NodeId],
         rotten: Option<NodeId>,
     ) -> Result<(), Finding> {
-        let (name, group_id) = (&volume.name, volume.group_id);
+        let (name, group_id) = (&volume.name, volume.part.group_id);
         let with_head = volume.ancestry.is_some() && !volume.headless;
         let mut first = BTreeMap::new();
         for &id in nodes {

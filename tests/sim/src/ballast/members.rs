@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase, roster};
+use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase, nodes};
 use ballast_node::node::Node;
 use ballast_raft_store::types::StoredMembership;
 
@@ -54,10 +54,11 @@ fn differs_from(state: &ClusterState, node: &Node) -> Option<String> {
     }
     held.iter().find_map(|replica| {
         let (volume, members) = (state.volume_of_group(replica.group_id())?, replica.membership());
-        let wanted = || volume.replicas.iter().map(|id| id.0);
+        let wanted = || volume.part.replicas.iter().map(|id| id.0);
         let agree = members.voter_ids().eq(wanted()) && members.nodes().count() == wanted().count();
-        (!agree)
-            .then(|| format!("{} has {members} on {at}, not {:?}", volume.name, volume.replicas))
+        (!agree).then(|| {
+            format!("{} has {members} on {at}, not {:?}", volume.name, volume.part.replicas)
+        })
     })
 }
 
@@ -70,23 +71,23 @@ pub(super) fn wrong_voter<'a>(
     let state = node.admin().cluster_state();
     let of_cluster = committed(GroupId::CLUSTER).into_iter();
     let mut voting = of_cluster.flat_map(|all| all.voter_ids().filter_map(|id| all.get_node(&id)));
-    if let Some(member) = voting.find(|it| roster::is_removed(&state, it.node)) {
+    if let Some(member) = voting.find(|it| nodes::is_removed(&state, it.node)) {
         return Some(format!("{} is removed while it is a voter", member.node));
     }
     let among = |members: &StoredMembership, ids: &[ReplicaId]| {
         members.voter_ids().map(ReplicaId).find(|id| ids.contains(id))
     };
-    let mut changed = state.volumes().filter(|volume| volume.changes.revision > 0);
+    let mut changed = state.volumes().filter(|volume| volume.part.changes.revision > 0);
     changed.find_map(|volume| {
-        if let Some(id) = among(committed(volume.group_id)?, &volume.changes.dropped) {
+        if let Some(id) = among(committed(volume.part.group_id)?, &volume.part.changes.dropped) {
             return Some(format!("{id} of {} is dropped while it is a voter", volume.name));
         }
-        let member = node.volume_group(volume.group_id)?;
+        let member = node.volume_group(volume.part.group_id)?;
         let replica = member.group().replica();
         let knows_all =
             !replica.is_draining() && member.state().leases().revision() <= volume.lease_revision;
-        let id = among(&replica.membership(), volume.joining())?;
-        (knows_all && !volume.is_switching())
+        let id = among(&replica.membership(), volume.part.joining())?;
+        (knows_all && !volume.part.is_switching())
             .then(|| format!("{id} of {} votes without an approval", volume.name))
     })
 }

@@ -2,7 +2,7 @@
 //! one number while the pools are alike.
 
 use ballast_block::{NodeId, ShardId};
-use ballast_cluster::changes::Wish;
+use ballast_cluster::planner::changes::Wish;
 use ballast_node::node::Node;
 
 use super::Ballast;
@@ -13,7 +13,7 @@ impl Ballast {
     pub(super) async fn mix_shards(&self, world: &World) {
         let state = self.newest_state(world).expect("all nodes run");
         for volume in state.volumes() {
-            let last = state.replicas_of(volume.group_id).last().expect("it has a replica");
+            let last = state.replicas_of(volume.part.group_id).last().expect("it has a replica");
             let (id, from) = (volume.id, state.place_of(last));
             let next = ShardId((from.shard.0 + 1) % self.0.sizes.shards);
             let to = state.pools_of(from.node, next).next().expect("all pools serve").id;

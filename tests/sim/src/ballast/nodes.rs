@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_block::{ClusterId, GroupId, NodeId, ShardId};
-use ballast_cluster::roster::{self, ZONE_LABEL};
+use ballast_cluster::domains::ZONE_LABEL;
+use ballast_cluster::planner::voters;
 use ballast_env::clock::Clock;
 use ballast_env::network::Address;
 use ballast_node::admin::AdminError;
@@ -110,7 +111,7 @@ impl Ballast {
         let Some(state) = self.newest_state(world) else { return Some("no node runs".to_owned()) };
         let voters = Vec::from_iter(state.nodes().filter(|it| it.votes).map(|it| it.id));
         let are_enough =
-            rotten.is_some() || voters.len() == roster::voters_among(self.nodes().count());
+            rotten.is_some() || voters.len() == voters::voters_among(self.nodes().count());
         if !are_enough || !state.nodes().map(|it| it.id).eq(self.nodes()) {
             return Some(format!("the nodes are {:?}", Vec::from_iter(state.nodes())));
         }

@@ -140,7 +140,7 @@ fn statements(seen: &Observation) -> Vec<(GroupId, Statement, usize)> {
     for pool in seen.state.pools().filter(|it| seen.check_can_be_missed(it).is_ok()) {
         let statement = Statement::CanMiss(pool.id);
         for volume in ready().filter(|it| seen.counted(it).any(|it| it.pool == pool.id)) {
-            all.push((volume.group_id, statement, seen.counted(volume).count() / 2 + 1));
+            all.push((volume.part.group_id, statement, seen.counted(volume).count() / 2 + 1));
         }
         if pool.shard == ShardId(0) {
             all.push((GroupId::CLUSTER, statement, seen.voters() / 2 + 1));

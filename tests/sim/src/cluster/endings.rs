@@ -45,7 +45,7 @@ impl Cluster {
     /// Falls back to the ending that every cluster allows.
     pub(super) async fn end_with(&self, ending: Ending) -> Result<(), Failure> {
         let rng = self.world.rng("ending", 0);
-        let is_replicated = self.ballast.volumes().iter().all(|volume| volume.replicas >= 3);
+        let is_replicated = self.ballast.volumes().iter().all(|volume| volume.part.replicas >= 3);
         let (has_history, has_space) = (self.administrator.get().is_some(), self.plan.has_space());
         let is_everywhere =
             is_replicated && self.ballast.volumes().iter().all(|it| it.replicas == self.plan.nodes);
@@ -150,7 +150,7 @@ impl Cluster {
             while !self.state_on(living).is_some_and(|state| is_freed_except_on(&state, dead)) {
                 let state = self.state_on(living);
                 for volume in state.iter().flat_map(ClusterState::volumes).cloned() {
-                    let shard = volume.shard;
+                    let shard = volume.part.shard;
                     self.ballast.call(&self.world, living, shard, |it| delete(it, volume)).await;
                 }
                 self.world.sleep_ms(200).await;
@@ -212,7 +212,7 @@ fn is_freed_except_on(state: &ClusterState, dead: NodeId) -> bool {
     state.volumes().all(|volume| match volume.ancestry {
         None => volume.snapshots.iter().next().is_none(),
         Some(_) => state
-            .replicas_of(volume.group_id)
+            .replicas_of(volume.part.group_id)
             .all(|it| it.node == dead || it.state == ReplicaState::Removed),
     })
 }

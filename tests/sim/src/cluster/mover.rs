@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use ballast_block::{NodeId, NodeShard, ShardId};
-use ballast_cluster::changes::Wish;
+use ballast_cluster::planner::changes::Wish;
 use ballast_cluster::{ClusterState, Volume, VolumePhase};
 use ballast_node::node::Node;
 
@@ -56,8 +56,9 @@ impl Mover {
             let is_gone = |NodeShard { node, shard }| {
                 Some(node) == rotten && !self.ballast.serves(node, shard.0 as usize)
             };
-            let mut after = volume.replicas_after().into_iter().filter_map(|id| state.replica(id));
-            match volume.change() {
+            let mut after =
+                volume.part.replicas_after().into_iter().filter_map(|id| state.replica(id));
+            match volume.part.change() {
                 Some(_) if after.any(|replica| is_gone(state.place_of(replica))) => {
                     self.ask(volume, None).await
                 }
@@ -95,7 +96,8 @@ impl Mover {
             return;
         }
         let volume = *self.rng.pick(&volumes);
-        let places = Vec::from_iter(state.members_of(volume.group_id).map(|it| state.place_of(it)));
+        let places =
+            Vec::from_iter(state.members_of(volume.part.group_id).map(|it| state.place_of(it)));
         let from = *self.rng.pick(&places);
         let beside = state.pools_on(from.node).filter(|it| it.shard != from.shard);
         let beside = Vec::from_iter(beside.map(|it| it.id));

@@ -34,7 +34,7 @@ impl History {
             let through = self.ballast.any_node(&self.rng);
             let answer = tokio::select! {
                 biased;
-                answer = self.ballast.call(&self.world, through, source.shard, &call) => answer,
+                answer = self.ballast.call(&self.world, through, source.part.shard, &call) => answer,
                 () = self.world.sleep_ms(PATIENCE_MS) => None,
             };
             if let Some(Err(error)) = &answer {

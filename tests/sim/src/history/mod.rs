@@ -247,7 +247,7 @@ impl History {
 }
 
 fn source_of(index: usize, volume: &ballast_cluster::Volume) -> Rc<Source> {
-    let (id, shard, bytes) = (volume.id, volume.shard, volume.size_bytes);
+    let (id, shard, bytes) = (volume.id, volume.part.shard, volume.size_bytes);
     Rc::new(Source {
         index,
         id,

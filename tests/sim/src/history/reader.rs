@@ -10,7 +10,7 @@ use ballast_block::command::ReadPart;
 use ballast_block::{BlockRange, ByteRange, Epoch, NodeId};
 use ballast_env::clock::{Clock, timeout};
 use ballast_node::node::Node;
-use ballast_volume::volume_group::OperationReply;
+use ballast_volume::operation::OperationReply;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 

@@ -8,7 +8,7 @@ use ballast_node::node::Node;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, fails, play};
-use ballast_volume::content::Content;
+use ballast_volume::state::content::Content;
 
 use super::site::{Site, ended, job, outcome, until};
 use super::{N1, begin, head};
@@ -154,7 +154,9 @@ async fn only_the_volume_is_recovered(scene: Scene) {
     let places = || {
         let state = state(&scene);
         Vec::from_iter(
-            state.replicas_of(state.volume_by_name("again").unwrap().group_id).map(|it| it.node),
+            state
+                .replicas_of(state.volume_by_name("again").unwrap().part.group_id)
+                .map(|it| it.node),
         )
     };
     let (site, restore) =

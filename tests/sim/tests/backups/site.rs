@@ -21,7 +21,7 @@ use ballast_sim::ballast::{Ballast, volume_name};
 use ballast_sim::machine::{Machine, MachineOptions};
 use ballast_sim::scene::Scene;
 use ballast_sim::world::World;
-use ballast_volume::volume_group::OperationReply;
+use ballast_volume::operation::OperationReply;
 use ballast_worker::{CallError, Link, Place, Purpose, Settings, Worker};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join, pending};

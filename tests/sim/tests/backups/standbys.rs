@@ -501,8 +501,9 @@ fn a_recovery_that_has_lost_a_follow_shows_no_host_half_a_backup() {
 /// The cluster group keeps its majority, and with it a position that the standby has lost.
 async fn only_the_standby_is_recovered(scene: Scene) {
     let mut sites = Sites::new(&scene, N1).await;
-    let places =
-        Vec::from_iter(state(&scene).replicas_of(sites.volume("b").group_id).map(|it| it.node));
+    let places = Vec::from_iter(
+        state(&scene).replicas_of(sites.volume("b").part.group_id).map(|it| it.node),
+    );
     let (left, lost) = (places[0], &places[1..]);
     sites.node = scene.nodes().into_iter().find(|it| !places.contains(it)).unwrap();
     sites.write("a", [0..500, 500..1000], []).await;

@@ -7,7 +7,7 @@ mod queued;
 use std::time::Duration;
 
 use ballast_block::{Level, NodeId};
-use ballast_cluster::RefusalCode;
+use ballast_cluster::Code;
 use ballast_cluster::backups::Schedule;
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::snapshot_groups::{self, Created};
@@ -108,7 +108,7 @@ fn requests_for_one_name_get_one_group_also_after_its_volumes_are_deleted() {
         assert_ne!(one.effort.is_some(), other.effort.is_some());
         until_tidy(&scene, N1, 1_000).await;
         let Err(AdminError::Refused(refusal)) = ask(N3, 3).await else { panic!("it is taken") };
-        assert_eq!(refusal.code(), RefusalCode::AlreadyExists);
+        assert_eq!(refusal.code, Code::AlreadyExists);
 
         let deleted = scene.ask(N1, async |node| node.admin().delete_volume("vol-0").await);
         assert_eq!(deleted.await, Ok(true));

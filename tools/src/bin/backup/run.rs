@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ballast_api::{Client, v1};
-use ballast_cluster::backups::BackupRefusal;
+use ballast_cluster::backups::BackupError;
 use ballast_cluster::backups::protocol::{Answer, Call};
 use ballast_cluster::limits::REPOSITORIES_MAX;
 use ballast_repository::{Generation, Repository, SeriesId, Shape, System};
@@ -50,7 +50,7 @@ pub fn run(runtime: &Runtime, options: &PlaceOptions, asked: &Run) -> Result<Out
     }
     let defined = |(name, place): (String, Place)| match ballast_cluster::check_volume_name(&name) {
         Ok(()) => Ok((name, Defined::of(place)?)),
-        Err(_) => Err(BackupRefusal::RepositoryNameInvalid(name).to_string().into()),
+        Err(_) => Err(BackupError::RepositoryNameInvalid(name).to_string().into()),
     };
     let places: BTreeMap<_, _> = places.into_iter().map(defined).collect::<Result<_, Failure>>()?;
     let _inside = runtime.enter();

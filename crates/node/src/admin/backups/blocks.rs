@@ -136,7 +136,10 @@ pub(super) async fn rate(admin: &Admin, ask: AskRate) -> Result<Answer, AdminErr
     if is_urgent_job_waiting(admin, &ask) {
         return Ok(Answer::default());
     }
-    Ok(Answer { rate: admin.hosts.lowest_job_rate(volume.group_id).await, ..Answer::default() })
+    Ok(Answer {
+        rate: admin.hosts.lowest_job_rate(volume.part.group_id).await,
+        ..Answer::default()
+    })
 }
 
 pub(super) async fn write(admin: &Admin, ask: Write) -> Result<Answer, AdminError> {

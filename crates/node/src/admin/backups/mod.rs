@@ -20,10 +20,10 @@ use ballast_block::VolumeId;
 use ballast_block::limits::VOLUME_BYTES_MIN;
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Listing, Purpose, Question};
 use ballast_cluster::backups::{
-    self, Ask, BackupCommand, BackupRefusal, BackupWork, CheckWork, Edit, EditWork, End, Finish,
-    Id, Job, Outcome, Repository, RestoreVolume, RestoreWork, Work,
+    self, Ask, BackupCommand, BackupWork, CheckWork, Edit, EditWork, End, Finish, Id, Job, Outcome,
+    Repository, RestoreVolume, RestoreWork, Work,
 };
-use ballast_cluster::{ClusterState, Command, CreateVolume, Refusal, Volume};
+use ballast_cluster::{ClusterState, Command, CreateVolume, Volume};
 
 pub(super) use self::desk::Desk;
 pub use self::error::BackupError;
@@ -33,8 +33,8 @@ use super::{Admin, AdminError, CloneSource, Placing, attributes};
 /// Longest wait for a new backup's cut.
 const CUT_MAX: Duration = Duration::from_secs(10);
 
-impl From<BackupRefusal> for AdminError {
-    fn from(refusal: BackupRefusal) -> Self {
+impl From<ballast_cluster::backups::BackupError> for AdminError {
+    fn from(refusal: ballast_cluster::backups::BackupError) -> Self {
         Self::Refused(refusal.into())
     }
 }
@@ -267,7 +267,7 @@ pub async fn restored_already(
     admin.hear_all().await?;
     let volume = admin.cluster_state().volume_by_name(name).cloned();
     let checked = volume.iter().try_for_each(|volume| backups::check_same(volume, Some(named)));
-    checked.map_err(Refusal::from)?;
+    checked?;
     Ok(volume)
 }
 
@@ -337,10 +337,14 @@ pub async fn restore(
 /// A job, once it has ended or `wait` has passed.
 ///
 /// # Errors
-/// [`BackupRefusal::JobUnknown`].
+/// [`BackupError::UnknownJob`].
 pub async fn job(admin: &Admin, number: u64, wait: Duration) -> Result<Job, AdminError> {
     let find = |state: &ClusterState| {
-        state.backups().job(number).cloned().ok_or(BackupRefusal::JobUnknown(number).into())
+        state
+            .backups()
+            .job(number)
+            .cloned()
+            .ok_or(ballast_cluster::backups::BackupError::UnknownJob(number).into())
     };
     let known = admin.surely(find).await?;
     let has_ended =

@@ -1,4 +1,4 @@
-//! Backups by name and handle, for CSI. `crates/cluster/src/backups/named.rs` says why.
+//! Backups by name and handle, for CSI. `crates/cluster/src/commands/backups/named.rs` says why.
 
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
 use ballast_cluster::backups::{

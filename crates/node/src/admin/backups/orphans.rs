@@ -1,9 +1,8 @@
 //! Finds the series in a repository that this cluster has made and has no record of, such as those
 //! of volumes that were deleted below feature level 7. Each catalog names its cluster.
 
-use ballast_cluster::backups::orphans::{self, Orphan};
 use ballast_cluster::backups::protocol::{ListedSeries, Purpose};
-use ballast_cluster::backups::{BackupCommand, Id, Series};
+use ballast_cluster::backups::{BackupCommand, Id, Orphan, Series, orphans};
 
 use super::look_up;
 use crate::admin::{Admin, AdminError};

@@ -1,14 +1,12 @@
 //! Demotes and promotes volumes, and has standbys take the newest backup of their series.
 //!
-//! `crates/cluster/src/backups/standby/mod.rs` decides. Here is what needs a worker's or a volume
+//! `crates/cluster/src/commands/backups/standby/mod.rs` decides. Here is what needs a worker's or a volume
 //! leader's word first.
 
 use ballast_block::Epoch;
 use ballast_cluster::backups::protocol::{ListedBackup, ListedSeries, Purpose};
-use ballast_cluster::backups::standby::{
-    self, FollowWork, Followed, Forced, PromoteWork, StandbyCommand, Step,
-};
-use ballast_cluster::backups::{BackupCommand, BackupRefusal, Id, Job, Series};
+use ballast_cluster::backups::standby::{self, Followed, Forced, StandbyCommand, Step};
+use ballast_cluster::backups::{BackupCommand, FollowWork, Id, Job, PromoteWork, Series};
 use ballast_cluster::{ClusterState, SnapshotPhase, Volume};
 use ballast_env::planted::PlantedBug;
 
@@ -145,7 +143,9 @@ pub async fn promote(admin: &Admin, volume: &str, how: How) -> Result<Promotion,
         ));
     }
     if standby.is_in_doubt {
-        return Err(BackupRefusal::StandbyInDoubt(volume.name.clone()).into());
+        return Err(
+            ballast_cluster::backups::BackupError::StandbyInDoubt(volume.name.clone()).into()
+        );
     }
     let open_job = || standby::job_of(&admin.cluster_state(), volume.id).cloned().map(Box::new);
     if open_job().is_none() {

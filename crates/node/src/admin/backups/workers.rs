@@ -9,7 +9,7 @@ use ballast_cluster::backups::{
 };
 use ballast_cluster::limits::{JOB_TEXT_BYTES_MAX, REPOSITORIES_MAX};
 use ballast_cluster::{ClusterState, Volume};
-use ballast_volume::content::Content as VolumeContent;
+use ballast_volume::state::content::Content as VolumeContent;
 
 use super::desk::WAIT_MAX;
 use super::{BackupError, absent, blocks, standby, until_cut};

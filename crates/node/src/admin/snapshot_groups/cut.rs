@@ -162,7 +162,7 @@ async fn checked(
     admin.state_room.check(&admin.cluster_state())?;
     if let Some(name) = schedule.and_then(|schedule| schedule.repository.as_ref()) {
         // Or hosts would be held each minute, for a group that is then refused.
-        admin.cluster_state().backups().repository(name).map_err(ballast_cluster::Refusal::from)?;
+        admin.cluster_state().backups().repository(name)?;
     }
     let limit = end.since(admin.env.now()) / 2;
     let absent = join_all(volumes.iter().map(|&volume| admin.before_snapshot(volume, limit))).await;

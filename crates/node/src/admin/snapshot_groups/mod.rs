@@ -10,11 +10,9 @@ use std::time::Duration;
 use ballast_block::VolumeId;
 use ballast_cluster::backups::{Id, Schedule, calendar};
 use ballast_cluster::snapshot_groups::{
-    self, Confirm, Delete, NoteProblem, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupRefusal,
+    self, Confirm, Delete, NoteProblem, SnapshotGroup, SnapshotGroupCommand, SnapshotGroupError,
 };
-use ballast_cluster::{
-    ClusterState, Refusal, RefusalCode, SnapshotPhase, check_snapshot_name, requests,
-};
+use ballast_cluster::{ClusterState, Code, Error, SnapshotPhase, check_snapshot_name, requests};
 use ballast_env::clock::Instant;
 use ballast_volume::hold::HOLD_MAX;
 
@@ -70,7 +68,7 @@ pub async fn create_for(
 ) -> Result<Created, AdminError> {
     let end = admin.env.now().after(ready_max);
     check_snapshot_name(name)?;
-    snapshot_groups::check_count(volumes.len()).map_err(Refusal::from)?;
+    snapshot_groups::check_count(volumes.len())?;
     // An old copy may still have a group that is deleted. This also wakes the cluster group.
     admin.hear_all().await?;
     let find = |asked: &String| volume_to_cut(&admin.cluster_state(), asked, name);
@@ -79,14 +77,15 @@ pub async fn create_for(
     loop {
         if let Some(group) = admin.cluster_state().snapshot_groups().by_name(name) {
             if !group.is_of(&volumes) {
-                return Err(Refusal::from(SnapshotGroupRefusal::NameTaken(name.into())).into());
+                return Err(
+                    Error::from(SnapshotGroupError::SnapshotGroupNameTaken(name.into())).into()
+                );
             }
-            requests::check_repeat("snapshot group", name, group.request, request)
-                .map_err(Refusal::from)?;
+            requests::check_repeat("snapshot group", name, group.request, request)?;
             return Ok(Created { group: group.clone(), effort: None });
         }
         match take(admin, Wanted { name, volumes: &volumes, schedule: None, end, request }).await {
-            Err(AdminError::Refused(refusal)) if refusal.code() == RefusalCode::AlreadyExists => {
+            Err(AdminError::Refused(refusal)) if refusal.code == Code::AlreadyExists => {
                 admin.hear_all().await?;
             }
             taken => {
@@ -170,7 +169,7 @@ async fn cut_and_confirm(admin: &Admin, id: Id, wanted: Wanted<'_>) -> Result<At
         let confirm = Confirm { id, name: name.to_owned(), cuts: cuts.clone(), schedule, request };
         match admin.decide(SnapshotGroupCommand::Confirm(confirm).into()).await {
             // Another backup was cut in between, so these must be cut again.
-            Err(AdminError::Refused(it)) if is_owed && it.code() == RefusalCode::Aborted => {
+            Err(AdminError::Refused(it)) if is_owed && it.code == Code::Aborted => {
                 let state = admin.cluster_state();
                 let name = state.volume(volumes[0]).map(|volume| volume.name.clone());
                 return Ok(Attempt::Missed(name.unwrap_or_default()));
@@ -202,7 +201,7 @@ fn volume_to_cut(state: &ClusterState, asked: &str, name: &str) -> Result<Volume
 }
 
 fn unknown(name_or_id: &str) -> AdminError {
-    Refusal::from(SnapshotGroupRefusal::Unknown(name_or_id.to_owned())).into()
+    Error::from(SnapshotGroupError::UnknownSnapshotGroup(name_or_id.to_owned())).into()
 }
 
 /// The listed group of that name or id. Catches up with the cluster group before it reports it as

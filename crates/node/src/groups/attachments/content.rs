@@ -12,8 +12,8 @@ use ballast_block::{Epoch, VolumeId};
 use ballast_cluster::Volume;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::recoveries;
-use ballast_volume::command::{Refusal, SetContentCommandV1, SetContentV1, VolumeCommand};
-use ballast_volume::content::{Author, Content};
+use ballast_volume::state::command::{Refusal, SetContentCommandV1, SetContentV1, VolumeCommand};
+use ballast_volume::state::content::{Author, Content};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 

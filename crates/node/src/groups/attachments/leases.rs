@@ -4,7 +4,7 @@
 //! and checks their range by its own log. The volume's leader proposes the cluster's leases and
 //! size on request, when a client attaches under a lease that the log lacks, and in each round of
 //! `reconcile`. Never decides about a lease. This happens before step 3 of a write
-//! (`crates/volume/src/write.rs`).
+//! (`crates/volume/src/write/mod.rs`).
 //!
 //! The exception is a volume that may have lost acknowledged writes, by a recovery or an accepted
 //! loss. Its leader ends all leases before it serves a host (hazard **stale-host-cache**).
@@ -12,10 +12,11 @@
 use std::time::Duration;
 
 use ballast_block::{Epoch, GroupId, NodeShard, VolumeId};
+use ballast_cluster::leases::LeaseCommand;
 use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Reply, Volume};
 use ballast_raft_store::replica::rewinds;
 use ballast_raft_store::types::Member;
-use ballast_volume::command::{DetachV1, GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
+use ballast_volume::state::command::{DetachV1, GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
@@ -114,7 +115,7 @@ impl Groups {
 
     /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,
     /// and begin at once with the snapshots that are open there
-    /// (`crates/node/src/groups/snapshots.rs`).
+    /// (`crates/node/src/groups/snapshots/mod.rs`).
     pub(crate) async fn ask_for_snapshots(&self, volume: &Volume) -> Result<(), LeaseError> {
         let ask = CommitLeasesV1::knowing(self.cluster.state().revision());
         self.ask_leader(volume, ask).await.map(drop)
@@ -164,8 +165,12 @@ impl Groups {
             // Without a lease, the release only proves that this copy of the record is current.
             let host = volume.leases.first().map_or_default(|lease| lease.host.clone());
             let seen_revision = Some(volume.lease_revision);
-            let release =
-                Command::ReleaseLease { volume: volume.id, host, epoch: None, seen_revision };
+            let release = Command::Lease(LeaseCommand::Release {
+                volume: volume.id,
+                host,
+                epoch: None,
+                seen_revision,
+            });
             let Ok(Reply::Volume(after)) = self.cluster.propose(&release).await else {
                 return Err(Redirect::Unavailable);
             };
@@ -258,8 +263,12 @@ async fn release_revived(
     revived.retain(|lease| member.state().leases().grant(lease.epoch).is_none());
     let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
     tracing::warn!(volume = volume.name, host, %epoch, "releasing a lease that a recovery has revived");
-    let release =
-        Command::ReleaseLease { volume: volume.id, host, epoch: Some(epoch), seen_revision: None };
+    let release = Command::Lease(LeaseCommand::Release {
+        volume: volume.id,
+        host,
+        epoch: Some(epoch),
+        seen_revision: None,
+    });
     let _ = groups.cluster.propose(&release).await;
     // The caller tries again, and then finds this lease gone.
     Err(Redirect::Unavailable)

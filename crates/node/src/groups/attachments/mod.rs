@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
-use ballast_cluster::{disks, stops};
-use ballast_volume::command::{self, Refusal, VolumeCommand, Writer};
+use ballast_cluster::{nodes, pools, stops};
+use ballast_volume::state::command::{self, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
@@ -183,10 +183,10 @@ async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: Node
         let volume = state.volume_of_group(member.group().replica().group_id());
         let chosen = volume.and_then(|volume| stops::chosen_leader(&state, volume));
         let is_troubled = volume.is_some_and(|volume| {
-            disks::is_troubled(&state, node.at(state.shard_for(node, volume)))
+            pools::is_troubled(&state, node.at(state.shard_for(node, &volume.part)))
         });
         chosen.is_none_or(|chosen| chosen == node)
-            && !stops::in_maintenance(&state, node)
+            && !nodes::in_maintenance(&state, node)
             && !is_troubled
     };
     if is_wanted && groups.config.leader_follows_writer && node != groups.config.node {

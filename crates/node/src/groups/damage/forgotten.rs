@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use ballast_block::{NodeShard, ReplicaId};
 use ballast_raft_store::types::{log_id, term_of};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use futures_util::future::join_all;
 
 use crate::groups::Groups;

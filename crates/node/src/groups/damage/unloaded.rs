@@ -5,7 +5,8 @@
 
 use ballast_block::GroupId;
 use ballast_cluster::ReplicaState;
-use ballast_cluster::health::{ReplicaReportV1, handle};
+use ballast_cluster::health::ReplicaReportV1;
+use ballast_cluster::volumes::handle;
 use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{Replica, UnloadedMap};
 use openraft::storage::RaftLogStorage;

@@ -18,7 +18,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_cluster::health::{DoubtV1, handle};
+use ballast_cluster::health::DoubtV1;
+use ballast_cluster::volumes::handle;
 use ballast_raft_store::replica::{Health, Replica, rewound};
 use ballast_raft_store::types::{Vote, log_id};
 use futures_util::StreamExt;
@@ -242,8 +243,9 @@ async fn resolve(
 }
 
 /// Moves the replica to a term that tells every leader which it helps to elect that committed
-/// entries may be lost. That leader ends the leases (`crates/node/src/groups/leases.rs`). The vote
-/// goes to an absent member, which never campaigns in that term.
+/// entries may be lost. That leader ends the leases
+/// (`crates/node/src/groups/attachments/leases.rs`). The vote goes to an absent member, which never
+/// campaigns in that term.
 async fn rewind(
     groups: &Groups,
     replica: &Replica,

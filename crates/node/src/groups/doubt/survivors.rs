@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use ballast_block::{Feature, GroupId, NodeId, NodeShard, ReplicaId};
 use ballast_cluster::ReplicaState;
-use ballast_cluster::health::handle;
+use ballast_cluster::volumes::handle;
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::{log_id, term_of};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 
 use super::log_report::ask_for_report;
 use crate::groups::{Cover, Groups};

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{Feature, GroupId, NodeId, ReplicaId};
-use ballast_cluster::{ClusterState, roster};
+use ballast_cluster::{ClusterState, nodes};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::{Health, Remains, Replica};
 use ballast_raft_store::types::LogId;
@@ -108,7 +108,7 @@ impl<'a> Others<'a> {
 fn is_abandoned(state: &ClusterState, group_id: GroupId, id: ReplicaId, node: NodeId) -> bool {
     if group_id == GroupId::CLUSTER {
         let is_replaced = state.node(node).is_some_and(|record| record.cluster_member() > id);
-        return is_replaced || roster::is_removed(state, node);
+        return is_replaced || nodes::is_removed(state, node);
     }
     state.replica(id).map_or(state.has_given_out(id), |replica| !replica.state.may_serve())
 }

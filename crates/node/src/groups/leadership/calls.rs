@@ -47,8 +47,10 @@ impl Groups {
         volume: &Volume,
         call: C,
     ) -> Result<C::Reply, LeaseError> {
-        self.at_leader(volume, async |target| self.ask_at(target, volume.group_id, &call).await)
-            .await
+        self.at_leader(volume, async |target| {
+            self.ask_at(target, volume.part.group_id, &call).await
+        })
+        .await
     }
 
     /// Tries `attempt` on one shard after another until the volume's leader has answered.
@@ -58,9 +60,9 @@ impl Groups {
         attempt: impl AsyncFn(NodeShard) -> Result<T, Redirect>,
     ) -> Result<T, LeaseError> {
         let end = self.env.now().after(SEARCH_MAX);
-        let (search, mut backoff) = (LeaderSearch::new(volume.shard), Backoff::new());
+        let (search, mut backoff) = (LeaderSearch::new(volume.part.shard), Backoff::new());
         loop {
-            if let Some(target) = search.next(|| self.leader_candidates(volume.group_id)) {
+            if let Some(target) = search.next(|| self.leader_candidates(volume.part.group_id)) {
                 match attempt(target).await {
                     Ok(reply) => return Ok(reply),
                     Err(redirect) => _ = search.failed(target, redirect),

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, NodeShard, ReplicaId};
-use ballast_cluster::stops::in_maintenance;
-use ballast_volume::group::Group;
+use ballast_cluster::nodes::in_maintenance;
+use ballast_volume::raft::Group;
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ballast_block::{NodeShard, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
-use ballast_volume::group::{Group, RaftSettings};
+use ballast_volume::raft::{Group, RaftSettings};
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::StreamExt;
 use prost::Message;

@@ -17,15 +17,15 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Feature, GroupId, ReplicaId, SnapshotId};
-use ballast_cluster::changes::Step;
+use ballast_cluster::replicas::{ReplicaCommand, Step};
 use ballast_cluster::{Command, Replica, ReplicaState, SnapshotContent, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::pool::{Base, PoolFailure, ReplicaDescriptor};
 use ballast_raft_store::types::{Member, Membership};
-use ballast_volume::command::SetContentV1;
-use ballast_volume::content::Content;
 use ballast_volume::state::FoundingV1;
+use ballast_volume::state::command::SetContentV1;
+use ballast_volume::state::content::Content;
 use prost::Message;
 
 use crate::groups::snapshots::keys;
@@ -98,7 +98,10 @@ pub(crate) async fn form(groups: &Groups, own: &Replica) {
     if group.applied_id().is_some()
         && timeout(&groups.env, ELECTION_MAX, keys::has_first(groups, group_id)).await == Some(true)
     {
-        let _ = groups.cluster.propose(&Command::GroupFormed { group_id }).await;
+        let _ = groups
+            .cluster
+            .propose(&Command::Replica(ReplicaCommand::GroupFormed { group_id }))
+            .await;
     }
 }
 
@@ -168,7 +171,7 @@ fn descriptor(replica: &Replica, volume: &Volume) -> ReplicaDescriptor {
 
 /// Waits briefly for the replica of the base's volume to apply the cut, unless it still fills.
 async fn wait_for_cut(groups: &Groups, base: &Base) {
-    let group_id = groups.cluster.state().volume(base.volume).map(|source| source.group_id);
+    let group_id = groups.cluster.state().volume(base.volume).map(|source| source.part.group_id);
     let Some(source) = group_id.and_then(|id| groups.group(id)) else { return };
     let own = source.replica().id();
     let votes = source.replica().membership().voter_ids().any(|id| id == own.0);
@@ -190,7 +193,7 @@ impl Groups {
             // An earlier placement of a new volume never formed a group, and may hold the last slot.
             let mut earlier = self.pool.replicas().into_iter();
             if let Some(old) =
-                earlier.find(|old| old.group_id() == volume.group_id && old.id() < replica)
+                earlier.find(|old| old.group_id() == volume.part.group_id && old.id() < replica)
                 && self.pool.drop_replica(old.id()).await.is_ok()
             {
                 continue;

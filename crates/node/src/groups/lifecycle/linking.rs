@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, NodeShard, ShardId};
 use ballast_cluster::ClusterState;
-use ballast_cluster::roster::{self, RosterRefusal};
+use ballast_cluster::nodes::{self, NodeError};
 use ballast_env::network::Address;
 
 use crate::groups::Groups;
@@ -60,8 +60,8 @@ impl Groups {
         while self.refusal().is_none() {
             changes.seen();
             let node = self.config.node;
-            if roster::is_removed(&self.cluster.state(), node) {
-                return self.refuse(&RosterRefusal::Removed { node }.to_string());
+            if nodes::is_removed(&self.cluster.state(), node) {
+                return self.refuse(&NodeError::NodeRemoved { node }.to_string());
             }
             let (now, is_sweep_due) = (Basis::of(&self), self.env.now() >= sweep_at);
             match last.as_ref().is_some_and(|last| now.is_like(last)) && !is_sweep_due {
@@ -127,7 +127,7 @@ fn round(groups: &Groups, own: &Address, handler: &Rc<dyn Handler>) {
     // This copy of the state may be older than a node that calls, and only that node may have more.
     let mut nodes = BTreeSet::from([config.node]);
     for node in links.addresses.nodes() {
-        if roster::is_removed(&state, node) {
+        if nodes::is_removed(&state, node) {
             links.forget(node).into_iter().for_each(|peer| handler.link_down(peer));
         } else {
             nodes.insert(node);

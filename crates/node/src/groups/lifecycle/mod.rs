@@ -14,8 +14,9 @@ use ballast_block::{GroupId, NodeId, NodeShard, Payload, ReplicaId};
 use ballast_cluster::ReplicaState;
 use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
 use ballast_secure::at_rest::Keyring;
-use ballast_volume::group::RaftSettings;
-use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup, Waits};
+use ballast_volume::raft::RaftSettings;
+use ballast_volume::services::{NodeServices, Reservation, SpaceRequest, Waits};
+use ballast_volume::volume_group::VolumeGroup;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 

@@ -10,7 +10,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, PoolId, SnapshotId};
-use ballast_cluster::changes::{Cause, Step, has_majority};
+use ballast_cluster::pools::PoolCommand;
+use ballast_cluster::replicas::{Cause, ReplicaCommand, Step, has_majority};
+use ballast_cluster::volumes::VolumeCommand;
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
@@ -239,13 +241,13 @@ async fn round(groups: &Rc<Groups>, queue: &mut WorkQueue<GroupId>) {
 /// Whether a volume has lost most of its replicas since it dropped the one here. That one is out of
 /// date, but an export of it may be all that is left.
 fn may_be_last_copy(groups: &Groups, volume: &Volume) -> bool {
-    volume.phase == VolumePhase::Ready && !has_majority(&groups.cluster.state(), volume)
+    volume.phase == VolumePhase::Ready && !has_majority(&groups.cluster.state(), &volume.part)
 }
 
 fn is_planted_drop(groups: &Groups, replica: &Replica, volume: &Volume) -> bool {
     groups.env.is_planted(PlantedBug::DropBeforeReport)
-        && volume.is_switching()
-        && volume.leaving().contains(&replica.id)
+        && volume.part.is_switching()
+        && volume.part.leaving().contains(&replica.id)
 }
 
 /// Stops and names the replicas that the cluster no longer has: the disk has lost their removal, or
@@ -308,7 +310,10 @@ async fn report_pool(groups: &Rc<Groups>) {
         state.pool(pool).filter(|known| known.space.worth_reporting(&now)).map(|known| known.state)
     };
     if let Some(state) = worth {
-        let _ = groups.cluster.propose(&Command::ReportPool { pool, space: now, state }).await;
+        let _ = groups
+            .cluster
+            .propose(&Command::Pool(PoolCommand::Report { pool, space: now, state }))
+            .await;
     }
 }
 
@@ -326,7 +331,10 @@ async fn create(
     };
     match made.await {
         Ok(()) => {
-            let _ = groups.cluster.propose(&Command::ReplicaReady { replica: replica.id }).await;
+            let _ = groups
+                .cluster
+                .propose(&Command::Replica(ReplicaCommand::Ready { replica: replica.id }))
+                .await;
             // The first election may come before this round has ended, and needs the vote.
             let known = groups.cluster.state().replica(replica.id).map(|record| record.state);
             if known == Some(ReplicaState::Ready)
@@ -349,8 +357,8 @@ async fn note_not_created(groups: &Groups, replica: &Replica, volume: &Volume, r
     groups.not_created.borrow_mut().insert(replica.id, (since, reason));
     let cancel = Step::Cancel(Cause::NotCreated);
     if now.since(since) >= CREATION_PATIENCE
-        && volume.joining().contains(&replica.id)
-        && volume.changes.cancelled.is_none()
+        && volume.part.joining().contains(&replica.id)
+        && volume.part.changes.cancelled.is_none()
         && groups.cluster.state().level().has(cancel.feature())
     {
         let _ = groups.cluster.propose(&volume.change_command(cancel)).await;
@@ -393,7 +401,7 @@ async fn stop_others(groups: &Rc<Groups>, replica: &Replica) {
 /// On the leader: copies the volume's size and leases into its own log, by which writes are
 /// checked.
 async fn update_led_group(groups: &Rc<Groups>, volume: &Volume) {
-    let member = groups.volume_group(volume.group_id);
+    let member = groups.volume_group(volume.part.group_id);
     let leads = |member: &VolumeGroup| member.group().leading_term().is_some();
     let Some(member) = member.filter(leads) else { return };
     // A group that commits nothing must not keep the other volumes waiting.
@@ -428,7 +436,10 @@ async fn remove(groups: &Rc<Groups>, replica: &Replica) {
     if groups.pool.failure().borrow().is_some() {
         return;
     }
-    let _ = groups.cluster.propose(&Command::ReplicaRemoved { replica: replica.id }).await;
+    let _ = groups
+        .cluster
+        .propose(&Command::Replica(ReplicaCommand::Removed { replica: replica.id }))
+        .await;
 }
 
 #[cfg(test)]
@@ -455,7 +466,7 @@ mod tests {
     fn boots(state: &mut ClusterState, node: NodeId, number: u8, start: (u64, u64)) {
         let (boot_counter, incarnation) = start;
         let space = PoolSpace { capacity_bytes: 1 << 30, used_bytes: 0 };
-        let booted = Command::NodeBooted(NodeBooted {
+        let booted = Command::Pool(PoolCommand::Booted(NodeBooted {
             node,
             pool: pool(number),
             shard: ShardId(1),
@@ -468,7 +479,7 @@ mod tests {
             member: None,
             told: None,
             level: Level::FIRST,
-        });
+        }));
         assert_eq!(state.apply(booted), Reply::Done);
     }
 
@@ -498,7 +509,7 @@ mod tests {
             key: None,
             profile: Default::default(),
         };
-        state.apply(Command::CreateVolume(create));
+        state.apply(Command::Volume(VolumeCommand::Create(create)));
         let wanted = on_pool(&state, 1);
         let creating = |(replica, volume): &(Replica, Option<Volume>)| {
             replica.state == ReplicaState::Creating && volume.is_some()
@@ -528,10 +539,11 @@ mod tests {
         let made: Vec<ReplicaId> =
             state.replicas_of(before.group_id).map(|replica| replica.id).collect();
         for replica in made {
-            state.apply(Command::ReplicaReady { replica });
+            state.apply(Command::Replica(ReplicaCommand::Ready { replica }));
         }
-        state.apply(Command::GroupFormed { group_id: before.group_id });
-        let replace = Command::ReplacePool { node: NODE, pool: pool(1), guarded: true };
+        state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: before.group_id }));
+        let replace =
+            Command::Pool(PoolCommand::Replace { node: NODE, pool: pool(1), guarded: true });
         assert_eq!(state.apply(replace), Reply::Abandoned);
         boots(&mut state, NODE, 9, (1, 200));
         assert!(knows(&state, pool(9), (1, 200)));

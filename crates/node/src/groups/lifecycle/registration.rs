@@ -8,16 +8,16 @@
 //! they changed only at a start, a copy taken since then would pass for the pool itself. So the pool
 //! periodically offers a new mark under a new boot counter, as if it had restarted, and the cluster
 //! refuses any older copy. Leaders detect a shorter rollback, as long as one that saw the lost
-//! entries acknowledged still runs (`crates/node/src/groups/forgotten.rs`).
+//! entries acknowledged still runs (`crates/node/src/groups/damage/forgotten.rs`).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Level, PoolId, ShardId};
+use ballast_cluster::pools::{PoolCommand, PoolError};
 use ballast_cluster::{
-    ClusterState, Command, NodeBooted, Past, Pool, PoolStart, PoolState, Refusal, RegisterNode,
-    Reply,
+    ClusterState, Command, NodeBooted, Past, Pool, PoolStart, PoolState, RegisterNode, Reply,
 };
 use ballast_env::knobs::Knob;
 
@@ -96,7 +96,7 @@ pub(super) async fn announce(groups: &Rc<Groups>) {
         // The cluster would refuse this too, but only as text. Detected here, the refusal is
         // permanent.
         let (pool, reported) = (identity.pool, identity.shard);
-        let refusal = Refusal::PoolShardDiffers { pool, known, reported };
+        let refusal = PoolError::PoolShardDiffers { pool, known, reported }.into();
         return groups.refuse(&refusal.to_string());
     }
     if is_stranger(groups) {
@@ -266,7 +266,7 @@ async fn is_taken(groups: &Rc<Groups>, command: &Command) -> bool {
 /// The report of this start.
 fn booted(groups: &Groups) -> Command {
     let identity = groups.links.identity();
-    Command::NodeBooted(NodeBooted {
+    Command::Pool(PoolCommand::Booted(NodeBooted {
         node: identity.node,
         pool: identity.pool,
         boot_counter: identity.boot,
@@ -279,7 +279,7 @@ fn booted(groups: &Groups) -> Command {
         shard: identity.shard,
         told: groups.registration.later_start.get(),
         level: groups.pool.level(),
-    })
+    }))
 }
 
 /// Whether the local cluster state includes this start of the pool, and so every earlier decision.
@@ -345,7 +345,7 @@ impl Groups {
         let (cluster, pool) = (self.cluster.clone(), *pool);
         self.env.spawn(async move {
             let (id, space) = (pool.id, pool.space);
-            let lost = Command::ReportPool { pool: id, space, state: PoolState::Lost };
+            let lost = Command::Pool(PoolCommand::Report { pool: id, space, state: PoolState::Lost });
             match cluster.propose(&lost).await {
                 Ok(_) => {
                     tracing::error!(pool = %id, node = %pool.node, "the pool was rolled back, and is declared lost")

@@ -1,13 +1,14 @@
 //! Carries out a change of a volume's replicas, on its leader (docs/internals/replica-changes.md).
 //!
 //! Keeps no state: each step follows from the cluster's record and the committed membership, so any
-//! leader continues where the last one stopped. `crates/node/src/groups/members.rs` calls it, one
-//! step at a time. Never creates or drops a replica: `reconcile` does.
+//! leader continues where the last one stopped. `crates/node/src/groups/membership/mod.rs` calls
+//! it, one step at a time. Never creates or drops a replica: `reconcile` does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::ReplicaId;
-use ballast_cluster::changes::{self, Cause, Change, Observed, Stage, Step, Wish};
+use ballast_cluster::planner::changes::{self, Observed, Wish};
+use ballast_cluster::replicas::{self, Cause, Change, Stage, Step};
 use ballast_cluster::{ClusterState, Command, ReplicaState, Reply, Volume};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica;
@@ -31,10 +32,10 @@ impl Changer<'_> {
     /// Tries the next step. Returns false if there is none now; only then may a repair change the
     /// members, because a command that has failed may still be applied.
     pub(super) async fn step(&self) -> bool {
-        let Some(change) = self.volume.change() else { return self.widen().await };
+        let Some(change) = self.volume.part.change() else { return self.widen().await };
         let voters = self.leading.voters();
         let made = self.new_learners(change);
-        if self.volume.is_switching() || change.add.iter().any(|id| voters.contains(id)) {
+        if self.volume.part.is_switching() || change.add.iter().any(|id| voters.contains(id)) {
             // This also gives back an approval that was not used at once.
             self.report().await;
         } else if change.stage == Stage::Cancelled {
@@ -42,7 +43,7 @@ impl Changer<'_> {
         } else if !made.is_empty() {
             self.leading.add_learners(made).await;
         } else if change.stage == Stage::MovingClones
-            && !changes::clones_in_the_way(self.state, self.volume).is_empty()
+            && !replicas::clones_in_the_way(self.state, self.volume).is_empty()
         {
             let Some(next) = changes::plan_for_clone(self.state, self.volume) else { return false };
             propose(self.groups, next).await;
@@ -63,7 +64,7 @@ impl Changer<'_> {
         let (term, index) = (self.leading.term, self.leading.index());
         let report = Step::Report { term, index, voters, learners };
         let after = propose(self.groups, self.volume.change_command(report)).await;
-        if let Some(after) = after.filter(|volume| volume.change().is_none()) {
+        if let Some(after) = after.filter(|volume| volume.part.change().is_none()) {
             tracing::info!(volume = after.name, replicas = ?after.replicas,
                 cancelled = ?after.changes.cancelled, "the change of replicas has ended");
         }
@@ -89,7 +90,7 @@ impl Changer<'_> {
 
     /// Judges by answers that arrive after this call, but waits for them only if there is hope.
     async fn is_safe_now(&self) -> bool {
-        let (before, after) = (self.leading.voters(), self.volume.replicas_after());
+        let (before, after) = (self.leading.voters(), self.volume.part.replicas_after());
         let is_safe = |caught_up: &BTreeSet<ReplicaId>| is_safe(&before, &after, caught_up);
         if self.groups.env.is_planted(PlantedBug::SwitchBeforeFilled) {
             return is_safe(&(&before | &self.leading.learners()));
@@ -101,7 +102,7 @@ impl Changer<'_> {
     }
 
     async fn switch(&self) {
-        let after = self.volume.replicas_after();
+        let after = self.volume.part.replicas_after();
         if self.groups.env.is_planted(PlantedBug::SwitchUnapproved) {
             return self.leading.enter_joint(&after).await;
         }
@@ -124,7 +125,7 @@ impl Changer<'_> {
 
     /// Gives a flattened clone the replicas that it could not have beside its source.
     async fn widen(&self) -> bool {
-        if !self.volume.changes.widening || self.volume.held().is_some() {
+        if !self.volume.part.changes.widening || self.volume.held().is_some() {
             return false;
         }
         let nodes = self.state.nodes().map(|node| node.id);
@@ -144,7 +145,7 @@ impl Changer<'_> {
 /// is for repairs.
 pub(in crate::groups) fn limit_space(state: &ClusterState, own: &Replica) {
     let is_joining =
-        |volume: &Volume| volume.joining().contains(&own.id()) && !volume.is_switching();
+        |volume: &Volume| volume.part.joining().contains(&own.id()) && !volume.part.is_switching();
     own.set_optional(state.volume_of_group(own.group_id()).is_some_and(is_joining));
 }
 
@@ -154,10 +155,10 @@ pub(super) async fn cancel_if_full(groups: &Groups, member: &VolumeGroup) {
     let cancel = {
         let state = groups.cluster.state();
         let joined = state.volume_of_group(own.group_id()).filter(|volume| {
-            volume.joining().contains(&own.id())
-                && volume.changes.cancelled.is_none()
+            volume.part.joining().contains(&own.id())
+                && volume.part.changes.cancelled.is_none()
                 && own.lacks_space_for_resync()
-                && changes::check_cancel(&state, volume).is_ok()
+                && replicas::check_cancel(&state, volume).is_ok()
         });
         joined.map(|volume| volume.change_command(Step::Cancel(Cause::NoSpace)))
     };

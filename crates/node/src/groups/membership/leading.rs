@@ -10,7 +10,7 @@ use ballast_block::ReplicaId;
 use ballast_raft_store::types::{
     EntryPayload, Member, Membership, StoredMembership, TypeConfig, log_id,
 };
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use openraft::{ChangeMembers, Precondition};
 
 /// Proof that a replica has led in `term` with these members, and has applied an entry of that

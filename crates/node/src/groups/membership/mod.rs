@@ -4,8 +4,9 @@
 //! replacement joins as a learner, catches up like any follower that is far behind, and becomes a
 //! voter in the same change that removes the old replica. If a group led elsewhere has the wrong
 //! members, this node probes its leader, which hands over if it is cut off from the cluster group.
-//! Repairs and the steps of `crates/node/src/groups/changes.rs` run in this one task, so neither
-//! acts on what the other is about to outdate. Never creates or drops a replica: `reconcile` does.
+//! Repairs and the steps of `crates/node/src/groups/membership/changes.rs` run in this one task, so
+//! neither acts on what the other is about to outdate. Never creates or drops a replica:
+//! `reconcile` does.
 
 pub(super) mod changes;
 mod leading;
@@ -17,11 +18,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, Level, ReplicaId};
+use ballast_cluster::replicas::ReplicaCommand;
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::types::{Member, Membership};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::StreamExt;
 use openraft::async_runtime::WatchReceiver;
@@ -134,12 +136,13 @@ impl Work {
         let (volume, members) =
             (state.volume_of_group(group.replica().group_id())?, members_of(group));
         let left = state
-            .replicas_of(volume.group_id)
+            .replicas_of(volume.part.group_id)
             .filter(|replica| replica.state != ReplicaState::Lost);
-        let lacks_replica = left.count() < volume.replicas.len().max(volume.replica_count as usize);
-        let is_changing = volume.change().is_some();
+        let lacks_replica =
+            left.count() < volume.part.replicas.len().max(volume.replica_count as usize);
+        let is_changing = volume.part.change().is_some();
         let is_unsettled = is_changing
-            || volume.changes.widening
+            || volume.part.changes.widening
             || wanted_of_volume(state, volume, &members)
                 .is_some_and(|wanted| !members.are(&wanted))
             || !dropped_learners(state, volume, &members).is_empty();
@@ -179,7 +182,7 @@ async fn lead_volume(groups: &Groups, member: &VolumeGroup) {
 /// of the state can't be wrong about it.
 fn dropped_learners(state: &ClusterState, volume: &Volume, members: &Members) -> BTreeSet<u64> {
     let is_dropped = |&id: &u64| {
-        let is_kept = state.members_of(volume.group_id).any(|replica| replica.id.0 == id);
+        let is_kept = state.members_of(volume.part.group_id).any(|replica| replica.id.0 == id);
         !members.voters.contains(&id) && state.has_given_out(ReplicaId(id)) && !is_kept
     };
     members.known.keys().copied().filter(is_dropped).collect()
@@ -205,7 +208,11 @@ async fn tell_who_is_left(groups: &Groups, group: &Group) -> bool {
         return true;
     }
     tracing::warn!(family = %group_id, ?members, "reporting the volume's surviving replicas to the cluster");
-    match groups.cluster.propose(&Command::ReplicasLeft { group_id, members }).await {
+    match groups
+        .cluster
+        .propose(&Command::Replica(ReplicaCommand::Left { group_id, members }))
+        .await
+    {
         Ok(Reply::Refused(refusal)) => {
             tracing::error!(family = %group_id, %refusal, "the cluster refused to add replicas to the volume")
         }
@@ -223,7 +230,7 @@ fn wanted_of_volume(
     if volume.phase != VolumePhase::Ready {
         return None;
     }
-    let all = state.replicas_of(volume.group_id);
+    let all = state.replicas_of(volume.part.group_id);
     // A replica that does not exist yet can't catch up, so leave it out. But if the group was
     // formed without it, it is already a member.
     let voters = &members.voters;
@@ -235,7 +242,7 @@ fn wanted_of_volume(
         all.filter(is_member).map(|replica| (replica.id.0, member_of(state, replica))).collect();
     // While a replica is missing, the group may only grow.
     let only_grows = voters.iter().all(|id| wanted.contains_key(id));
-    (only_grows || wanted.len() == volume.replicas.len()).then_some(wanted)
+    (only_grows || wanted.len() == volume.part.replicas.len()).then_some(wanted)
 }
 
 struct Members {

@@ -8,11 +8,12 @@
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeShard, ReplicaId};
+use ballast_cluster::replicas::ReplicaCommand;
 use ballast_cluster::{Command, Replica, Reply, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::{HeldBase, Replica as Stored};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 use prost::Message;
 
 use super::leading::Leading;
@@ -126,7 +127,7 @@ async fn ask(groups: &Groups, group_id: GroupId, replica: ReplicaId, why: &str) 
     if !confirm_majority(groups, group_id, replica, &others).await {
         return tracing::debug!(%replica, ?others, "the replica is still needed");
     }
-    match groups.cluster.propose(&Command::ReplaceReplica { replica }).await {
+    match groups.cluster.propose(&Command::Replica(ReplicaCommand::Replace { replica })).await {
         Ok(Reply::Refused(refusal)) => {
             tracing::warn!(%replica, %refusal, "the cluster refused to replace the replica")
         }

@@ -2,19 +2,21 @@
 //! voters, and completes removals (docs/internals/roster.md).
 //!
 //! Each step follows from the state and the committed membership, so any leader continues where the
-//! last one stopped. `crates/cluster/src/roster/voters.rs` chooses the voters.
+//! last one stopped. `crates/cluster/src/planner/voters.rs` chooses the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{NodeId, ReplicaId};
-use ballast_cluster::roster::{self, Candidate, Duty, RosterCommand, ZONE_LABEL};
+use ballast_cluster::domains::ZONE_LABEL;
+use ballast_cluster::nodes::{self, Duty, RosterCommand};
+use ballast_cluster::planner::voters::{self, Candidate};
 use ballast_cluster::security::{Revocation, RuleChange, identity_of_node};
 use ballast_cluster::{ClusterState, Command, Node, NodeState};
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::Command as LogCommand;
 use ballast_raft_store::types::{Member, Membership};
-use ballast_volume::group::Group;
+use ballast_volume::raft::Group;
 
 use super::changes::is_safe;
 use super::leading::Leading;
@@ -70,7 +72,7 @@ impl Voters {
         let may_go = |node: &&Node| {
             node.duty == Duty::Leaving
                 && (!node.votes || groups.env.is_planted(PlantedBug::VoterRemoved))
-                && roster::replicas_in_the_way(state, node.id).next().is_none()
+                && nodes::replicas_in_the_way(state, node.id).next().is_none()
         };
         if let Some(node) = state.nodes().find(may_go) {
             return Some(Step::Record(RosterCommand::Remove(node.id)));
@@ -108,9 +110,9 @@ impl Voters {
                 votes: members.voter_ids().any(|voter| voter == id),
                 leads: member == group.replica().id(),
                 is_caught_up: behind_since.is_none() && may_gain || is_hasty(groups),
-                is_unfit: roster::member_of(state, node) != Some(member) && !is_late_founder
+                is_unfit: nodes::member_of(state, node) != Some(member) && !is_late_founder
                     || behind_since.is_some_and(is_long) && !rests,
-                is_leaving: roster::is_leaving(state, node),
+                is_leaving: nodes::is_leaving(state, node),
             }
         });
         let candidates: Vec<Candidate> = candidates.collect();
@@ -119,8 +121,8 @@ impl Voters {
             state.nodes().filter(|node| node.state == NodeState::Active).map(|node| node.id);
         let all = active.chain(candidates.iter().map(|candidate| candidate.node));
         let staying: BTreeSet<NodeId> =
-            all.filter(|&node| !roster::is_leaving(state, node)).collect();
-        roster::choose_voters(staying.len(), &candidates)
+            all.filter(|&node| !nodes::is_leaving(state, node)).collect();
+        voters::choose_voters(staying.len(), &candidates)
     }
 }
 
@@ -130,7 +132,7 @@ fn is_hasty(groups: &Groups) -> bool {
 
 /// A member is added only once the cluster has accepted its pool, so its id has a single owner.
 fn learners_step(state: &ClusterState, members: &Membership) -> Option<Step> {
-    let member = |node: &Node| Some((roster::member_of(state, node.id)?.0, Member::on(node.id)));
+    let member = |node: &Node| Some((nodes::member_of(state, node.id)?.0, Member::on(node.id)));
     let mut wanted: BTreeMap<u64, Member> = state.nodes().filter_map(member).collect();
     wanted.extend(state.nodes().filter_map(|node| Some((node.stand_in?.0, Member::on(node.id)))));
     let gone: BTreeSet<u64> =

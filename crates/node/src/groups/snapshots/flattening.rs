@@ -1,8 +1,8 @@
 //! Decides which of the clones that are led here get flattened without being asked for: those that
 //! are deep, and those whose deleted bases keep more space than a copy would take.
 //!
-//! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. It asks only
-//! if the pools have room for the copy at that time.
+//! Only asks the cluster group; `crates/node/src/groups/snapshots/mod.rs` does the rest. It asks
+//! only if the pools have room for the copy at that time.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use ballast_block::limits::{BASES_MAX, CLONE_DEPTH_MAX};
 use ballast_block::{GroupId, NodeId, Sequence};
 use ballast_cluster::limits::{REWRITE_POOL_PERCENT_MAX, SNAPSHOT_POOL_PERCENT_MAX};
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{
     ClusterState, Command, FlattenVolume, Snapshot, Source, Volume, VolumePhase,
 };
@@ -57,7 +58,11 @@ impl Controller for DeepClones {
     const SCHEDULE: Schedule = SCHEDULE;
 
     fn all(&self, state: &ClusterState) -> Vec<GroupId> {
-        state.volumes().filter(|volume| is_deep(volume)).map(|volume| volume.group_id).collect()
+        state
+            .volumes()
+            .filter(|volume| is_deep(volume))
+            .map(|volume| volume.part.group_id)
+            .collect()
     }
 
     fn due(&self, old: &ClusterState, new: &ClusterState) -> Vec<GroupId> {
@@ -120,7 +125,7 @@ impl Controller for DeletedBases {
         state
             .volumes()
             .filter(|volume| volume.can_be_flattened())
-            .map(|volume| volume.group_id)
+            .map(|volume| volume.part.group_id)
             .collect()
     }
 
@@ -179,7 +184,7 @@ fn deleted_base<'a>(state: &'a ClusterState, clone: &Volume) -> Option<(&'a Volu
 /// The clone's share of the bytes that this pool keeps only for deleted bases, at least.
 fn kept_for(groups: &Groups, state: &ClusterState, clone: &Volume) -> u64 {
     let Some((source, base)) = deleted_base(state, clone) else { return 0 };
-    let Some(member) = groups.volume_group(source.group_id) else { return 0 };
+    let Some(member) = groups.volume_group(source.part.group_id) else { return 0 };
     let charged = member.group().replica().snapshot_bytes().get(&base.id).copied().unwrap_or(0);
     // What an older snapshot shows passes to that one.
     let older = source
@@ -236,7 +241,7 @@ async fn flatten_if_room(
     let has_room = {
         let state = groups.cluster.state();
         let beside = running_beside(&state, clone);
-        let places = state.replicas_of(clone.group_id).map(|replica| state.place_of(replica));
+        let places = state.replicas_of(clone.part.group_id).map(|replica| state.place_of(replica));
         let absent: Vec<NodeId> =
             places.filter(|&place| !groups.links.is_up(place)).map(|place| place.node).collect();
         let room = check_room_beside(&state, clone, (adds_bytes, percent), &beside, &absent, "");
@@ -251,7 +256,10 @@ async fn flatten_if_room(
         );
         let flatten = FlattenVolume { volume: clone.id, skip_damaged: false, adds_bytes };
         // The next round finds the clone again if this fails.
-        let _ = groups.cluster.propose(&Command::FlattenVolume(flatten)).await;
+        let _ = groups
+            .cluster
+            .propose(&Command::Snapshot(SnapshotCommand::FlattenVolume(flatten)))
+            .await;
     }
     has_room
 }

@@ -165,7 +165,7 @@ impl Leader {
         let step =
             PrepareHoldV1 { cluster_revision: groups.cluster.state().revision(), reserve_for };
         let attempt = async |place| {
-            let leader = Self { place, group_id: volume.group_id, reservation: None };
+            let leader = Self { place, group_id: volume.part.group_id, reservation: None };
             let reply = leader.ask(groups, step, ATTEMPT_MAX).await?;
             Ok(Self { reservation: reserve_for.map(|_| reply.ticket), ..leader })
         };

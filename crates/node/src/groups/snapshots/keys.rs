@@ -9,8 +9,8 @@ use ballast_cluster::health::{KeptKeyV1, ReplicaKeyV1};
 use ballast_cluster::keys::{Encryption, KeyCommand, Restore};
 use ballast_cluster::{Command, Volume};
 use ballast_raft_store::replica::Replica;
-use ballast_volume::keys::Keys;
 use ballast_volume::state::VolumeState;
+use ballast_volume::state::keys::Keys;
 use ballast_volume::volume_group::VolumeGroup;
 
 use crate::groups::Groups;

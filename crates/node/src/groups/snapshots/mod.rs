@@ -17,17 +17,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, SnapshotId};
+use ballast_cluster::snapshots::SnapshotCommand;
 use ballast_cluster::{
     ClusterState, Command, CutReport, Listing, RewritesApplied, Snapshot, SnapshotContent,
     SnapshotPhase, SnapshotsApplied, Volume, VolumePhase,
 };
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
-use ballast_volume::bookmarks::SetBookmarksV1;
-use ballast_volume::command::{RewriteV1, SetSnapshotsV1, VolumeCommand};
-use ballast_volume::content::Content;
-use ballast_volume::snapshots::Cut;
 use ballast_volume::state::VolumeState;
+use ballast_volume::state::bookmarks::SetBookmarksV1;
+use ballast_volume::state::command::{RewriteV1, SetSnapshotsV1, VolumeCommand};
+use ballast_volume::state::content::Content;
+use ballast_volume::state::snapshots::Cut;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::Groups;
@@ -72,7 +73,7 @@ impl Controller for Snapshots {
             Some(volume)
                 if is_due(volume, &member.state()) || has_key_work(groups, volume, &member) =>
             {
-                volume.snapshots_reported == volume.snapshot_revision
+                volume.part.snapshots_reported == volume.snapshot_revision
             }
             _ => return Requeue::Done,
         };
@@ -127,7 +128,7 @@ fn is_due(volume: &Volume, applied: &VolumeState) -> bool {
     let (known, done) = (&volume.rewrites, applied.rewrites());
     let has_news = known.open().is_some_and(|number| number <= done.ended())
         || known.flattened.is_none() && done.flattened().is_some();
-    let revision = volume.snapshots_reported.min(applied.snapshots().revision());
+    let revision = volume.part.snapshots_reported.min(applied.snapshots().revision());
     volume.phase == VolumePhase::Ready && (revision < volume.snapshot_revision || has_news)
 }
 
@@ -190,7 +191,8 @@ async fn commit_snapshots(
     if is_undone(volume, taken) {
         // The next entry would hide this, so the cluster must know it first.
         tracing::warn!(volume = volume.name, taken, "a recovery has undone changes of snapshots");
-        return tell(groups, &Command::DoubtSnapshots { volume: volume.id }).await;
+        return tell(groups, &Command::Snapshot(SnapshotCommand::Doubt { volume: volume.id }))
+            .await;
     }
     // A holder whose lease has ended must not attach again once the rollback is over, and no host
     // may write after the cut of a volume that is demoted or begins to follow.
@@ -205,12 +207,13 @@ async fn commit_snapshots(
     }
     let report = report(volume, &member.state(), data_bytes, groups.env.wall_ms());
     // Without a report, the group is ahead of this node's copy of the cluster's state.
-    tell(groups, &Command::SnapshotsApplied(report.ok_or(Redirect::Unavailable)?)).await
+    tell(groups, &Command::Snapshot(SnapshotCommand::Applied(report.ok_or(Redirect::Unavailable)?)))
+        .await
 }
 
 /// Whether a recovery has taken the group back to the revision `taken`, unknown to the cluster.
 fn is_undone(volume: &Volume, taken: u64) -> bool {
-    taken < volume.snapshots_reported && !volume.has_snapshots_in_doubt()
+    taken < volume.part.snapshots_reported && !volume.has_snapshots_in_doubt()
 }
 
 /// The command that cuts `snapshot`, unless [`step`] would have to commit something before it.
@@ -221,7 +224,7 @@ pub(super) fn cut_at_once(
 ) -> Option<SetSnapshotsV1> {
     let (state, applied) = (groups.cluster.state(), member.state());
     let (volume, record) = state.snapshot(snapshot)?;
-    let is_ready = volume.group_id == member.group().replica().group_id()
+    let is_ready = volume.part.group_id == member.group().replica().group_id()
         && record.phase == SnapshotPhase::Cutting
         && applied.snapshots().get(snapshot).is_none()
         && !is_undone(volume, applied.snapshots().revision())

@@ -154,8 +154,11 @@ impl Groups {
         group_id: GroupId,
     ) -> Result<SnapshotBytesV1, PeerError> {
         let member = self.volume_group(group_id).ok_or(PeerError::ReplicaNotHere)?;
-        let reported =
-            self.cluster.state().volume_of_group(group_id).map(|volume| volume.snapshots_reported);
+        let reported = self
+            .cluster
+            .state()
+            .volume_of_group(group_id)
+            .map(|volume| volume.part.snapshots_reported);
         if !member.group().is_whole() || Some(member.state().snapshots().revision()) < reported {
             return Err(refused("its replica is catching up"));
         }

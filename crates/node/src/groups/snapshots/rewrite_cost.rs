@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{NodeId, PoolId, Sequence, SnapshotId};
-use ballast_cluster::{ClusterState, Refusal, Volume};
+use ballast_cluster::{ClusterState, Error, Volume};
 use ballast_raft_store::replica::Goal;
-use ballast_volume::rewrite::Cost;
 use ballast_volume::volume_group::VolumeGroup;
+use ballast_volume::write::rewrite::Cost;
 use prost::Message;
 
 use crate::groups::Groups;
@@ -108,8 +108,9 @@ impl Running {
 
 /// The rewrites of the other volumes that share a pool with `volume`.
 pub(crate) fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
-    let pools_of =
-        |volume: &Volume| state.replicas_of(volume.group_id).map(|replica| replica.pool).collect();
+    let pools_of = |volume: &Volume| {
+        state.replicas_of(volume.part.group_id).map(|replica| replica.pool).collect()
+    };
     let own: BTreeSet<PoolId> = pools_of(volume);
     let running = |other: &Volume| {
         let back_to = other.rewrites.rolling_back().map(|rollback| rollback.to);
@@ -132,8 +133,8 @@ pub(crate) fn check_room_beside(
     beside: &[Running],
     absent: &[NodeId],
     remedy: &'static str,
-) -> Result<(), Refusal> {
-    let replicas = || state.replicas_of(volume.group_id);
+) -> Result<(), Error> {
+    let replicas = || state.replicas_of(volume.part.group_id);
     for replica in replicas().filter(|replica| !absent.contains(&replica.node)) {
         let here = beside.iter().filter(|other| other.pools.contains(&replica.pool));
         let bytes = adds_bytes + here.map(|other| other.adds_bytes).sum::<u64>();

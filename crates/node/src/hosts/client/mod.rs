@@ -14,8 +14,7 @@ use std::rc::Rc;
 
 use ballast_block::{AttachmentId, Epoch, IoError, NodeId};
 use ballast_cluster::Volume;
-use ballast_volume::split::Operation;
-use ballast_volume::volume_group::OperationReply;
+use ballast_volume::operation::{Operation, OperationReply};
 use thiserror::Error;
 
 use self::part::PartClient;
@@ -88,7 +87,7 @@ impl VolumeClient {
         epoch: Option<Epoch>,
     ) -> Self {
         let mut client = Self::new(hosts, volume, read_only, epoch);
-        client.throttle = Some(Throttle::of(&client.hosts, (volume.group_id, epoch)));
+        client.throttle = Some(Throttle::of(&client.hosts, (volume.part.group_id, epoch)));
         if !read_only {
             client.hosts.groups.attachments().hold(client.attachment);
         }
@@ -105,7 +104,7 @@ impl VolumeClient {
             epoch,
             size: volume.size_bytes,
             read_only,
-            meter: hosts.meters.volume(volume.group_id),
+            meter: hosts.meters.volume(volume.part.group_id),
             reader: Reader::default(),
             throttle: None,
             hosts,

@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use ballast_block::{AttachmentId, BlockRange, Epoch, Generation, GroupId, IoError, NodeShard};
 use ballast_cluster::Volume;
-use ballast_cluster::stops::in_maintenance;
+use ballast_cluster::nodes::in_maintenance;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::Origin;
-use ballast_volume::split::Operation;
-use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use ballast_volume::operation::{ExecuteError, Operation, OperationReply};
 use bytes::Bytes;
 
 use super::AttachError;
@@ -77,13 +76,13 @@ impl PartClient {
     ) -> Self {
         Self {
             hosts,
-            group_id: volume.group_id,
+            group_id: volume.part.group_id,
             attachment,
             generation: None,
             epoch,
             is_for_job: false,
             requests: Requests::default(),
-            search: LeaderSearch::new(volume.shard),
+            search: LeaderSearch::new(volume.part.shard),
             unreachable: Cell::new(None),
             answered_elsewhere: Cell::new(0),
             applied_here: Cell::new(0),

@@ -10,8 +10,7 @@ use ballast_block::{ByteRange, Epoch, NodeShard};
 use ballast_cluster::readers;
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
-use ballast_volume::split::Operation;
-use ballast_volume::volume_group::OperationReply;
+use ballast_volume::operation::{Operation, OperationReply};
 use futures_util::future::join;
 use tokio::sync::{Mutex, oneshot};
 

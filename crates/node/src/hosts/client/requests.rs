@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_volume::split::Operation;
+use ballast_volume::operation::Operation;
 
 use crate::hosts::only_reads;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, IoError, NodeShard, SnapshotId};
 use ballast_cluster::{Snapshot, SnapshotPhase, Volume, readers};
-use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use ballast_volume::operation::{ExecuteError, OperationReply};
 
 use super::VolumeClient;
 use crate::hosts::Hosts;
@@ -40,8 +40,12 @@ impl VolumeClient {
             Some(epoch) => readers::rank(snapshot.leases.iter().map(|lease| lease.epoch), epoch),
             None => hosts.config.node.0 as usize,
         };
-        let first =
-            readers::replica_for(&hosts.cluster.state(), volume, Some(hosts.config.node), rank);
+        let first = readers::replica_for(
+            &hosts.cluster.state(),
+            &volume.part,
+            Some(hosts.config.node),
+            rank,
+        );
         let mut client = Self::new(hosts, volume, true, epoch);
         client.snapshot = Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(first) });
         client.size = snapshot.size_bytes;

@@ -1,7 +1,7 @@
 //! Volumes as NBD exports: lists them, and attaches a client to the volume or snapshot that it
 //! opens.
 //!
-//! Never touches a socket: `crates/node/src/hosts/nbd_target.rs` owns the connection.
+//! Never touches a socket: `crates/node/src/hosts/nbd/mod.rs` owns the connection.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -180,7 +180,7 @@ impl Exports<'_> {
         }
         let hosts = &self.hosts;
         let state = hosts.cluster.state();
-        let replicas = state.replicas_of(volume.group_id);
+        let replicas = state.replicas_of(volume.part.group_id);
         let ready = replicas.filter(|replica| replica.state == ReplicaState::Ready);
         let away = ready.filter(|replica| !hosts.links.is_up(state.place_of(replica)));
         let name = |id| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
@@ -205,7 +205,7 @@ impl Exports<'_> {
         if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_promoted).await {
             return Err(OpenExportError::Standby);
         }
-        let is_filled = |volume: &Volume| !volume.changes.widening && !volume.is_restoring();
+        let is_filled = |volume: &Volume| !volume.part.changes.widening && !volume.is_restoring();
         let is_copied = |state: &ClusterState| state.volume(volume.id).is_none_or(is_filled);
         if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_copied).await {
             return Err(OpenExportError::BeingCopied);
@@ -215,7 +215,7 @@ impl Exports<'_> {
             return Err(OpenExportError::LeaseNeeded);
         }
         let attach = || VolumeClient::open(self.hosts.clone(), &volume.name, read_only, epoch);
-        let join = |conn| sessions::join(self.hosts, (volume.group_id, epoch), conn);
+        let join = |conn| sessions::join(self.hosts, (volume.part.group_id, epoch), conn);
         let member = open.name.conn.map(join);
         let client = match &member {
             None => attach().await.map(|client| Some(Rc::new(client))),
@@ -230,7 +230,7 @@ impl Exports<'_> {
         let info = export_info(&volume, client.size(), open);
         let state = self.hosts.cluster.state();
         let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);
-        self.hosts.nbd_sizes.tell(volume.group_id, info.size, known);
+        self.hosts.nbd_sizes.tell(volume.part.group_id, info.size, known);
         client.throttle().inspect(|throttle| throttle.note_size_told(info.size));
         let attached = match member {
             Some(member) => Attached::Shared(client, member),

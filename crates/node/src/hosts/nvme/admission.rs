@@ -79,14 +79,14 @@ fn target(hosts: &Hosts, subsystem: Subsystem, host: &str) -> Result<Target, Con
         return Err(ConnectError::NotNow("the volume's pool does not serve on this node"));
     }
     if hosts.env.is_planted(PlantedBug::PathNeedsReplica)
-        && !serving_nodes(&state, volume.group_id).contains(&hosts.config.node)
+        && !serving_nodes(&state, volume.part.group_id).contains(&hosts.config.node)
     {
         return Err(ConnectError::NotNow("this node has no replica of the volume"));
     }
     let read_only = lease.is_some_and(|lease| lease.read_only);
     Ok(Target {
         subsystem,
-        group_id: volume.group_id,
+        group_id: volume.part.group_id,
         read_only,
         size: volume.size_bytes,
         volume: volume.name.clone(),

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 use ballast_api::v1 as api;
 use ballast_block::{ClusterId, KeyId, Level, NodeId, PoolId, ShardId, VolumeId};
 use ballast_env::network::Address;
-use ballast_node::cluster::changes::Step;
 use ballast_node::cluster::health::{ExposureV1, KeptKeyV1, ReplicaKeyV1, SecurityV1};
+use ballast_node::cluster::pools::PoolCommand;
+use ballast_node::cluster::replicas::{ReplicaCommand, Step};
+use ballast_node::cluster::volumes::VolumeCommand;
 use ballast_node::cluster::{
-    ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply,
-    Volume,
+    ClusterCommand, ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart,
+    RegisterNode, Reply, Volume,
 };
 use ballast_node::cluster_group::Members;
 use ballast_node::config::Contact;
@@ -37,7 +39,7 @@ fn three_nodes() -> ClusterState {
     for Contact { node, name, peer_address } in founders() {
         let (peer_address, labels) = (peer_address.to_string(), [].into());
         state.apply(Command::RegisterNode(RegisterNode { node, name, peer_address, labels }));
-        state.apply(Command::NodeBooted(NodeBooted {
+        state.apply(Command::Pool(PoolCommand::Booted(NodeBooted {
             node,
             pool: PoolId::from_bytes([node.0 as u8; 16]),
             shard: ShardId(0),
@@ -50,13 +52,13 @@ fn three_nodes() -> ClusterState {
             member: None,
             told: None,
             level: Level::FIRST,
-        }));
+        })));
     }
     state
 }
 
 fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
-    let Reply::Volume(volume) = state.apply(Command::CreateVolume(CreateVolume {
+    let Reply::Volume(volume) = state.apply(Command::Volume(VolumeCommand::Create(CreateVolume {
         volume: VolumeId::from_bytes([7; 16]),
         name: "db".to_owned(),
         size_bytes: MIB,
@@ -67,7 +69,7 @@ fn create_db(state: &mut ClusterState, replicas: u32) -> Volume {
         disks: None,
         key: None,
         profile: Default::default(),
-    })) else {
+    }))) else {
         panic!("not a volume")
     };
     volume
@@ -78,9 +80,9 @@ fn well(replicas: u32) -> StatusReport {
     let mut state = three_nodes();
     let volume = create_db(&mut state, replicas);
     for &replica in &volume.replicas {
-        state.apply(Command::ReplicaReady { replica });
+        state.apply(Command::Replica(ReplicaCommand::Ready { replica }));
     }
-    state.apply(Command::GroupFormed { group_id: volume.group_id });
+    state.apply(Command::Replica(ReplicaCommand::GroupFormed { group_id: volume.part.group_id }));
     let member = |node: NodeId, group_id, replica, voters: Vec<u64>| ReplicaReportV1 {
         group_id,
         replica,
@@ -188,7 +190,7 @@ fn a_creation_without_progress_for_a_minute_is_reported_with_its_cause() {
         status(report).reasons.into_iter().find(|it| it.code == "no-progress").map(|it| it.message)
     };
     assert_eq!([after(&mut report, 0), after(&mut report, 59)], [None, None]);
-    report.state.apply(Command::ReplicaReady { replica: volume.replicas[0] });
+    report.state.apply(Command::Replica(ReplicaCommand::Ready { replica: volume.replicas[0] }));
     assert_eq!(after(&mut report, 70), None, "that was progress");
     let last = *report.state.replica(volume.replicas[2]).unwrap();
     node(&mut report, last.node.0).not_created.insert(last.id.0, "the pool is full".to_owned());
@@ -219,12 +221,18 @@ fn a_move_to_a_full_pool_is_blocked_and_nobody_is_told_to_replace_that() {
     let mut report = well(1);
     let start = PoolStart { boot_counter: 1, incarnation: 1 };
     let starts = report.state.pools().map(|pool| (pool.id, start)).collect();
-    report.state.apply(Command::RaiseLevel { to: Level::NEWEST, starts });
+    report.state.apply(Command::Cluster(ClusterCommand::RaiseLevel { to: Level::NEWEST, starts }));
     let db = report.state.find_volume("db").unwrap().clone();
     let (add, drop) = (vec![PoolId::from_bytes([3; 16])], db.replicas.clone());
-    let begin = db.change_command(Step::Begin { add, drop, bytes: 0, motive: Default::default() });
+    let begin = db.change_command(Step::Begin {
+        add,
+        drop,
+        bytes: 0,
+        motive: Default::default(),
+        skip_verify: false,
+    });
     let Reply::Volume(db) = report.state.apply(begin) else { panic!("it is refused") };
-    let (group_id, new) = (db.group_id.0, db.joining()[0].0);
+    let (group_id, new) = (db.part.group_id.0, db.part.joining()[0].0);
     let joining = ReplicaReportV1 { group_id, replica: new, ..Default::default() };
     node(&mut report, 3).replicas.push(joining);
     let notes = |report: &StatusReport| format!("{:?}", status(report).notes);
