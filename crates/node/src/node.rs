@@ -137,7 +137,8 @@ impl Node {
 
     /// The loops that follow the cluster's records visit only the groups that are due
     /// ([`crate::controller`]). Retention, repair and usage poll the pool, which does not signal
-    /// what they wait for ([`RoundRobin`]). The pool's level follows events, and the rest are timers.
+    /// what they wait for ([`RoundRobin`]). The pool's level follows events, and the rest are
+    /// timers.
     fn run_background(&self) {
         let Modules { upkeep, admin, hosts, repair, groups, space, cluster, context, .. } =
             &*self.modules;

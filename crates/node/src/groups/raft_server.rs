@@ -153,8 +153,8 @@ impl Groups {
                 &answer.map_err(refused)?,
                 remark(&group, is_crowded),
             ));
-            // Wake only after the entry has shown that the leader is alive. Otherwise the member would
-            // campaign at once (hazard **election-on-wake**).
+            // Wake only after the entry has shown that the leader is alive. Otherwise the member
+            // would campaign at once (hazard **election-on-wake**).
             group.wake_for_append(group.env().now());
         }
         stop.take().map_or(Ok(()), Err)

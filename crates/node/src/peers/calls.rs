@@ -108,7 +108,7 @@ pub enum Tag {
     /// The end of the leader's log, for a suspect that does not know where its own ended.
     LogEnd = 25,
     /// Asks a leader whether its group can do without a replica: see
-    /// `crates/node/src/groups/successor.rs`.
+    /// `crates/node/src/groups/membership/successor.rs`.
     Retire = 26,
     /// The bytes that each snapshot of a volume takes on the receiver's replica.
     SnapshotBytes = 27,
@@ -116,7 +116,8 @@ pub enum Tag {
     OpenPaths = 28,
     /// Where the receiver listens for NVMe/TCP hosts.
     Portal = 29,
-    /// What a rollback or a flatten would take: see `crates/node/src/groups/rewrite_cost.rs`.
+    /// What a rollback or a flatten would take: see
+    /// `crates/node/src/groups/snapshots/rewrite_cost.rs`.
     RewriteCost = 35,
     /// Whether the receiver's maps have lost a block.
     HasLost = 36,
@@ -128,7 +129,7 @@ pub enum Tag {
     ChangedBlocks = 39,
     /// Declares that a restore has filled a volume, or asks whether one has.
     Restored = 40,
-    /// Get ready to hold a volume's writes: see `crates/node/src/groups/holds.rs`.
+    /// Get ready to hold a volume's writes: see `crates/node/src/groups/snapshots/holds.rs`.
     PrepareHold = 41,
     /// Hold a volume's writes.
     Hold = 42,

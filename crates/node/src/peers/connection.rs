@@ -2,7 +2,7 @@
 //! streams by id.
 //!
 //! Owns the queue's byte bound (guarantee **bounded**) and the pending calls. Leaves retries to the
-//! caller. Entries come from `crates/node/src/peers/append_sender.rs`, forwarded reads and writes
+//! caller. Entries come from `crates/node/src/peers/append_stream.rs`, forwarded reads and writes
 //! from `crates/node/src/hosts/client/part.rs`; both continue in
 //! `crates/node/src/peers/out_queue.rs`.
 

@@ -1,6 +1,6 @@
 //! The call by which a leader tells a member that it has lost acknowledged entries.
 //!
-//! The receiving side is in `crates/node/src/groups/forgotten.rs`.
+//! The receiving side is in `crates/node/src/groups/damage/forgotten.rs`.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! The links to all peers, with their state and each peer's identity. Connections are made in
 //! `super::dial` and `super::inbound`.
 //!
-//! Some links are *kept*: `crates/node/src/groups/linking.rs` names them. Any other is made when it
-//! is first needed, and ends when it has not been for a while. So a group still reaches a member of
-//! which this node's copy of the cluster's state has not heard.
+//! Some links are *kept*: `crates/node/src/groups/lifecycle/linking.rs` names them. Any other is
+//! made when it is first needed, and ends when it has not been for a while. So a group still
+//! reaches a member of which this node's copy of the cluster's state has not heard.
 //!
 //! A link first exchanges cluster, node, pool and boot counter (hazard **amnesia**), and a process
 //! incarnation, so that peers notice a restart at once (hazard **unnoticed-restart**). A link that

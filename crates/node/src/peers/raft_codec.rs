@@ -2,7 +2,7 @@
 //!
 //! The body holds the entries' headers. The frame's payload holds their blocks, back to back, so
 //! that each lands block-aligned at the receiver. For a write,
-//! `crates/node/src/peers/append_sender.rs` encodes and `crates/node/src/groups/raft_server.rs`
+//! `crates/node/src/peers/append_stream.rs` encodes and `crates/node/src/groups/raft_server.rs`
 //! decodes.
 
 use ballast_block::checksum::block_crcs;

@@ -2,7 +2,7 @@
 //! writes.
 //!
 //! Step 3 of a write: `crates/volume/src/admission.rs` calls in through
-//! `crates/node/src/groups/volume_groups.rs`. The rules follow in [`table`]; this file connects
+//! `crates/node/src/groups/lifecycle/mod.rs`. The rules follow in [`table`]; this file connects
 //! them with clock, pool and links.
 
 mod pace;

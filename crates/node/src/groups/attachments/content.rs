@@ -4,8 +4,8 @@
 //! Guarantee **never-format-data**: a host formats only after this record has become
 //! [`Content::Formatting`] for it.
 //!
-//! The record also says that a restore has filled the volume. The job's position is in the cluster's
-//! log, and its blocks are in the volume's. A recovery may take either back (hazard
+//! The record also says that a restore has filled the volume. The job's position is in the
+//! cluster's log, and its blocks are in the volume's. A recovery may take either back (hazard
 //! **half-restored**), so only this record says that all blocks are there.
 
 use ballast_block::{Epoch, VolumeId};

@@ -114,7 +114,7 @@ impl Groups {
 
     /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,
     /// and begin at once with the snapshots that are open there
-    /// (`crates/node/src/groups/snapshots.rs`).
+    /// (`crates/node/src/groups/snapshots/mod.rs`).
     pub(crate) async fn ask_for_snapshots(&self, volume: &Volume) -> Result<(), LeaseError> {
         let ask = CommitLeasesV1::knowing(self.cluster.state().revision());
         self.ask_leader(volume, ask).await.map(drop)
@@ -142,8 +142,9 @@ impl Groups {
     }
 
     /// On the leader of a volume that may have lost acknowledged writes: ends its leases, in the
-    /// cluster and then in its own log. A host's cache may hold those writes, and a file system that
-    /// went on with it would corrupt itself. A job that fills the volume notices the loss by itself.
+    /// cluster and then in its own log. A host's cache may hold those writes, and a file system
+    /// that went on with it would corrupt itself. A job that fills the volume notices the loss by
+    /// itself.
     pub(in crate::groups) async fn end_leases_after_rewind(
         &self,
         member: &VolumeGroup,
@@ -155,8 +156,8 @@ impl Groups {
         let mut volume = known.ok_or(Redirect::Unavailable)?;
         let mut is_current = volume.is_filled_by_job();
         while !is_current {
-            // Each release names the revision from before this confirmation, so a deposed leader ends
-            // no lease that was granted under its successor.
+            // Each release names the revision from before this confirmation, so a deposed leader
+            // ends no lease that was granted under its successor.
             group.confirm_leadership().await?;
             if is_due() != Some(term) {
                 return Ok(());

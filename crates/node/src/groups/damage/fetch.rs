@@ -254,8 +254,9 @@ impl Groups {
         Ok((EntryReplyV1 { committed: passed && is_same, has_damaged }, Vec::new()))
     }
 
-    /// Whether the peer at `place` runs on the pool that holds `replica`, or on its replacement. Only
-    /// then does a replica that is not there have no entries. A stand-in is merely without its disk.
+    /// Whether the peer at `place` runs on the pool that holds `replica`, or on its replacement.
+    /// Only then does a replica that is not there have no entries. A stand-in is merely without its
+    /// disk.
     pub(in crate::groups) fn is_own_pool_of(&self, place: NodeShard, replica: ReplicaId) -> bool {
         let known = self.cluster.state().replica(replica).copied();
         self.links.peer(place).is_some_and(|peer| {
@@ -264,8 +265,8 @@ impl Groups {
         })
     }
 
-    /// Whether every other replica says that it has lost the block too. One that does not answer may
-    /// have it.
+    /// Whether every other replica says that it has lost the block too. One that does not answer
+    /// may have it.
     pub(in crate::groups) async fn is_lost_everywhere(&self, lost: &LostBlock) -> bool {
         let group_id = lost.replica.group_id();
         let Some(others) = possible_holders(self, group_id) else { return false };

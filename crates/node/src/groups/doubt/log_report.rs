@@ -142,8 +142,8 @@ impl Groups {
         _ask: LogReportAskV1,
     ) -> Result<LogAnswerV1, PeerError> {
         let replica = self.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
-        // If the asked replica was replaced, the log of its successor names the members. The cluster's
-        // state lists no members of the cluster group.
+        // If the asked replica was replaced, the log of its successor names the members. The
+        // cluster's state lists no members of the cluster group.
         let local = replica.clone().or_else(|| {
             let replicas = self.pool.replicas().into_iter();
             replicas.filter(|other| other.group_id() == frame.group_id).max_by_key(Replica::id)

@@ -242,8 +242,9 @@ async fn resolve(
 }
 
 /// Moves the replica to a term that tells every leader which it helps to elect that committed
-/// entries may be lost. That leader ends the leases (`crates/node/src/groups/leases.rs`). The vote
-/// goes to an absent member, which never campaigns in that term.
+/// entries may be lost. That leader ends the leases
+/// (`crates/node/src/groups/attachments/leases.rs`). The vote goes to an absent member, which never
+/// campaigns in that term.
 async fn rewind(
     groups: &Groups,
     replica: &Replica,

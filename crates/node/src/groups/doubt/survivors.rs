@@ -48,7 +48,8 @@ pub(in crate::groups) fn compare_before_campaigning(groups: &Rc<Groups>, group: 
 }
 
 impl Groups {
-    /// The groups of this shard that wait for a survivor which does not answer, each with that node.
+    /// The groups of this shard that wait for a survivor which does not answer, each with that
+    /// node.
     pub(crate) fn awaited_survivors(&self, cover: Cover) -> Vec<(GroupId, NodeId)> {
         let survivors = self.doubts.survivors.borrow();
         survivors.iter().map(|(&id, &node)| (id, node)).filter(|&(id, _)| cover.has(id)).collect()

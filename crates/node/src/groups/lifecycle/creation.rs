@@ -187,7 +187,8 @@ impl Groups {
             Vec::from_iter(self.not_created.borrow().iter().map(|(&id, failure)| (id, failure.0)));
         for (replica, since) in failed {
             let Some(volume) = new_volume_of(self, replica) else { continue };
-            // An earlier placement of a new volume never formed a group, and may hold the last slot.
+            // An earlier placement of a new volume never formed a group, and may hold the last
+            // slot.
             let mut earlier = self.pool.replicas().into_iter();
             if let Some(old) =
                 earlier.find(|old| old.group_id() == volume.group_id && old.id() < replica)

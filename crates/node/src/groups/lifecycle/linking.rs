@@ -83,8 +83,8 @@ impl Groups {
         }
     }
 
-    /// Asks the nodes of `join`, in turn, where the others are. That finds the cluster for a new node,
-    /// and after all addresses have changed.
+    /// Asks the nodes of `join`, in turn, where the others are. That finds the cluster for a new
+    /// node, and after all addresses have changed.
     pub(crate) async fn run_search(self: Rc<Self>) {
         let Groups { env, links, config, .. } = &*self;
         let is_complete = || {

@@ -1,5 +1,5 @@
-//! Starts, stops and removes this shard's members as the cluster group directs. [`reconcile`] is the
-//! loop that decides, once [`registration`] has had the cluster accept the pool.
+//! Starts, stops and removes this shard's members as the cluster group directs. [`reconcile`] is
+//! the loop that decides, once [`registration`] has had the cluster accept the pool.
 
 mod creation;
 mod linking;

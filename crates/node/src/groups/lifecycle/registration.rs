@@ -5,10 +5,10 @@
 //! reports the reason.
 //!
 //! Marks reveal a pool that was rolled back (hazard **amnesia**, `ballast_cluster::lineage`). If
-//! they changed only at a start, a copy taken since then would pass for the pool itself. So the pool
-//! periodically offers a new mark under a new boot counter, as if it had restarted, and the cluster
-//! refuses any older copy. Leaders detect a shorter rollback, as long as one that saw the lost
-//! entries acknowledged still runs (`crates/node/src/groups/forgotten.rs`).
+//! they changed only at a start, a copy taken since then would pass for the pool itself. So the
+//! pool periodically offers a new mark under a new boot counter, as if it had restarted, and the
+//! cluster refuses any older copy. Leaders detect a shorter rollback, as long as one that saw the
+//! lost entries acknowledged still runs (`crates/node/src/groups/damage/forgotten.rs`).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,8 +1,8 @@
 //! Carries out a change of a volume's replicas, on its leader (docs/internals/replica-changes.md).
 //!
 //! Keeps no state: each step follows from the cluster's record and the committed membership, so any
-//! leader continues where the last one stopped. `crates/node/src/groups/members.rs` calls it, one
-//! step at a time. Never creates or drops a replica: `reconcile` does.
+//! leader continues where the last one stopped. `crates/node/src/groups/membership/mod.rs` calls
+//! it, one step at a time. Never creates or drops a replica: `reconcile` does.
 
 use std::collections::{BTreeMap, BTreeSet};
 

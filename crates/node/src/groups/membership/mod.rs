@@ -4,8 +4,9 @@
 //! replacement joins as a learner, catches up like any follower that is far behind, and becomes a
 //! voter in the same change that removes the old replica. If a group led elsewhere has the wrong
 //! members, this node probes its leader, which hands over if it is cut off from the cluster group.
-//! Repairs and the steps of `crates/node/src/groups/changes.rs` run in this one task, so neither
-//! acts on what the other is about to outdate. Never creates or drops a replica: `reconcile` does.
+//! Repairs and the steps of `crates/node/src/groups/membership/changes.rs` run in this one task, so
+//! neither acts on what the other is about to outdate. Never creates or drops a replica:
+//! `reconcile` does.
 
 pub(super) mod changes;
 mod leading;

@@ -1,8 +1,8 @@
 //! Decides which of the clones that are led here get flattened without being asked for: those that
 //! are deep, and those whose deleted bases keep more space than a copy would take.
 //!
-//! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. It asks only
-//! if the pools have room for the copy at that time.
+//! Only asks the cluster group; `crates/node/src/groups/snapshots/mod.rs` does the rest. It asks
+//! only if the pools have room for the copy at that time.
 
 use std::rc::Rc;
 use std::time::Duration;

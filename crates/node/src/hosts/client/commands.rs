@@ -1,7 +1,7 @@
 //! Cuts a host's command into operations that each fit one log entry, and joins their replies.
 //! Step 2 of a write.
 //!
-//! Reads and writes come from `crates/node/src/hosts/nbd_target.rs` and
+//! Reads and writes come from `crates/node/src/hosts/nbd/mod.rs` and
 //! `crates/node/src/hosts/nvme/io_queue.rs`. Each operation continues in
 //! `crates/node/src/hosts/client/part.rs`, or for a snapshot in
 //! `crates/node/src/hosts/client/snapshot.rs`.

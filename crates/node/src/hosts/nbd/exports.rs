@@ -1,7 +1,7 @@
 //! Volumes as NBD exports: lists them, and attaches a client to the volume or snapshot that it
 //! opens.
 //!
-//! Never touches a socket: `crates/node/src/hosts/nbd_target.rs` owns the connection.
+//! Never touches a socket: `crates/node/src/hosts/nbd/mod.rs` owns the connection.
 
 use std::rc::Rc;
 use std::time::Duration;

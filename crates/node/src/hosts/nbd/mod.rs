@@ -3,7 +3,7 @@
 //! Reads and writes begin and end here. `crates/nbd/src/session.rs` parses the host's bytes into
 //! commands, which continue in `crates/node/src/hosts/client/commands.rs`.
 //!
-//! Each connection has one task; `crates/node/src/hosts/nbd_sessions.rs` has the state that a
+//! Each connection has one task; `crates/node/src/hosts/nbd/sessions.rs` has the state that a
 //! client's connections share. Shard 0 accepts a connection, and hands it to the volume's shard
 //! when the client opens an export. The task reads only while the session wants input, which bounds
 //! what a client has in flight. A write's payload goes from the socket straight into an aligned,

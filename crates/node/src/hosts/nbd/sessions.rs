@@ -5,7 +5,7 @@
 //! later attachment, whose generation fences the old one. docs/internals/nbd-connections.md has the
 //! argument. Never touches a socket.
 //!
-//! `crates/node/src/hosts/nbd_target.rs` checks each read and write of a session here before it
+//! `crates/node/src/hosts/nbd/mod.rs` checks each read and write of a session here before it
 //! passes it to `crates/node/src/hosts/client/commands.rs`.
 
 use std::cell::{Cell, RefCell};

@@ -1,8 +1,8 @@
 //! Opens a standby path when its lease has no living open one, and detaches it at its end.
 //!
-//! The volume's leader decides (`crates/node/src/groups/attach.rs`). A standby polls whenever its
-//! replica applies a control entry or a link goes down, which makes a failover quick, and every few
-//! seconds (`poll`), which makes it certain. Never runs a command.
+//! The volume's leader decides (`crates/node/src/groups/attachments/mod.rs`). A standby polls
+//! whenever its replica applies a control entry or a link goes down, which makes a failover quick,
+//! and every few seconds (`poll`), which makes it certain. Never runs a command.
 
 use std::rc::Rc;
 use std::time::Duration;
